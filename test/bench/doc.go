@@ -6,8 +6,10 @@
 // the project whether it is met. It is printed, kept as JSON in .build/bench, and, when everything was measured at full
 // length, written into the page between two markers.
 //
-// There are three tables, each with servers, loads and floors of its own: one of servers that are alone with their data,
-// one of servers that keep it in Postgres, and one of clusters of three members. Each run on Postgres has one of its own,
+// There are six tables, each with servers, loads and floors of its own: single servers, servers on Postgres, clusters of
+// three members, a store of 4 GB, a Kubernetes control plane, and a single server's way to disk.
+//
+// Each run on Postgres has one of its own,
 // real and durable, on a fresh data directory, and where two servers share it the clients are spread over both. The members
 // of a cluster are three processes on this machine with etcd's default timeouts; which one leads is asked before each load
 // and again after it.
@@ -17,6 +19,7 @@
 //	bench -root ../.. -table raft -only failover -rounds 1
 //	bench -root ../.. -keelson /tmp/other -only list     with another build of keelson
 //	bench -root ../.. -scale 0.1 -rounds 1               a quick look
+//	bench -root ../.. -table disk -servers before,keelson   beside the released version
 //	bench -root ../.. -only create-100 -servers etcd,keelson
 //	bench -root ../.. -only list -servers keelson,keelson-postgres -profile /tmp/profiles
 //

@@ -10,12 +10,13 @@ import (
 
 func TestParse(t *testing.T) {
 	o, err := parse(nil)
-	if err != nil || !o.whole || len(o.tables) != 5 ||
+	if err != nil || !o.whole || len(o.tables) != 6 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
 		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 2 ||
 		len(o.tables[3].Loads) != len(load.Large()) || len(o.tables[3].Servers) != 2 ||
-		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 2 {
+		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 2 ||
+		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 4 {
 		t.Errorf("without flags: %+v, %v, want everything", o, err)
 	}
 	for _, args := range [][]string{{"-scale=0.1"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}} {
@@ -27,11 +28,11 @@ func TestParse(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"-only=list,create-1", "-servers=null,etcd"}, "sqlite: create-1 list on etcd null;"},
+		{[]string{"-only=list,create-1", "-servers=null,etcd"}, "sqlite: create-1 list on etcd null; disk: create-1 on etcd null;"},
 		{[]string{"-only=list"}, "sqlite: list on etcd kine-full kine keelson null; postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
 		{[]string{"-only=list", "-table=postgres"}, "postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
 		{[]string{"-only=failover"}, "raft: failover on etcd-raft keelson-raft;"},
-		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft;"},
+		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft; disk: create-1 on etcd;"},
 		{[]string{"-only=list", "-servers=etcd,keelson-postgres"}, "sqlite: list on etcd; postgres: list on keelson-postgres;"},
 	} {
 		o, err := parse(c.args)
@@ -65,8 +66,8 @@ func TestAnotherKeelson(t *testing.T) {
 			}
 		}
 	}
-	if replaced != 6 {
-		t.Errorf("%d servers are replaced, want 6", replaced)
+	if replaced != 7 {
+		t.Errorf("%d servers are replaced, want 7", replaced)
 	}
 }
 

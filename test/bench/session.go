@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	errNotBuilt = errors.New("a server is not built: make build peers")
+	errNotBuilt = errors.New("a server is not built: make bench builds them all")
 	errFailed   = errors.New("runs of keelson, or of what it is compared with, have failed")
 )
 

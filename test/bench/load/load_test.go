@@ -73,6 +73,29 @@ func TestLoadsOnTheNullServer(t *testing.T) {
 	}
 }
 
+// The loads that need a store give all their figures on etcd.
+func TestWayToDisk(t *testing.T) {
+	for _, l := range WayToDisk() {
+		if l.Without[server.Null] == "" {
+			continue // see TestLoadsOnTheNullServer
+		}
+		t.Run(l.Name, func(t *testing.T) {
+			t.Parallel()
+			r := etcdCluster(t)
+			r.Spec.Raft, r.Spec.Processes, r.Keep = false, 1, t.TempDir()
+			figures, err := l.Do(t.Context(), r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for id, v := range figures {
+				if v <= 0 {
+					t.Errorf("%s = %v, want more than nothing", id, v)
+				}
+			}
+		})
+	}
+}
+
 // A server that forgets between two starts fails the restart's check.
 func TestRestartOnAServerThatForgets(t *testing.T) {
 	r := nullRun(t)
@@ -149,7 +172,7 @@ func TestConnectionsToPostgresAreCounted(t *testing.T) {
 }
 
 func TestMeasuresAreNamedOnce(t *testing.T) {
-	for _, loads := range [][]Load{All(), Postgres(), Raft()} {
+	for _, loads := range [][]Load{All(), Postgres(), Raft(), WayToDisk()} {
 		seen := map[string]bool{}
 		for _, l := range loads {
 			for _, m := range l.Measures {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
@@ -30,6 +32,39 @@ func memory(ctx context.Context, r *Run) (Figures, error) {
 		return nil, err
 	}
 	return Figures{"memory.10k": rss.largest}, nil
+}
+
+// lifecycle reads the resident memory after the same creates. Then it lists, updates and deletes the keys, and reads the
+// anonymous memory.
+func lifecycle(ctx context.Context, r *Run) (Figures, error) {
+	n, err := r.fresh(ctx, everywhere)
+	if err != nil {
+		return nil, err
+	}
+	defer n.stop(ctx)
+	u := newUpdates(r.Values, r.keys(), memoryClients)
+	if err := u.createAll(ctx, r, n); err != nil {
+		return nil, err
+	}
+	created, err := n.settledRSS(ctx, r.time(settleTime))
+	if err != nil {
+		return nil, err
+	}
+	l := &lister{total: r.keys(), prefix: u.keys.prefix(), end: clientv3.GetPrefixRangeEnd(u.keys.prefix())}
+	if _, err := r.drive(ctx, n, plan{clients: 1, ops: 1}, l.paged); err != nil {
+		return nil, err
+	}
+	if _, err := r.drive(ctx, n, u.eachOnce(), u.update); err != nil {
+		return nil, err
+	}
+	if _, err := u.deleteAll(ctx, r, n); err != nil {
+		return nil, err
+	}
+	if err := n.rest(ctx, r.time(settleTime)); err != nil {
+		return nil, err
+	}
+	anonymous, err := server.ReadAnonymous(n.procs[0].Pid())
+	return Figures{"lifecycle.created": created.largest, "lifecycle.deleted": float64(anonymous)}, err
 }
 
 // memoryOfMembers reads the resident memory of a cluster's members after the same creates, and again after many more

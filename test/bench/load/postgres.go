@@ -3,7 +3,6 @@ package load
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/test/bench/server"
@@ -18,8 +17,7 @@ func Postgres() []Load {
 	)
 	var loads []Load
 	for _, name := range []string{"create-100", "get-100", "watch-10", "list"} {
-		all := All()
-		l := all[slices.IndexFunc(all, func(l Load) bool { return l.Name == name })]
+		l := byName(name)
 		l.Timeout = enough
 		switch name {
 		case "create-100":

@@ -27,8 +27,7 @@ func restart(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	last := total - 1
-	n, err := r.start(ctx, r.keptData(), known{key: configmaps.key(last), value: r.Values.at(last, 0, bigValue)})
+	n, err := r.startBig(ctx, total)
 	if err != nil {
 		return nil, err
 	}
@@ -38,12 +37,23 @@ func restart(ctx context.Context, r *Run) (Figures, error) {
 		return nil, err
 	}
 	// Looked at last, since to count is work.
-	ws := &writes{keys: configmaps, size: bigValue, clients: bigClients}
-	all := &outcome{done: total, least: total / bigClients}
-	if err := ws.verify(ctx, n, r.Values, result{out: all}); err != nil {
+	if err := r.verifyBig(ctx, n, total); err != nil {
 		return nil, err
 	}
 	return Figures{"restart.memory": rss.largest, "restart.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, nil
+}
+
+// startBig starts the server on the kept data and waits until it serves the last key.
+func (r *Run) startBig(ctx context.Context, total int) (*node, error) {
+	last := total - 1
+	return r.start(ctx, r.keptData(), known{key: configmaps.key(last), value: r.Values.at(last, 0, bigValue)})
+}
+
+// verifyBig checks the number of the kept keys and a sample of their values.
+func (r *Run) verifyBig(ctx context.Context, n *node, total int) error {
+	ws := &writes{keys: configmaps, size: bigValue, clients: bigClients}
+	all := &outcome{done: total, least: total / bigClients}
+	return ws.verify(ctx, n, r.Values, result{out: all})
 }
 
 func (r *Run) keptData() string { return filepath.Join(r.Keep, "data") }

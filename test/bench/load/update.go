@@ -25,9 +25,11 @@ func newUpdates(v *Values, count, writers int) *updates {
 	return u
 }
 
+// eachOnce returns the plan with one operation for each key.
+func (u *updates) eachOnce() plan { return plan{clients: u.writers, ops: len(u.names) / u.writers} }
+
 func (u *updates) createAll(ctx context.Context, r *Run, n *node) error {
-	p := plan{clients: u.writers, ops: len(u.names) / u.writers}
-	_, err := r.drive(ctx, n, p, func(ctx context.Context, w *worker) error {
+	_, err := r.drive(ctx, n, u.eachOnce(), func(ctx context.Context, w *worker) error {
 		i := w.done*u.writers + w.id
 		rev, err := createKey(ctx, w.client, u.names[i], u.values.at(i, 0, valueSize))
 		u.revs[i] = rev

@@ -19,6 +19,8 @@ type Floor struct {
 	// Factor bounds Keelson's figure divided by the other's, or the figure itself where there is no other: from below where
 	// more is better, from above where less is.
 	Factor float64
+	// Margin is added to the other server's figure before the division, in the measure's unit.
+	Margin float64
 	// Strict says that the bound itself is not enough.
 	Strict bool
 }
@@ -46,6 +48,29 @@ func sqliteFloors() []Floor {
 		{Measure: "disk-100.put", Against: server.Etcd, Factor: 1.2},
 		{Measure: "disk-1.put", Against: server.Etcd, Factor: 2},
 		{Measure: "restart.serving", Against: server.Etcd, Factor: 1},
+	}
+	for i := range floors {
+		floors[i].Of = server.Keelson
+	}
+	return floors
+}
+
+// diskFloors are those of a single server's way to disk.
+func diskFloors() []Floor {
+	floors := []Floor{
+		{Measure: "create-100.rate", Against: server.Before, Factor: 1.1},
+		{Measure: "delete-100.rate", Against: server.Before, Factor: 1.1},
+		{Measure: "create-1.rate", Against: server.Before, Factor: 1.05},
+		{Measure: "create-1.rate", Against: server.Etcd, Factor: 1.3},
+		{Measure: "written-slow.cpu", Factor: 1.1e-3},
+		{Measure: "written-slow.small", Factor: 5e3},
+		{Measure: "written-slow.put", Factor: 6e3},
+		{Measure: "written-1.put", Factor: 6.5e3},
+		{Measure: "written-100.put", Factor: 2.7e3},
+		{Measure: "written-100.used", Against: server.Before, Factor: 1, Margin: 16 << 20},
+		{Measure: "lifecycle.created", Against: server.Before, Factor: 1},
+		{Measure: "lifecycle.deleted", Factor: 40e6},
+		{Measure: "killed.serving", Against: server.Before, Factor: 1},
 	}
 	for i := range floors {
 		floors[i].Of = server.Keelson
@@ -132,7 +157,7 @@ func (f Floor) Judge(row Row) Verdict {
 	}
 	v.Ratio = stats.Of(ours)
 	if f.Against != "" {
-		v.Ratio = stats.Ratio(ours, theirs)
+		v.Ratio = stats.Ratio(ours, theirs.plus(f.Margin))
 	}
 	v.Known = v.Ratio.N > 0
 	switch r := v.Ratio.Median; {
@@ -155,6 +180,9 @@ func (f Floor) words(unit load.Unit, title string) string {
 		sign = "≥"
 	case f.Strict:
 		sign = "<"
+	}
+	if f.Margin != 0 {
+		title = fmt.Sprintf("(%s + %s)", title, amount(f.Margin, unit))
 	}
 	switch {
 	case f.Against == "":

@@ -73,7 +73,7 @@ func TestJudgeable(t *testing.T) {
 	if !r.Judgeable() {
 		t.Error("a failure of kine spoils the run")
 	}
-	for _, name := range []string{server.Etcd, server.Keelson} {
+	for _, name := range []string{server.Etcd, server.Before, server.Keelson} {
 		r.Failures[0].Server = name
 		if r.Judgeable() {
 			t.Errorf("a failure of %s does not spoil the run", name)
@@ -179,6 +179,8 @@ func TestJudge(t *testing.T) {
 		{"less is better: below", load.Bytes, Floor{Factor: 0.7}, Values{6}, Values{10}, true, true},
 		{"less is better: equal", load.Seconds, Floor{Factor: 1}, Values{6}, Values{6}, true, true},
 		{"strict: equal", load.Seconds, Floor{Factor: 1, Strict: true}, Values{6}, Values{6}, true, false},
+		{"within the margin", load.Bytes, Floor{Factor: 1, Margin: 4}, Values{14}, Values{10}, true, true},
+		{"beyond the margin", load.Bytes, Floor{Factor: 1, Margin: 4}, Values{15}, Values{10}, true, false},
 		{"the median counts", load.PerSecond, Floor{Factor: 1.5}, Values{10, 20, 20}, Values{10, 10, 10}, true, true},
 		{"not measured", load.PerSecond, Floor{Factor: 1.5}, Values{16}, nil, false, false},
 		{"a round failed", load.PerSecond, Floor{Factor: 1.5}, Values{16, nan}, Values{10, 10}, false, false},

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/test/bench/load"
+	"github.com/keelson-io/keelson/test/bench/server"
 )
 
 // Values are a server's figures of one measure, one for each round; NaN where a round has failed.
@@ -30,6 +31,15 @@ func (v Values) MarshalJSON() ([]byte, error) {
 
 // whole says that there are figures and no round has failed.
 func (v Values) whole() bool { return len(v) > 0 && !slices.ContainsFunc(v, math.IsNaN) }
+
+// plus returns a copy with d added to each figure.
+func (v Values) plus(d float64) Values {
+	out := slices.Clone(v)
+	for i := range out {
+		out[i] += d
+	}
+	return out
+}
 
 // Row is one measure with the figures of all servers, by name.
 type Row struct {
@@ -115,10 +125,11 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 }
 
 // Judgeable says that none of the runs that Keelson is judged by has failed: neither its own nor those of what it is
-// measured by first of all. What others fail at is a finding.
+// measured by first of all, nor those of the released version. What others fail at is a finding.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {
-		return f.Server == r.Table.Reference || slices.ContainsFunc(r.Table.Floors, func(fl Floor) bool { return fl.Of == f.Server })
+		return f.Server == r.Table.Reference || f.Server == server.Before ||
+			slices.ContainsFunc(r.Table.Floors, func(fl Floor) bool { return fl.Of == f.Server })
 	})
 }
 

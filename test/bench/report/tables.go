@@ -14,6 +14,7 @@ const (
 	Raft     = "raft"
 	Large    = "large"
 	Kube     = "kube"
+	Disk     = "disk"
 )
 
 // Table says what one of the tables compares.
@@ -59,6 +60,11 @@ func Tables(bin, self string) []Table {
 			Name: Kube, Marker: "bench-kube", Servers: server.KubeSpecs(bin), Loads: load.Kube(filepath.Join(bin, "kube-bench")), Floors: kubeFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The control plane is kube-apiserver, kube-controller-manager and kube-scheduler; kwok plays the nodes. Each component may send 500 requests a second.",
+		},
+		{
+			Name: Disk, Marker: "bench-disk", Servers: server.DiskSpecs(bin, self), Loads: load.WayToDisk(), Floors: diskFloors(),
+			Ours: server.Keelson, Reference: server.Etcd,
+			Note: " Bytes are counted until the server has stopped, so they include deferred writes. At 20 puts a second, the bytes of a stop without puts are subtracted.",
 		},
 	}
 }

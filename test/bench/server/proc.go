@@ -8,6 +8,9 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // ErrNoFigure says that a file of /proc lacks the line that was asked for.
@@ -28,6 +31,23 @@ func ReadIO(pid int) (IO, error) {
 func ReadRSS(pid int) (int64, error) {
 	kib, err := figure(fmt.Sprintf("/proc/%d/status", pid), "VmRSS")
 	return kib << 10, err
+}
+
+// ReadAnonymous reads a process's resident memory in bytes, without the files it has mapped.
+func ReadAnonymous(pid int) (int64, error) {
+	kib, err := figure(fmt.Sprintf("/proc/%d/status", pid), "RssAnon")
+	return kib << 10, err
+}
+
+// ReadCPU reads the processor time that all threads of a process have used. It asks the process's clock, because /proc
+// counts in steps of 10 ms.
+func ReadCPU(pid int) (time.Duration, error) {
+	clock := int32(^pid<<3 | 2) // as clock_getcpuclockid(3) computes it
+	var used unix.Timespec
+	if err := unix.ClockGettime(clock, &used); err != nil {
+		return 0, fmt.Errorf("read a process's processor time: %w", err)
+	}
+	return time.Duration(used.Nano()), nil
 }
 
 func figure(path, name string) (int64, error) {

@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 )
 
 // The names by which servers are known on the command line and in floors.
@@ -12,6 +13,7 @@ const (
 	Kine     = "kine"
 	Keelson  = "keelson"
 	Null     = "null"
+	Before   = "before" // the released version of Keelson
 
 	KinePostgres       = "kine-postgres"
 	KinePostgresTuned  = "kine-postgres-120"
@@ -21,6 +23,9 @@ const (
 	EtcdRaft    = "etcd-raft"
 	KeelsonRaft = "keelson-raft"
 )
+
+// released is the commit of the released version. It must equal RELEASED in the Makefile, which builds it.
+const released = "20a2900"
 
 // Spec says how one server is started.
 type Spec struct {
@@ -55,6 +60,19 @@ func Specs(bin, self string) []Spec {
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: etcdArgs},
 		{Name: Null, Title: "stores nothing", Binary: self, args: nullArgs},
 	}
+}
+
+// DiskSpecs lists the servers of Specs, with the released version in the place of kine.
+func DiskSpecs(bin, self string) []Spec {
+	return withReleased(Before, slices.DeleteFunc(Specs(bin, self), func(s Spec) bool { return s.Name == Kine || s.Name == KineFull }))
+}
+
+// withReleased inserts the released version in front of Keelson, under the given name. Both are started the same way.
+func withReleased(name string, specs []Spec) []Spec {
+	i := slices.IndexFunc(specs, func(s Spec) bool { return filepath.Base(s.Binary) == "keelson" })
+	old := specs[i]
+	old.Name, old.Title, old.Binary = name, old.Title+" "+released, old.Binary+"-"+released
+	return slices.Insert(specs, i, old)
 }
 
 // etcdArgs are etcd's flags, which are Keelson's too. Everything that is not a name, an address or a path keeps its default.

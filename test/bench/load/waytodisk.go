@@ -1,0 +1,49 @@
+package load
+
+import (
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/test/bench/server"
+)
+
+// WayToDisk lists the loads that show what durable writes cost a single server.
+func WayToDisk() []Load {
+	const minute = time.Minute
+	without := map[string]string{server.Null: noDisk}
+	return []Load{
+		byName("create-100"),
+		{Name: "delete-100", Timeout: 2 * minute, run: deletes, Without: without, Measures: []Measure{
+			{"delete-100.rate", "delete, 100 clients", PerSecond},
+			{"delete-100.p99", "", Seconds},
+		}},
+		byName("create-1"),
+		{Name: "written-slow", Timeout: 2 * minute, run: writtenSlowly, Without: without, Measures: []Measure{
+			{"written-slow.cpu", "processor time per put, 20 a second", Seconds},
+			{"written-slow.small", "bytes written to disk per put of 300 B, 20 a second", Bytes},
+			{"written-slow.small-running", "", Bytes},
+			{"written-slow.put", "bytes written to disk per put of 1 KiB, 20 a second", Bytes},
+			{"written-slow.put-running", "", Bytes},
+		}},
+		{Name: "written-1", Timeout: 2 * minute, run: writtenByOne, Without: without, Measures: []Measure{
+			{"written-1.put", "the same, as fast as 1 client can", Bytes},
+		}},
+		{Name: "written-100", Timeout: 2 * minute, run: writtenByMany, Without: without, Measures: []Measure{
+			{"written-100.put", "the same, 100 clients", Bytes},
+			{"written-100.used", "disk used by an idle server after 50,000 puts", Bytes},
+		}},
+		{Name: "lifecycle", Timeout: 2 * minute, run: lifecycle, Without: without, Measures: []Measure{
+			{"lifecycle.created", "resident memory after 10,000 creates", Bytes},
+			{"lifecycle.deleted", "anonymous memory after they were listed, updated and deleted", Bytes},
+		}},
+		{Name: "killed", Timeout: 10 * minute, run: killed, Without: without, Measures: []Measure{
+			{"killed.serving", "from exec to serving 1,000,000 keys of 128 B, after kill -9 under load", Seconds},
+		}},
+	}
+}
+
+// byName returns a load of All, which must have it.
+func byName(name string) Load {
+	all := All()
+	return all[slices.IndexFunc(all, func(l Load) bool { return l.Name == name })]
+}
