@@ -123,7 +123,7 @@ func TestPostgresMarkdown(t *testing.T) {
 		"| 700 ms | — | 70.0 ms | 100 ms | 0.10 | ✓ ≤ 0.2 × kine |\n",
 		"| — | — | — | 34.0 % | — | ✓ ≥ 33.3 % (Keelson, two servers) |\n",
 		"| 120 | — | 7 | 9 | 0.06 | ✓ ≤ 8, ✗ ≤ 8 (Keelson, two servers) |\n",
-		" Clients are spread over two servers evenly,",
+		" With two servers, each has half of the clients.",
 		"\nFloors met: 4. Not met: create-100.rate of keelson-postgres-two against kine-postgres, create-100.connections of keelson-postgres-two." +
 			" Not measured in this run: get-100.rate against kine-postgres,",
 	} {
