@@ -221,7 +221,7 @@ node: ## Check that node and npm are there for the test of a client in JavaScrip
 	@test/tools/node $(BIN)/../node
 
 .PHONY: bench
-bench: build peers postgres $(BIN)/keelson-$(RELEASED) ## Measure keelson beside etcd, kine and the released version; some two hours. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components $(BIN)/keelson-$(RELEASED) ## Measure keelson beside etcd, kine and the released version; some three hours. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/kube-bench ./cmd/kube-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)

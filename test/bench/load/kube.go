@@ -16,20 +16,44 @@ const (
 	kubePods   = 4_000
 	kubeSettle = 30 * time.Second
 	kubeIdle   = time.Minute
+
+	kubeCompact       = 30 * time.Second
+	kubeCompactedPods = 2_500
+	kubeCompactedIdle = 3 * kubeCompact
 )
+
+// controlPlane says what a load does with the control plane.
+type controlPlane struct {
+	name    string        // of the load
+	pods    int           // 0: no nodes either
+	idle    time.Duration // how long it is measured at rest; 0: the creation of the pods is measured
+	compact time.Duration // between two compactions; 0: kube-apiserver's default
+}
 
 // Kube lists the loads of a whole Kubernetes control plane. The program is test/kube/cmd/kube-bench: the libraries of Kubernetes
 // are in its module alone.
 func Kube(program string) []Load {
+	var (
+		pods          = controlPlane{name: "kube-pods", pods: kubePods}
+		compactedPods = controlPlane{name: "kube-compacted-pods", pods: kubePods, compact: kubeCompact}
+		compactedIdle = controlPlane{name: "kube-compacted-idle", pods: kubeCompactedPods, idle: kubeCompactedIdle, compact: kubeCompact}
+		idle          = controlPlane{name: "kube-idle", idle: kubeIdle}
+	)
 	return []Load{
-		{Name: "kube-pods", Timeout: 30 * time.Minute, run: kube(program, true), Measures: []Measure{
+		{Name: pods.name, Timeout: 30 * time.Minute, run: kube(program, pods), Measures: []Measure{
 			{"kube-pods.memory", "resident memory with 200 nodes and 4,000 pods", Bytes},
 			{"kube-pods.cpu", "processor time until all pods run", Seconds},
 			{"kube-pods.written", "bytes written to disk until all pods run", Bytes},
 			{"kube-pods.size", "size of the data directory", Bytes},
 			{"kube-pods.restart", "from the start after kill -9 to the first write", Seconds},
 		}},
-		{Name: "kube-idle", Timeout: 10 * time.Minute, run: kube(program, false), Measures: []Measure{
+		{Name: compactedPods.name, Timeout: 30 * time.Minute, run: kube(program, compactedPods), Measures: []Measure{
+			{"kube-compacted-pods.written", "bytes written to disk until 4,000 pods run, compacted every 30 s", Bytes},
+		}},
+		{Name: compactedIdle.name, Timeout: 30 * time.Minute, run: kube(program, compactedIdle), Measures: []Measure{
+			{"kube-compacted-idle.written", "bytes written to disk in 90 s with 200 nodes and 2,500 idle pods, compacted every 30 s", Bytes},
+		}},
+		{Name: idle.name, Timeout: 10 * time.Minute, run: kube(program, idle), Measures: []Measure{
 			{"kube-idle.memory", "resident memory without nodes", Bytes},
 			{"kube-idle.cpu", "processor time of an idle minute", Seconds},
 			{"kube-idle.written", "bytes written to disk in an idle minute", Bytes},
@@ -38,12 +62,12 @@ func Kube(program string) []Load {
 }
 
 // kube runs the program on the server, and returns the figures that it prints.
-func kube(program string, pods bool) func(context.Context, *Run) (Figures, error) {
+func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		args := []string{"-server=" + r.Spec.Binary, "-dir=" + r.Dir,
-			"-settle=" + r.time(kubeSettle).String(), "-idle=" + r.time(kubeIdle).String()}
-		if pods {
-			args = append(args, fmt.Sprintf("-nodes=%d", r.number(kubeNodes, 1)), fmt.Sprintf("-pods=%d", r.number(kubePods, 1)))
+			"-settle=" + r.time(kubeSettle).String(), "-idle=" + r.time(c.idle).String(), "-compact=" + r.time(c.compact).String()}
+		if c.pods > 0 {
+			args = append(args, fmt.Sprintf("-nodes=%d", r.number(kubeNodes, 1)), fmt.Sprintf("-pods=%d", r.number(c.pods, 1)))
 		}
 		cmd := exec.CommandContext(ctx, program, args...)
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // it ends the control plane
@@ -58,9 +82,13 @@ func kube(program string, pods bool) func(context.Context, *Run) (Figures, error
 		if err := cmd.Run(); err != nil {
 			return nil, fmt.Errorf("%w, see %s", err, r.LogFile)
 		}
-		var figures Figures
-		if err := json.Unmarshal(out.Bytes(), &figures); err != nil {
+		var printed Figures
+		if err := json.Unmarshal(out.Bytes(), &printed); err != nil {
 			return nil, fmt.Errorf("read the figures of %s: %w", program, err)
+		}
+		figures := Figures{}
+		for name, value := range printed {
+			figures[c.name+"."+name] = value
 		}
 		return figures, nil
 	}

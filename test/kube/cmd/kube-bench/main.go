@@ -1,8 +1,8 @@
 // Command kube-bench measures one storage server under a whole Kubernetes control plane, for the benchmark in test/bench. It
 // prints the figures as a JSON object.
 //
-// With nodes, it waits until kwok runs all pods, and then kills the server and starts it again. Without nodes it measures a
-// control plane that has nothing to do.
+// It creates the nodes and pods, if any, and waits until kwok runs all pods. With -idle it then measures the control plane at
+// rest. Otherwise it measures what the pods have cost, and kills the server and starts it again.
 package main
 
 import (
@@ -23,16 +23,17 @@ import (
 
 // options say what is measured.
 type options struct {
-	bin    string // where the components of Kubernetes are
-	server string // the storage server's program
-	dir    string // an empty directory
-	nodes  int
-	pods   int
-	settle time.Duration // between the start, or the last pod, and the measurement
-	idle   time.Duration // how long a control plane without nodes is watched
+	bin     string // where the components of Kubernetes are
+	server  string // the storage server's program
+	dir     string // an empty directory
+	nodes   int
+	pods    int
+	settle  time.Duration // between the start, or the last pod, and the measurement
+	idle    time.Duration // how long the control plane is measured at rest; 0: the creation of the pods is measured
+	compact time.Duration // between two compactions; 0: kube-apiserver's default
 }
 
-// figures are what is found, by the names that the benchmark has for them.
+// figures are what is found, by name. The benchmark puts the load's name in front.
 type figures map[string]float64
 
 func main() {
@@ -43,7 +44,8 @@ func main() {
 	flag.IntVar(&o.nodes, "nodes", 0, "the number of nodes")
 	flag.IntVar(&o.pods, "pods", 0, "the number of pods")
 	flag.DurationVar(&o.settle, "settle", 30*time.Second, "the pause before the measurement")
-	flag.DurationVar(&o.idle, "idle", time.Minute, "how long a control plane without nodes is watched")
+	flag.DurationVar(&o.idle, "idle", 0, "how long the control plane is measured at rest; 0 measures the creation of the pods")
+	flag.DurationVar(&o.compact, "compact", 0, "the time between two compactions; 0 is kube-apiserver's default")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -68,17 +70,13 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	defer server.Kill()
-	c, err := cluster.Start(ctx, cluster.Options{BinDir: o.bin, Dir: o.dir, StorageEndpoint: server.Endpoint(), Rate: rate})
+	c, err := cluster.Start(ctx, cluster.Options{BinDir: o.bin, Dir: o.dir, StorageEndpoint: server.Endpoint(), Rate: rate, CompactionInterval: o.compact})
 	if err != nil {
 		return err
 	}
 	defer c.Stop()
 	if err := c.StartControllers(); err != nil {
 		return err
-	}
-	measure := idle
-	if o.nodes > 0 {
-		measure = busy
 	}
 	found, err := measure(ctx, o, c, server)
 	if err != nil {
@@ -87,16 +85,29 @@ func run(ctx context.Context, o options) error {
 	return json.NewEncoder(os.Stdout).Encode(found)
 }
 
-// idle measures what a control plane without nodes costs.
-func idle(ctx context.Context, o options, _ *cluster.Cluster, server *storage.Server) (figures, error) {
+// measure creates the nodes and pods, lets the control plane settle, and returns the figures.
+func measure(ctx context.Context, o options, c *cluster.Cluster, server *storage.Server) (figures, error) {
+	if o.nodes > 0 {
+		if err := fill(ctx, c, o.nodes, o.pods); err != nil {
+			return nil, err
+		}
+	}
 	if err := sleep(ctx, o.settle); err != nil {
 		return nil, err
 	}
+	if o.idle > 0 {
+		return idle(ctx, o.idle, server)
+	}
+	return busy(ctx, server)
+}
+
+// idle measures what the control plane costs during d.
+func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures, error) {
 	before, err := process.Used(server.PID())
 	if err != nil {
 		return nil, err
 	}
-	if err := sleep(ctx, o.idle); err != nil {
+	if err := sleep(ctx, d); err != nil {
 		return nil, err
 	}
 	after, err := process.Used(server.PID())
@@ -105,20 +116,14 @@ func idle(ctx context.Context, o options, _ *cluster.Cluster, server *storage.Se
 	}
 	memory, err := process.ResidentBytes(server.PID())
 	return figures{
-		"kube-idle.written": float64(after.Written - before.Written),
-		"kube-idle.cpu":     (after.CPU - before.CPU).Seconds(),
-		"kube-idle.memory":  float64(memory),
+		"written": float64(after.Written - before.Written),
+		"cpu":     (after.CPU - before.CPU).Seconds(),
+		"memory":  float64(memory),
 	}, err
 }
 
-// busy fills the nodes with pods, and measures what that has cost. Then it kills the server.
-func busy(ctx context.Context, o options, c *cluster.Cluster, server *storage.Server) (figures, error) {
-	if err := fill(ctx, c, o.nodes, o.pods); err != nil {
-		return nil, err
-	}
-	if err := sleep(ctx, o.settle); err != nil {
-		return nil, err
-	}
+// busy measures what the control plane has cost since the start. Then it kills the server.
+func busy(ctx context.Context, server *storage.Server) (figures, error) {
 	used, err := process.Used(server.PID())
 	if err != nil {
 		return nil, err
@@ -134,11 +139,11 @@ func busy(ctx context.Context, o options, c *cluster.Cluster, server *storage.Se
 	}
 	gap, err := firstWrite(ctx, server)
 	return figures{
-		"kube-pods.memory":  float64(memory),
-		"kube-pods.cpu":     used.CPU.Seconds(),
-		"kube-pods.written": float64(used.Written),
-		"kube-pods.size":    float64(size),
-		"kube-pods.restart": gap.Seconds(),
+		"memory":  float64(memory),
+		"cpu":     used.CPU.Seconds(),
+		"written": float64(used.Written),
+		"size":    float64(size),
+		"restart": gap.Seconds(),
 	}, err
 }
 
