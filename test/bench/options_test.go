@@ -13,9 +13,9 @@ func TestParse(t *testing.T) {
 	if err != nil || !o.whole || len(o.tables) != 6 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
-		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 2 ||
-		len(o.tables[3].Loads) != len(load.Large()) || len(o.tables[3].Servers) != 2 ||
-		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 2 ||
+		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 3 ||
+		len(o.tables[3].Loads) != len(load.Large()) || len(o.tables[3].Servers) != 3 ||
+		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 3 ||
 		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 4 {
 		t.Errorf("without flags: %+v, %v, want everything", o, err)
 	}
@@ -31,7 +31,7 @@ func TestParse(t *testing.T) {
 		{[]string{"-only=list,create-1", "-servers=null,etcd"}, "sqlite: create-1 list on etcd null; disk: create-1 on etcd null;"},
 		{[]string{"-only=list"}, "sqlite: list on etcd kine-full kine keelson null; postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
 		{[]string{"-only=list", "-table=postgres"}, "postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
-		{[]string{"-only=failover"}, "raft: failover on etcd-raft keelson-raft;"},
+		{[]string{"-only=failover"}, "raft: failover on etcd-raft before-raft keelson-raft;"},
 		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft; disk: create-1 on etcd;"},
 		{[]string{"-only=list", "-servers=etcd,keelson-postgres"}, "sqlite: list on etcd; postgres: list on keelson-postgres;"},
 	} {

@@ -4,11 +4,14 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/keelson-io/keelson/test/bench/server"
 )
 
 // Raft lists the loads for clusters of several members.
 func Raft() []Load {
 	const minute = time.Minute
+	long := map[string]string{server.BeforeRaft: "takes minutes, and no floor needs it"}
 	return []Load{
 		{Name: "create-100", Timeout: minute, run: create("create-100", 100, atLeader), Measures: []Measure{
 			{"create-100.rate", "create, 100 clients of the leader", PerSecond},
@@ -39,11 +42,11 @@ func Raft() []Load {
 			{"watch-10.events", "update at the leader, 10 watchers at a follower of the prefix with prev_kv: events delivered", PerSecond},
 			{"watch-10.writes", "", PerSecond},
 		}},
-		{Name: "failover", Timeout: 5 * minute, run: failover, Measures: []Measure{
+		{Name: "failover", Timeout: 5 * minute, run: failover, Without: long, Measures: []Measure{
 			{"failover.gap", "time without writes after kill -9 of the leader, median of 10 kills", Seconds},
 			{"failover.longest", "", Seconds},
 		}},
-		{Name: "memory", Timeout: 20 * minute, run: memoryOfMembers, Measures: []Measure{
+		{Name: "memory", Timeout: 20 * minute, run: memoryOfMembers, Without: long, Measures: []Measure{
 			{"memory.10k-largest", "resident memory after 10,000 creates, the largest member", Bytes},
 			{"memory.10k-mean", "the same, mean of the members", Bytes},
 			{"memory.1m-largest", "resident memory after 1,000,000 updates of these keys, the largest member", Bytes},

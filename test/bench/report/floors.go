@@ -84,7 +84,13 @@ func largeFloors() []Floor {
 	for _, measure := range []string{"large.memory", "large.serving", "large.restarted", "large.defrag", "large.snapshot"} {
 		floors = append(floors, Floor{Measure: measure, Of: server.Keelson, Against: server.Etcd, Factor: 1})
 	}
-	return floors
+	return append(floors,
+		Floor{Measure: "large.compact", Of: server.Keelson, Factor: 0.1},
+		Floor{Measure: "large.defrag", Of: server.Keelson, Factor: 0.1},
+		Floor{Measure: "large.snapshot", Of: server.Keelson, Factor: 0.1},
+		Floor{Measure: "large.defrag-takes", Of: server.Keelson, Factor: 54},
+		Floor{Measure: "large.snapshot-takes", Of: server.Keelson, Factor: 25},
+	)
 }
 
 // kubeFloors are those of Keelson under a control plane.
@@ -95,7 +101,13 @@ func kubeFloors() []Floor {
 			floors = append(floors, Floor{Measure: m.ID, Of: server.Keelson, Against: server.Etcd, Factor: 1})
 		}
 	}
-	return floors
+	return append(floors,
+		Floor{Measure: "kube-compacted-pods.written", Of: server.Keelson, Factor: 180e6},
+		Floor{Measure: "kube-compacted-idle.written", Of: server.Keelson, Factor: 35e6},
+		Floor{Measure: "kube-idle.memory", Of: server.Keelson, Against: server.Before, Factor: 1},
+		Floor{Measure: "kube-idle.cpu", Of: server.Keelson, Factor: 0.28},
+		Floor{Measure: "kube-idle.written", Of: server.Keelson, Factor: 0.4e6},
+	)
 }
 
 // postgresFloors are those of Keelson on Postgres.
@@ -120,7 +132,7 @@ func raftFloors() []Floor {
 	floors := []Floor{
 		{Measure: "create-100.rate", Factor: 1.4},
 		{Measure: "create-100-all.rate", Factor: 1.2},
-		{Measure: "create-1.rate", Factor: 1},
+		{Measure: "create-1.rate", Factor: 1.1},
 		{Measure: "get-100.rate", Factor: 1.3},
 		{Measure: "get-100-follower.rate", Factor: 1.3},
 		{Measure: "get-100-serializable.rate", Factor: 1.3},

@@ -22,6 +22,7 @@ const (
 
 	EtcdRaft    = "etcd-raft"
 	KeelsonRaft = "keelson-raft"
+	BeforeRaft  = "before-raft"
 )
 
 // released is the commit of the released version. It must equal RELEASED in the Makefile, which builds it.
@@ -97,18 +98,18 @@ func etcdArgs(p ports, o Options) []string {
 // LargeSpecs lists the servers for a store of several gigabytes, which is more than the default quota allows.
 func LargeSpecs(bin string) []Spec {
 	args := func(p ports, o Options) []string { return append(etcdArgs(p, o), "--quota-backend-bytes=17179869184") }
-	return []Spec{
+	return withReleased(Before, []Spec{
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: args},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: args},
-	}
+	})
 }
 
 // KubeSpecs lists the servers that serve a control plane. The benchmark of test/kube starts them.
 func KubeSpecs(bin string) []Spec {
-	return []Spec{
+	return withReleased(Before, []Spec{
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd")},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson")},
-	}
+	})
 }
 
 // kineArgs leave kine's storage at its default: SQLite in ./db/state.db with _synchronous=NORMAL.
@@ -167,8 +168,8 @@ const members = 3
 // RaftSpecs lists the servers that keep their data in a cluster of three members, in the order in which tables show them.
 func RaftSpecs(bin string) []Spec {
 	etcd, keelson := filepath.Join(bin, "etcd"), filepath.Join(bin, "keelson")
-	return []Spec{
+	return withReleased(BeforeRaft, []Spec{
 		{Name: EtcdRaft, Title: "etcd 3.7.4", Binary: etcd, Pprof: "--enable-pprof", Raft: true, Processes: members, args: etcdArgs},
 		{Name: KeelsonRaft, Title: "Keelson", Binary: keelson, Pprof: "--enable-pprof", Raft: true, Processes: members, args: etcdArgs},
-	}
+	})
 }
