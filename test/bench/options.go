@@ -21,7 +21,7 @@ const fullRounds = 3
 
 // options are the command line.
 type options struct {
-	// root is the repository: binaries are in .build/bin below it, results go to .build/bench, the table to docs/benchmarks.md.
+	// root is the repository: binaries are in .build/bin below it, results go to .build/bench, each table to its page.
 	root string
 	// rounds is how often each load runs on each server.
 	rounds int
@@ -37,8 +37,8 @@ type options struct {
 	whole bool
 }
 
-// readme is where the table goes.
-func (o options) page() string { return filepath.Join(o.root, "docs", "benchmarks.md") }
+// page returns the path of the table's page.
+func (o options) page(t report.Table) string { return filepath.Join(o.root, t.Page) }
 
 func parse(args []string) (options, error) {
 	var o options

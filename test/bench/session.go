@@ -39,7 +39,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 		}
 	}
 	if opts.whole {
-		if err := table.CheckPage(opts.page()); err != nil {
+		if err := table.CheckPage(opts.page(table)); err != nil {
 			return nil, err
 		}
 	}
@@ -183,5 +183,5 @@ func (s *session) finish() error {
 		s.log.Info("the page keeps its table: this was not a whole run")
 		return nil
 	}
-	return s.table.WritePage(s.opts.page(), table)
+	return s.table.WritePage(s.opts.page(s.table), table)
 }

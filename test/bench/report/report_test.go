@@ -298,6 +298,14 @@ func TestPage(t *testing.T) {
 	}
 }
 
+func TestEachTableHasAPlaceOnItsPage(t *testing.T) {
+	for _, table := range Tables("", "") {
+		if err := table.CheckPage(filepath.Join("../../..", table.Page)); err != nil {
+			t.Errorf("%s: %v", table.Name, err)
+		}
+	}
+}
+
 func TestFailedRoundsAreNullInJSON(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "results.json")
 	if err := results(t).WriteJSON(path); err != nil {

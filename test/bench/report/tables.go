@@ -17,10 +17,19 @@ const (
 	Disk     = "disk"
 )
 
+// The pages that show the tables.
+const (
+	singlePage   = "docs/benchmarks.md"
+	clustersPage = "docs/benchmarks-clusters.md"
+	scalePage    = "docs/benchmarks-scale.md"
+)
+
 // Table says what one of the tables compares.
 type Table struct {
 	// Name is the table's name on the command line.
 	Name string
+	// Page is the file that shows the table, relative to the repository's root.
+	Page string
 	// Marker names the lines of the page between which it stands: <!-- Marker:begin --> and <!-- Marker:end -->.
 	Marker string
 	// Servers are its columns and Loads its rows, in the order in which they are run and shown.
@@ -38,31 +47,31 @@ type Table struct {
 func Tables(bin, self string) []Table {
 	return []Table{
 		{
-			Name: SQLite, Marker: "bench", Servers: server.Specs(bin, self), Loads: load.All(), Floors: sqliteFloors(),
+			Name: SQLite, Page: singlePage, Marker: "bench", Servers: server.Specs(bin, self), Loads: load.All(), Floors: sqliteFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 		},
 		{
-			Name: Postgres, Marker: "bench-postgres", Servers: server.PostgresSpecs(bin), Loads: load.Postgres(), Floors: postgresFloors(),
+			Name: Postgres, Page: clustersPage, Marker: "bench-postgres", Servers: server.PostgresSpecs(bin), Loads: load.Postgres(), Floors: postgresFloors(),
 			Ours: server.KeelsonPostgres, Reference: server.KinePostgres,
 			Note: " With two servers, each has half of the clients. In the test of updates, one server has all writers, and the other has all watchers. By default, kine has no limit of connections. The second column limits it to 120, which is about the best value for it.",
 		},
 		{
-			Name: Raft, Marker: "bench-raft", Servers: server.RaftSpecs(bin), Loads: load.Raft(), Floors: raftFloors(),
+			Name: Raft, Page: clustersPage, Marker: "bench-raft", Servers: server.RaftSpecs(bin), Loads: load.Raft(), Floors: raftFloors(),
 			Ours: server.KeelsonRaft, Reference: server.EtcdRaft,
 			Note: " Each is a cluster of three members on this machine, at its defaults. If the leader changes during a run, the run is repeated. The test that kills the leader is the exception.",
 		},
 		{
-			Name: Large, Marker: "bench-large", Servers: server.LargeSpecs(bin), Loads: load.Large(), Floors: largeFloors(),
+			Name: Large, Page: scalePage, Marker: "bench-large", Servers: server.LargeSpecs(bin), Loads: load.Large(), Floors: largeFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The store has 300,000 objects of 10 kB, each overwritten once. One client puts a small value every 5 ms, and the longest put counts.",
 		},
 		{
-			Name: Kube, Marker: "bench-kube", Servers: server.KubeSpecs(bin), Loads: load.Kube(filepath.Join(bin, "kube-bench")), Floors: kubeFloors(),
+			Name: Kube, Page: scalePage, Marker: "bench-kube", Servers: server.KubeSpecs(bin), Loads: load.Kube(filepath.Join(bin, "kube-bench")), Floors: kubeFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The control plane is kube-apiserver, kube-controller-manager and kube-scheduler; kwok plays the nodes. Each component may send 500 requests a second.",
 		},
 		{
-			Name: Disk, Marker: "bench-disk", Servers: server.DiskSpecs(bin, self), Loads: load.WayToDisk(), Floors: diskFloors(),
+			Name: Disk, Page: singlePage, Marker: "bench-disk", Servers: server.DiskSpecs(bin, self), Loads: load.WayToDisk(), Floors: diskFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " Bytes are counted until the server has stopped, so they include deferred writes. At 20 puts a second, the bytes of a stop without puts are subtracted.",
 		},
