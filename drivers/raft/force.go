@@ -34,13 +34,18 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	if err := l.replay(ctx, &l.known, func() bool { return true }); err != nil {
 		return err
 	}
+	if err := l.saveAll(ctx); err != nil { // the new Raft log has none of the entries (R2)
+		return err
+	}
 	hs, _, err := l.wal.InitialState()
 	if err != nil {
 		return err
 	}
 	end, hash := l.tail.ends()
 	l.logger.Warn("this member becomes the only member of its cluster", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
-	at := entryID{max(l.known.last.index, 1), max(l.known.last.term, hs.GetTerm()) + 1}
+	_, mark := l.fileEnd()
+	inFile, _ := decodeMark(mark) // it may be ahead, and a start skips all entries up to it
+	at := entryID{max(l.known.last.index, inFile.index, 1), max(l.known.last.term, inFile.term, hs.GetTerm()) + 1}
 	if err := l.wal.Close(); err != nil {
 		return err
 	}
