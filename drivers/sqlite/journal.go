@@ -28,6 +28,9 @@ type journal struct {
 	nonce   uint32          // begins each checksum
 	pages   map[uint32]bool // that it has, or that nobody needs
 	headers []segment       // not known to be on disk
+	// stamp is the database's old stamp, plus one for each segment. Once it was used for the header, another attempt needs a new segment.
+	stamp     uint32
+	stampUsed bool
 }
 
 type segment struct {
@@ -43,13 +46,13 @@ const (
 	ioBytes = 64 << 10
 )
 
-// begin makes the file, for a database of so many pages, some of which are unneeded.
-func (j *journal) begin(origin uint32, unneeded map[uint32]bool) error {
+// begin makes the file, for a database with this stamp and so many pages. Some of them are unneeded.
+func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	f, err := j.disk.create(j.path)
 	if err != nil {
 		return err
 	}
-	*j = journal{disk: j.disk, path: j.path, pageSize: j.pageSize, file: f, origin: origin, nonce: rand.Uint32(), pages: unneeded}
+	*j = journal{disk: j.disk, path: j.path, pageSize: j.pageSize, file: f, stamp: stamp, origin: origin, nonce: rand.Uint32(), pages: unneeded}
 	return nil
 }
 
@@ -61,7 +64,7 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 			missing = append(missing, p)
 		}
 	}
-	if len(missing) > 0 || j.end == 0 {
+	if len(missing) > 0 || j.stampUsed {
 		if err := j.write(db, missing); err != nil {
 			return err
 		}
@@ -120,12 +123,14 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	}
 	// From here on nothing is written over this segment: its header may be on disk even if that fails.
 	j.headers = append(j.headers, segment{at: j.end, pages: uint32(len(pages))})
-	j.end = (end + journalSector - 1) / journalSector * journalSector
+	j.end, j.stamp, j.stampUsed = wholeSectors(end), j.stamp+1, false
 	for _, p := range pages {
 		j.pages[p] = true
 	}
 	return nil
 }
+
+func wholeSectors(n int64) int64 { return (n + journalSector - 1) / journalSector * journalSector }
 
 func (j *journal) header(s segment) []byte {
 	h := make([]byte, 0, journalSector)

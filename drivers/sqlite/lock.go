@@ -63,7 +63,7 @@ func samePath(f *os.File, path string) error {
 		return err
 	}
 	if !os.SameFile(a, b) {
-		return fmt.Errorf("%w: %s was replaced while it was opened", drivers.ErrLocked, path)
+		return fmt.Errorf("%w: %s was replaced while it was open", drivers.ErrLocked, path)
 	}
 	return nil
 }

@@ -61,6 +61,7 @@ type Log struct {
 
 	wake   wake.Signal                              // followers wait for it
 	saving atomic.Pointer[func(took time.Duration)] // see OnSave
+	hold   atomic.Pointer[func() bool]              // see HoldWhile
 
 	closed    chan struct{}
 	closeOnce sync.Once
@@ -135,6 +136,9 @@ func (l *Log) damagedOrForeign(err error) bool {
 
 func (l *Log) open() error {
 	if err := checkHeader(l.file); err != nil {
+		return err
+	}
+	if err := checkStamps(l.file); err != nil {
 		return err
 	}
 	if l.opts.ReadOnly {

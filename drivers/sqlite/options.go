@@ -90,6 +90,9 @@ func (o *Options) followLink() error {
 	return nil
 }
 
+// maxPageSize is SQLite's limit.
+const maxPageSize = 65536
+
 func (o Options) validate() error {
 	if o.Path == "" {
 		return errors.New("the path of the database is missing")
@@ -98,7 +101,7 @@ func (o Options) validate() error {
 		return fmt.Errorf("an option is negative: %d readers, caches of %d and %d bytes, save at %d bytes or after %v",
 			o.Readers, o.WriterCache, o.ReaderCache, o.CheckpointBytes, o.SaveEvery)
 	}
-	if o.PageSize < 512 || o.PageSize > 65536 || o.PageSize&(o.PageSize-1) != 0 {
+	if o.PageSize < 512 || o.PageSize > maxPageSize || o.PageSize&(o.PageSize-1) != 0 {
 		return fmt.Errorf("a page size of %d is not a power of two from 512 to 65536", o.PageSize)
 	}
 	return nil

@@ -47,11 +47,14 @@ func rollBack(o Options) error {
 	l := &Log{opts: o}
 	if l.file, err = lockFile(o.Path, false); err == nil {
 		if err = checkHeader(l.file); err == nil {
+			err = checkStamps(l.file)
+		}
+		if err == nil {
 			err = l.recoverFiles()
 		}
 		err = errors.Join(err, l.file.Close())
 	}
-	if err = classify(err); err != nil && !errors.Is(err, drivers.ErrLocked) {
+	if err = classify(err); err != nil && !errors.Is(err, drivers.ErrLocked) && !errors.Is(err, errMixed) {
 		err = fmt.Errorf("%w: writing the file was broken off, and its -journal has to be rolled back: start the server once, or copy both files to a directory that you can write: %w", drivers.ErrReadOnly, err)
 	}
 	return err

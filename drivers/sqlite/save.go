@@ -21,6 +21,7 @@ type saver struct {
 	log      *Log
 	pageSize int64
 	file     diskFile // the database
+	length   uint32   // the pages before its trailer; the last ones may be unused
 	journal  journal
 
 	// saved is the log's state that the file has for certain.
@@ -57,6 +58,11 @@ func newSaver(l *Log) (*saver, error) {
 	if err != nil {
 		return nil, err
 	}
+	info, err := l.file.Stat()
+	if err != nil {
+		return nil, err
+	}
+	s.length = uint32((info.Size() - trailerBytes + s.pageSize - 1) / s.pageSize)
 	// Where no file can be made there is nothing to be saved.
 	f, err := s.journal.disk.create(s.journal.path)
 	if err != nil {
@@ -69,12 +75,31 @@ func newSaver(l *Log) (*saver, error) {
 func (l *Log) OnSave(fn func(took time.Duration)) { l.saving.Store(&fn) }
 
 // Save brings everything that was committed before the call to the disk. A check of the pages that is under way ends with an error.
-func (l *Log) Save(ctx context.Context) error {
+func (l *Log) Save(ctx context.Context) error { return l.save(ctx, never) }
+
+// HoldWhile has a Lazy log leave its files as they are while held returns true, so that another program can copy them. Changes wait in memory, up to 16 times
+// CheckpointBytes. Save, Defragment and Close write all the same.
+func (l *Log) HoldWhile(held func() bool) { l.hold.Store(&held) }
+
+// SaveUnlessHeld is Save, but leaves the work to Run while the files are held.
+func (l *Log) SaveUnlessHeld(ctx context.Context) error { return l.save(ctx, l.held) }
+
+func (l *Log) held() bool {
+	held := l.hold.Load()
+	return held != nil && (*held)()
+}
+
+func never() bool { return false }
+
+// errHeld breaks off a save. The files stay as after a save that failed.
+var errHeld = errors.New("another program copies the database")
+
+func (l *Log) save(ctx context.Context, held func() bool) error {
 	if err := l.lockWriter(ctx); err != nil {
 		return fmt.Errorf("save: %w", err)
 	}
 	defer l.unlockWriter()
-	if err := l.saver.save(); err != nil {
+	if err := l.saver.saveUnless(held); err != nil {
 		return fmt.Errorf("save: %w", classify(err))
 	}
 	return nil
@@ -90,14 +115,23 @@ func (l *Log) Saved() (drivers.End, Mark) {
 }
 
 // save brings everything that is committed to the disk. DESIGN.md, "A save", has the proof.
-func (s *saver) save() error {
+func (s *saver) save() error { return s.saveUnless(never) }
+
+// saveUnless is save, but stops without an error as soon as the files are held.
+func (s *saver) saveUnless(held func() bool) error {
+	if held() {
+		return nil
+	}
 	p, err := s.log.writer.askWAL(s.log.writer.frames)
 	if err == nil && p.left() > 0 {
 		s.endCheck()
 		defer func() { <-s.log.checking }()
 		var size uint32
 		start := time.Now()
-		if size, err = s.write(p); err == nil {
+		if size, err = s.write(p, held); errors.Is(err, errHeld) {
+			return nil
+		}
+		if err == nil {
 			s.saved.Store(s.log.state.Load())
 			if told := s.log.saving.Load(); told != nil {
 				(*told)(time.Since(start))
@@ -114,7 +148,11 @@ func (s *saver) save() error {
 }
 
 // write writes to the disk what is not there yet, and returns how many pages the database has then.
-func (s *saver) write(p progress) (size uint32, err error) {
+func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
+	// The journal must not get beside another file, such as a backup that was put back while this server runs.
+	if err := samePath(s.log.file, s.log.opts.Path); err != nil {
+		return 0, err
+	}
 	// Whoever reads from here on finds the pages that are written in the write-ahead log.
 	s.log.gate.Lock()
 	//lint:ignore SA2001 there is nothing to do but to wait for those who read
@@ -124,6 +162,9 @@ func (s *saver) write(p progress) (size uint32, err error) {
 		return 0, err
 	}
 	numbers := slices.Sorted(maps.Keys(frames))
+	if _, changed := frames[1]; !changed {
+		numbers = slices.Insert(numbers, 0, 1) // for the stamp
+	}
 	if s.journal.file == nil {
 		if err := s.beginJournal(frames); err != nil {
 			return 0, err
@@ -132,11 +173,23 @@ func (s *saver) write(p progress) (size uint32, err error) {
 	if err := s.journal.add(s.file, numbers); err != nil {
 		return 0, fmt.Errorf("write the journal: %w", err)
 	}
-	if err := s.copyPages(numbers, frames); err != nil {
+	if held() {
+		return 0, errHeld
+	}
+	if err := s.stampEnd(size); err != nil {
+		return 0, err
+	}
+	if err := s.copyPages(numbers[1:], frames); err != nil {
+		return 0, err
+	}
+	if err := s.stampHeader(frames); err != nil {
 		return 0, err
 	}
 	if err := s.file.Sync(); err != nil {
 		return 0, err
+	}
+	if held() {
+		return 0, errHeld // the copy may have some of these pages, and needs the journal
 	}
 	if err := s.journal.remove(); err != nil {
 		return 0, fmt.Errorf("end the journal: %w", err)
@@ -157,7 +210,7 @@ func (s *saver) endCheck() {
 
 // settle lets the write-ahead log begin anew, now that the file has all of it.
 func (s *saver) settle(size uint32) error {
-	if err := s.file.Truncate(int64(size) * s.pageSize); err != nil {
+	if err := s.shrink(size); err != nil {
 		return err
 	}
 	l := s.log
@@ -183,15 +236,15 @@ func (s *saver) beginJournal(frames map[uint32]int64) error {
 		return err
 	}
 	// By the header: the file may be longer.
-	origin := binary.BigEndian.Uint32(header[28:])
-	if origin == 0 || string(header[24:28]) != string(header[92:96]) {
+	stamp, origin := binary.BigEndian.Uint32(header[counterAt:]), binary.BigEndian.Uint32(header[pagesAt:])
+	if origin == 0 || stamp != binary.BigEndian.Uint32(header[validForAt:]) {
 		return fmt.Errorf("%w: its header does not say how many pages it has", drivers.ErrCorrupt)
 	}
 	unneeded, err := s.freeLeaves(binary.BigEndian.Uint32(header[32:]), frames)
 	if err != nil {
 		return err
 	}
-	return s.journal.begin(origin, unneeded)
+	return s.journal.begin(stamp, origin, unneeded)
 }
 
 // freeLeaves returns free pages of the database on disk whose content nobody needs: the leaves of its list of free pages. A page is taken from the
@@ -276,7 +329,7 @@ func (s *saver) grew() {
 	}
 	if size >= max(limit, s.retryAt.Load()) {
 		// Run is not running, or cannot keep up: writers must wait.
-		_ = s.save() // reported
+		_ = s.saveUnless(l.held) // reported
 	}
 }
 
@@ -296,6 +349,9 @@ func (s *saver) room() error {
 	}
 	if size < limit {
 		return nil
+	}
+	if s.log.held() && s.retryAt.Load() == 0 {
+		s.log.logger.Warn("too many changes wait in memory, so the database is written while another program reads it: a copy may be unusable", "path", s.log.opts.Path)
 	}
 	if err := s.save(); err != nil {
 		return fmt.Errorf("the write is refused: %d KiB wait in memory and cannot be written to the database: %w", size>>10, classify(err))
@@ -322,7 +378,7 @@ func (s *saver) run(ctx context.Context) error {
 		case <-timer:
 		}
 		timer = nil
-		if len(l.checking) > 0 && s.size.Load() < stopLimit*l.opts.CheckpointBytes || l.Save(ctx) != nil {
+		if len(l.checking) > 0 && s.size.Load() < stopLimit*l.opts.CheckpointBytes || l.SaveUnlessHeld(ctx) != nil || s.size.Load() > 0 {
 			timer = time.After(l.opts.SaveEvery) // failures are reported
 		}
 	}

@@ -60,6 +60,12 @@ func (l *Log) giveBack(ctx context.Context) error {
 		if excess < vacuumBytes {
 			return nil
 		}
+		if l.held() { // the memory is needed for appends
+			if err := rest(ctx, time.Second); err != nil {
+				return err
+			}
+			continue
+		}
 		began := time.Now()
 		if err := l.vacuumSlice(ctx); err != nil {
 			return err

@@ -122,7 +122,7 @@ func TestDefragmentPacksSparsePages(t *testing.T) {
 	if after != inUseAfter || after > before*6/10 || inUseAfter > inUse*8/10 {
 		t.Errorf("%d bytes, %d in use, became %d and %d", before, inUse, after, inUseAfter)
 	}
-	if size := fileSize(t, l.opts.Path); size != after {
+	if size := fileSize(t, l.opts.Path) - trailerBytes; size != after {
 		t.Errorf("the file has %d bytes and should have %d", size, after)
 	}
 }

@@ -1,0 +1,108 @@
+package sqlite
+
+import (
+	"errors"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+)
+
+// copier copies a database piece by piece, and then its journal.
+type copier struct {
+	log   *Log
+	to    string
+	tar   bool // it reads only as much as the file had at first
+	limit int64
+	data  []byte
+
+	begun, read, done bool
+}
+
+func (c *copier) step(t *testing.T) {
+	if !c.begun {
+		if c.begun, c.limit = true, math.MaxInt64; c.tar {
+			c.limit = fileSize(t, c.log.opts.Path)
+		}
+	}
+	switch at := int64(len(c.data)); {
+	case c.done:
+	case !c.read:
+		piece := make([]byte, 64<<10)
+		n, _ := c.log.file.ReadAt(piece[:min(int64(len(piece)), c.limit-at)], at)
+		c.data, c.read = append(c.data, piece[:n]...), n < len(piece)
+	default:
+		c.done = true
+		if err := os.WriteFile(c.to, c.data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(c.log.opts.Path + "-journal"); !errors.Is(err, fs.ErrNotExist) {
+			copyFiles(t, c.log.opts.Path, c.to, "-journal")
+		}
+	}
+}
+
+// copyDuringSaves copies a log in steps between the disk operations of saves. It returns nil if the copy opens as a state that the log has had.
+func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ error) {
+	h := &interloper{Disk: new(faultfs.Disk), look: func(faultfs.Op) {}}
+	w := newWork(t, h.Disk, h, seed, true)
+	defer w.finish()
+	c := &copier{log: w.log, to: filepath.Join(t.TempDir(), "log.db"), tar: seed%4 < 2}
+	w.log.HoldWhile(func() bool { return hold && c.begun && !c.done })
+	var states []*ledger
+	round := func() {
+		for _, change := range []func(){w.append, w.append, w.scrub} {
+			change()
+			states = append(states, w.ledger.clone())
+		}
+		if err := errors.Join(w.log.vacuumSlice(t.Context()), w.log.SaveUnlessHeld(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 6 {
+		round()
+	}
+	wait, pace := w.rand.IntN(40), 1+w.rand.IntN(8)
+	h.look = func(faultfs.Op) {
+		if wait--; wait < 0 && w.rand.IntN(pace) == 0 {
+			c.step(t)
+		}
+	}
+	for !c.done {
+		if round(); c.begun {
+			c.step(t)
+			c.step(t)
+		}
+	}
+	l, err := Open(t.Context(), Options{Path: c.to})
+	if err != nil {
+		return errors.Is(err, drivers.ErrCorrupt), err
+	}
+	return false, errors.Join(l.Close(), compareFiles(t, c.to, states...))
+}
+
+func TestHeldCopiesOpen(t *testing.T) {
+	for seed := range uint64(60) {
+		if _, err := copyDuringSaves(t, seed, true); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+	}
+}
+
+func TestMixedCopiesAreRefused(t *testing.T) {
+	refusals := 0
+	for seed := range uint64(60) {
+		if refused, err := copyDuringSaves(t, seed, false); refused {
+			refusals++
+		} else if err != nil {
+			t.Errorf("seed %d: the copy opens, and is wrong: %v", seed, err)
+		}
+	}
+	if refusals == 0 {
+		t.Error("no copy was mixed")
+	}
+}
