@@ -421,6 +421,8 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 		return errors.Join(fmt.Errorf("%w: the copy ends at %d, before %d", drivers.ErrCorrupt, end.Position, stood.Position), file.Close())
 	}
 	file.OnSave(l.opts.Flushed)
+	file.HoldWhile(l.held)
+	l.outsiders.Reset() // this server opened the file itself
 	l.file, l.swapped = file, false
 	l.fileCtx, l.fileEnds = context.WithCancel(l.ctx)
 	l.epoch.Add(1)

@@ -36,19 +36,18 @@ const (
 // flusher writes the tail to the file until ctx ends, and then what is left.
 func (l *Log) flusher(ctx context.Context, n *node) error {
 	for {
-		moved := l.tail.moved.Next()
 		failing := l.database.failure.Load() != nil // then there is something to save, whatever waits
-		if l.tail.pending() == 0 && !failing {
-			select {
-			case <-moved:
-			case <-ctx.Done():
-				return nil
-			}
+		why := urgent
+		if !failing {
+			why = l.gather(ctx)
 		}
-		whole := !failing && l.gather(ctx)
 		err := l.flush(context.WithoutCancel(ctx))
-		if err == nil && !whole {
+		switch {
+		case err != nil, why == full:
+		case why == urgent:
 			err = l.save(context.WithoutCancel(ctx))
+		default:
+			err = l.briefly(func(f *sqlite.Log) error { return f.SaveUnlessHeld(context.WithoutCancel(ctx)) })
 		}
 		l.noted(&l.database, err)
 		switch {
@@ -68,23 +67,34 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 	}
 }
 
-// gather waits for more batches, and reports whether flushBytes have come together. False means that the time is up, or that somebody is in a hurry.
-func (l *Log) gather(ctx context.Context) bool {
-	timer := time.NewTimer(flushDelay)
-	defer timer.Stop()
+// occasion is why the tail goes to the database.
+type occasion int
+
+const (
+	full   occasion = iota // flushBytes have come together
+	late                   // flushDelay has passed
+	urgent                 // somebody needs the database on disk
+)
+
+// gather waits for an occasion.
+func (l *Log) gather(ctx context.Context) occasion {
+	var delay <-chan time.Time
 	for {
-		moved := l.tail.moved.Next()
-		if l.tail.pending() >= flushBytes {
-			return true
+		filled := l.tail.filled.Next()
+		switch pending := l.tail.pending(); {
+		case pending >= flushBytes:
+			return full
+		case pending > 0 && delay == nil:
+			delay = time.After(flushDelay)
 		}
 		select {
-		case <-moved:
+		case <-filled:
+		case <-delay:
+			return late
 		case <-l.hurry:
-			return false
-		case <-timer.C:
-			return false
+			return urgent
 		case <-ctx.Done():
-			return false
+			return urgent
 		}
 	}
 }
@@ -197,6 +207,9 @@ func (l *Log) cutWAL(n *node) {
 
 // cut sets the marker anew, and has the Raft log before it go, but for what is kept for others.
 func (n *node) cut() {
+	if size, err := n.wal.Size(); err == nil && size < 2*walBytes && n.log.held() {
+		return
+	}
 	index, err := n.mark()
 	if err == nil && index > 0 {
 		// etcd's words, which people look for.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
+	"github.com/keelson-io/keelson/drivers/raft/internal/copywatch"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
@@ -63,6 +64,10 @@ type Log struct {
 	copies     copies
 	forced     bool        // ForceNew or ForceAnew was done since Open; only before Start
 	unbegun    atomic.Bool // set by Start, before the network is asked for
+
+	// outsiders are programs that copy the data directory, and holding is the last answer of held.
+	outsiders copywatch.Watcher
+	holding   atomic.Bool
 
 	background sync.WaitGroup
 	ctx        context.Context // ends with Close
@@ -505,6 +510,7 @@ func (l *Log) Reading() (n int) {
 
 // Check implements drivers.Checker.
 func (l *Log) Check(ctx context.Context, report func(string)) error {
+	defer l.outsiders.Reset() // the check opens the database once more
 	return l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Check(ctx, report) })
 }
 

@@ -78,6 +78,7 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 		return nil, err
 	}
 	l.file.OnSave(l.opts.Flushed)
+	l.file.HoldWhile(l.held)
 	l.fileCtx, l.fileEnds = context.WithCancel(l.ctx)
 	if !o.Database.ReadOnly {
 		l.removeCopy() // of before, if it was killed or stopped then
@@ -96,7 +97,9 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 }
 
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
-	if l.wal, err = wal.Open(l.opts.wal()); err != nil {
+	o := l.opts.wal()
+	o.Held = l.held
+	if l.wal, err = wal.Open(o); err != nil {
 		return fmt.Errorf("open the Raft log: %w", err)
 	}
 	l.identity.Store(new(l.wal.Identity()))
@@ -198,6 +201,7 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 
 // launch begins to take part.
 func (l *Log) launch(n *node) {
+	l.watchCopies()
 	// The loop ends first, so that what it has applied goes to the file.
 	flushing, stopFlushing := context.WithCancel(context.WithoutCancel(l.ctx))
 	running, stop := context.WithCancel(l.ctx)
@@ -245,8 +249,9 @@ func (l *Log) Close() error {
 	l.closeOnce.Do(func() {
 		l.stop()
 		l.background.Wait()
+		l.closeErr = l.outsiders.Close()
 		if l.wal != nil {
-			l.closeErr = l.wal.Close()
+			l.closeErr = errors.Join(l.closeErr, l.wal.Close())
 		}
 		l.fileMu.Lock()
 		defer l.fileMu.Unlock()

@@ -45,7 +45,20 @@ func (l *Log) recall(ctx context.Context) (recalled, error) {
 		return recalled{}, err
 	}
 	err = l.replay(ctx, &r, func() bool { return r.last.index < hs.GetCommit() || votesAlone(r.conf, self) })
+	if err == nil && r.diverged == nil && votesAlone(r.conf, self) && l.aheadOf(snap, r.last) {
+		r.diverged = errOldRaftLog
+	}
 	return r, err
+}
+
+var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To go on with the data of the database, start the server once with --force-new-cluster", drivers.ErrCorrupt)
+
+// aheadOf reports whether the database has a batch from after the last entry of a Raft log. Only another member could have sent it.
+func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
+	end, mark := l.file.LastMark()
+	entry, _ := decodeMark(mark)
+	stood, _, err := decodeStand(snap.GetData())
+	return err == nil && end != stood && entry.index > last.index
 }
 
 // replay takes in entries of the Raft log after r.last, each as long as more says so before it.

@@ -46,9 +46,10 @@ type tail struct {
 	// foreign is the end of the last batch that was foreign.
 	foreign drivers.End
 
-	moved wake.Signal // something was added
-	other wake.Signal // something foreign was added, or the whole tail replaced
-	room  wake.Signal // something went to the file
+	moved  wake.Signal // something was added
+	filled wake.Signal // the first batch waits for the file, or flushBytes do
+	other  wake.Signal // something foreign was added, or the whole tail replaced
+	room   wake.Signal // something went to the file
 }
 
 func newTail(end drivers.End, chain uint64) *tail {
@@ -69,8 +70,12 @@ func (t *tail) add(a *applied) {
 	if a.foreign {
 		t.foreign = t.end
 	}
+	filled := t.waiting == a.bytes || t.waiting >= flushBytes
 	t.mu.Unlock()
 	t.moved.All()
+	if filled {
+		t.filled.All()
+	}
 	if a.foreign {
 		t.other.All()
 	}

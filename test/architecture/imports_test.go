@@ -21,7 +21,7 @@ func allowed() map[string][]string {
 		"drivers/sqlite":     {"drivers", "drivers/internal/wake", "drivers/sqlite/internal/memwal", "internal/reminder"},
 		"drivers/drivertest": {"drivers"},
 		"drivers/postgres":   {"drivers", "internal/reminder"},
-		"drivers/raft":       {"drivers", "drivers/internal/wake", "drivers/sqlite", "drivers/raft/internal/wal", "internal/reminder"},
+		"drivers/raft":       {"drivers", "drivers/internal/wake", "drivers/sqlite", "drivers/raft/internal/copywatch", "drivers/raft/internal/wal", "internal/reminder"},
 		"sqllog/mvcc":        {"drivers"},
 		"sqllog":             {"sqllog/mvcc", "drivers", "internal/reminder"},
 		"sqllog/lessor":      {"sqllog/mvcc", "drivers"},

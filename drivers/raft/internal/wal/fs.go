@@ -37,6 +37,8 @@ type file interface {
 	// Allocate makes room for the first size bytes, and the file at least that long.
 	Allocate(size int64) error
 	Size() (int64, error)
+	// Deleted reports whether the file has no name any more.
+	Deleted() bool
 	Close() error
 }
 
@@ -135,6 +137,11 @@ func (f osFile) Size() (int64, error) {
 		return 0, err
 	}
 	return info.Size(), nil
+}
+
+func (f osFile) Deleted() bool {
+	info, err := f.Stat()
+	return err == nil && info.Sys().(*syscall.Stat_t).Nlink == 0
 }
 
 // classify puts the contract's sentinel around an error of the file system's.

@@ -137,6 +137,9 @@ func (w *WAL) Compact(index uint64) error {
 	case index > s.snapIndex():
 		return fmt.Errorf("compact the Raft log to %d, its snapshot is at %d: %w", index, s.snapIndex(), raft.ErrUnavailable)
 	}
+	if err := w.inPlace(); err != nil {
+		return err
+	}
 	// Entries are in segments in the order of their indexes: one that was written anew took those behind it along.
 	m := mark{index: index, term: s.termOf(index), segment: w.current.number}
 	if index < s.last() {

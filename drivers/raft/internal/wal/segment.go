@@ -13,6 +13,7 @@ import (
 const (
 	segmentSuffix = ".seg"
 	tempSuffix    = ".tmp"
+	spareName     = "spare" + segmentSuffix + tempSuffix
 )
 
 // withReserve is the size of a segment with the room behind SegmentBytes that only marks and snapshots may take: so compaction, which makes
@@ -44,6 +45,12 @@ func (s *segment) release() error {
 
 func segmentPath(dir string, number uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%016x%s", number, segmentSuffix))
+}
+
+// IsSegment reports whether a file name is that of a segment, or of the spare one. After Open, the log opens its files only under other names.
+func IsSegment(name string) bool {
+	_, ok := segmentNumber(name)
+	return ok || name == spareName
 }
 
 func segmentNumber(name string) (uint64, bool) {
@@ -92,13 +99,11 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 	path := segmentPath(dir, im.number)
 	temp := path + tempSuffix
 	var f file
-	err := errNoSpare
-	if reuse != "" {
-		temp = reuse
-		f, err = im.overwrite(fsys, dir, reuse)
-	}
-	if errors.Is(err, errNoSpare) {
+	var err error
+	if reuse == "" {
 		f, err = im.write(fsys, temp, allocate)
+	} else if err = fsys.rename(reuse, temp); err == nil {
+		f, err = im.overwrite(fsys, dir, temp)
 	}
 	if err != nil {
 		_ = fsys.remove(temp) // the next one writes over it, Open deletes it
@@ -116,8 +121,6 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 	}
 	return nil, err
 }
-
-var errNoSpare = errors.New("there is no spare file")
 
 // overwrite makes the segment of the file of an earlier one (W11). Its room on the disk is written already, so a sync of what comes into it changes no metadata:
 // on most file systems that costs one write of the disk instead of two or three.

@@ -23,6 +23,8 @@ type Options struct {
 	Synced func(took time.Duration)
 	// Written is told of the bytes of each write to a segment and how long it took, while the log is locked. Default: nobody.
 	Written func(bytes int, took time.Duration)
+	// Held reports whether another program copies the log (W12). It is asked before each write. Default: never.
+	Held func() bool
 	// Logger is told what was found and mended. Default: none.
 	Logger *slog.Logger
 
@@ -38,6 +40,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Synced == nil {
 		o.Synced = func(time.Duration) {}
+	}
+	if o.Held == nil {
+		o.Held = func() bool { return false }
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -74,6 +79,7 @@ type WAL struct {
 	unproven uint32
 	// fresh: the next frame goes into a new segment (W5).
 	fresh   bool
+	trimmed bool // the file of the current segment ends with its last frame (W12)
 	broken  error
 	garbage []uint64 // segments that could not be deleted yet
 	spare   bool     // there is a file for the next segment

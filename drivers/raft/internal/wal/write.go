@@ -30,6 +30,12 @@ func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 		}
 		return im.metas, w.rotate(im)
 	}
+	if !w.trimmed && w.o.Held() {
+		if err := w.current.f.Truncate(w.end); err != nil {
+			return nil, w.settle(fmt.Errorf("trim the Raft log: %w", err))
+		}
+		w.trimmed = true
+	}
 	return w.append(b, sync)
 }
 
@@ -148,8 +154,13 @@ func rewrite(f file, b []byte, off int64) error {
 
 // rotate makes a segment and goes on in it. All that counts of the current one was synced.
 func (w *WAL) rotate(im image) error {
+	if err := w.inPlace(); err != nil {
+		return err
+	}
 	size, reuse := max(w.o.withReserve(), im.born), ""
-	if w.spare && size == w.o.withReserve() {
+	if w.o.Held() {
+		size = im.born
+	} else if w.spare && size == w.o.withReserve() {
 		w.spare, reuse = false, w.sparePath()
 	}
 	s, err := im.make(w.o.fs, w.o.Dir, size, reuse)
@@ -164,11 +175,19 @@ func (w *WAL) rotate(im image) error {
 	w.mu.Lock()
 	w.segments = append(w.segments, s)
 	w.mu.Unlock()
-	w.current, w.fresh = s, false
+	w.current, w.fresh, w.trimmed = s, false, size == im.born
 	w.seq += im.frames
 	w.end = im.born
 	w.unproven = 0
 	w.proven()
+	return nil
+}
+
+// inPlace fails if the log's files were deleted. The directory may hold a backup by now, which must stay as it is.
+func (w *WAL) inPlace() error {
+	if w.current.f.Deleted() {
+		return fmt.Errorf("%s was deleted or replaced while the server runs", w.current.path)
+	}
 	return nil
 }
 
@@ -199,7 +218,7 @@ func (w *WAL) dropBefore(number uint64) {
 }
 
 // sparePath is where the file of an earlier segment waits for its next use. Open deletes it, like all that has no name yet.
-func (w *WAL) sparePath() string { return filepath.Join(w.o.Dir, "spare"+segmentSuffix+tempSuffix) }
+func (w *WAL) sparePath() string { return filepath.Join(w.o.Dir, spareName) }
 
 // collect deletes what can be deleted; the rest the next time, or at Open. One of the reusable segments is kept as a file for
 // a later one.

@@ -1,0 +1,159 @@
+package raft
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// copied returns a copy of a directory. If the server is quiet, that is what a kill leaves.
+func copied(t *testing.T, from string) string {
+	t.Helper()
+	to := t.TempDir()
+	putBack(t, from, to)
+	return to
+}
+
+// putBack replaces a directory by a copy of another one.
+func putBack(t *testing.T, from, to string) {
+	t.Helper()
+	if err := errors.Join(os.RemoveAll(to), os.CopyFS(to, os.DirFS(from))); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// kill closes a member, and leaves its files as they were before that.
+func (c *cluster) kill(id uint64) {
+	c.t.Helper()
+	dir := copied(c.t, c.dirs[id])
+	c.close(id)
+	c.dirs[id] = dir
+}
+
+// forceAndKill forces a new cluster on a member that is closed, and leaves the files as a kill does right afterwards.
+func (c *cluster) forceAndKill(id uint64) {
+	c.t.Helper()
+	l, err := Open(c.t.Context(), c.options(id))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer l.Close()
+	if err := errors.Join(l.ForceNew(c.t.Context(), anyway), l.EndForcing()); err != nil {
+		c.t.Fatal(err)
+	}
+	c.dirs[id] = copied(c.t, c.dirs[id])
+}
+
+func (c *cluster) opensAt(id uint64, want drivers.End) {
+	c.t.Helper()
+	if got := c.open(id).Known().End; got != want {
+		c.t.Fatalf("the log ends at %v, want %v", got, want)
+	}
+}
+
+func TestKillAfterForceNew(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	c.put(10)
+	end := c.put(10) // only in the Raft log
+	c.kill(1)
+	c.forceAndKill(1)
+	c.opensAt(1, end)
+}
+
+// TestOldRaftLog: a single server refuses a Raft log that is older than its database. After ForceNew it loses no new write.
+func TestOldRaftLog(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	c.put(10)
+	old := copied(t, c.options(1).Dir)
+	for range 10 {
+		c.put(10)
+	}
+	c.close(1)
+	putBack(t, old, c.options(1).Dir)
+	l, err := Open(t.Context(), c.options(1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = l.Start(func(Identity) (Network, error) { return nobody{}, nil })
+	if err = errors.Join(err, l.Close()); !errors.Is(err, errOldRaftLog) {
+		t.Fatalf("start: %v", err)
+	}
+	c.forceAndKill(1)
+	c.open(1)
+	end := c.put(10)
+	c.kill(1)
+	c.opensAt(1, end)
+}
+
+// TestHold: while a file is open in another program, the database is not saved, no file vanishes, and the Raft log ends with its last write.
+func TestHold(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	l := c.log(1)
+	write := func() {
+		for range 3 * segmentBytes >> 18 {
+			if err := l.Append(t.Context(), l.Known().End, newBatch(1, 1<<18)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	write()
+	if err := l.saveAll(t.Context()); err != nil || l.held() {
+		t.Fatalf("the server takes its own work for a copy: %v, %v", l.held(), err)
+	}
+	f, err := os.Open(c.options(1).Database.Path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	before, _ := l.saved()
+	c.put(10) // after a cut that was under way
+	names, err := filepath.Glob(filepath.Join(c.options(1).Dir, "*"))
+	if err != nil || len(names) == 0 {
+		t.Fatal(names, err)
+	}
+	size, _ := l.wal.Size()
+	c.put(10)
+	if now, _ := l.wal.Size(); now <= size {
+		t.Errorf("the Raft log has %d bytes after a write, and had %d", now, size)
+	}
+	write()
+	if after, _ := l.saved(); after != before {
+		t.Errorf("the database was saved up to %d", after.Position)
+	}
+	for _, name := range names {
+		if _, err := os.Stat(name); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// TestBackupUnderRunningServer: kubeadm puts a backup in place before it stops the server. The server must leave those files alone.
+func TestBackupUnderRunningServer(t *testing.T) {
+	c := newCluster(t)
+	c.dirs[1] = t.TempDir()
+	l, err := Open(t.Context(), c.options(1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	put := func() error { return l.Append(t.Context(), l.Known().End, newBatch(1, segmentBytes/3)) }
+	if err := put(); err != nil {
+		t.Fatal(err)
+	}
+	putBack(t, copied(t, c.dirs[1]), c.dirs[1])
+	before := files(t, c.dirs[1])
+	if errors.Join(put(), put(), put()) == nil {
+		t.Error("the server goes on writing")
+	}
+	if l.Close() == nil {
+		t.Error("Close does not report the lost writes")
+	}
+	if after := files(t, c.dirs[1]); after != before {
+		t.Errorf("the files were\n%s\nand are\n%s", before, after)
+	}
+}

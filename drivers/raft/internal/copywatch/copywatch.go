@@ -1,0 +1,100 @@
+package copywatch
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// Pause is the longest time between two files of one copy.
+	Pause = 10 * time.Second
+	// Longest is the longest time for one file. A program that keeps a file open for longer is not copying it.
+	Longest = time.Hour
+)
+
+// Watcher watches files for other programs that open them. The zero value watches nothing.
+type Watcher struct {
+	mu      sync.Mutex
+	kernel  *kernel
+	matches map[int32]func(name string) bool // by directory
+	open    map[file]time.Time               // when each was opened
+	closed  time.Time                        // when the last one was closed
+}
+
+// file is a name in a watched directory.
+type file struct {
+	dir  int32
+	name string
+}
+
+// event says that a file was opened or closed.
+type event struct {
+	file
+	opened bool
+}
+
+// Add watches the files of a directory whose names match, also those that are made later.
+func (w *Watcher) Add(dir string, match func(name string) bool) (err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.kernel == nil {
+		if w.kernel, err = newKernel(); err != nil {
+			return err
+		}
+		w.matches, w.open = map[int32]func(string) bool{}, map[file]time.Time{}
+	}
+	id, err := w.kernel.add(dir)
+	if err == nil {
+		w.matches[id] = match
+	}
+	return err
+}
+
+// Active reports whether a copy is under way: a file is open, or was closed less than Pause ago. It costs one system call.
+func (w *Watcher) Active() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.kernel == nil {
+		return false
+	}
+	now := time.Now()
+	w.kernel.drain(func(e event) {
+		_, open := w.open[e.file]
+		switch match := w.matches[e.dir]; {
+		case e.opened && match != nil && match(e.name):
+			w.open[e.file] = now
+		case !e.opened && open:
+			delete(w.open, e.file)
+			w.closed = now
+		}
+	})
+	for f, since := range w.open {
+		if now.Sub(since) >= Longest {
+			delete(w.open, f)
+		}
+	}
+	return len(w.open) > 0 || now.Sub(w.closed) < Pause
+}
+
+// Reset forgets all files that were opened so far.
+func (w *Watcher) Reset() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.kernel != nil {
+		w.kernel.drain(func(event) {})
+	}
+	clear(w.open)
+	w.closed = time.Time{}
+}
+
+// Close stops watching.
+func (w *Watcher) Close() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	k := w.kernel
+	if k == nil {
+		return nil
+	}
+	w.kernel = nil
+	return k.close()
+}

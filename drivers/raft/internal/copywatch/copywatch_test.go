@@ -1,0 +1,56 @@
+package copywatch
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestActive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		var w Watcher
+		open := func(name string) *os.File {
+			f, err := os.Create(filepath.Join(dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { f.Close() })
+			return f
+		}
+		after := func(d time.Duration, want bool, why string) {
+			t.Helper()
+			time.Sleep(d) // on synctest's clock
+			if got := w.Active(); got != want {
+				t.Fatalf("%s: Active is %v", why, got)
+			}
+		}
+		own := open("a")
+		after(0, false, "nothing is watched")
+		if err := w.Add(dir, func(name string) bool { return name != "other" }); err != nil {
+			t.Fatal(err)
+		}
+		defer w.Close()
+		own.Close()
+		open("other")
+		after(0, false, "the owner uses its files")
+
+		a, b := open("a"), open("b")
+		a.Close()
+		after(0, true, "one of two files is open")
+		after(2*Pause, true, "it is still open")
+		b.Close()
+		after(0, true, "it was just closed")
+		after(Pause-1, true, "the next file may come")
+		after(1, false, "the copy is over")
+
+		open("a")
+		after(0, true, "a file is open")
+		after(Longest, false, "it is never closed")
+		open("b")
+		w.Reset()
+		after(0, false, "it was the owner")
+	})
+}

@@ -1,0 +1,47 @@
+package copywatch
+
+import (
+	"encoding/binary"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// kernel is an inotify instance. Libraries deliver its events through a goroutine, which is too late for Active.
+type kernel struct {
+	fd  int
+	buf [4096]byte
+}
+
+func newKernel() (*kernel, error) {
+	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("inotify_init1", err)
+	}
+	return &kernel{fd: fd}, nil
+}
+
+func (k *kernel) add(dir string) (int32, error) {
+	id, err := unix.InotifyAddWatch(k.fd, dir, unix.IN_OPEN|unix.IN_CLOSE)
+	return int32(id), os.NewSyscallError("inotify_add_watch", err)
+}
+
+// drain calls fn for each event that waits.
+func (k *kernel) drain(fn func(event)) {
+	for {
+		n, err := unix.Read(k.fd, k.buf[:])
+		if err != nil || n == 0 {
+			return // EAGAIN: none is left
+		}
+		// An event has four numbers (directory, mask, cookie, length of the name), and the name.
+		for b := k.buf[:n]; len(b) > 0; {
+			dir, mask := binary.NativeEndian.Uint32(b), binary.NativeEndian.Uint32(b[4:])
+			end := unix.SizeofInotifyEvent + binary.NativeEndian.Uint32(b[12:])
+			name := unix.ByteSliceToString(b[unix.SizeofInotifyEvent:end])
+			fn(event{file{int32(dir), name}, mask&unix.IN_OPEN != 0})
+			b = b[end:]
+		}
+	}
+}
+
+func (k *kernel) close() error { return unix.Close(k.fd) }
