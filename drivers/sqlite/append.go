@@ -19,8 +19,21 @@ type writer struct {
 	deleteOne, deleteRange, mark *stmt
 	// rows and pages serve defragmentation.
 	rows, pages *stmt
-	// frames tells the size of the write-ahead log, checkpoint has SQLite copy it.
-	frames, checkpoint *stmt
+	// frames tells the size of the write-ahead log, checkpoint has SQLite copy it, and truncate also frees its memory.
+	frames, checkpoint, truncate *stmt
+
+	cache int64 // the present limit of the page cache, in bytes
+}
+
+// appendCache is enough page cache for appends, which do not return to a full page. Vacuuming needs more: it searches the list of free pages.
+const appendCache = 256 << 10
+
+func (w *writer) limitCache(bytes int64) error {
+	if w.cache == bytes {
+		return nil
+	}
+	w.cache = bytes
+	return w.conn.exec(fmt.Sprintf("PRAGMA cache_size=-%d", bytes/1024))
 }
 
 func (w *writer) prepare() error {
@@ -53,6 +66,9 @@ func (w *writer) prepare() error {
 		return err
 	}
 	if w.checkpoint, err = w.conn.prepare("PRAGMA wal_checkpoint(PASSIVE)", 3); err != nil {
+		return err
+	}
+	if w.truncate, err = w.conn.prepare("PRAGMA wal_checkpoint(TRUNCATE)", 3); err != nil {
 		return err
 	}
 	w.pages, err = w.conn.prepare("SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count", 1)
@@ -112,6 +128,9 @@ func validate(batches []Marked) error {
 }
 
 func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
+	if err := l.writer.limitCache(min(appendCache, l.opts.WriterCache)); err != nil {
+		return err
+	}
 	last, err := l.writer.insert(after.Position, batches)
 	if err != nil {
 		// Before COMMIT nothing can have become durable.

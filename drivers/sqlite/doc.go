@@ -8,7 +8,7 @@
 //	err = l.AppendAll(ctx, end, rows) // visible at once
 //	end, mark := l.Saved()            // up to here the own log may be cut
 //
-// DESIGN.md in this directory has the reasons, the crash cases one by one and the measurements.
+// DESIGN.md has the reasons and the measurements. SAVE.md has the crashes, one by one.
 //
 // # Invariants
 //
@@ -36,6 +36,8 @@
 //
 // S9. No read transaction is held while a callback runs or anything else is
 // waited for, so a save waits for readers only for moments.
+//
+// S10. A save writes its stamp into the trailer before any page, and into the header after all pages.
 //
 // What closes a batch may have a mark beside it (AppendAll, LastMark), which means nothing here. Rows, Copy
 // and Swap are for who keeps equal logs on several servers.

@@ -159,6 +159,7 @@ func (l *Log) open() error {
 	if l.wal, err = memwal.New(); err != nil {
 		return err
 	}
+	l.wal.Prefetch(l.file.Fd())
 	c, err := connect(connOptions{path: l.opts.Path, cache: l.opts.WriterCache, vfs: l.memvfs, wal: l.wal})
 	if err != nil {
 		return err

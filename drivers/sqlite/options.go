@@ -42,7 +42,7 @@ type Options struct {
 	// of them write fewer bytes, since a page changed often is written once. Default: 4 MiB.
 	CheckpointBytes int64
 
-	// SaveEvery is how long Run leaves a change unsaved at most. Default: 5 seconds.
+	// SaveEvery is how long Run leaves a change unsaved at most. Default: 30 seconds.
 	SaveEvery time.Duration
 
 	// PageSize of a database that is made; an existing one keeps its own. A power of two from 512 to
@@ -67,7 +67,7 @@ func (o Options) withDefaults() Options {
 	o.WriterCache = cmp.Or(o.WriterCache, 4<<20)
 	o.ReaderCache = cmp.Or(o.ReaderCache, 1<<20)
 	o.CheckpointBytes = cmp.Or(o.CheckpointBytes, 4<<20)
-	o.SaveEvery = cmp.Or(o.SaveEvery, 5*time.Second)
+	o.SaveEvery = cmp.Or(o.SaveEvery, 30*time.Second)
 	o.PageSize = cmp.Or(o.PageSize, 1024)
 	o.FreePages = cmp.Or(o.FreePages, 25)
 	o.vfs = cmp.Or(o.vfs, "unix-excl")

@@ -45,6 +45,8 @@ const (
 	stopLimit = 16
 	// retryAfter is how much more there must be, as a fraction of CheckpointBytes, before an append tries again.
 	retryAfter = 4
+	// writesPerSync bounds the scattered writes in the disk's queue. A sync of the Raft log waits behind them.
+	writesPerSync = 512
 
 	walHeader   = 32
 	frameHeader = 24
@@ -114,7 +116,7 @@ func (l *Log) Saved() (drivers.End, Mark) {
 	return s.End, s.mark
 }
 
-// save brings everything that is committed to the disk. DESIGN.md, "A save", has the proof.
+// save brings everything that is committed to the disk. SAVE.md has the proof.
 func (s *saver) save() error { return s.saveUnless(never) }
 
 // saveUnless is save, but stops without an error as soon as the files are held.
@@ -166,7 +168,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 		numbers = slices.Insert(numbers, 0, 1) // for the stamp
 	}
 	if s.journal.file == nil {
-		if err := s.beginJournal(frames); err != nil {
+		if err := s.beginJournal(frames, size); err != nil {
 			return 0, err
 		}
 	}
@@ -217,8 +219,12 @@ func (s *saver) settle(size uint32) error {
 	// Nobody reads meanwhile, so SQLite leaves out nothing, and the next commit finds nobody who needs the write-ahead log.
 	l.gate.Lock()
 	defer l.gate.Unlock()
+	checkpoint := l.writer.checkpoint
+	if s.size.Load() < l.opts.CheckpointBytes {
+		checkpoint = l.writer.truncate // the log is not busy
+	}
 	return l.wal.Settle(func() error {
-		p, err := l.writer.askWAL(l.writer.checkpoint)
+		p, err := l.writer.askWAL(checkpoint)
 		if err == nil && p.left() > 0 {
 			err = fmt.Errorf("%d of %d pages are still needed in memory: something else reads the file", p.left(), p.frames)
 		}
@@ -230,7 +236,7 @@ func (s *saver) settle(size uint32) error {
 }
 
 // beginJournal begins a journal of the database as it is on disk, before pages are written over.
-func (s *saver) beginJournal(frames map[uint32]int64) error {
+func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	var header [100]byte
 	if _, err := s.file.ReadAt(header[:], 0); err != nil {
 		return err
@@ -240,7 +246,11 @@ func (s *saver) beginJournal(frames map[uint32]int64) error {
 	if origin == 0 || stamp != binary.BigEndian.Uint32(header[validForAt:]) {
 		return fmt.Errorf("%w: its header does not say how many pages it has", drivers.ErrCorrupt)
 	}
-	unneeded, err := s.freeLeaves(binary.BigEndian.Uint32(header[32:]), frames)
+	packed := origin
+	if free := binary.BigEndian.Uint32(header[36:]); size < origin {
+		packed -= min(origin, free+free/64) // pages of the pointer map go with the free ones
+	}
+	unneeded, err := s.freeLeaves(binary.BigEndian.Uint32(header[32:]), packed, frames)
 	if err != nil {
 		return err
 	}
@@ -248,12 +258,13 @@ func (s *saver) beginJournal(frames map[uint32]int64) error {
 }
 
 // freeLeaves returns free pages of the database on disk whose content nobody needs: the leaves of its list of free pages. A page is taken from the
-// first trunk, which is written over then, so the list is read only as far as its trunks are.
-func (s *saver) freeLeaves(trunk uint32, frames map[uint32]int64) (map[uint32]bool, error) {
+// first trunk, which is written over then, so the list is read only as far as its trunks are. But vacuuming passes over the trunks behind page packed, where the
+// file will end.
+func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)
 	for range frames {
-		if _, written := frames[trunk]; !written {
+		if _, written := frames[trunk]; !written && trunk <= packed {
 			break
 		}
 		if _, err := s.file.ReadAt(page, int64(trunk-1)*s.pageSize); err != nil {
@@ -261,7 +272,10 @@ func (s *saver) freeLeaves(trunk uint32, frames map[uint32]int64) (map[uint32]bo
 		}
 		trunk = binary.BigEndian.Uint32(page)
 		for i := range min(int(binary.BigEndian.Uint32(page[4:])), len(page)/4-2) {
-			leaves[binary.BigEndian.Uint32(page[8+4*i:])] = true
+			leaf := binary.BigEndian.Uint32(page[8+4*i:])
+			if _, written := frames[leaf]; written {
+				leaves[leaf] = true
+			}
 		}
 	}
 	return leaves, nil
@@ -291,7 +305,7 @@ func (s *saver) frameOffset(frame int64) int64 { return walHeader + frame*(frame
 
 // copyPages writes pages from the write-ahead log to the database file, neighbours together.
 func (s *saver) copyPages(numbers []uint32, frames map[uint32]int64) error {
-	buf := make([]byte, 0, ioBytes+s.pageSize)
+	buf, writes := make([]byte, 0, ioBytes+s.pageSize), 0
 	for i, number := range numbers {
 		n := len(buf)
 		buf = buf[:n+int(s.pageSize)]
@@ -305,6 +319,11 @@ func (s *saver) copyPages(numbers []uint32, frames map[uint32]int64) error {
 			return err
 		}
 		buf = buf[:0]
+		if writes++; writes%writesPerSync == 0 {
+			if err := s.file.Sync(); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }

@@ -104,7 +104,7 @@ func (l *Log) vacuumSlice(ctx context.Context) error {
 	if err := l.writable(); err != nil {
 		return fmt.Errorf("vacuum: %w", err)
 	}
-	err := l.writer.beginClean()
+	err := errors.Join(l.writer.limitCache(l.opts.WriterCache), l.writer.beginClean())
 	if err == nil {
 		err = l.writer.conn.runAll(fmt.Sprintf("PRAGMA incremental_vacuum(%d)", max(vacuumBytes/l.saver.pageSize, 1)))
 	}

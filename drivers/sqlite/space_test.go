@@ -265,3 +265,24 @@ func TestNoVacuumBesideCheck(t *testing.T) {
 		t.Errorf("after the check %d bytes of %d are in use", inUse, total)
 	}
 }
+
+// TestDefragmentWritesPagesOnce: pages move into free ones, whose old content must stay out of the journal.
+func TestDefragmentWritesPagesOnce(t *testing.T) {
+	const rows, size = 2000, 10_000
+	l := openLog(t, Options{Lazy: true, CheckpointBytes: 256 << 10})
+	goOn(t, l, 20, rows/20, size)
+	var positions []int64
+	for p := range int64(rows * 6 / 10) {
+		positions = append(positions, p+1)
+	}
+	if err := errors.Join(l.Scrub(t.Context(), positions), l.Save(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	before := WALWritten()
+	if err := l.Defragment(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if written, moved := WALWritten()-before, uint64(rows-len(positions))*size; written > moved*5/4 {
+		t.Errorf("%d bytes were written to move %d", written, moved)
+	}
+}

@@ -1,4 +1,5 @@
 #include "memwal.h"
+#include "readahead.h"
 
 #include <pthread.h>
 #include <stdio.h>
@@ -19,6 +20,8 @@ struct memwal {
 	char *path; // of the database, from when it is first opened
 	int exists; // SQLite has made the file
 	int settling;
+	long long settled; // rises with each save, while nobody reads
+	int fd; // of the database, or -1
 	sqlite3_int64 size;
 	char *chunks[CHUNKS];
 };
@@ -30,6 +33,7 @@ memwal *memwal_new(long long id) {
 	memwal *w = calloc(1, sizeof *w);
 	if (!w) return NULL;
 	w->id = id;
+	w->fd = -1;
 	pthread_mutex_lock(&lock);
 	w->next = all;
 	all = w;
@@ -58,7 +62,8 @@ void memwal_free(memwal *w) {
 }
 
 long long memwal_size(memwal *w) { return w->size; }
-void memwal_settling(memwal *w, int on) { w->settling = on; }
+void memwal_settling(memwal *w, int on) { w->settling = on, w->settled++; }
+void memwal_prefetch(memwal *w, int fd) { w->fd = fd; }
 
 int memwal_read(memwal *w, void *data, int size, sqlite3_int64 at) {
 	char *to = data;
@@ -130,6 +135,8 @@ static const sqlite3_io_methods wal_methods = {
 typedef struct {
 	sqlite3_file base;
 	memwal *wal;
+	reader ahead;
+	long long settled; // as of the last read
 } db_file;
 
 #define DB(f) ((sqlite3_file *)((db_file *)(f) + 1))
@@ -145,8 +152,15 @@ static int db_truncate(sqlite3_file *f, sqlite3_int64 size) {
 }
 static int db_sync(sqlite3_file *f, int flags) { return ((db_file *)f)->wal->settling ? SQLITE_OK : SQLITE_IOERR_FSYNC; }
 
-static int db_close(sqlite3_file *f) { return CALL(f, xClose); }
-static int db_read(sqlite3_file *f, void *p, int n, sqlite3_int64 at) { return CALL(f, xRead, p, n, at); }
+// A save may change pages that were read ahead. SQLite takes those from the write-ahead log until the save is settled.
+static int db_read(sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
+	db_file *d = (db_file *)f;
+	if (d->settled != d->wal->settled) reader_forget(&d->ahead);
+	d->settled = d->wal->settled;
+	return reader_read(&d->ahead, DB(f), p, n, at);
+}
+
+static int db_close(sqlite3_file *f) { return reader_forget(&((db_file *)f)->ahead), CALL(f, xClose); }
 static int db_file_size(sqlite3_file *f, sqlite3_int64 *size) { return CALL(f, xFileSize, size); }
 static int db_lock(sqlite3_file *f, int l) { return CALL(f, xLock, l); }
 static int db_unlock(sqlite3_file *f, int l) { return CALL(f, xUnlock, l); }
@@ -203,8 +217,9 @@ static int fs_open(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int f
 	if (flags & SQLITE_OPEN_MAIN_JOURNAL) return SQLITE_CANTOPEN;
 	if (!(flags & SQLITE_OPEN_MAIN_DB)) return PARENT(vfs)->xOpen(PARENT(vfs), name, file, flags, out);
 	db_file *f = (db_file *)file;
-	f->wal = named(name);
+	*f = (db_file){.wal = named(name)};
 	if (!f->wal) return SQLITE_CANTOPEN;
+	f->ahead.fd = f->wal->fd;
 	int rc = PARENT(vfs)->xOpen(PARENT(vfs), name, DB(f), flags, out);
 	if (DB(f)->pMethods) f->base.pMethods = &db_methods;
 	return rc;

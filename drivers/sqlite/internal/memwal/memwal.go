@@ -55,6 +55,9 @@ func New() (*WAL, error) {
 	return w, nil
 }
 
+// Prefetch names a descriptor of the database, through which the system is asked to read ahead. Call it before the first connection.
+func (w *WAL) Prefetch(fd uintptr) { C.memwal_prefetch(w.wal, C.int(fd)) }
+
 // ID returns what the connections name.
 func (w *WAL) ID() string { return strconv.FormatInt(w.id, 10) }
 

@@ -8,3 +8,4 @@ void memwal_free(memwal *);
 int memwal_read(memwal *, void *, int, sqlite3_int64);
 long long memwal_size(memwal *);
 void memwal_settling(memwal *, int);
+void memwal_prefetch(memwal *, int fd);

@@ -1,0 +1,68 @@
+// Reading ahead for one connection. Pages are small, and a system call costs more than a page.
+// The system's own read-ahead does not help with vacuuming, which walks backwards through two parts of the file.
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "sqliteabi.h"
+
+enum {
+	WINDOW = 32 << 10,
+	WINDOWS = 8,
+	MISSES = 4, // so many reads of a window go to the file before all of it is read
+	STRIDE = 32, // the system is asked to prefetch once in so many windows
+};
+
+// A window is a part of the file that was read from recently.
+typedef struct {
+	sqlite3_int64 number; // from 1; 0: unused
+	int misses, loaded;
+	char *bytes;
+} window;
+
+typedef struct {
+	window windows[WINDOWS];
+	int oldest;
+	int fd; // of the same file, or -1
+} reader;
+
+static window *reader_find(reader *r, sqlite3_int64 number) {
+	for (int i = 0; i < WINDOWS; i++)
+		if (r->windows[i].number == number) return &r->windows[i];
+	return NULL;
+}
+
+// reader_forget must be called when the file has changed, and at the end.
+static void reader_forget(reader *r) {
+	for (int i = 0; i < WINDOWS; i++) {
+		free(r->windows[i].bytes);
+		r->windows[i] = (window){0};
+	}
+}
+
+// reader_enter replaces the oldest window. After three neighbours in a row, it asks the system for the parts around them.
+static window *reader_enter(reader *r, sqlite3_int64 number) {
+#ifdef POSIX_FADV_WILLNEED
+	for (int step = -1; step <= 1 && number % STRIDE == 0 && number >= 2 * STRIDE; step += 2)
+		if (reader_find(r, number + step) && reader_find(r, number + 2 * step))
+			posix_fadvise(r->fd, (number - 2 * STRIDE) * WINDOW, 4 * STRIDE * WINDOW, POSIX_FADV_WILLNEED);
+#endif
+	window *w = &r->windows[r->oldest];
+	r->oldest = (r->oldest + 1) % WINDOWS;
+	*w = (window){.number = number, .bytes = w->bytes};
+	return w;
+}
+
+// reader_read is xRead. If a window cannot be read, as at the end of the file, it reads only what was asked for.
+static int reader_read(reader *r, sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
+	window *w = reader_find(r, at / WINDOW + 1);
+	if (!w) w = reader_enter(r, at / WINDOW + 1);
+	int offset = at % WINDOW;
+	if (w->misses <= MISSES && w->misses++ == MISSES) {
+		if (!w->bytes) w->bytes = malloc(WINDOW);
+		w->loaded = w->bytes && f->pMethods->xRead(f, w->bytes, WINDOW, at - offset) == SQLITE_OK;
+	}
+	if (!w->loaded || offset + n > WINDOW) return f->pMethods->xRead(f, p, n, at);
+	memcpy(p, w->bytes + offset, n);
+	return SQLITE_OK;
+}
