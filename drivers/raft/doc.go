@@ -6,7 +6,7 @@
 // term of this server's lead is proposed in that one or not at all.
 //
 // What is agreed on is first in memory, in the tail, and so can be read at once. It goes to the database in the background, many batches
-// in one transaction, and the database goes to its disk every few seconds. Durable it is before that, in the Raft logs of a majority (internal/wal), which are synced before
+// in one transaction, and the database goes to its disk later still. It is durable before that, in the Raft logs of a majority (internal/wal), which are synced before
 // anything is acknowledged.
 //
 // # Invariants

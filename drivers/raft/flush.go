@@ -21,8 +21,10 @@ import (
 // replay after a crash.
 const (
 	// flushDelay is how long a batch waits for others that go to the database with it, unless flushBytes have come together. After that time the database is saved.
-	flushDelay = 5 * time.Second
+	flushDelay = 30 * time.Second
 	flushBytes = 1 << 20
+	// burstDelay replaces flushDelay while flushBytes come together within that time. So a burst's memory is freed soon after its end.
+	burstDelay = time.Second
 	// maxPending is how many bytes may wait for a file that cannot be written. Then the state machine stands still.
 	maxPending = 64 << 20
 	// flushAgain is the pause after a failure.
@@ -35,11 +37,17 @@ const (
 
 // flusher writes the tail to the file until ctx ends, and then what is left.
 func (l *Log) flusher(ctx context.Context, n *node) error {
-	for {
+	for burst := false; ; {
 		failing := l.database.failure.Load() != nil // then there is something to save, whatever waits
 		why := urgent
 		if !failing {
-			why = l.gather(ctx)
+			var delay <-chan time.Time
+			if burst {
+				delay = time.After(burstDelay)
+			}
+			began := time.Now()
+			why = l.gather(ctx, delay)
+			burst = why == full && time.Since(began) < burstDelay
 		}
 		err := l.flush(context.WithoutCancel(ctx))
 		switch {
@@ -72,13 +80,12 @@ type occasion int
 
 const (
 	full   occasion = iota // flushBytes have come together
-	late                   // flushDelay has passed
+	late                   // the delay has passed
 	urgent                 // somebody needs the database on disk
 )
 
-// gather waits for an occasion.
-func (l *Log) gather(ctx context.Context) occasion {
-	var delay <-chan time.Time
+// gather waits for an occasion. If delay is nil, flushDelay begins with the first batch.
+func (l *Log) gather(ctx context.Context, delay <-chan time.Time) occasion {
 	for {
 		filled := l.tail.filled.Next()
 		switch pending := l.tail.pending(); {

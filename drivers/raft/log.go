@@ -490,13 +490,14 @@ func (l *Log) Moved(ctx context.Context, than drivers.End) error {
 	}
 }
 
-// Size implements drivers.Sizer: that of the database, as etcd's is; the Raft log is beside it.
+// Size implements drivers.Sizer. It counts the database and the batches that wait for it. Like etcd, it leaves out the Raft log.
 func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	err = l.briefly(func(f *sqlite.Log) error {
 		total, inUse, err = f.Size(ctx)
 		return err
 	})
-	return total, inUse, err
+	inUse += int64(l.tail.pending())
+	return max(total, inUse), inUse, err
 }
 
 // Reading returns how many reads of the database are open.
@@ -516,5 +517,8 @@ func (l *Log) Check(ctx context.Context, report func(string)) error {
 
 // Defragment implements drivers.Defragmenter.
 func (l *Log) Defragment(ctx context.Context) error {
+	if err := l.flush(ctx); err != nil {
+		return fmt.Errorf("defragment: %w", err)
+	}
 	return l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Defragment(ctx) })
 }

@@ -36,6 +36,8 @@ type file interface {
 	Datasync() error
 	// Allocate makes room for the first size bytes, and the file at least that long.
 	Allocate(size int64) error
+	// Uncache drops the file's pages from the system's cache, if it can.
+	Uncache()
 	Size() (int64, error)
 	// Deleted reports whether the file has no name any more.
 	Deleted() bool

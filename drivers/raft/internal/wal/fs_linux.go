@@ -20,6 +20,10 @@ func (f osFile) Allocate(size int64) error {
 	return err
 }
 
+func (f osFile) Uncache() {
+	_ = f.retry("fadvise", func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })
+}
+
 func (f osFile) retry(op string, do func(fd int) error) error {
 	c, err := f.SyscallConn()
 	if err != nil {

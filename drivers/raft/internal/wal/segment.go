@@ -133,6 +133,7 @@ func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	if err != nil {
 		return nil, err
 	}
+	f.Uncache() // earlier large writes have left large folios, and a small write would make a whole one dirty
 	if _, err = f.WriteAt(im.bytes, 0); err == nil {
 		err = f.Sync()
 	}

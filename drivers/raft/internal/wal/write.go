@@ -53,7 +53,7 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 	}
 	buf = w.current.seal.close(buf, start, w.seq, w.unproven)
 	w.pending = buf
-	if _, err := w.current.f.WriteAt(buf[start:], w.end); err != nil {
+	if _, err := w.current.f.WriteAt(w.wholeBlocks(buf[start:]), w.end); err != nil {
 		return nil, w.settle(fmt.Errorf("write to the Raft log: %w", err))
 	}
 	if sync || len(buf) > maxPending {
@@ -72,6 +72,16 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 
 // blockBytes is what a file system writes at least.
 const blockBytes = 4096
+
+// wholeBlocks adds zeros to a frame that ends in a new block. Otherwise the system would first read the block's old content from the disk.
+func (w *WAL) wholeBlocks(frame []byte) []byte {
+	end := w.end + int64(len(frame))
+	rest := -end & (blockBytes - 1)
+	if w.trimmed || end+rest-blockBytes < w.end || end+rest > w.o.withReserve() {
+		return frame
+	}
+	return append(frame, make([]byte, rest)...)
+}
 
 // pad fills up the last block of a frame if another frame like it would not fit there: the block would be written twice, and the other frame would take two. What fills it
 // is the log's identity once more, with zeros behind the numbers, which every version passes over.
