@@ -26,6 +26,15 @@ type shard struct {
 	newest *cached
 	oldest *cached
 	hand   *cached
+
+	retired      []retired // oldest first
+	retiredBytes int
+}
+
+// retired is a cached value that a newer version has replaced.
+type retired struct {
+	position int64
+	cost     int
 }
 
 type cached struct {
@@ -95,6 +104,26 @@ func (c *cache) drop(position int64) {
 	defer s.mu.Unlock()
 	if e, ok := s.values[position]; ok {
 		s.unlink(e)
+	}
+}
+
+// retire notes that the value at a position was replaced. Watchers ask for it at once as prev_kv, and later hardly anybody does.
+// So only the newest of these values stay, in an eighth of the cache.
+func (c *cache) retire(position int64) {
+	s := c.shard(position)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e, ok := s.values[position]
+	if !ok {
+		return
+	}
+	cost := len(e.value) + entryOverhead
+	s.retired = append(s.retired, retired{position, cost})
+	for s.retiredBytes += cost; s.retiredBytes > s.limit/8; s.retired = s.retired[1:] {
+		s.retiredBytes -= s.retired[0].cost
+		if e, ok := s.values[s.retired[0].position]; ok {
+			s.unlink(e)
+		}
 	}
 }
 

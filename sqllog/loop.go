@@ -158,22 +158,28 @@ const (
 	turns = 4
 	// turnsTime ends that early: on a machine with much else to do a turn takes long.
 	turnsTime = 200 * time.Microsecond
+	// fewSingles is how many batches of one request end the turns.
+	fewSingles = 8
 )
 
-// collect takes what else is waiting, and what those bring who were about to. An append costs nearly
-// the same for a hundred requests as for one, so whoever can run does so first: it may be a
-// request half decoded, or the client of the last answer. If nobody can, the turns take no time.
+// collect adds the waiting requests to a batch. An append costs nearly the same for a hundred requests as for one, so other goroutines
+// run first: they may have a request half decoded. That wakes idle threads, so it is left out while requests come one by one.
 func (s *Store) collect(batch []*call) []*call {
+	if len(s.calls) > 0 {
+		s.singles = 0
+	}
 	start := time.Now()
-	for i := 0; i < turns && time.Since(start) < turnsTime; i++ {
+	for i := 0; s.singles < fewSingles && i < turns && time.Since(start) < turnsTime; i++ {
 		runtime.Gosched()
 	}
+	s.singles = min(s.singles+1, fewSingles)
 	size := batch[0].size
 	for len(batch) < s.opts.MaxBatchRequests && size < s.opts.MaxBatchBytes {
 		select {
 		case c := <-s.calls:
 			batch = append(batch, c)
 			size += c.size
+			s.singles = 0
 		default:
 			return batch
 		}
@@ -369,6 +375,9 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	for _, ev := range events {
 		if len(ev.Value) > 0 {
 			s.cache.put(ev.Position, ev.Value)
+		}
+		if ev.Prev.Position != 0 {
+			s.cache.retire(ev.Prev.Position)
 		}
 	}
 	old := s.index.Load()

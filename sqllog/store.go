@@ -205,6 +205,8 @@ type Store struct {
 	// are still to begin with a turn, since other servers were met. The commit loop alone uses them.
 	doubt     *doubt
 	contended int
+	// singles counts the batches in a row that had one request. The commit loop alone uses it.
+	singles int
 
 	arrivals arrivals // who waits for the index to come somewhere
 
