@@ -210,6 +210,12 @@ func TestServicesAskForRights(t *testing.T) {
 	if found, err := changes(as(t, "", address)); !errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty) {
 		t.Errorf("nobody finds %q, %v", found, err)
 	}
+	if _, err := as(t, "root", address).UserAdd(ctx, "roleless", "roleless"); err != nil {
+		t.Fatal(err)
+	}
+	if found, err := changes(as(t, "roleless", address)); !errors.Is(rpctypes.Error(err), rpctypes.ErrPermissionDenied) {
+		t.Errorf("a user without rights finds %q, %v", found, err)
+	}
 	in, err := b.Authenticate(ctx, "b", "b")
 	if err != nil {
 		t.Fatal(err)

@@ -82,7 +82,7 @@ func explain(err error) error {
 	switch s := status.Convert(err); s.Code() {
 	case codes.Unimplemented:
 		return errors.New("the server has no history: it is not Keelson, or an older version")
-	case codes.OutOfRange, codes.ResourceExhausted, codes.InvalidArgument:
+	case codes.OutOfRange, codes.ResourceExhausted, codes.InvalidArgument, codes.PermissionDenied:
 		return errors.New(s.Message())
 	}
 	return err

@@ -252,6 +252,14 @@ func grpcError(err error) error {
 		return status.Error(codes.OutOfRange, err.Error())
 	case errors.Is(err, sqllog.ErrTooMany):
 		return status.Error(codes.ResourceExhausted, err.Error())
+	case errors.Is(err, mvcc.ErrPermissionDenied):
+		return rpctypes.ErrGRPCPermissionDenied
+	case errors.Is(err, mvcc.ErrAuthOldRevision):
+		return rpctypes.ErrGRPCAuthOldRevision
+	case errors.Is(err, mvcc.ErrInvalidAuthToken):
+		return rpctypes.ErrGRPCInvalidAuthToken
+	case errors.Is(err, mvcc.ErrUserEmpty):
+		return rpctypes.ErrGRPCUserEmpty
 	case errors.Is(err, sqllog.ErrStopped):
 		return rpctypes.ErrGRPCStopped
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
