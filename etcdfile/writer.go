@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/bbolt"
 	bbolterrors "go.etcd.io/bbolt/errors"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
@@ -52,8 +53,9 @@ type Writer struct {
 	arena []byte    // values of the batch: bbolt copies them when it commits
 	key   []byte    // scratch
 
-	unsynced int      // batches
-	last     Revision // of the rows
+	unsynced int            // batches
+	syncing  errgroup.Group // the sync that runs beside the next batches
+	last     Revision       // of the rows
 }
 
 // Create makes a file that was not there, in a directory that is. Nothing of it counts before Finish has returned.
@@ -158,13 +160,18 @@ func (w *Writer) commit() error {
 	if w.unsynced++; w.unsynced < batchesUnsynced {
 		return nil
 	}
-	return w.sync()
+	w.unsynced = 0
+	if err := w.syncing.Wait(); err != nil {
+		return w.fail(err)
+	}
+	w.syncing.Go(w.db.Sync)
+	return nil
 }
 
 // sync makes durable what was committed.
 func (w *Writer) sync() error {
 	w.unsynced = 0
-	if err := w.db.Sync(); err != nil {
+	if err := cmp.Or(w.syncing.Wait(), w.db.Sync()); err != nil {
 		return w.fail(err)
 	}
 	return nil
@@ -267,7 +274,7 @@ func (w *Writer) Close() error {
 	if w.tx != nil {
 		err = rollback(w.tx)
 	}
-	err = errors.Join(err, w.db.Close())
+	err = errors.Join(err, w.syncing.Wait(), w.db.Close())
 	w.tx, w.db = nil, nil
 	return w.abandon(err)
 }

@@ -153,8 +153,9 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	}, nil
 }
 
-// snapshotChunk is how much of a snapshot goes into one message, as in etcd.
-const snapshotChunk = 32 << 10
+// snapshotChunk is how much of a snapshot goes into one message. etcd sends 32 KiB. A little less fits gRPC's buffers of that size:
+// for a larger message, both ends clear a buffer of 1 MiB.
+const snapshotChunk = 31 << 10
 
 const (
 	// maxSnapshots is how many snapshots there are at once, since each takes room on the disk until its client has it.

@@ -12,12 +12,12 @@ import (
 	"errors"
 	"fmt"
 	"hash"
-	"hash/crc64"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/etcdfile"
@@ -141,7 +141,7 @@ type rowSum struct {
 	n int64
 }
 
-func newRowSum() rowSum { return rowSum{Hash64: crc64.New(crc64.MakeTable(crc64.ECMA))} }
+func newRowSum() rowSum { return rowSum{Hash64: xxhash.New()} }
 
 func (s *rowSum) add(r etcdfile.Row) {
 	var head [25]byte
