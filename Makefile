@@ -108,7 +108,7 @@ $(BIN)/keelson-$(RELEASED):
 
 .PHONY: test-versions
 test-versions: build $(BIN)/keelson-$(RELEASED) ## Have the oldest released version and this one serve the same store in turn, killed under load each time.
-	cd test/crash && $(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions$$' . -rounds 12 -released $(BIN)/keelson-$(RELEASED)
+	cd test/crash && $(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$(RELEASED)
 
 .PHONY: test-shared
 test-shared: build peers postgres ## Break servers on one Postgres database, and the database, and judge what clients saw. SHARED takes flags.

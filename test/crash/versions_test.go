@@ -3,34 +3,116 @@
 package crash
 
 import (
+	"context"
 	"flag"
+	"fmt"
 	"os"
-	"path/filepath"
+	"strings"
 	"testing"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 var released = flag.String("released", "", "the binary of an older version, for TestVersions: make test-versions builds it")
 
-// TestVersions has an older version and this one serve one store in turn. Each is killed under load, so each opens what the other one left behind: the way to
+// TestVersions has an older version and this one serve one store in turn. Each is killed or stopped under load, so each opens what the other one left behind: the way to
 // this version, and the way back.
 func TestVersions(t *testing.T) {
-	older, err := filepath.Abs(*released)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(older); err != nil {
-		t.Fatal(err)
-	}
 	c := newCrasher(t, uint64(time.Now().UnixNano()), "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
-	binaries := []string{older, c.srv.binary}
+	binaries := []string{*released, c.srv.binary}
 	for c.round = 1; c.round <= *rounds; c.round++ {
 		c.srv.binary = binaries[(c.round-1)%2]
-		if err := c.crash(t.Context(), c.srv.kill); err != nil {
+		end := c.srv.kill
+		if c.round%3 == 0 {
+			end = c.srv.terminate
+		}
+		if err := c.crash(t.Context(), end); err != nil {
 			t.Fatalf("round %d, %s (-seed=%d): %v", c.round, c.srv.binary, c.seed, err)
 		}
 	}
 	if err := c.finish(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestVersionsFirstStartKilled kills the first start on a store of the older version, a millisecond later each time.
+func TestVersionsFirstStartKilled(t *testing.T) {
+	s, original := newServer(t, t.TempDir()), t.TempDir()
+	newer := s.binary
+	s.binary = *released
+	succeed(t, s.start(t.Context()))
+	addKeys(t, s, 0)
+	succeed(t, s.kill())
+	succeed(t, os.CopyFS(original, os.DirFS(s.data)))
+	s.binary = newer
+	for moment := range time.Duration(50) {
+		succeed(t, os.RemoveAll(s.data))
+		succeed(t, os.CopyFS(s.data, os.DirFS(original)))
+		succeed(t, s.launch())
+		<-time.After(moment * time.Millisecond)
+		succeed(t, s.kill())
+		succeed(t, s.start(t.Context()))
+		addKeys(t, s, 1)
+		succeed(t, s.kill())
+	}
+}
+
+// TestVersionsInCluster upgrades three members one after the other, goes back, and upgrades again. All are killed before each change.
+func TestVersionsInCluster(t *testing.T) {
+	var members []*server
+	var peers []string
+	for i := range 3 {
+		s := newServer(t, t.TempDir(), fmt.Sprintf("--name=m%d", i))
+		members, peers = append(members, s), append(peers, fmt.Sprintf("m%d=http://%s", i, s.peer))
+	}
+	binaries := []string{members[0].binary, *released}
+	for _, s := range members {
+		s.binary, s.flags = *released, append(s.flags, "--initial-cluster="+strings.Join(peers, ","))
+	}
+	for round := range 10 {
+		for _, s := range members {
+			succeed(t, s.launch())
+		}
+		for i, s := range members {
+			addKeys(t, s, 3*round+i)
+		}
+		for _, s := range members {
+			succeed(t, s.kill())
+		}
+		members[round%3].binary = binaries[round/3%2]
+	}
+}
+
+// addKeys checks that a server has exactly the keys of so many earlier calls, and adds more.
+func addKeys(t *testing.T, s *server, calls int) {
+	t.Helper()
+	const each = 50
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	client, err := newClient(s.client)
+	succeed(t, err)
+	defer client.Close()
+	key := func(i int) string { return fmt.Sprintf("k%06d", i) }
+	resp, err := client.Get(ctx, "k", clientv3.WithPrefix())
+	succeed(t, err)
+	if len(resp.Kvs) != calls*each {
+		t.Fatalf("%s has %d keys, want %d", s.binary, len(resp.Kvs), calls*each)
+	}
+	for i, kv := range resp.Kvs {
+		if string(kv.Key) != key(i) || string(kv.Value) != strings.Repeat(key(i), 400) || kv.ModRevision != int64(i+2) {
+			t.Fatalf("%s has a wrong key at place %d: %s", s.binary, i, kv.Key)
+		}
+	}
+	for i := calls * each; i < (calls+1)*each; i++ {
+		_, err := client.Put(ctx, key(i), strings.Repeat(key(i), 400))
+		succeed(t, err)
+	}
+}
+
+func succeed(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
 		t.Fatal(err)
 	}
 }

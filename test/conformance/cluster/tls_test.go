@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// TestToPeerTLS takes a cluster from http to https between its members, by the steps of "Change from http to https" in docs/cluster.md.
+// TestToPeerTLS takes a cluster from http to https between its members, by the steps of "Change from http to https" in docs/tls.md.
 // Every member takes writes at every step, also between the change of a member's URL and its restart.
 func TestToPeerTLS(t *testing.T) {
 	c := newCluster(t)

@@ -1,0 +1,210 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	kubeadmfiles "k8s.io/kubernetes/cmd/kubeadm/app/util/files"
+
+	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/kube/storage"
+)
+
+// The load is 1,500 puts a second of 3 kB. Keys are overwritten and compacted, so pages change all over the database.
+const (
+	writers  = 15
+	putPause = 10 * time.Millisecond
+	keysEach = 100
+	warmPuts = 6000 // until the Raft log was cut twice
+)
+
+// busy is a server under that load.
+type busy struct {
+	*storage.Server
+	client *clientv3.Client
+	stop   func() // ends the load
+
+	mu   sync.Mutex
+	puts map[int64][2]int // the writer and its count, by revision
+	last int64            // the highest revision that was acknowledged
+}
+
+func pair(put [2]int) (key, value string) {
+	return fmt.Sprintf("/%d/%d", put[0], put[1]%keysEach), strings.Repeat(fmt.Sprintf("%02d%08d", put[0], put[1]), 300)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func startBusy(t *testing.T) *busy {
+	srv, err := storage.Start(t.Context(), storage.Options{Dir: t.TempDir(), Flags: []string{"--auto-compaction-retention=1s"}})
+	must(t, err)
+	t.Cleanup(srv.Kill)
+	b := &busy{Server: srv, puts: map[int64][2]int{}}
+	b.client, err = clientv3.New(clientv3.Config{Endpoints: []string{srv.Endpoint()}, Logger: zap.NewNop()})
+	must(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	b.stop = func() { cancel(); wg.Wait() }
+	t.Cleanup(func() { b.stop(); b.client.Close() })
+	for w := range writers {
+		wg.Go(func() { b.write(ctx, t, w) })
+	}
+	must(t, process.Await(ctx, "the load", func(context.Context) error {
+		if n := b.acknowledged(); n < warmPuts && !t.Failed() {
+			return fmt.Errorf("%d puts", n)
+		}
+		return nil
+	}))
+	return b
+}
+
+func (b *busy) write(ctx context.Context, t *testing.T, writer int) {
+	pace := time.Tick(putPause)
+	for i := 0; ctx.Err() == nil; i++ {
+		<-pace
+		put := [2]int{writer, i}
+		key, value := pair(put)
+		resp, err := b.client.Put(t.Context(), key, value)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		b.mu.Lock()
+		b.puts[resp.Header.Revision], b.last = put, max(b.last, resp.Header.Revision)
+		b.mu.Unlock()
+	}
+}
+
+func (b *busy) acknowledged() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.last
+}
+
+// backUp copies the data directory and ends the load. It returns a revision that the copy must have. Like kubeadm, it begins again if a file has vanished.
+func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir string, revision int64) {
+	defer b.stop()
+	for {
+		dir, revision = t.TempDir(), b.acknowledged()
+		if err := copyDir(b.DataDir(), dir); !errors.Is(err, fs.ErrNotExist) {
+			must(t, err)
+			return dir, revision
+		}
+	}
+}
+
+func keelson(t *testing.T, args ...string) {
+	t.Helper()
+	binary, err := storage.Binary()
+	must(t, err)
+	if out, err := exec.CommandContext(t.Context(), binary, args...).CombinedOutput(); err != nil {
+		t.Fatalf("keelson %v: %v\n%s", args, err, out)
+	}
+}
+
+// verify starts the stopped server. It must have every put up to some revision, which is not below least.
+func (b *busy) verify(t *testing.T, least int64) {
+	keelson(t, "check", "--data-dir", b.DataDir())
+	must(t, b.Restart(t.Context()))
+	resp, err := b.client.Get(t.Context(), "/", clientv3.WithPrefix())
+	must(t, err)
+	want := map[string]string{}
+	for revision := int64(2); revision <= resp.Header.Revision; revision++ {
+		key, value := pair(b.puts[revision])
+		want[key] = value
+	}
+	if resp.Header.Revision < least || len(resp.Kvs) != len(want) {
+		t.Fatalf("%d keys at revision %d, want %d keys and at least revision %d", len(resp.Kvs), resp.Header.Revision, len(want), least)
+	}
+	for _, kv := range resp.Kvs {
+		if string(kv.Value) != want[string(kv.Key)] {
+			t.Fatalf("%s has a wrong value", kv.Key)
+		}
+	}
+	_, err = b.client.Put(t.Context(), "new", "value")
+	must(t, err)
+}
+
+// slowly lists all files first, as rsync does. Then it copies them in some order, with a pause between them.
+func slowly(order func([]string)) func(from, to string) error {
+	return func(from, to string) error {
+		var names []string
+		err := fs.WalkDir(os.DirFS(from), ".", func(name string, d fs.DirEntry, err error) error {
+			if err == nil && d.IsDir() {
+				return os.MkdirAll(filepath.Join(to, name), 0o700)
+			}
+			names = append(names, name)
+			return err
+		})
+		order(names)
+		for _, name := range names {
+			err = errors.Join(err, kubeadmfiles.CopyFile(filepath.Join(from, name), filepath.Join(to, name)))
+			time.Sleep(300 * time.Millisecond) // a slow copy
+		}
+		return err
+	}
+}
+
+// TestRollback copies the directory of a busy server, and puts the copy back as kubeadm does: while the server still runs.
+func TestRollback(t *testing.T) {
+	for name, copyDir := range map[string]func(from, to string) error{
+		"kubeadm":        kubeadmfiles.CopyDir,
+		"database first": slowly(slices.Sort),
+		"database last":  slowly(slices.Reverse),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := startBusy(t)
+			backup, revision := b.backUp(t, copyDir)
+			must(t, os.RemoveAll(filepath.Join(b.DataDir(), "member")))
+			must(t, kubeadmfiles.CopyDir(backup, b.DataDir()))
+			must(t, b.Stop())
+			b.verify(t, revision)
+		})
+	}
+}
+
+// TestRollbackIntoDataDir: the rollback of older kubeadm versions puts the copy into a directory inside ours. The server ignores it, as etcd does.
+func TestRollbackIntoDataDir(t *testing.T) {
+	t.Parallel()
+	b := startBusy(t)
+	backup, _ := b.backUp(t, kubeadmfiles.CopyDir)
+	must(t, exec.Command("cp", "-r", backup, b.DataDir()).Run())
+	b.Kill()
+	b.verify(t, b.acknowledged())
+}
+
+// TestCommandsAfterKill: a migration and a snapshot of a killed server's directory have its last acknowledged write.
+func TestCommandsAfterKill(t *testing.T) {
+	t.Parallel()
+	b := startBusy(t)
+	b.stop()
+	b.Kill()
+	killed, snapshot := filepath.Join(t.TempDir(), "killed"), filepath.Join(t.TempDir(), "snapshot")
+	must(t, os.Rename(b.DataDir(), killed))
+	keelson(t, "migrate", "--from", "dir:"+killed, "--to", "dir:"+b.DataDir())
+	b.verify(t, b.acknowledged())
+
+	b.Kill()
+	must(t, os.RemoveAll(b.DataDir()))
+	keelson(t, "migrate", "--from", "dir:"+killed, "--to", "snapshot:"+snapshot)
+	keelson(t, append([]string{"snapshot", "restore", snapshot}, b.Place()...)...)
+	b.verify(t, b.acknowledged())
+}
