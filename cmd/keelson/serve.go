@@ -102,10 +102,9 @@ func (p *program) fail(err error) int {
 	return 1
 }
 
-// spareProcessor lets one thread more run Go code than there are processors. While SQLite writes and syncs,
-// its thread keeps a place that it does not use, until the scheduler notices; on two processors that is half of them.
-// With 100 clients creating, 4 % more of them are served, and 7 % more writes under 1,000 watchers. Who
-// has set GOMAXPROCS gets that.
+// spareProcessor allows one more thread than there are processors, unless GOMAXPROCS is set. A thread that waits for
+// the disk keeps its processor until the scheduler notices. On two processors, that is half of them.
+// The spare one serves 4 % more creates of 100 clients, and 7 % more writes under 1,000 watchers.
 func spareProcessor(environ []string) {
 	for _, e := range environ {
 		if strings.HasPrefix(e, "GOMAXPROCS=") {

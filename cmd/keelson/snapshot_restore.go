@@ -196,7 +196,7 @@ func (c *restoreCommand) report(w io.Writer, s restore.Stand, m *etcdfile.Meta) 
 	if o.Datastore == "" && len(others) > 0 {
 		fmt.Fprintf(&b, "\nBefore you start any member, restore the same file on %s too. Use the same Keelson version and the same flags, but each member's own --name and --initial-advertise-peer-urls.\n", strings.Join(others, ", "))
 	}
-	fmt.Fprintf(&b, "\nThen start the server with its usual flags. These must be as in the restore:\n  %s\n", strings.Join(c.next(), " \\\n    "))
+	fmt.Fprintf(&b, "\nThen start the server with its usual flags. These flags match the restore:\n  %s\n", strings.Join(c.next(), " \\\n    "))
 	if c.bump == 0 {
 		fmt.Fprintf(&b, `
 If anything was written after the snapshot, clients have seen revisions above %d, and their caches are wrong. Then restore again with

@@ -41,7 +41,8 @@ Every flag of ` + "`keelson`" + ` is here, with its environment variable and its
 - Flags are etcd's, unless the heading says that they are Keelson's own. The ` + "`" + `--experimental-…` + "`" + ` names of older releases of etcd work too.
 - Do not set one of etcd's flags and its variable at the same time. The server does not start then, as in etcd.
 - Unknown variables that begin with ` + "`" + `ETCD_` + "`" + ` cause a warning. Unknown ones that begin with ` + "`" + `KEELSON_` + "`" + ` are ignored.
-- Keelson's own flags also have older variables, such as ` + "`" + `ETCD_BACKUP_DIR` + "`" + `. If both are set, ` + "`" + `KEELSON_BACKUP_DIR` + "`" + ` counts. A wrong value in an older variable is ignored with a warning. It stops the start only if backups are scheduled, or if the variable is ` + "`" + `ETCD_DATASTORE` + "`" + `.
+- Keelson's own flags also have older variables, such as ` + "`" + `ETCD_BACKUP_DIR` + "`" + `. If both are set, ` + "`" + `KEELSON_BACKUP_DIR` + "`" + ` counts.
+- The server ignores a wrong value in an older variable, and warns. In two cases it refuses to start: backups are scheduled, or the variable is ` + "`" + `ETCD_DATASTORE` + "`" + `.
 - In the file of ` + "`" + `--config-file` + "`" + ` the keys are the flags' names without the dashes in front. All flags and variables beside the file are ignored, and the log names them.
 - When the server starts, it logs the values of all flags in the line *starting an etcd server*, without passwords.
 `)
