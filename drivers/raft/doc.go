@@ -9,6 +9,14 @@
 // in one transaction, and the database goes to its disk later still. It is durable before that, in the Raft logs of a majority (internal/wal), which are synced before
 // anything is acknowledged.
 //
+// # The way of a write
+//
+//  1. Log.Append checks the batch, and node.append proposes it.
+//  2. node.persist syncs it in the Raft log.
+//  3. node.applyCommand adds it to the tail when it is agreed on, and Append returns.
+//  4. Log.flusher moves the tail into the database, which saves it later.
+//  5. node.cut removes the saved entries from the Raft log.
+//
 // # Invariants
 //
 // R1. The database is a prefix of the log, whole batches, in memory as on its disk. Its last row says with which entry of Raft's log it came (its mark), in the same transaction.

@@ -50,12 +50,8 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 			burst = why == full && time.Since(began) < burstDelay
 		}
 		err := l.flush(context.WithoutCancel(ctx))
-		switch {
-		case err != nil, why == full:
-		case why == urgent:
-			err = l.save(context.WithoutCancel(ctx))
-		default:
-			err = l.briefly(func(f *sqlite.Log) error { return f.SaveUnlessHeld(context.WithoutCancel(ctx)) })
+		if err == nil {
+			err = l.briefly(func(f *sqlite.Log) error { return why.save(context.WithoutCancel(ctx), f) })
 		}
 		l.noted(&l.database, err)
 		switch {
@@ -83,6 +79,17 @@ const (
 	late                   // the delay has passed
 	urgent                 // somebody needs the database on disk
 )
+
+// save saves the database if the occasion asks for it. Otherwise the database saves by itself, when it has enough.
+func (o occasion) save(ctx context.Context, f *sqlite.Log) error {
+	switch {
+	case o == urgent, f.SaveFailed():
+		return f.Save(ctx)
+	case o == late:
+		return f.SaveUnlessHeld(ctx)
+	}
+	return nil
+}
 
 // gather waits for an occasion. If delay is nil, flushDelay begins with the first batch.
 func (l *Log) gather(ctx context.Context, delay <-chan time.Time) occasion {

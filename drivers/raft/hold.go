@@ -9,7 +9,7 @@ import (
 )
 
 // While another program copies the data directory, a member holds its files still: the database is not saved, and the Raft log only grows.
-// So the copy is what a crash could have left, in whatever order the files are read. DESIGN.md, "A copy of a running directory", has the details.
+// So the copy is what a crash could have left. DESIGN.md, "A copy of a running directory", has the details.
 
 // watchCopies begins to notice such programs. Both logs are open.
 func (l *Log) watchCopies() {

@@ -2,6 +2,7 @@ package raft
 
 import (
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -133,6 +134,51 @@ func TestHold(t *testing.T) {
 	}
 }
 
+// TestReaderPauses: a program reads past the last frame, pauses during many writes, and reads on.
+func TestReaderPauses(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	end := c.put(10)
+	dir := copied(t, c.dirs[1])
+	names, err := filepath.Glob(filepath.Join(c.options(1).Dir, "*.seg"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.Open(names[len(names)-1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	head, headErr := io.ReadAll(io.LimitReader(f, 16<<10))
+	for range 30 {
+		c.put(3000)
+	}
+	rest, restErr := io.ReadAll(f)
+	c.close(1)
+	c.dirs[1] = dir
+	to := filepath.Join(c.options(1).Dir, filepath.Base(f.Name()))
+	if err := errors.Join(headErr, restErr, os.WriteFile(to, append(head, rest...), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	c.opensAt(1, end)
+}
+
+// TestFailedSaveIsRepeated: the flusher finds out that a save in the background has failed.
+func TestFailedSaveIsRepeated(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	c.put(10)
+	c.put(10)
+	l, journal := c.log(1), c.options(1).Database.Path+"-journal"
+	if err := os.Mkdir(journal, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	defer os.Remove(journal)
+	if l.saveAll(t.Context()) == nil || full.save(t.Context(), l.file) == nil {
+		t.Error("the failure is not reported")
+	}
+}
+
 // TestBackupUnderRunningServer: kubeadm puts a backup in place before it stops the server. The server must leave those files alone.
 func TestBackupUnderRunningServer(t *testing.T) {
 	c := newCluster(t)
@@ -145,7 +191,11 @@ func TestBackupUnderRunningServer(t *testing.T) {
 	if err := put(); err != nil {
 		t.Fatal(err)
 	}
-	putBack(t, copied(t, c.dirs[1]), c.dirs[1])
+	aside := filepath.Join(t.TempDir(), "aside")
+	if err := os.Rename(c.dirs[1], aside); err != nil {
+		t.Fatal(err)
+	}
+	putBack(t, aside, c.dirs[1])
 	before := files(t, c.dirs[1])
 	if errors.Join(put(), put(), put()) == nil {
 		t.Error("the server goes on writing")

@@ -100,7 +100,7 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o := l.opts.wal()
 	o.Held = l.held
 	if l.wal, err = wal.Open(o); err != nil {
-		return fmt.Errorf("open the Raft log: %w", err)
+		return err
 	}
 	l.identity.Store(new(l.wal.Identity()))
 	l.known, err = l.recall(ctx)
@@ -231,7 +231,7 @@ func (l *Log) Run(ctx context.Context) error {
 		err := file.Run(runCtx)
 		end()
 		cancel()
-		if ctx.Err() != nil || fileCtx.Err() == nil {
+		if fileCtx.Err() == nil { // otherwise the error is of a file that was replaced
 			return err
 		}
 		select {

@@ -86,6 +86,9 @@ func (l *Log) HoldWhile(held func() bool) { l.hold.Store(&held) }
 // SaveUnlessHeld is Save, but leaves the work to Run while the files are held.
 func (l *Log) SaveUnlessHeld(ctx context.Context) error { return l.save(ctx, l.held) }
 
+// SaveFailed reports whether the last save failed.
+func (l *Log) SaveFailed() bool { return l.saver != nil && l.saver.retryAt.Load() != 0 }
+
 func (l *Log) held() bool {
 	held := l.hold.Load()
 	return held != nil && (*held)()

@@ -17,8 +17,8 @@ type Watcher struct {
 	mu      sync.Mutex
 	kernel  *kernel
 	matches map[int32]func(name string) bool // by directory
-	open    map[file]time.Time               // when each was opened
-	closed  time.Time                        // when the last one was closed
+	open    map[file]readers
+	closed  time.Time // when the last one was closed
 }
 
 // file is a name in a watched directory.
@@ -27,10 +27,17 @@ type file struct {
 	name string
 }
 
+// readers are the programs that have a file open. The count is not exact: the kernel merges equal events that wait in a row.
+type readers struct {
+	count int
+	since time.Time // when the last one came
+}
+
 // event says that a file was opened or closed.
 type event struct {
 	file
 	opened bool
+	lost   bool // instead: the kernel has dropped events
 }
 
 // Add watches the files of a directory whose names match, also those that are made later.
@@ -41,7 +48,7 @@ func (w *Watcher) Add(dir string, match func(name string) bool) (err error) {
 		if w.kernel, err = newKernel(); err != nil {
 			return err
 		}
-		w.matches, w.open = map[int32]func(string) bool{}, map[file]time.Time{}
+		w.matches, w.open = map[int32]func(string) bool{}, map[file]readers{}
 	}
 	id, err := w.kernel.add(dir)
 	if err == nil {
@@ -59,17 +66,22 @@ func (w *Watcher) Active() bool {
 	}
 	now := time.Now()
 	w.kernel.drain(func(e event) {
-		_, open := w.open[e.file]
+		r, open := w.open[e.file]
 		switch match := w.matches[e.dir]; {
+		case e.lost:
+			clear(w.open)
+			w.closed = now
 		case e.opened && match != nil && match(e.name):
-			w.open[e.file] = now
+			w.open[e.file] = readers{r.count + 1, now}
+		case !e.opened && r.count > 1:
+			w.open[e.file] = readers{r.count - 1, r.since}
 		case !e.opened && open:
 			delete(w.open, e.file)
 			w.closed = now
 		}
 	})
-	for f, since := range w.open {
-		if now.Sub(since) >= Longest {
+	for f, r := range w.open {
+		if now.Sub(r.since) >= Longest {
 			delete(w.open, f)
 		}
 	}

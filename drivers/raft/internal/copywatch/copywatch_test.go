@@ -40,6 +40,8 @@ func TestActive(t *testing.T) {
 		a, b := open("a"), open("b")
 		a.Close()
 		after(0, true, "one of two files is open")
+		open("b").Close()
+		after(0, true, "a second reader came and went")
 		after(2*Pause, true, "it is still open")
 		b.Close()
 		after(0, true, "it was just closed")

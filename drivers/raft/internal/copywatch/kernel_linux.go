@@ -38,7 +38,7 @@ func (k *kernel) drain(fn func(event)) {
 			dir, mask := binary.NativeEndian.Uint32(b), binary.NativeEndian.Uint32(b[4:])
 			end := unix.SizeofInotifyEvent + binary.NativeEndian.Uint32(b[12:])
 			name := unix.ByteSliceToString(b[unix.SizeofInotifyEvent:end])
-			fn(event{file{int32(dir), name}, mask&unix.IN_OPEN != 0})
+			fn(event{file{int32(dir), name}, mask&unix.IN_OPEN != 0, mask&unix.IN_Q_OVERFLOW != 0})
 			b = b[end:]
 		}
 	}

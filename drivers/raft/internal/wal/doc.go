@@ -46,8 +46,8 @@
 // W11. The file of a segment that W8 deletes may become a later segment. It loses its name first, durably, and nobody reads it any more. Frames that it has
 // left behind the end of the new segment have another salt, so they never count.
 //
-// W12. While another program copies the log, the last file ends with its last frame and grows from there. Otherwise the program could read an empty place, and later
-// the frames behind it, which is damage by W7.
+// W12. While another program copies the log, frames go only into files that end with their last frame. A file with free room is left as it is.
+// Otherwise the program could read an empty place, and later the frames behind it, which is damage by W7.
 //
 // # Failures of the operating system that are taken into account
 //

@@ -235,8 +235,8 @@ func (f *fakeFile) Allocate(size int64) error {
 func (f *fakeFile) Sync() error     { return f.n.sync(f.d, "sync") }
 func (f *fakeFile) Datasync() error { return f.n.sync(f.d, "datasync") }
 
-func (f *fakeFile) Deleted() bool { return false }
-func (f *fakeFile) Uncache()      {}
+func (f *fakeFile) IsAt(string) bool { return true }
+func (f *fakeFile) Uncache()         {}
 
 func (f *fakeFile) Size() (int64, error) { return int64(len(f.n.data)), f.d.readStep() }
 func (f *fakeFile) Close() error         { return nil }

@@ -39,8 +39,8 @@ type file interface {
 	// Uncache drops the file's pages from the system's cache, if it can.
 	Uncache()
 	Size() (int64, error)
-	// Deleted reports whether the file has no name any more.
-	Deleted() bool
+	// IsAt reports whether a path still leads to this file.
+	IsAt(path string) bool
 	Close() error
 }
 
@@ -141,9 +141,10 @@ func (f osFile) Size() (int64, error) {
 	return info.Size(), nil
 }
 
-func (f osFile) Deleted() bool {
-	info, err := f.Stat()
-	return err == nil && info.Sys().(*syscall.Stat_t).Nlink == 0
+func (f osFile) IsAt(path string) bool {
+	own, err := f.Stat()
+	named, namedErr := os.Stat(path)
+	return err == nil && namedErr == nil && os.SameFile(own, named)
 }
 
 // classify puts the contract's sentinel around an error of the file system's.

@@ -79,7 +79,7 @@ type WAL struct {
 	unproven uint32
 	// fresh: the next frame goes into a new segment (W5).
 	fresh   bool
-	trimmed bool // the file of the current segment ends with its last frame (W12)
+	growing bool // the file of the current segment ends with its last frame (W12)
 	broken  error
 	garbage []uint64 // segments that could not be deleted yet
 	spare   bool     // there is a file for the next segment

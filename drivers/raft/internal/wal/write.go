@@ -20,7 +20,7 @@ func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	if size > maxRecords {
 		return nil, fmt.Errorf("%d bytes are too many for one write to the Raft log; the limit is %d", size, uint64(maxRecords))
 	}
-	if w.fresh || w.end+frameSize(size) > room {
+	if w.fresh || w.end+frameSize(size) > room || !w.growing && w.o.Held() {
 		if err := w.syncPending(); err != nil {
 			return nil, err
 		}
@@ -29,12 +29,6 @@ func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 			return nil, err
 		}
 		return im.metas, w.rotate(im)
-	}
-	if !w.trimmed && w.o.Held() {
-		if err := w.current.f.Truncate(w.end); err != nil {
-			return nil, w.settle(fmt.Errorf("trim the Raft log: %w", err))
-		}
-		w.trimmed = true
 	}
 	return w.append(b, sync)
 }
@@ -77,7 +71,7 @@ const blockBytes = 4096
 func (w *WAL) wholeBlocks(frame []byte) []byte {
 	end := w.end + int64(len(frame))
 	rest := -end & (blockBytes - 1)
-	if w.trimmed || end+rest-blockBytes < w.end || end+rest > w.o.withReserve() {
+	if w.growing || end+rest-blockBytes < w.end || end+rest > w.o.withReserve() {
 		return frame
 	}
 	return append(frame, make([]byte, rest)...)
@@ -185,7 +179,7 @@ func (w *WAL) rotate(im image) error {
 	w.mu.Lock()
 	w.segments = append(w.segments, s)
 	w.mu.Unlock()
-	w.current, w.fresh, w.trimmed = s, false, size == im.born
+	w.current, w.fresh, w.growing = s, false, size == im.born
 	w.seq += im.frames
 	w.end = im.born
 	w.unproven = 0
@@ -193,10 +187,10 @@ func (w *WAL) rotate(im image) error {
 	return nil
 }
 
-// inPlace fails if the log's files were deleted. The directory may hold a backup by now, which must stay as it is.
+// inPlace fails if the log's files were deleted or moved. The directory may hold a backup by now, which must stay as it is.
 func (w *WAL) inPlace() error {
-	if w.current.f.Deleted() {
-		return fmt.Errorf("%s was deleted or replaced while the server runs", w.current.path)
+	if !w.current.f.IsAt(w.current.path) {
+		return fmt.Errorf("%s was deleted, moved or replaced while the server runs", w.current.path)
 	}
 	return nil
 }
