@@ -305,10 +305,7 @@ func TestForceAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(t, n)
-	until(t, func() bool {
-		_, err := n.store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1)
-		return err == nil && n.store.Index().Member() != nil
-	})
+	<-n.cluster.forgotten // no client is served before
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{"http://127.0.0.1:1"}, IsLearner: true}, MaxLearners: 1}
 	if _, err := n.cluster.Change(t.Context(), add); err != nil {
 		t.Fatal(err)

@@ -1,6 +1,11 @@
 // Package server is one node: it puts the driver, the store, the watch hub, the
 // lessor, the compactor and the API together, and starts and stops them.
 //
+// # The way of a write
+//
+// Package etcdv3 checks a request, sqllog evaluates it, and the driver makes it durable. A server with files of its own always
+// uses drivers/raft and has a cluster, also if it is the only member. Only a server on Postgres has none.
+//
 // # Members that differ
 //
 // The leader of a cluster compares what the members have applied, every ten seconds: the hash of all commands up to positions that they share. It compares what

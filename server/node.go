@@ -37,8 +37,8 @@ type Node struct {
 
 	log       Datastore
 	store     *sqllog.Store
-	roster    *roster.Roster // nil for a log that is not shared
-	cluster   *cluster       // nil for a log that is
+	roster    *roster.Roster // only on Postgres
+	cluster   *cluster       // nil on Postgres; a single server is a cluster of one
 	member    atomic.Uint64  // this server's id, once it is known
 	hub       *watch.Hub
 	lessor    *lessor.Lessor
