@@ -188,7 +188,7 @@ func TestBackupUnderRunningServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	put := func() error { return l.Append(t.Context(), l.Known().End, newBatch(1, segmentBytes/3)) }
-	if err := put(); err != nil {
+	if err := errors.Join(put(), l.Append(t.Context(), l.Known().End, newBatch(1, 10))); err != nil { // the second is not saved yet
 		t.Fatal(err)
 	}
 	aside := filepath.Join(t.TempDir(), "aside")
