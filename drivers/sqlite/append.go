@@ -19,7 +19,7 @@ type writer struct {
 	deleteOne, deleteRange, mark *stmt
 	// rows and pages serve defragmentation.
 	rows, pages *stmt
-	// frames tells the size of the write-ahead log, checkpoint has SQLite copy it, and truncate also frees its memory.
+	// frames returns the size of the write-ahead log, checkpoint has SQLite copy it, and truncate also frees its memory.
 	frames, checkpoint, truncate *stmt
 
 	cache int64 // the present limit of the page cache, in bytes

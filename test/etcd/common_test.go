@@ -75,6 +75,7 @@ func goOutput(t *testing.T, args ...string) string {
 func copyUpstream(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
+	goOutput(t, "mod", "download", upstream)
 	if err := os.CopyFS(dir, os.DirFS(goOutput(t, "list", "-m", "-f", "{{.Dir}}", upstream))); err != nil {
 		t.Fatal(err)
 	}
