@@ -42,3 +42,23 @@ func BenchmarkSave(b *testing.B) {
 		})
 	}
 }
+
+// BenchmarkSync compares a synced entry of 1 KiB in new files and in reused ones. TMPDIR chooses the file system.
+func BenchmarkSync(b *testing.B) {
+	for _, files := range []string{"new", "reused"} {
+		b.Run(files, func(b *testing.B) {
+			o := Options{Dir: filepath.Join(b.TempDir(), "log"), SegmentBytes: 256 << 10}
+			must(Create(o, Identity{1, 1, 0}, nil))
+			w, err := Open(o)
+			must(err)
+			defer func() { must(w.Close()) }()
+			for i := uint64(1); b.Loop(); i++ {
+				must(w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(i), Data: make([]byte, 1<<10)}}, true))
+				if files == "reused" && len(w.segments) > 1 {
+					must(w.SetSnapshot(snapshotOf(i, 1, "")))
+					must(w.Compact(i))
+				}
+			}
+		})
+	}
+}
