@@ -124,8 +124,8 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 	return nil
 }
 
-// Judgeable says that none of the runs that Keelson is judged by has failed: neither its own nor those of what it is
-// measured by first of all, nor those of the released version. What others fail at is a finding.
+// Judgeable reports whether all runs of Keelson, the reference server and the released version succeeded.
+// A failure of any other server is only a finding.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {
 		return f.Server == r.Table.Reference || f.Server == server.Before ||
