@@ -13,7 +13,7 @@ import (
 // alone reports whether there is no other member, not even a learner.
 func (n *node) alone() bool {
 	conf := n.conf.Load()
-	return votesAlone(conf, n.id) && len(members(conf)) == 1
+	return onlyVoter(conf, n.id) && len(members(conf)) == 1
 }
 
 // Alone reports whether this server is the only member of its cluster.
@@ -22,24 +22,24 @@ func (l *Log) Alone() bool {
 		return n.alone()
 	}
 	id := l.identity.Load()
-	return id != nil && votesAlone(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
+	return id != nil && onlyVoter(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
 }
 
-// decide sets decides: this member has applied all writes that were ever acknowledged. That is true for a member that is the only voter since its start, because Open
+// updateLocalReads sets localReads: this member has applied all writes that were ever acknowledged. That is true for a member that is the only voter since its start, because Open
 // took in all of its disk. A member that became the only voter later must first apply an entry of its own term: all acknowledged writes of earlier leaders come before it.
-func (n *node) decide() {
-	only := votesAlone(n.conf.Load(), n.id)
-	n.sole = n.sole && only
-	n.decides.Store(n.sole || only && n.state == raft.StateLeader && n.appliedTerm == n.term.Load())
+func (n *node) updateLocalReads() {
+	only := onlyVoter(n.conf.Load(), n.id)
+	n.onlyVoterSinceStart = n.onlyVoterSinceStart && only
+	n.localReads.Store(n.onlyVoterSinceStart || only && n.state == raft.StateLeader && n.appliedTerm == n.term.Load())
 }
 
 // pace stops the ticks of a member that leads alone, and lets them go on when there is another one.
 func (n *node) pace(tick *time.Ticker) {
 	idle := n.alone() && n.state == raft.StateLeader
-	if idle == n.idle {
+	if idle == n.tickless {
 		return
 	}
-	n.idle = idle
+	n.tickless = idle
 	if idle {
 		tick.Stop()
 		return

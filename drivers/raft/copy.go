@@ -85,7 +85,7 @@ var errStalled = errors.New("no data arrived for too long")
 // ServeCopy gives a copy of the database as the file has it now to fn, for a member. Scrubs wait meanwhile; all else goes on. If a part is not taken
 // within Options.CopyTimeout it is broken off, and fn may still be in that call when ServeCopy returns.
 func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) error {
-	release, err := l.share(ctx)
+	release, err := l.lockForCopy(ctx)
 	if err != nil {
 		return err
 	}
@@ -380,7 +380,7 @@ func (n *node) install(snap *raftpb.Snapshot) error {
 	if err := n.wal.Install(hard, snap); err != nil {
 		return fmt.Errorf("install a copy of the database: %w", err)
 	}
-	n.placed, n.unsaved, n.begins = 0, hard != n.hard, m.GetIndex()
+	n.placed, n.hardDirty, n.begins = 0, hard != n.hard, m.GetIndex()
 	n.setConf(m.GetConfState(), m.GetIndex())
 	n.member = n.member || isMember(n.conf.Load(), n.id)
 	n.applied.Store(m.GetIndex())

@@ -12,6 +12,18 @@ import (
 // unnamed is the identity of a server that was never told one.
 var unnamed = Identity{Member: 1}
 
+// whileStarted calls fn. For programs that never call Start, it starts the log first and keeps Grow waiting.
+func (l *Log) whileStarted(fn func() error) error {
+	if l.node.Load() == nil {
+		if err := l.startAlone(l.ctx); err != nil {
+			return err
+		}
+	}
+	l.growing.RLock()
+	defer l.growing.RUnlock()
+	return fn()
+}
+
 // startAlone starts a log for programs that append without calling Start.
 func (l *Log) startAlone(ctx context.Context) error {
 	l.growing.Lock()

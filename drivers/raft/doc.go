@@ -17,6 +17,15 @@
 //  4. Log.flusher moves the tail into the database, which saves it later.
 //  5. node.cut removes the saved entries from the Raft log.
 //
+// # Words
+//
+//   - persist: write and sync the Raft log.
+//   - flush: move batches from the tail into the database, which keeps them in memory.
+//   - save: write the database to its file. The database decides when. The flusher also asks for it, when it has waited long.
+//   - mark: the Raft entry that a batch came with. It is stored in the database.
+//   - marker: Raft's snapshot, without data. The Raft log is not needed before it.
+//   - alone: there is no other member. The only voter may still have learners.
+//
 // # Invariants
 //
 // R1. The database is a prefix of the log, whole batches, in memory as on its disk. Its last row says with which entry of Raft's log it came (its mark), in the same transaction.

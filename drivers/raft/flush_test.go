@@ -55,7 +55,7 @@ func TestNoMarkerOfAFileAhead(t *testing.T) {
 		at := n.applied.Load()
 		for _, test := range []struct{ applied, marked uint64 }{{at - 1, 0}, {at, at}} {
 			n.applied.Store(test.applied)
-			if marked, err := n.mark(); err != nil || marked != test.marked {
+			if marked, err := n.moveMarker(); err != nil || marked != test.marked {
 				t.Errorf("the file is at %d and the state machine at %d: a marker at %d, %v", at, test.applied, marked, err)
 			}
 		}
@@ -121,7 +121,7 @@ func TestStopWithoutRoom(t *testing.T) {
 			_, l := c.leader(0)
 			n, saved := l.node.Load(), make(chan struct{}, 100)
 			if err := n.do(t.Context(), func() {
-				n.save = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
+				n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 					defer func() { saved <- struct{}{} }()
 					if full == raftLog {
 						return drivers.ErrNoSpace
@@ -171,7 +171,7 @@ func testTwoDisks(t *testing.T, failure error) {
 	n := l.node.Load()
 	var room atomic.Bool
 	if err := n.do(t.Context(), func() {
-		n.save = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
+		n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 			if !room.Load() {
 				return failure
 			}

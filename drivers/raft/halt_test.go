@@ -21,7 +21,7 @@ func TestHaltedLeader(t *testing.T) {
 	n, hang := l.node.Load(), make(chan struct{})
 	l.opts.Timeout = time.Hour // a read that is not refused waits
 	if err := n.do(t.Context(), func() {
-		n.save = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
+		n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 			<-hang
 			return n.wal.Save(hs, entries, sync)
 		}

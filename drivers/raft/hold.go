@@ -11,8 +11,8 @@ import (
 // While another program copies the data directory, a member holds its files still: the database is not saved, and the Raft log only grows.
 // So the copy is what a crash could have left. DESIGN.md, "A copy of a running directory", has the details.
 
-// watchCopies begins to notice such programs. Both logs are open.
-func (l *Log) watchCopies() {
+// watchOutsiders begins to notice such programs. Both logs are open.
+func (l *Log) watchOutsiders() {
 	err := l.briefly(func(f *sqlite.Log) error {
 		name := filepath.Base(f.Path())
 		return l.outsiders.Add(filepath.Dir(f.Path()), func(n string) bool { return n == name })

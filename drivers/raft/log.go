@@ -39,7 +39,7 @@ type Log struct {
 	// marked is set when the database says that a Raft log belongs to it. Only the loop of node uses it after Start.
 	marked   bool
 	identity atomic.Pointer[Identity] // of wal
-	growing  sync.RWMutex             // held by Grow, and shared by appends
+	growing  sync.RWMutex             // only for deprecated.go
 	// node is this server's part in the consensus, nil before Start.
 	node    atomic.Pointer[node]
 	started wake.Signal // node was set
@@ -54,7 +54,7 @@ type Log struct {
 	epoch    atomic.Uint64 // how often it was replaced
 
 	flushing sync.Mutex          // held while the tail goes to the file
-	copying  *semaphore.Weighted // held shared by copies of the file, as a whole by scrubs: see share and alone
+	copying  *semaphore.Weighted // held shared by copies of the file, as a whole by scrubs: see lockForCopy and lockForScrub
 	freed    wake.Signal         // somebody holds copying no more
 	hurry    chan struct{}
 	// raftLog and database are the disks of the two logs.
@@ -113,17 +113,17 @@ func (l *Log) briefly(fn func(*sqlite.Log) error) error {
 // allCopies is what a scrub takes of copying, of which a copy takes 1.
 const allCopies = math.MaxInt64
 
-// share waits until no scrub is under way, and keeps off any until release is called.
-func (l *Log) share(ctx context.Context) (release func(), err error) {
+// lockForCopy waits until no scrub is under way, and keeps off any until release is called.
+func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	if err := l.copying.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
 	return func() { l.release(1) }, nil
 }
 
-// alone waits until nothing of the file is copied or loaded, and keeps that off until release is called. A copy may take long, so who waits here
+// lockForScrub waits until nothing of the file is copied or loaded, and keeps that off until release is called. A copy may take long, so who waits here
 // keeps no other from beginning.
-func (l *Log) alone(ctx context.Context) (release func(), err error) {
+func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()
 		if l.copying.TryAcquire(allCopies) {
@@ -170,35 +170,28 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	if l.unresolved.Load() {
 		return fmt.Errorf("append after %d: %w", after.Position, drivers.ErrUnresolved)
 	}
-	err := l.append(after, batch)
+	err := l.whileStarted(func() error { return l.append(after, batch) })
 	if errors.Is(err, drivers.ErrUncertain) {
 		l.unresolved.Store(true)
 	}
-	return err
-}
-
-func (l *Log) append(after drivers.End, batch *drivers.Batch) error {
-	if l.node.Load() == nil {
-		if err := l.startAlone(l.ctx); err != nil {
-			return fmt.Errorf("append after %d: %w", after.Position, err)
-		}
-	}
-	l.growing.RLock()
-	defer l.growing.RUnlock()
-	n := l.node.Load()
-	if n == nil {
-		return fmt.Errorf("append after %d: %w", after.Position, drivers.ErrNotLeader)
-	}
-	if end, _ := l.tail.ends(); end != after {
-		return fmt.Errorf("append after %d: %w: it is at %d", after.Position, drivers.ErrConflict, end.Position)
-	}
-	if err := l.unwritable(); err != nil {
-		return fmt.Errorf("append after %d: %w", after.Position, err)
-	}
-	if err := n.append(after, batch); err != nil {
+	if err != nil {
 		return fmt.Errorf("append after %d: %w", after.Position, err)
 	}
 	return nil
+}
+
+func (l *Log) append(after drivers.End, batch *drivers.Batch) error {
+	n := l.node.Load()
+	if n == nil {
+		return drivers.ErrNotLeader
+	}
+	if end, _ := l.tail.ends(); end != after {
+		return fmt.Errorf("%w: it is at %d", drivers.ErrConflict, end.Position)
+	}
+	if err := l.unwritable(); err != nil {
+		return err
+	}
+	return n.append(after, batch)
 }
 
 func validate(batch *drivers.Batch) error {
@@ -228,7 +221,7 @@ func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 		return b, fmt.Errorf("read index: %w", err)
 	}
 	n := l.node.Load()
-	if n == nil || n.decides.Load() {
+	if n == nil || n.localReads.Load() {
 		b = l.bounds()
 	} else {
 		b, err = n.readIndex(ctx)
@@ -321,7 +314,7 @@ func (l *Log) scanFile(ctx context.Context, opts drivers.ScanOptions, fn func([]
 // Load implements drivers.Followed: scrubs wait meanwhile. If the file is replaced it ends with drivers.ErrEpoch, since in the newer one things are
 // scrubbed that were superseded after the end of this one.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
-	release, err := l.share(ctx)
+	release, err := l.lockForCopy(ctx)
 	if err != nil {
 		return drivers.Bounds{}, err
 	}
@@ -450,7 +443,7 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	if l.unresolved.Load() {
 		return fmt.Errorf("scrub: %w", drivers.ErrUnresolved)
 	}
-	release, err := l.alone(ctx)
+	release, err := l.lockForScrub(ctx)
 	if err != nil {
 		return fmt.Errorf("scrub: %w", err)
 	}

@@ -26,13 +26,13 @@ type Network interface {
 
 // node is this server's part in the consensus. One goroutine, run, has all that has no lock or atomic of its own.
 type node struct {
-	log    *Log
-	logger *slog.Logger
-	id     uint64
-	rn     *raft.RawNode
-	wal    *wal.WAL
-	save   func(*raftpb.HardState, []*raftpb.Entry, bool) error // the Raft log's, or a test's
-	net    Network
+	log      *Log
+	logger   *slog.Logger
+	id       uint64
+	rn       *raft.RawNode
+	wal      *wal.WAL
+	writeLog func(*raftpb.HardState, []*raftpb.Entry, bool) error // the Raft log's, or a test's
+	net      Network
 
 	inbox *inbox
 	work  chan func()
@@ -55,14 +55,14 @@ type node struct {
 	strangers map[uint64]bool
 	// silent counts the ticks for which a leader has not heard of a member, beginning when Raft says so for the first time.
 	silent map[uint64]int
-	// hard is Raft's hard state; unsaved is set while its commit index is newer than on disk.
-	hard    *raftpb.HardState
-	unsaved bool
+	// hard is Raft's hard state; hardDirty is set while its commit index is newer than on disk.
+	hard      *raftpb.HardState
+	hardDirty bool
 
-	// decides is set while what is applied here is all that was acknowledged anywhere, so that ReadIndex asks nobody: see alone.go. sole is set from the start on as long as
-	// this member is the only voter, and idle while the loop has no ticks.
-	decides    atomic.Bool
-	sole, idle bool
+	// localReads is set while this member has applied all acknowledged writes. Then ReadIndex asks nobody: see alone.go.
+	localReads          atomic.Bool
+	onlyVoterSinceStart bool
+	tickless            bool // the loop's ticker is stopped
 
 	applied atomic.Uint64 // index of the last entry applied
 	term    atomic.Uint64
@@ -98,7 +98,7 @@ const maxDrained = 4096
 
 func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n := &node{
-		log: l, logger: l.logger, id: w.Identity().Member, wal: w, save: w.Save, net: net,
+		log: l, logger: l.logger, id: w.Identity().Member, wal: w, writeLog: w.Save, net: net,
 		inbox: newInbox(), work: make(chan func(), 64), done: make(chan struct{}),
 		waiters: make(map[drivers.BatchID]chan error), removed: make(chan struct{}), failed: make(chan struct{}), stuck: make(map[uint64]int), silent: make(map[uint64]int), strangers: make(map[uint64]bool),
 	}
@@ -113,7 +113,7 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.sole = votesAlone(known.conf, n.id)
+	n.onlyVoterSinceStart = onlyVoter(known.conf, n.id)
 	n.setConf(known.conf, known.confIndex)
 	n.member = isMember(known.conf, n.id)
 	n.hard = hs
@@ -141,7 +141,7 @@ func (n *node) run(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
-			return n.saveLast()
+			return n.persistCommitIndex()
 		case <-tick.C:
 			n.tick()
 		case <-n.inbox.wake:
@@ -185,7 +185,7 @@ func (n *node) drain() {
 // Where this member alone votes nobody else can lead, or stand for election, so a member that is not in the configuration has nothing to say to it. There is one
 // if a new cluster was forced beside others that run: that does not end by their leader's taking this member in again, nor by its answers' disturbing them.
 func (n *node) step(m *raftpb.Message) {
-	if conf := n.conf.Load(); votesAlone(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isStranger(m) {
+	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isStranger(m) {
 		return
 	}
 	switch m.GetType() {
@@ -222,7 +222,7 @@ func (n *node) fail(err error) {
 	close(n.failed)
 	n.logger.Error("the Raft log failed; this member does not take part until it is restarted", "error", err)
 	n.setLead(0, false)
-	n.decides.Store(false)
+	n.localReads.Store(false)
 	n.reads.failAll(err)
 }
 

@@ -137,7 +137,7 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 		return err
 	}
 	l.launch(n)
-	for votesAlone(l.known.conf, n.id) {
+	for onlyVoter(l.known.conf, n.id) {
 		_, _, leading, changed := l.Leader()
 		if leading || l.Failure() != nil {
 			break
@@ -167,7 +167,7 @@ func isUnbegun(w *wal.WAL) (bool, error) {
 		return false, err
 	}
 	m := snap.GetMetadata()
-	return last == 1 && m.GetIndex() == 1 && m.GetTerm() == 1 && !votesAlone(m.GetConfState(), w.Identity().Member), nil
+	return last == 1 && m.GetIndex() == 1 && m.GetTerm() == 1 && !onlyVoter(m.GetConfState(), w.Identity().Member), nil
 }
 
 // begin makes this server's part in the consensus as the Raft log says.
@@ -192,7 +192,7 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 		return nil, err
 	}
 	n, err := newNode(l, w, network)
-	if err == nil && votesAlone(l.known.conf, n.id) {
+	if err == nil && onlyVoter(l.known.conf, n.id) {
 		// Nobody else can lead, so nobody is waited for.
 		err = n.rn.Campaign()
 	}
@@ -201,7 +201,7 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 
 // launch begins to take part.
 func (l *Log) launch(n *node) {
-	l.watchCopies()
+	l.watchOutsiders()
 	// The loop ends first, so that what it has applied goes to the file.
 	flushing, stopFlushing := context.WithCancel(context.WithoutCancel(l.ctx))
 	running, stop := context.WithCancel(l.ctx)

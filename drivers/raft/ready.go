@@ -40,7 +40,7 @@ func (n *node) ready(ctx context.Context) error {
 	if err := n.applyAll(ctx, rd.CommittedEntries); err != nil {
 		return err
 	}
-	n.decide()
+	n.updateLocalReads()
 	for _, rs := range rd.ReadStates {
 		n.reads.confirmed(n, rs)
 	}
@@ -73,7 +73,7 @@ func (n *node) softState(s *raft.SoftState) {
 // the others do without it.
 func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 	if rd.HardState != nil {
-		n.hard, n.unsaved = rd.HardState, true
+		n.hard, n.hardDirty = rd.HardState, true
 		n.counts.committed.Store(rd.HardState.GetCommit())
 	}
 	if rd.Snapshot != nil && !raft.IsEmptySnap(rd.Snapshot) {
@@ -87,21 +87,21 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 	}
 	return n.untilRoom(ctx, func() error {
 		var hs *raftpb.HardState
-		if n.unsaved {
+		if n.hardDirty {
 			hs = n.hard
 		}
-		err := n.save(hs, rd.Entries, rd.MustSync)
+		err := n.writeLog(hs, rd.Entries, rd.MustSync)
 		if n.passing(err) {
 			n.refuse(rd.Entries, err)
 		}
-		n.unsaved = n.unsaved && err != nil
+		n.hardDirty = n.hardDirty && err != nil
 		return err
 	})
 }
 
-// saveLast keeps the commit index, so that the next start has all of the log at once.
-func (n *node) saveLast() error {
-	if !n.unsaved {
+// persistCommitIndex keeps the commit index, so that the next start has all of the log at once.
+func (n *node) persistCommitIndex() error {
+	if !n.hardDirty {
 		return nil
 	}
 	return n.wal.Save(n.hard, nil, true)
@@ -234,7 +234,7 @@ func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 	n.setConf(n.rn.ApplyConfChange(cc), index)
 	// A start is to know that this is agreed on, if nobody is left who could tell: by the configuration before, the vote of one that has been removed would be needed. And who is
 	// removed is to find it in its own data. If there is no room for that the others will tell, if there are any.
-	if err := n.saveLast(); err != nil && !errors.Is(err, drivers.ErrNoSpace) {
+	if err := n.persistCommitIndex(); err != nil && !errors.Is(err, drivers.ErrNoSpace) {
 		return err
 	}
 	switch {
@@ -252,7 +252,7 @@ func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 func (n *node) setConf(conf *raftpb.ConfState, index uint64) {
 	n.conf.Store(conf)
 	n.confIndex = index
-	n.decide()
+	n.updateLocalReads()
 }
 
 // isMajority reports whether members, each given once, are most of those who vote. While a change of several at a time is under way nobody is.
@@ -266,8 +266,8 @@ func isMajority(conf *raftpb.ConfState, ids ...uint64) bool {
 	return len(conf.GetVotersOutgoing()) == 0 && votes > len(conf.GetVoters())/2
 }
 
-// votesAlone tells whether a member is the only voter.
-func votesAlone(conf *raftpb.ConfState, id uint64) bool {
+// onlyVoter tells whether a member is the only voter.
+func onlyVoter(conf *raftpb.ConfState, id uint64) bool {
 	return len(conf.GetVotersOutgoing()) == 0 && slices.Equal(conf.GetVoters(), []uint64{id})
 }
 

@@ -44,8 +44,8 @@ func (l *Log) recall(ctx context.Context) (recalled, error) {
 	if err != nil {
 		return recalled{}, err
 	}
-	err = l.replay(ctx, &r, func() bool { return r.last.index < hs.GetCommit() || votesAlone(r.conf, self) })
-	if err == nil && r.diverged == nil && votesAlone(r.conf, self) && l.aheadOf(snap, r.last) {
+	err = l.replay(ctx, &r, func() bool { return r.last.index < hs.GetCommit() || onlyVoter(r.conf, self) })
+	if err == nil && r.diverged == nil && onlyVoter(r.conf, self) && l.aheadOf(snap, r.last) {
 		r.diverged = errOldRaftLog
 	}
 	return r, err

@@ -75,10 +75,10 @@ func TestInstallWithEntries(t *testing.T) {
 	derr := n.do(t.Context(), func() {
 		index := snap.GetMetadata().GetIndex()
 		n.hard = &raftpb.HardState{Term: new(uint64(9)), Vote: new(uint64(0)), Commit: new(index + 1)}
-		if err = n.install(snap); err == nil && n.unsaved {
+		if err = n.install(snap); err == nil && n.hardDirty {
 			err = n.wal.Save(n.hard, []*raftpb.Entry{{Index: new(index + 1), Term: new(uint64(9))}}, true)
 		}
-		n.unsaved = false
+		n.hardDirty = false
 	})
 	if err != nil || derr != nil {
 		t.Error(err, derr)

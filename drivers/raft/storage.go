@@ -30,7 +30,7 @@ func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 	if err != nil || snap.GetMetadata().GetIndex() >= s.node.confIndex {
 		return snap, err
 	}
-	switch index, err := s.node.mark(); {
+	switch index, err := s.node.moveMarker(); {
 	case err != nil:
 		s.node.logger.Error("a member waits for a copy of the database, but its start cannot be recorded, trying again", "error", err)
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
