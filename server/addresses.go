@@ -183,8 +183,8 @@ func (c *cluster) partLater(id uint64) {
 	}
 }
 
-// close closes the connections to the others, after the log.
-func (c *cluster) close() {
+// disconnect closes the connections to the others, after the log.
+func (c *cluster) disconnect() {
 	c.mu.Lock()
 	c.closed = true
 	for id, timer := range c.partings {

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -30,18 +29,9 @@ var errOldServers = errors.New("authentication cannot be enabled while a server 
 
 // mayEnableAuth returns an error while another server on the same data could not ask for passwords, or does not answer.
 func (n *Node) mayEnableAuth(ctx context.Context) error {
-	var old []string
-	if n.roster != nil {
-		for _, s := range n.roster.Servers() {
-			if !bytes.Contains(s.Info, abilities()) {
-				old = append(old, fmt.Sprintf("server %x", s.ID))
-			}
-		}
-	} else {
-		var err error
-		if old, err = n.cluster.withoutAuth(ctx); err != nil {
-			return err
-		}
+	old, err := n.group.withoutAuth(ctx)
+	if err != nil {
+		return err
 	}
 	if len(old) > 0 {
 		return fmt.Errorf("%w %s", errOldServers, strings.Join(old, ", "))

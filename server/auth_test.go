@@ -322,7 +322,7 @@ func TestAuthInCluster(t *testing.T) {
 	nodes, stops := m.start(t)
 	everywhere(t, m.clients)
 	in := must[*clientv3.AuthenticateResponse](t)(as(t, "b", m.clients[1]).Authenticate(t.Context(), "b", "b"))
-	leader := slices.IndexFunc(nodes, func(n *Node) bool { return n.leader() == n.member.Load() })
+	leader := slices.IndexFunc(nodes, func(n *Node) bool { return n.cluster().leaderID() == n.member.Load() })
 	if leader < 0 {
 		t.Fatal("nobody leads")
 	}

@@ -58,7 +58,7 @@ func (n *Node) openBackups() (err error) {
 // backup gives what makes backups, once the cluster is known.
 func (n *Node) backup(cluster uint64, snapshots *snapshot.Maker) *backup.Runner {
 	places := backup.Places{Snapshots: snapshots.Dir(), Backups: n.opts.BackupDir}
-	if n.cluster != nil {
+	if n.hasFiles() {
 		places.Stores = []string{n.opts.DataDir}
 		if n.opts.WALDir != "" {
 			places.Stores = append(places.Stores, n.opts.WALDir)
@@ -73,7 +73,7 @@ func (n *Node) backup(cluster uint64, snapshots *snapshot.Maker) *backup.Runner 
 			}
 			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: revision}, nil
 		},
-		Target: n.backups.target, Schedule: n.backups.schedule, Cluster: cluster, Leads: n.first, Logger: n.logger,
+		Target: n.backups.target, Schedule: n.backups.schedule, Cluster: cluster, Leads: n.group.inCharge, Logger: n.logger,
 		Ready:    func(ctx context.Context) error { return n.backupRoom(ctx, places) },
 		Keep:     backup.Keep{Count: n.opts.BackupKeep, For: n.opts.BackupKeepFor},
 		Revision: func() int64 { return n.store.Index().Rev }, Vouch: vouch,
@@ -87,14 +87,6 @@ func vouch(r io.Reader) error {
 		return fmt.Errorf("%w: %w", backup.ErrAltered, err)
 	}
 	return err
-}
-
-// first tells whether this server is the one that does what one does for all: the leader, or the keeper of a log that is shared.
-func (n *Node) first() bool {
-	if n.roster != nil {
-		return n.roster.Keeper()
-	}
-	return n.leads()
 }
 
 // backupRoom sees that there is room for the snapshot of a backup, and for the backup itself where that is a directory. Nobody has asked for them, and they come again and again: they are not to

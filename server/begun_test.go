@@ -20,7 +20,7 @@ func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*Node) {
 	until(t, func() bool {
 		for _, n := range nodes {
 			if !done(nodes[0].store.Index()) {
-				_, _ = n.cluster.Change(t.Context(), op)
+				_, _ = n.cluster().Change(t.Context(), op)
 			}
 		}
 		return done(nodes[0].store.Index())
@@ -47,7 +47,7 @@ func TestLostAfterReplacement(t *testing.T) {
 	for _, i := range []int{1, 2} {
 		founder := m.identity(t, i).Member
 		change(t, &mvcc.RemoveMember{ID: founder}, func(ix *mvcc.Index) bool { return ix.MemberByID(founder) == nil }, nodes...)
-		until(t, func() bool { return nodes[i].cluster.ended() != nil })
+		until(t, func() bool { return nodes[i].cluster().ended() != nil })
 		stops[i]()
 		if err := os.RemoveAll(m.dir[i]); err != nil {
 			t.Fatal(err)
@@ -86,7 +86,7 @@ func TestLostAfterReplacement(t *testing.T) {
 	}
 	stop := run(t, n)
 	m.startOne(t, 0)
-	until(t, func() bool { return errors.Is(n.cluster.ended(), errRemoved) })
+	until(t, func() bool { return errors.Is(n.cluster().ended(), errRemoved) })
 	stop()
 	m.refused(t, 1, errBegun)
 	m.refused(t, 2, errBegun)

@@ -54,7 +54,7 @@ func TestForceRefused(t *testing.T) {
 			return
 		}
 		for _, i := range who {
-			id := nodes[i].cluster.self()
+			id := nodes[i].cluster().self()
 			if want := fmt.Sprintf("%x (%s) at %s", id.Member, m.names[i], m.peers[i]); !strings.Contains(err.Error(), want) {
 				t.Errorf("%v: it does not name %s", err, want)
 			}
@@ -65,7 +65,7 @@ func TestForceRefused(t *testing.T) {
 	putSomewhere(t, "k", append(nodes[:2], n)...)
 	until(t, func() bool {
 		kv, err := n.store.Linearizable(t.Context())
-		return err == nil && kv.Rev == 2 && len(n.members()) == 3
+		return err == nil && kv.Rev == 2 && len(n.group.Members()) == 3
 	})
 	stop()
 	stops[0]()
@@ -91,9 +91,9 @@ func TestForceRefused(t *testing.T) {
 	refused()
 	stop()
 	n, _ = m.startOne(t, 2, "--force-new-cluster")
-	<-n.cluster.forgotten
-	if len(n.members()) != 1 {
-		t.Errorf("the members are %v", n.members())
+	<-n.cluster().forgotten
+	if len(n.group.Members()) != 1 {
+		t.Errorf("the members are %v", n.group.Members())
 	}
 }
 
@@ -107,9 +107,9 @@ func TestForceBesideStrangers(t *testing.T) {
 	strangers.peers[0] = m.peers[1]
 	nodes, _ := strangers.start(t)
 	n, _ := m.startOne(t, 0, "--force-new-cluster")
-	<-n.cluster.forgotten
-	if len(n.members()) != 1 || len(nodes[0].members()) != 2 {
-		t.Errorf("the members are %v, those of the other cluster %v", n.members(), nodes[0].members())
+	<-n.cluster().forgotten
+	if len(n.group.Members()) != 1 || len(nodes[0].group.Members()) != 2 {
+		t.Errorf("the members are %v, those of the other cluster %v", n.group.Members(), nodes[0].group.Members())
 	}
 }
 
@@ -128,10 +128,10 @@ func TestForceBesideOthers(t *testing.T) {
 	b, _ := m.startOne(t, 1)
 	putSomewhere(t, "k", a, b)
 	run(t, forced)
-	<-forced.cluster.forgotten
-	id := forced.cluster.self()
+	<-forced.cluster().forgotten
+	id := forced.cluster().self()
 	for _, n := range []*Node{a, b} {
-		c := n.cluster
+		c := n.cluster()
 		until(t, func() bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
@@ -139,13 +139,13 @@ func TestForceBesideOthers(t *testing.T) {
 		})
 	}
 	for _, n := range []*Node{a, b} {
-		if err := n.cluster.ended(); err != nil || len(n.members()) != 3 {
-			t.Fatalf("%v, members %v", err, n.members())
+		if err := n.cluster().ended(); err != nil || len(n.group.Members()) != 3 {
+			t.Fatalf("%v, members %v", err, n.group.Members())
 		}
 	}
 	putSomewhere(t, "k", a, b)
-	if !forced.leads() || len(forced.members()) != 1 {
-		t.Errorf("the one that was forced: members %v", forced.members())
+	if !forced.group.inCharge() || len(forced.group.Members()) != 1 {
+		t.Errorf("the one that was forced: members %v", forced.group.Members())
 	}
 }
 
@@ -153,16 +153,16 @@ func TestForceBesideOthers(t *testing.T) {
 func TestRemovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
-	gone := nodes[2].cluster.self()
+	gone := nodes[2].cluster().self()
 	stops[2]()
 	until(t, func() bool {
 		return slices.ContainsFunc(nodes[:2], func(n *Node) bool {
-			_, err := n.cluster.Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
+			_, err := n.cluster().Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
 			return err == nil || errors.Is(err, mvcc.ErrMemberRemoved)
 		})
 	})
 	n, _ := m.startOne(t, 2)
-	until(t, func() bool { return errors.Is(n.cluster.ended(), errRemoved) })
+	until(t, func() bool { return errors.Is(n.cluster().ended(), errRemoved) })
 }
 
 // TestHearsay: that a member was removed is believed when it has had no leader for long, and others have said so all the while.

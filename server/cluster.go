@@ -54,7 +54,6 @@ type cluster struct {
 	openOnce  sync.Once
 	listeners []*listen.Listener // of the peer URLs; guarded by mu
 	forgotten chan struct{}      // closed when --force-new-cluster is done
-	published chan struct{}      // closed when the cluster knows where clients reach this member
 	patience  patience           // of run
 	hearsay   hearsay            // guarded by mu
 }
@@ -141,14 +140,14 @@ func (n *Node) takeWALDir() error {
 
 // openCluster opens the log of a server with a data directory of its own, after founding or joining a cluster if the flags say so and the
 // directory is new.
-func (n *Node) openCluster(ctx context.Context) (*raft.Log, error) {
+func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	path, err := DatabasePath(n.opts.DataDir)
 	if err != nil {
 		return nil, err
 	}
 	c := &cluster{
 		node: n, logger: n.logger, lost: make(chan struct{}), open: make(chan struct{}),
-		changed: make(chan struct{}, 1), gone: make(chan struct{}), forgotten: make(chan struct{}), published: make(chan struct{}), configuring: make(chan struct{}, 1),
+		changed: make(chan struct{}, 1), gone: make(chan struct{}), forgotten: make(chan struct{}), configuring: make(chan struct{}, 1),
 		addresses: addresses{parting: map[uint64]bool{}, said: map[uint64]whereabouts{}}, partings: map[uint64]*time.Timer{}, hearsay: hearsay{heard: map[uint64]bool{}},
 	}
 	c.corrupted.Store(new(make(chan struct{})))
@@ -177,8 +176,7 @@ func (n *Node) openCluster(ctx context.Context) (*raft.Log, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.log.Close())
 	}
-	n.cluster = c
-	return c.log, nil
+	return c, nil
 }
 
 // start has a member of a cluster take part in it, once the store is there.
@@ -220,10 +218,11 @@ func (c *cluster) start(ctx context.Context) error {
 		return advise(err)
 	}
 	c.alarmed(ix)
-	if !c.secluded(ix) {
-		c.openOnce.Do(func() { close(c.open) })
+	if !c.needsPeerPort(ix) {
+		return nil
 	}
-	return nil
+	c.openOnce.Do(func() { close(c.open) })
+	return AwaitUnused(ctx, c.logger, "a peer URL's address", c.bindPeers)
 }
 
 // self returns which member of which cluster this server is.
@@ -232,9 +231,9 @@ func (c *cluster) self() raft.Identity {
 	return id
 }
 
-// secluded reports whether nobody else is a member, or ever was: then nobody connects to this server's peer URLs, and they stay closed.
-func (c *cluster) secluded(ix *mvcc.Index) bool {
-	return c.log.Alone() && len(ix.Members()) <= 1 && len(ix.RemovedMembers()) == 0 && !c.node.opts.ForceNewCluster
+// needsPeerPort reports whether another server is a member, or ever was. Otherwise nobody connects, and the port stays closed.
+func (c *cluster) needsPeerPort(ix *mvcc.Index) bool {
+	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.node.opts.ForceNewCluster
 }
 
 // advise adds to the error of a member that was removed what can be done.

@@ -70,7 +70,7 @@ func (m members) start(t *testing.T) (nodes []*Node, stops []func()) {
 	}
 	for _, n := range nodes {
 		until(t, func() bool {
-			all := n.members()
+			all := n.group.Members()
 			return len(all) == len(nodes) && !slices.ContainsFunc(all, func(m *pb.Member) bool { return len(m.ClientURLs) == 0 })
 		})
 	}
@@ -145,7 +145,7 @@ func TestLostRaftLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		stop := run(t, n)
-		until(t, n.leads)
+		until(t, n.group.inCharge)
 		if kv, err := n.store.Linearizable(t.Context()); err != nil || len(kv.Members()) != 1 {
 			t.Errorf("%v: %v", extra, err)
 		}
@@ -157,25 +157,25 @@ func TestLostRaftLog(t *testing.T) {
 func TestRemoveLeader(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.start(t)
-	until(t, func() bool { return nodes[0].leads() || nodes[1].leads() })
+	until(t, func() bool { return nodes[0].group.inCharge() || nodes[1].group.inCharge() })
 	leader, other := 0, 1
-	if nodes[1].leads() {
+	if nodes[1].group.inCharge() {
 		leader, other = 1, 0
 	}
-	id := nodes[leader].cluster.self()
-	if _, err := nodes[leader].cluster.Change(t.Context(), &mvcc.RemoveMember{ID: id.Member}); err != nil {
+	id := nodes[leader].cluster().self()
+	if _, err := nodes[leader].cluster().Change(t.Context(), &mvcc.RemoveMember{ID: id.Member}); err != nil {
 		t.Logf("the leader does not say how it went: %v", err)
 	}
-	until(t, nodes[other].leads)
+	until(t, nodes[other].group.inCharge)
 	if _, err := nodes[other].store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil {
 		t.Error(err)
 	}
-	if all := nodes[other].members(); len(all) != 1 {
+	if all := nodes[other].group.Members(); len(all) != 1 {
 		t.Errorf("the members are %v", all)
 	}
 	select {
-	case <-nodes[leader].cluster.log.Removed():
-	case <-nodes[leader].cluster.gone:
+	case <-nodes[leader].cluster().log.Removed():
+	case <-nodes[leader].cluster().gone:
 	}
 	stops[leader]()
 	for _, state := range []string{config.ClusterStateNew, "existing"} {
@@ -192,12 +192,12 @@ func TestRemoveLeader(t *testing.T) {
 // TestToldOfRemoval: a member that hears from the leader that it was removed leaves, but not before its own Raft log can say so too.
 func TestToldOfRemoval(t *testing.T) {
 	nodes, _ := newMembers(t, 2).start(t)
-	until(t, func() bool { return nodes[0].leads() || nodes[1].leads() })
-	leader, other := nodes[0], nodes[1].cluster
-	if nodes[1].leads() {
-		leader, other = nodes[1], nodes[0].cluster
+	until(t, func() bool { return nodes[0].group.inCharge() || nodes[1].group.inCharge() })
+	leader, other := nodes[0], nodes[1].cluster()
+	if nodes[1].group.inCharge() {
+		leader, other = nodes[1], nodes[0].cluster()
 	}
-	id := leader.cluster.self()
+	id := leader.cluster().self()
 	until(t, func() bool { known, _, _, _ := other.log.Leader(); return known == id.Member })
 	told := time.Now()
 	other.removedBy(id.Member)
@@ -236,9 +236,9 @@ func TestForceRemoved(t *testing.T) {
 		nodes, stops := m.start(t)
 		if configured {
 			for _, n := range nodes {
-				n.cluster.configuring <- struct{}{} // held: nobody changes Raft's configuration
+				n.cluster().configuring <- struct{}{} // held: nobody changes Raft's configuration
 			}
-			id := nodes[0].cluster.self()
+			id := nodes[0].cluster().self()
 			until(t, func() bool {
 				return slices.ContainsFunc(nodes, func(n *Node) bool {
 					_, err := n.store.Do(t.Context(), &mvcc.RemoveMember{ID: id.Member}, 0)
@@ -286,12 +286,12 @@ func TestForceBrokenOff(t *testing.T) {
 			t.Fatal(err)
 		}
 		stop := run(t, n)
-		until(t, n.leads)
+		until(t, n.group.inCharge)
 		if extra != nil {
-			<-n.cluster.forgotten
+			<-n.cluster().forgotten
 		}
-		if _, err := n.store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil || len(n.members()) != 1 {
-			t.Errorf("%v: %v, members %v", extra, err, n.members())
+		if _, err := n.store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil || len(n.group.Members()) != 1 {
+			t.Errorf("%v: %v, members %v", extra, err, n.group.Members())
 		}
 		stop()
 	}
@@ -305,34 +305,34 @@ func TestForceAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(t, n)
-	<-n.cluster.forgotten // no client is served before
+	<-n.cluster().forgotten // no client is served before
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{"http://127.0.0.1:1"}, IsLearner: true}, MaxLearners: 1}
-	if _, err := n.cluster.Change(t.Context(), add); err != nil {
+	if _, err := n.cluster().Change(t.Context(), add); err != nil {
 		t.Fatal(err)
 	}
-	_, term, _, _ := n.cluster.log.Leader()
-	if err := n.cluster.takeOver(t.Context(), term); err != nil {
+	_, term, _, _ := n.cluster().log.Leader()
+	if err := n.cluster().takeOver(t.Context(), term); err != nil {
 		t.Fatal(err)
 	}
-	if len(n.members()) != 2 {
-		t.Errorf("the members are %v", n.members())
+	if len(n.group.Members()) != 2 {
+		t.Errorf("the members are %v", n.group.Members())
 	}
 }
 
 // remove removes the first of two members, and returns when it knows.
 func (m members) remove(t *testing.T, nodes []*Node) {
 	t.Helper()
-	id := nodes[0].cluster.self()
+	id := nodes[0].cluster().self()
 	until(t, func() bool {
 		for _, n := range nodes {
-			if n.leads() {
-				_, _ = n.cluster.Change(t.Context(), &mvcc.RemoveMember{ID: id.Member})
+			if n.group.inCharge() {
+				_, _ = n.cluster().Change(t.Context(), &mvcc.RemoveMember{ID: id.Member})
 			}
 		}
 		return nodes[1].store.Index().Removed(id.Member)
 	})
 	until(t, func() bool { return nodes[0].store.Index().Removed(id.Member) })
-	<-nodes[0].cluster.log.Removed()
+	<-nodes[0].cluster().log.Removed()
 }
 
 // TestRemovedVotes: of three members one is removed, another one is down, and the two that are left are started again before Raft's configuration follows. The vote of the
@@ -341,9 +341,9 @@ func TestRemovedVotes(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
 	for _, n := range nodes {
-		n.cluster.configuring <- struct{}{} // held: nobody changes Raft's configuration
+		n.cluster().configuring <- struct{}{} // held: nobody changes Raft's configuration
 	}
-	gone := nodes[1].cluster.self()
+	gone := nodes[1].cluster().self()
 	until(t, func() bool {
 		return slices.ContainsFunc(nodes, func(n *Node) bool {
 			_, err := n.store.Do(t.Context(), &mvcc.RemoveMember{ID: gone.Member}, 0)
@@ -351,7 +351,7 @@ func TestRemovedVotes(t *testing.T) {
 		})
 	})
 	until(t, func() bool { return nodes[0].store.Index().Removed(gone.Member) })
-	c := nodes[0].cluster
+	c := nodes[0].cluster()
 	parting := func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -374,12 +374,12 @@ func TestRemovedVotes(t *testing.T) {
 	}
 	start(1)
 	n := start(0)
-	until(t, func() bool { return n.cluster.log.Configured(gone.Member) })
-	until(t, func() bool { return !n.cluster.log.Configured(gone.Member) })
+	until(t, func() bool { return n.cluster().log.Configured(gone.Member) })
+	until(t, func() bool { return !n.cluster().log.Configured(gone.Member) })
 	start(2)
 	until(t, func() bool {
 		_, err := n.store.Linearizable(t.Context())
-		return err == nil && len(n.members()) == 2
+		return err == nil && len(n.group.Members()) == 2
 	})
 }
 
@@ -401,7 +401,7 @@ func TestJoinerFirst(t *testing.T) {
 		return err == nil && first.store.Index().Member() != nil
 	})
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{m.peers[1]}}}
-	if _, err := first.cluster.Change(t.Context(), add); err != nil {
+	if _, err := first.cluster().Change(t.Context(), add); err != nil {
 		t.Fatal(err)
 	}
 	joiner, err := m.open(t, 1, "existing")
@@ -413,18 +413,20 @@ func TestJoinerFirst(t *testing.T) {
 	}
 	stop()
 	joiner, _ = start(m, 1, "existing")
-	if joiner.cluster.met() || joiner.HasLeader() {
+	if joiner.cluster().met() || joiner.HasLeader() {
 		t.Error("it knows somebody")
 	}
 	first, _ = start(one, 0, config.ClusterStateNew)
-	until(t, func() bool { return len(joiner.members()) == 2 && (first.leads() || joiner.leads()) })
+	until(t, func() bool {
+		return len(joiner.group.Members()) == 2 && (first.group.inCharge() || joiner.group.inCharge())
+	})
 }
 
 // TestQuorate: a member that is left alone of three knows that it is no quorum, and nobody is fit to take over from it.
 func TestQuorate(t *testing.T) {
 	nodes, stops := newMembers(t, 3).start(t)
-	last := nodes[2].cluster
-	other := nodes[1].cluster.self()
+	last := nodes[2].cluster()
+	other := nodes[1].cluster().self()
 	until(t, func() bool { return last.quorate() && last.fit(other.Member) })
 	stops[0]()
 	until(t, func() bool { return last.quorate() && last.fit(other.Member) })

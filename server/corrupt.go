@@ -9,12 +9,10 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// corrupt tells whether CORRUPT alarms stop this server: where others vote one for this member or for all of them, elsewhere any.
-func (n *Node) corrupt(ix *mvcc.Index) bool {
-	if n.cluster != nil {
-		if self := n.cluster.self().Member; othersVote(ix, self) {
-			return ix.Corrupt(self)
-		}
+// corrupt implements group. Any alarm stops the only voter. Otherwise the alarm must name this member, or all members.
+func (c *cluster) corrupt(ix *mvcc.Index) bool {
+	if self := c.self().Member; othersVote(ix, self) {
+		return ix.Corrupt(self)
 	}
 	return ix.Alarmed(int32(pb.AlarmType_CORRUPT))
 }

@@ -62,6 +62,7 @@ func TestRaftDefaults(t *testing.T) {
 func TestSnapshotDirOfAnother(t *testing.T) {
 	var log bytes.Buffer
 	n := &Node{logger: slog.New(slog.NewTextHandler(&log, nil))}
+	n.opts.Datastore, n.group = "postgres://", new(equals)
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)

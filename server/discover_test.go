@@ -67,7 +67,7 @@ func TestDiscoveredBeforeALeader(t *testing.T) {
 		run(t, n)
 	}
 	for _, n := range nodes {
-		until(t, func() bool { return len(n.members()) == 3 })
+		until(t, func() bool { return len(n.group.Members()) == 3 })
 	}
 }
 
@@ -121,7 +121,7 @@ func TestDiscoverBySRV(t *testing.T) {
 	for _, n := range nodes {
 		until(t, func() bool {
 			var names []string
-			for _, m := range n.members() {
+			for _, m := range n.group.Members() {
 				names = append(names, m.Name)
 			}
 			slices.Sort(names)

@@ -3,8 +3,9 @@
 //
 // # The way of a write
 //
-// Package etcdv3 checks a request, sqllog evaluates it, and the driver makes it durable. A server with files of its own always
-// uses drivers/raft and has a cluster, also if it is the only member. Only a server on Postgres has none.
+// Package etcdv3 checks a request, sqllog evaluates it, and the driver makes it durable.
+//
+// Read node.go first: it opens the parts. run.go runs and stops them. group.go has all that depends on the other servers of the store.
 //
 // # Members that differ
 //

@@ -58,20 +58,20 @@ func TestGrowAndGiveUp(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n.cluster.listeners != nil {
+	if n.cluster().listeners != nil {
 		t.Error("a server alone has opened its peer URLs")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{"http://127.0.0.1:1"}, IsLearner: true}, MaxLearners: 1}
-	_, _ = n.cluster.Change(ctx, add)
+	_, _ = n.cluster().Change(ctx, add)
 	select {
-	case <-n.cluster.open:
+	case <-n.cluster().open:
 	default:
 		t.Fatal("it does not serve its peer URLs")
 	}
 	// The first request may have done it, though it was given up.
-	if _, err := n.cluster.Change(t.Context(), add); err != nil && !errors.Is(err, mvcc.ErrMemberExists) {
+	if _, err := n.cluster().Change(t.Context(), add); err != nil && !errors.Is(err, mvcc.ErrMemberExists) {
 		t.Fatal(err)
 	}
 	stop()
@@ -100,10 +100,10 @@ func TestAddSecond(t *testing.T) {
 		}
 	}
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{"http://127.0.0.1:1"}}}
-	if members, err := n.cluster.Change(ctx, add); err != nil || len(members) != 2 || !n.cluster.log.Configured(77) {
+	if members, err := n.cluster().Change(ctx, add); err != nil || len(members) != 2 || !n.cluster().log.Configured(77) {
 		t.Fatalf("%v, %v", members, err)
 	}
-	if err := n.cluster.configure(ctx); err != nil {
+	if err := n.cluster().configure(ctx); err != nil {
 		t.Error(err)
 	}
 }

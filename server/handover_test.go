@@ -20,7 +20,7 @@ func TestAnswerOfAnEarlierLeader(t *testing.T) {
 	leader := -1
 	until(t, func() bool {
 		for i, n := range nodes {
-			if n.leads() {
+			if n.group.inCharge() {
 				leader = i
 			}
 		}
@@ -43,7 +43,7 @@ func TestAnswerOfAnEarlierLeader(t *testing.T) {
 	loaded := make(chan error, 1)
 	go func() {
 		first := true
-		_, err := nodes[leader].cluster.log.Load(context.Background(), false, func([]drivers.Entry) error {
+		_, err := nodes[leader].cluster().log.Load(context.Background(), false, func([]drivers.Entry) error {
 			if first {
 				first = false
 				close(reading)
@@ -60,8 +60,8 @@ func TestAnswerOfAnEarlierLeader(t *testing.T) {
 		compacted <- err
 	}()
 	until(t, func() bool { return asked.store.Index().Compact == 3 })
-	id := next.cluster.self()
-	if err := nodes[leader].cluster.MoveLeader(t.Context(), id.Member); err != nil {
+	id := next.cluster().self()
+	if err := nodes[leader].cluster().MoveLeader(t.Context(), id.Member); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-compacted; status.Code(err) != status.Code(rpctypes.ErrGRPCTimeoutDueToConnectionLost) || status.Convert(err).Message() != status.Convert(rpctypes.ErrGRPCTimeoutDueToConnectionLost).Message() {

@@ -22,70 +22,25 @@ func (n *Node) Alarms() []pb.AlarmType {
 	var types []pb.AlarmType
 	ix := n.store.Index()
 	for _, a := range ix.Alarms() {
-		if t := pb.AlarmType(a.Type); t != pb.AlarmType_CORRUPT || n.corrupt(ix) {
+		if t := pb.AlarmType(a.Type); t != pb.AlarmType_CORRUPT || n.group.corrupt(ix) {
 			types = append(types, t)
 		}
 	}
 	return types
 }
 
-// HasLeader implements httpapi.Health: a server that is alone leads itself, and equal ones need none.
-func (n *Node) HasLeader() bool { return n.cluster == nil || n.leader() != 0 }
-
-// leads tells whether this server leads the others, if there are any.
-func (n *Node) leads() bool {
-	if n.cluster == nil {
-		return true
-	}
-	_, leading, _ := n.cluster.leader()
-	return leading
-}
-
-// lead gives what tells the lessor whether this server leads, and in which term; nil for a log that is shared.
-func (n *Node) lead() func() (term uint64, leads bool) {
-	if n.cluster == nil {
-		return nil
-	}
-	return func() (uint64, bool) {
-		_, term, leading, _ := n.cluster.log.Leader()
-		return term, leading
-	}
-}
-
-// halted gives what tells the lessor that this server stands still; nil for a log that is shared.
-func (n *Node) halted() func() <-chan struct{} {
-	if n.cluster == nil {
-		return nil
-	}
-	return n.cluster.log.Halted
-}
-
-// ledTerm gives the term in which this server leads others, 0 if it does not or there are none.
-func (n *Node) ledTerm() uint64 {
-	if n.cluster == nil {
-		return 0
-	}
-	if _, term, leading, _ := n.cluster.log.Leader(); leading {
-		return term
-	}
-	return 0
-}
+// HasLeader implements httpapi.Health.
+func (n *Node) HasLeader() bool { return n.group.hasLeader() }
 
 // IsLearner implements httpapi.Health.
-func (n *Node) IsLearner() bool {
-	if n.cluster == nil {
-		return false
-	}
-	m := n.store.Index().MemberByID(n.cluster.self().Member)
-	return m != nil && m.IsLearner
-}
+func (n *Node) IsLearner() bool { return n.group.isLearner() }
 
 // LinearizableRead implements httpapi.Health. Where etcd answers nobody before the cluster knows where clients reach the member, this waits for that.
 func (n *Node) LinearizableRead(ctx context.Context) error {
 	_, err := n.store.Linearizable(ctx)
-	if err == nil && n.cluster != nil {
+	if err == nil {
 		select {
-		case <-n.cluster.published:
+		case <-n.ready:
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -111,7 +66,7 @@ func explained(err error) error {
 //   - a log with another history: a person has to decide how to go on
 func (n *Node) SerializableRead(ctx context.Context) error {
 	err := n.healthy(ctx)
-	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) || n.roster != nil {
+	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) || !n.hasFiles() {
 		return nil
 	}
 	return explained(err)
@@ -119,23 +74,19 @@ func (n *Node) SerializableRead(ctx context.Context) error {
 
 // failure tells of a storage that failed when it was used last.
 func (n *Node) failure() error {
-	if n.cluster != nil {
-		if err := n.cluster.log.Failure(); err != nil {
-			return err
-		}
+	if err := n.group.diskFailure(); err != nil {
+		return err
 	}
 	return n.store.Failure()
 }
 
 // healthy tells of a storage that failed, after trying whether it still does.
 func (n *Node) healthy(ctx context.Context) error {
-	if n.cluster != nil {
-		if err := n.cluster.log.Failure(); err != nil {
-			return err
-		}
+	if err := n.group.diskFailure(); err != nil {
+		return err
 	}
 	err := n.store.Failure()
-	if err == nil || errors.Is(err, sqllog.ErrTimeout) && n.cluster != nil && !n.cluster.quorate() {
+	if err == nil || errors.Is(err, sqllog.ErrTimeout) && !n.group.quorate() {
 		return nil // a write that waits for a majority says nothing of this server's storage
 	}
 	return n.store.Probe(ctx)

@@ -127,7 +127,7 @@ func (c *cluster) takeOver(ctx context.Context, term uint64) error {
 	if len(ix.Members()) == 0 {
 		founders := c.founders
 		if founders == nil {
-			founders = c.only()
+			founders = c.singleFounder()
 		}
 		if _, err := c.node.store.Do(ctx, founders, 0); err != nil {
 			return err
@@ -144,20 +144,12 @@ func (c *cluster) takeOver(ctx context.Context, term uint64) error {
 	return c.configure(ctx)
 }
 
-// only founds the cluster of a server that began alone.
-func (c *cluster) only() *mvcc.Bootstrap {
+// singleFounder returns the request that founds a cluster of this member.
+func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	id, o := c.self(), &c.node.opts
 	return &mvcc.Bootstrap{ClusterID: id.Cluster, Members: []*pb.Member{
 		{ID: id.Member, Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: o.AdvertiseClientURLs.Strings()},
 	}}
-}
-
-// beginAlone has a server that is alone do what a leader does first, before it serves anybody. If its disk cannot be written it does not lead, and only its data can be read.
-func (c *cluster) beginAlone(ctx context.Context) error {
-	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
-		return c.takeOver(ctx, term)
-	}
-	return nil
 }
 
 // forget removes all other members, once: there is no way to them any more. A start without --force-new-cluster is refused until it is done: this member would have

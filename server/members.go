@@ -63,7 +63,7 @@ func (c *cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 		if _, results := mvcc.Evaluate(c.node.store.Index(), mvcc.Env{}, []any{request}); results[0].Err != nil {
 			return nil, results[0].Err
 		}
-		if err := c.node.bindPeers(); err != nil {
+		if err := c.bindPeers(); err != nil {
 			return nil, fmt.Errorf("open the peer URLs for another member: %w", err)
 		}
 		c.openOnce.Do(func() { close(c.open) })

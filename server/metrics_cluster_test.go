@@ -65,14 +65,14 @@ func TestClusterMetrics(t *testing.T) {
 	leader := -1
 	until(t, func() bool {
 		for i, n := range nodes {
-			if n.leads() {
+			if n.group.inCharge() {
 				leader = i
 			}
 		}
 		return leader >= 0
 	})
 	follower, third := (leader+1)%3, (leader+2)%3
-	id := func(i int) string { c := nodes[i].cluster.self(); return fmt.Sprintf("%x", c.Member) }
+	id := func(i int) string { c := nodes[i].cluster().self(); return fmt.Sprintf("%x", c.Member) }
 
 	kv := pb.NewKVClient(nodes[follower].client(t))
 	const puts = 10
@@ -187,7 +187,7 @@ func TestGrownMetrics(t *testing.T) {
 		t.Error("alone, its disks are not counted")
 	}
 	urls := []string{freeURL(t)}
-	if _, err := n.cluster.Change(t.Context(), &mvcc.AddMember{Member: &pb.Member{ID: 0xbeef, PeerURLs: urls, IsLearner: true}, MaxLearners: 1}); err != nil {
+	if _, err := n.cluster().Change(t.Context(), &mvcc.AddMember{Member: &pb.Member{ID: 0xbeef, PeerURLs: urls, IsLearner: true}, MaxLearners: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil {
@@ -205,14 +205,14 @@ func TestGrownMetrics(t *testing.T) {
 			page[`etcd_network_peer_sent_failures_total{To="beef"}`] > 0 && page[fmt.Sprintf(`etcd_network_active_peers{Local="%s",Remote="beef"}`, self)] == 0
 	})
 	page := n.page(t)
-	c, _ := n.cluster.log.Counts()
+	c, _ := n.cluster().log.Counts()
 	if page["etcd_server_proposals_applied_total"] > float64(c.Applied) || page["etcd_server_proposals_applied_total"] == 0 {
 		t.Errorf("%v applied, Raft says %d", page["etcd_server_proposals_applied_total"], c.Applied)
 	}
 	if got := page[fmt.Sprintf(`etcd_network_known_peers{Local="%s",Remote="beef"}`, self)]; got != 1 {
 		t.Errorf("the added member is known: %v", got)
 	}
-	if _, err := n.cluster.Change(t.Context(), &mvcc.RemoveMember{ID: 0xbeef}); err != nil {
+	if _, err := n.cluster().Change(t.Context(), &mvcc.RemoveMember{ID: 0xbeef}); err != nil {
 		t.Fatal(err)
 	}
 	if got, ok := n.page(t)[fmt.Sprintf(`etcd_network_known_peers{Local="%s",Remote="beef"}`, self)]; got != 0 || !ok {

@@ -15,11 +15,11 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
 	stops[2]()
-	moved := nodes[0].cluster.self()
+	moved := nodes[0].cluster().self()
 	update := &mvcc.UpdateMember{ID: moved.Member, PeerURLs: []string{freeURL(t)}}
 	until(t, func() bool {
 		return slices.ContainsFunc(nodes[:2], func(n *Node) bool {
-			_, err := n.cluster.Change(t.Context(), update)
+			_, err := n.cluster().Change(t.Context(), update)
 			return err == nil
 		})
 	})
@@ -34,10 +34,10 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	run(t, first)
 	// It says so already where it is not the leader: there the log has told.
 	until(t, func() bool {
-		if !first.leads() {
-			_ = nodes[1].cluster.MoveLeader(t.Context(), moved.Member)
+		if !first.group.inCharge() {
+			_ = nodes[1].cluster().MoveLeader(t.Context(), moved.Member)
 		}
-		return first.leads()
+		return first.group.inCharge()
 	})
 	putSomewhere(t, "k", first, nodes[1])
 	last, err := m.open(t, 2, "existing") // its flags do not tell either
@@ -49,8 +49,8 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	}
 	run(t, last)
 	until(t, func() bool {
-		if !first.leads() { // an election, and another leader would bring it back anyway
-			_ = nodes[1].cluster.MoveLeader(t.Context(), moved.Member)
+		if !first.group.inCharge() { // an election, and another leader would bring it back anyway
+			_ = nodes[1].cluster().MoveLeader(t.Context(), moved.Member)
 		}
 		return last.store.Index().Rev == first.store.Index().Rev && slices.Equal(last.store.Index().MemberByID(moved.Member).PeerURLs, update.PeerURLs)
 	})
@@ -71,7 +71,7 @@ func TestLeaderAddedWhileAway(t *testing.T) {
 	add := &mvcc.AddMember{Member: &pb.Member{ID: id, PeerURLs: more.peers}}
 	until(t, func() bool {
 		return slices.ContainsFunc(nodes[:2], func(n *Node) bool {
-			_, err := n.cluster.Change(t.Context(), add)
+			_, err := n.cluster().Change(t.Context(), add)
 			return err == nil || n.store.Index().MemberByID(id) != nil
 		})
 	})
@@ -82,11 +82,11 @@ func TestLeaderAddedWhileAway(t *testing.T) {
 	run(t, added)
 	lead := func() bool {
 		for _, n := range nodes[:2] {
-			if n.leads() {
-				_ = n.cluster.MoveLeader(t.Context(), id)
+			if n.group.inCharge() {
+				_ = n.cluster().MoveLeader(t.Context(), id)
 			}
 		}
-		return added.leads()
+		return added.group.inCharge()
 	}
 	until(t, lead)
 	putSomewhere(t, "k", added)

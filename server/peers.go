@@ -22,16 +22,15 @@ import (
 )
 
 // bindPeers opens the sockets of the peer URLs, once.
-func (n *Node) bindPeers() error {
-	c := n.cluster
+func (c *cluster) bindPeers() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.listeners != nil {
 		return nil
 	}
-	s := n.opts.SocketOptions
+	s := c.node.opts.SocketOptions
 	var err error
-	c.listeners, err = listen.Open(n.opts.ListenPeerURLs, listen.Options{TLS: c.serverTLS, ReusePort: s.ReusePort, ReuseAddress: s.ReuseAddress})
+	c.listeners, err = listen.Open(c.node.opts.ListenPeerURLs, listen.Options{TLS: c.serverTLS, ReusePort: s.ReusePort, ReuseAddress: s.ReuseAddress})
 	return err
 }
 

@@ -24,7 +24,7 @@ func TestReadyIsListed(t *testing.T) {
 					return
 				}
 			}
-			id := n.cluster.self()
+			id := n.cluster().self()
 			if self := n.store.Index().MemberByID(id.Member); self == nil || !slices.Equal(self.ClientURLs, []string{m.clients[i]}) {
 				t.Errorf("%s is ready, and is listed as %v", m.names[i], self)
 			}

@@ -97,7 +97,7 @@ func TestRestoredAgain(t *testing.T) {
 	if err := <-ended; !errors.Is(err, errBegun) {
 		t.Errorf("it ended with %v", err)
 	}
-	if other.leads() {
+	if other.group.inCharge() {
 		t.Error("it has voted, and was heard")
 	}
 	n, err = m.open(t, 0, config.ClusterStateNew)
@@ -147,7 +147,7 @@ func TestRestoredOtherwise(t *testing.T) {
 		for _, other := range others {
 			id := m.identity(t, other)
 			until(t, func() bool {
-				conn, err := n.cluster.connections().Conn(id.Member)
+				conn, err := n.cluster().connections().Conn(id.Member)
 				if err != nil {
 					return false
 				}
@@ -180,16 +180,16 @@ func TestRestoredOtherwise(t *testing.T) {
 	gone := m.identity(t, 1)
 	until(t, func() bool {
 		for _, n := range []*Node{first, second, third} { // one of them leads
-			_, _ = n.cluster.Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
+			_, _ = n.cluster().Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
 		}
 		return first.store.Index().MemberByID(gone.Member) == nil
 	})
-	until(t, func() bool { return second.cluster.ended() != nil })
+	until(t, func() bool { return second.cluster().ended() != nil })
 	m.peers[1], m.dir[1] = freeURL(t), t.TempDir()
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: m.peers[1:2]}}
 	until(t, func() bool {
 		for _, n := range []*Node{first, third} {
-			_, _ = n.cluster.Change(t.Context(), add)
+			_, _ = n.cluster().Change(t.Context(), add)
 		}
 		return first.store.Index().MemberByID(77) != nil && third.store.Index().MemberByID(77) != nil
 	})
@@ -199,7 +199,7 @@ func TestRestoredOtherwise(t *testing.T) {
 	}
 	run(t, n)
 	has(n, 2)
-	if id := n.cluster.self(); id.Origin == 0 {
+	if id := n.cluster().self(); id.Origin == 0 {
 		t.Error("it has no origin")
 	}
 }

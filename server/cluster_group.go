@@ -1,0 +1,132 @@
+package server
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/lessor"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file connects a cluster to its Node. Interface group documents the methods.
+var _ group = (*cluster)(nil)
+
+func (c *cluster) wireLessor(o *lessor.Options) {
+	o.Halted = c.log.Halted
+	o.Lead = func() (uint64, bool) {
+		_, term, leading, _ := c.log.Leader()
+		return term, leading
+	}
+}
+
+func (c *cluster) wireStore(o *sqllog.Options) {
+	o.Members, o.Alarms = c.told, c.alarmed
+	o.Term = func() uint64 {
+		if _, term, leading, _ := c.log.Leader(); leading {
+			return term
+		}
+		return 0
+	}
+}
+
+func (c *cluster) wireAPI(api *etcdv3.Options) {
+	o := &c.node.opts
+	api.Members, api.Lead, api.Timeout = c, lead{c}, o.RequestTimeout()
+	api.StrictReconfigCheck, api.MaxLearners = o.StrictReconfigCheck, o.MaxLearners
+	api.Learner, api.LeaderLost = c.isLearner, c.leaderLost
+	api.Cluster.Leader, api.Cluster.Raft = c.leaderID, c.indexes
+	api.Corrupted = func() <-chan struct{} { return *c.corrupted.Load() }
+}
+
+func (c *cluster) wireMetrics(s *metrics.Sources) {
+	s.IsLeader = c.inCharge
+	s.Connected = func(id uint64) bool { return !c.ActiveSince(id).IsZero() }
+	s.Journaled = func() uint64 { return 0 } // all is in the Raft log
+	s.Consensus = func() metrics.Consensus {
+		n, _ := c.log.Counts()
+		return metrics.Consensus{
+			Committed: n.Committed, Applied: n.Applied, LeaderChanges: n.LeaderChanges,
+			LateHeartbeats: n.LateHeartbeats, SlowReads: n.SlowReads, Installing: n.Installing,
+		}
+	}
+}
+
+// identify also does the first tasks of a leader, if this is the only member. A member that cannot write its disk does not lead, and serves only reads.
+func (c *cluster) identify(ctx context.Context) (_ *mvcc.Member, err error) {
+	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
+		err = c.takeOver(ctx, term)
+	}
+	id := c.self()
+	return &mvcc.Member{ClusterID: id.Cluster, Member: &pb.Member{ID: id.Member}}, err
+}
+
+func (c *cluster) launch(ctx context.Context, api etcdv3.Options, spawn func(func(context.Context) error)) {
+	spawn(func(ctx context.Context) error { return c.serve(ctx, api) })
+	spawn(c.run)
+	spawn(c.seek)
+	spawn(c.watchLead)
+	spawn(c.watchLeaders)
+	spawn(c.watchData)
+	c.awaitForgotten(ctx)
+}
+
+func (c *cluster) announce(ctx context.Context, ready func()) error {
+	if err := c.publish(ctx); err != nil || ctx.Err() != nil {
+		return err
+	}
+	ready()
+	return nil
+}
+
+// awaitStop hands over the leadership while the server still serves. So requests that come meanwhile find the next leader.
+func (c *cluster) awaitStop(ctx context.Context, stop <-chan struct{}) error {
+	select {
+	case <-stop:
+		ctx, cancel := context.WithTimeout(ctx, stopTime)
+		defer cancel()
+		c.resign(ctx)
+	case <-c.gone:
+	case <-ctx.Done():
+	}
+	return c.ended()
+}
+
+func (c *cluster) close() (err error) {
+	for _, l := range c.listeners {
+		err = errors.Join(err, l.Close())
+	}
+	defer c.disconnect()
+	return errors.Join(err, c.log.Close())
+}
+
+// leaderID returns the member that Status names as the leader, or 0.
+func (c *cluster) leaderID() uint64 {
+	leader, leading, _ := c.leader()
+	if leading {
+		return c.self().Member
+	}
+	return leader
+}
+
+func (c *cluster) inCharge() bool {
+	_, leading, _ := c.leader()
+	return leading
+}
+
+func (c *cluster) isLearner() bool {
+	m := c.node.store.Index().MemberByID(c.self().Member)
+	return m != nil && m.IsLearner
+}
+
+func (c *cluster) term() uint64 {
+	_, term, _, _ := c.log.Leader()
+	return term
+}
+
+func (c *cluster) hasLeader() bool    { return c.leaderID() != 0 }
+func (c *cluster) diskFailure() error { return c.log.Failure() }

@@ -1,0 +1,167 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/lessor"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/sqllog/roster"
+)
+
+// equals are the servers that share one log. They elect nobody: each of them may append. Interface group documents the methods.
+type equals struct {
+	node   *Node
+	roster *roster.Roster
+}
+
+// equalTerm is the Raft term that equals report.
+const equalTerm = 2
+
+func newEquals(n *Node, log roster.Log) *equals {
+	return &equals{n, roster.New(roster.Options{
+		Log: log, Logger: n.logger, BecameKeeper: n.compacted,
+		Position: func() int64 { return n.store.Index().End.Position },
+	})}
+}
+
+func (e *equals) wireLessor(o *lessor.Options) { o.Keeper = e.roster.Keeper }
+
+func (e *equals) wireStore(o *sqllog.Options) {
+	o.Peers = e.roster
+	o.Diverged = func(err error) {
+		e.node.hub.Break(err)
+		e.roster.Quit() // this server has seen another log than the others
+	}
+	o.Appended = func(requests, entries int, took time.Duration) {
+		// An append is all that this server sees of the disk.
+		e.node.counted.Synced(took)
+		e.node.counted.Committed(took)
+		e.node.appended(requests, entries, took)
+	}
+}
+
+func (e *equals) wireAPI(api *etcdv3.Options) {
+	api.Cluster.Equal, api.Cluster.Update = true, e.updateMember
+	api.Cluster.Leader = func() uint64 {
+		if s := e.roster.Servers(); len(s) > 0 {
+			return s[0].ID // the keeper
+		}
+		return 0
+	}
+}
+
+func (e *equals) wireMetrics(s *metrics.Sources) {
+	s.IsLeader = func() bool { return true }
+	s.Connected = func(uint64) bool { return false }
+	s.Consensus = func() metrics.Consensus {
+		last, applied := e.indexes()
+		return metrics.Consensus{Committed: last, Applied: applied, LeaderChanges: 1}
+	}
+}
+
+func (e *equals) start(context.Context) error { return nil }
+
+// identify adds this server to the roster. The first server founds the cluster.
+// A member ID is a hash of the server's names, so it stays the same across restarts.
+func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
+	o := &e.node.opts
+	self := &pb.Member{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: o.AdvertiseClientURLs.Strings()}
+	// Logs are told apart by chance, not by flags: hundreds of them may have been started with the same.
+	founder := &mvcc.Member{ClusterID: rand.Uint64(), Member: &pb.Member{ID: rand.Uint64(), Name: self.Name, PeerURLs: self.PeerURLs}}
+	resp, err := e.node.store.Do(ctx, &mvcc.Founding{Member: founder}, 0)
+	if err != nil {
+		return nil, err
+	}
+	cluster := resp.(*mvcc.Member).ClusterID
+	host, err := os.Hostname()
+	if err != nil {
+		return nil, fmt.Errorf("find this machine's name: %w", err)
+	}
+	h := sha256.New()
+	fmt.Fprintf(h, "%d %q %q %q", cluster, host, self.Name, self.ClientURLs)
+	self.ID = binary.BigEndian.Uint64(h.Sum(nil))
+	info, err := proto.Marshal(self)
+	if err != nil {
+		return nil, err
+	}
+	info = append(info, abilities()...)
+	return &mvcc.Member{ClusterID: cluster, Member: self}, e.roster.Join(ctx, self.ID, info)
+}
+
+// updateMember changes the peer URLs that MemberList shows of this server. Nobody connects to them.
+func (e *equals) updateMember(ctx context.Context, peerURLs []string) error {
+	self := e.roster.Self()
+	m := new(pb.Member)
+	if err := proto.Unmarshal(self.Info, m); err != nil {
+		return err
+	}
+	m.PeerURLs = peerURLs
+	info, err := proto.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return e.roster.Join(ctx, self.ID, info)
+}
+
+func (e *equals) launch(context.Context, etcdv3.Options, func(func(context.Context) error)) {}
+
+func (e *equals) announce(ctx context.Context, ready func()) error {
+	ready()
+	return e.roster.Run(ctx)
+}
+
+func (e *equals) awaitStop(ctx context.Context, stop <-chan struct{}) error {
+	select {
+	case <-stop:
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+// Members implements group.
+func (e *equals) Members() (members []*pb.Member) {
+	for _, s := range e.roster.Servers() {
+		m := new(pb.Member)
+		if err := proto.Unmarshal(s.Info, m); err == nil && m.ID == s.ID {
+			m.ProtoReflect().SetUnknown(nil) // its abilities
+			members = append(members, m)
+		}
+	}
+	return members
+}
+
+func (e *equals) withoutAuth(context.Context) (old []string, err error) {
+	for _, s := range e.roster.Servers() {
+		if !bytes.Contains(s.Info, abilities()) {
+			old = append(old, fmt.Sprintf("server %x", s.ID))
+		}
+	}
+	return old, nil
+}
+
+func (e *equals) indexes() (last, applied uint64) {
+	position := uint64(e.node.store.Index().End.Position)
+	return position, position
+}
+
+func (e *equals) close() error                { return e.node.log.Close() }
+func (e *equals) inCharge() bool              { return e.roster.Keeper() }
+func (e *equals) isLearner() bool             { return false }
+func (e *equals) term() uint64                { return equalTerm }
+func (e *equals) hasLeader() bool             { return true }
+func (e *equals) quorate() bool               { return true }
+func (e *equals) diskFailure() error          { return nil }
+func (e *equals) corrupt(ix *mvcc.Index) bool { return ix.Alarmed(int32(pb.AlarmType_CORRUPT)) }

@@ -1,0 +1,73 @@
+package server
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/lessor"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// group is all servers of one store, as one of them sees them. There are two kinds, and a Node does not ask which it has.
+//
+//   - cluster: each member has files of its own, and Raft keeps them equal. A single server is a cluster of one.
+//   - equals: the servers share one log, and each of them may append.
+type group interface {
+	wiring
+	lifecycle
+	roles
+	condition
+}
+
+// wiring completes the options of a node's parts.
+type wiring interface {
+	wireLessor(*lessor.Options)
+	wireStore(*sqllog.Options)
+	wireAPI(*etcdv3.Options)
+	wireMetrics(*metrics.Sources)
+}
+
+// lifecycle has the steps of a server's life, in their order.
+type lifecycle interface {
+	// start is called when the store is loaded.
+	start(ctx context.Context) error
+	// identify returns the member that this server is. The commit loop runs by then.
+	identify(ctx context.Context) (*mvcc.Member, error)
+	// launch starts the group's background tasks with spawn. It returns when clients may be served, or ctx ends.
+	launch(ctx context.Context, api etcdv3.Options, spawn func(task func(context.Context) error))
+	// announce tells the others where clients reach this server, and then calls ready. It may go on until ctx ends.
+	announce(ctx context.Context, ready func()) error
+	// awaitStop returns when the server must stop serving: after stop is closed, or for the reason that it returns. It gives up when ctx ends.
+	awaitStop(ctx context.Context, stop <-chan struct{}) error
+	// close closes the log, and all connections to other servers.
+	close() error
+}
+
+// roles says what each server is.
+type roles interface {
+	// Members returns the servers as MemberList shows them.
+	Members() []*pb.Member
+	// inCharge reports whether this server does the work that one does for all, such as backups.
+	inCharge() bool
+	isLearner() bool
+	term() uint64
+	// indexes returns the index of the last Raft entry, and of the last applied one.
+	indexes() (last, applied uint64)
+	// withoutAuth names the servers that are too old to ask for passwords.
+	withoutAuth(ctx context.Context) ([]string, error)
+}
+
+// condition is the group's part in the health of a server.
+type condition interface {
+	hasLeader() bool
+	// quorate reports whether enough servers are connected for a write.
+	quorate() bool
+	// diskFailure returns why this server cannot write its own files, or nil.
+	diskFailure() error
+	// corrupt reports whether a CORRUPT alarm stops this server.
+	corrupt(ix *mvcc.Index) bool
+}

@@ -1,0 +1,3 @@
+package server
+
+func (n *Node) cluster() *cluster { return n.group.(*cluster) }

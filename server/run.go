@@ -1,0 +1,114 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/snapshot"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// stopTime bounds each last write of a server that stops.
+const stopTime = 2 * time.Second
+
+// Run serves until ctx ends, or this member was removed from its cluster, and then stops gracefully.
+func (n *Node) Run(ctx context.Context) error {
+	// The store, the log and the group's tasks outlive everything that writes through them.
+	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopStore()
+	background, bctx := errgroup.WithContext(storeCtx)
+	spawn := func(task func(context.Context) error) { background.Go(func() error { return task(bctx) }) }
+	spawn(n.log.Run)
+	spawn(n.store.Run)
+	spawn(n.store.Follow)
+	spawn(giveBack)
+
+	serving, stopServing := context.WithCancel(storeCtx)
+	reason := make(chan error, 1)
+	go func() {
+		defer stopServing()
+		reason <- n.group.awaitStop(serving, ctx.Done())
+	}()
+	served := n.serve(serving, spawn)
+	stopServing()
+
+	if n.group.quorate() {
+		stopping, cancel := context.WithTimeout(storeCtx, stopTime)
+		n.lessor.Stop(stopping)
+		cancel()
+	}
+	stopStore()
+	for _, err := range []error{served, background.Wait(), <-reason} {
+		// The stop itself cancels. A removal is no failure, as in etcd.
+		if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, errRemoved) {
+			return err
+		}
+	}
+	return nil
+}
+
+// serve answers clients until ctx ends.
+func (n *Node) serve(ctx context.Context, spawn func(func(context.Context) error)) error {
+	member, err := n.group.identify(ctx)
+	if err != nil {
+		return fmt.Errorf("record the member: %w", err)
+	}
+	n.member.Store(member.ID)
+	n.logger.Info("this server is a member", "cluster_id", fmt.Sprintf("%x", member.ClusterID), "member_id", fmt.Sprintf("%x", member.ID), "revision", n.store.Index().Rev)
+	if err := n.showMetrics(member.ID); err != nil {
+		return err
+	}
+	snapshots := snapshot.New(n.snapshots(member.ClusterID))
+	api := n.apiOptions(member, snapshots)
+	if err := n.completeAuth(ctx); err != nil {
+		return err
+	}
+	g, gctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return n.hub.Run(gctx) })
+	g.Go(func() error { return n.lessor.Run(gctx) })
+	g.Go(func() error { return n.compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) })
+	if n.backups != nil {
+		runner := n.backup(member.ClusterID, snapshots)
+		if err := n.metrics.Register(runner); err != nil {
+			return fmt.Errorf("register metrics: %w", err)
+		}
+		g.Go(func() error { return runner.Run(gctx) })
+	}
+	n.group.launch(gctx, api, spawn)
+	g.Go(func() error { return n.listen(gctx, api) })
+	return g.Wait()
+}
+
+func (n *Node) apiOptions(member *mvcc.Member, snapshots *snapshot.Maker) etcdv3.Options {
+	api := etcdv3.Options{
+		Store: n.store, Hub: n.hub, Lessor: n.lessor, Backend: n.log, Compactor: n.compactor, Snapshots: snapshots,
+		Cluster: etcdv3.Cluster{
+			ID: member.ClusterID, Member: member.ID, Term: n.group.term, Version: config.EtcdVersion(), Members: n.group.Members,
+		},
+		Logger:               n.logger,
+		MaxTxnOps:            int(n.opts.MaxTxnOps),
+		MaxRequestBytes:      int(n.opts.MaxRequestBytes),
+		QuotaBytes:           n.opts.QuotaBackendBytes,
+		ProgressInterval:     n.opts.WatchProgressNotifyInterval,
+		SlowRequest:          n.opts.WarningUnaryRequestDuration,
+		SlowApply:            max(n.opts.WarningApplyDuration, 1), // with 0 every request is slow, as in etcd
+		MaxConcurrentStreams: n.opts.MaxConcurrentStreams,
+		BcryptCost:           int(n.opts.BcryptCost),
+		Observe:              n.counted,
+		Failure:              n.failure,
+		Healthy:              n.healthy,
+		Tokens:               n.tokens,
+		Passes:               &n.passes,
+		ClientCertAuth:       n.opts.ClientTLS.ClientCertAuth,
+		MayEnableAuth:        n.mayEnableAuth,
+	}
+	n.group.wireAPI(&api)
+	return api
+}

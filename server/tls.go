@@ -1,0 +1,112 @@
+package server
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"path/filepath"
+	"slices"
+
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
+)
+
+// clientTLS returns the TLS for these URLs, nil if none of them needs it: as in etcd, the files are then not read.
+func (n *Node) clientTLS(urls []url.URL, checkSAN bool) (*listen.TLS, error) {
+	if !slices.ContainsFunc(urls, secure) {
+		return nil, nil
+	}
+	t := n.opts.ClientTLS
+	if t.AutoTLS && t.Empty() {
+		dir := filepath.Join(n.opts.DataDir, "fixtures", "client")
+		pair, err := listen.SelfSigned(dir, n.opts.ListenClientURLs, n.opts.SelfSignedCertValidity)
+		if err != nil {
+			return nil, err
+		}
+		t.CertFile, t.KeyFile = pair.CertFile, pair.KeyFile
+	}
+	if t.Empty() {
+		return nil, nil
+	}
+	o, err := n.tlsOptions(t)
+	if err != nil {
+		return nil, err
+	}
+	o.CheckRemoteSAN = checkSAN
+	files, err := listen.NewTLS(o)
+	if err != nil {
+		return nil, fmt.Errorf("read the files for --cert-file, --key-file, --trusted-ca-file and --client-crl-file: %w", err)
+	}
+	return files, nil
+}
+
+func secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
+
+// peerTLS gives the TLS of the peer URLs, nil if there is none, and the configuration for connections to other members'.
+func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
+	t, selfSigned := n.opts.PeerTLS, false
+	if t.AutoTLS && t.Empty() {
+		dir := filepath.Join(n.opts.DataDir, "fixtures", "peer")
+		pair, err := listen.SelfSigned(dir, n.opts.ListenPeerURLs, n.opts.SelfSignedCertValidity)
+		if err != nil {
+			return nil, nil, err
+		}
+		if t.ClientCertAuth || t.TrustedCAFile != "" {
+			n.logger.Warn("members are not authenticated: --peer-auto-tls overrides --peer-client-cert-auth and --peer-trusted-ca-file, as in etcd")
+		}
+		// Nobody vouches for certificates that each member signs for itself.
+		t, selfSigned = config.TLS{CertFile: pair.CertFile, KeyFile: pair.KeyFile}, true
+	}
+	o, err := n.tlsOptions(t)
+	if err != nil {
+		return nil, nil, err
+	}
+	o.CheckRemoteSAN = !t.SkipClientSANVerify
+	var server *listen.TLS
+	if !t.Empty() {
+		if server, err = listen.NewTLS(o); err != nil {
+			return nil, nil, fmt.Errorf("read the files for --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and --peer-crl-file: %w", err)
+		}
+	}
+	if t.ClientCertFile != "" || t.ClientKeyFile != "" {
+		o.CertFile, o.KeyFile = t.ClientCertFile, t.ClientKeyFile
+	}
+	client, err := listen.NewClientTLS(o, selfSigned)
+	return server, client, err
+}
+
+// peerLocalAddr returns the address from which to connect to other members, the zero value if that is left to the system. As in etcd it is the first one of the advertised
+// peer URLs that others can reach.
+func (n *Node) peerLocalAddr() netip.Addr {
+	if !n.opts.FeatureGates.Enabled("SetMemberLocalAddr") {
+		return netip.Addr{}
+	}
+	for _, u := range n.opts.AdvertisePeerURLs {
+		if addr, err := netip.ParseAddr(u.Hostname()); err == nil && !addr.IsLoopback() && !addr.IsUnspecified() {
+			n.logger.Info("setting member local address", "LocalAddr", addr.String())
+			return addr
+		}
+	}
+	n.logger.Warn("unable to set a member local address due to lack of suitable local addresses", "advertise-peer-urls", n.opts.AdvertisePeerURLs.Strings())
+	return netip.Addr{}
+}
+
+// tlsOptions translates the options of one side.
+func (n *Node) tlsOptions(t config.TLS) (listen.TLSOptions, error) {
+	suites, err := n.opts.CipherSuiteIDs()
+	if err != nil {
+		return listen.TLSOptions{}, err
+	}
+	lowest, err := config.TLSVersion(n.opts.TLSMinVersion)
+	if err != nil {
+		return listen.TLSOptions{}, err
+	}
+	highest, err := config.TLSVersion(n.opts.TLSMaxVersion)
+	return listen.TLSOptions{
+		CertFile: t.CertFile, KeyFile: t.KeyFile,
+		TrustedCAFile: t.TrustedCAFile, ClientCertAuth: t.ClientCertAuth, CRLFile: t.CRLFile,
+		AllowedCNs: t.AllowedCNs, AllowedHostnames: t.AllowedHostnames,
+		CipherSuites: suites, MinVersion: lowest, MaxVersion: highest, Log: n.logger,
+	}, err
+}
