@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -273,7 +272,7 @@ const turnTime = 1500 * time.Millisecond
 // turn is a transaction that holds the head row's lock.
 type turn struct {
 	log    *Log
-	conn   *pgxpool.Conn
+	conn   *pooled
 	bounds drivers.Bounds
 	fence  int64
 	timer  *time.Timer // ends a turn that nobody uses
@@ -319,7 +318,7 @@ func (l *Log) hold(ctx context.Context) (*turn, error) {
 
 // begin takes the lock, reads the tail, and keeps the connection if that went well.
 func (t *turn) begin(ctx context.Context) error {
-	l, pc := t.log, t.conn.Conn().PgConn()
+	l, pc := t.log, t.conn.pg
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
 	l.enter(ctx, pc)
@@ -354,7 +353,7 @@ func (t *turn) Release() {
 // rollback ends the transaction of a turn that was taken from the log.
 func (t *turn) rollback() {
 	t.over()
-	pc := t.conn.Conn().PgConn()
+	pc := t.conn.pg
 	ctx, cancel := context.WithTimeout(context.Background(), t.log.opts.Answer)
 	defer cancel()
 	if !pc.IsClosed() {

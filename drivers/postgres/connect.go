@@ -9,9 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -61,27 +59,24 @@ func dial(ctx context.Context, network, address string) (net.Conn, error) {
 
 // connect makes the pool. Nothing is connected yet.
 func (l *Log) connect() error {
-	config, err := l.opts.poolConfig()
+	config, params, err := l.opts.parse()
 	if err != nil {
 		return err
 	}
-	l.equip(config.ConnConfig)
-	if err := l.keepPassword(config.ConnConfig); err != nil {
+	l.equip(config)
+	if err := l.keepPassword(config); err != nil {
 		return err
 	}
-	l.credentials.last = config.ConnConfig
-	config.PingTimeout = l.opts.Answer
-	config.BeforeConnect = func(_ context.Context, cc *pgx.ConnConfig) error {
-		*cc = *l.connConfig()
-		return nil
+	l.credentials.last = config
+	if l.pool, err = newPool(l.opts, params, l.connConfig); err == nil {
+		go l.pool.sweepUntil(l.closed)
 	}
-	l.pool, err = pgxpool.NewWithConfig(context.Background(), config)
 	return err
 }
 
 // equip sets what a connection of this log's has besides what the URL says.
-func (l *Log) equip(cc *pgx.ConnConfig) {
-	l.opts.keepCertificate(cc)
+func (l *Log) equip(cc *pgconn.Config) {
+	l.keepCertificate(cc)
 	if l.opts.dial != nil {
 		cc.DialFunc = l.opts.dial
 	}
@@ -129,13 +124,13 @@ func takeWarning(c *pgconn.PgConn) string {
 }
 
 // acquire takes a connection, and tries again while the database is away, as long as patience lasts. Nothing has been sent when it fails.
-func (l *Log) acquire(ctx context.Context) (*pgxpool.Conn, error) {
+func (l *Log) acquire(ctx context.Context) (*pooled, error) {
 	for t := l.tries(); ; {
 		if err := l.usable(ctx); err != nil {
 			return nil, err
 		}
 		actx, cancel := context.WithTimeout(markConnecting(ctx), l.opts.Answer)
-		c, err := l.pool.Acquire(actx)
+		c, err := l.pool.get(actx)
 		cancel()
 		if err == nil {
 			return c, nil
@@ -216,9 +211,9 @@ func (l *Log) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgC
 }
 
 // with runs fn once on a connection and gives the connection back.
-func (l *Log) with(ctx context.Context, c *pgxpool.Conn, fn func(context.Context, *pgconn.PgConn) error) error {
+func (l *Log) with(ctx context.Context, c *pooled, fn func(context.Context, *pgconn.PgConn) error) error {
 	defer c.Release()
-	pc := c.Conn().PgConn()
+	pc := c.pg
 	// A client that gives up must not cost a connection: exchanges are short.
 	fctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()

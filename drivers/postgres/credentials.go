@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/internal/reminder"
 )
@@ -18,21 +18,22 @@ import (
 // environment names: certificates, passwords, a service. So all may be renewed at any time. What cannot be used, as a file that is half written,
 // leaves in use what was used before.
 type credentials struct {
-	mu       sync.Mutex
-	last     *pgx.ConnConfig // the last that could be used
-	reminder reminder.Reminder
+	mu          sync.Mutex
+	last        *pgconn.Config    // the last that could be used
+	certificate []tls.Certificate // the last that could be read
+	reminder    reminder.Reminder
 }
 
 // connConfig returns the configuration for one connection.
-func (l *Log) connConfig() *pgx.ConnConfig {
+func (l *Log) connConfig() *pgconn.Config {
 	c := &l.credentials
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	fresh, err := l.opts.poolConfig()
+	fresh, _, err := l.opts.parse()
 	if err == nil {
-		l.equip(fresh.ConnConfig)
-		err = l.keepPassword(fresh.ConnConfig)
-		c.last = fresh.ConnConfig
+		l.equip(fresh)
+		err = l.keepPassword(fresh)
+		c.last = fresh
 	}
 	switch {
 	case err == nil:
@@ -47,7 +48,7 @@ func (l *Log) connConfig() *pgx.ConnConfig {
 var errNoPassword = errors.New("the password is gone")
 
 // keepPassword reads the password's file, if one is named, and leaves the last password in use where there is none any more.
-func (l *Log) keepPassword(fresh *pgx.ConnConfig) (err error) {
+func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 	if l.opts.PasswordFile != "" {
 		fresh.Password, err = l.opts.password()
 	}
@@ -62,9 +63,12 @@ func (l *Log) keepPassword(fresh *pgx.ConnConfig) (err error) {
 
 // keepCertificate has the client certificate in memory. pgx reads it at each handshake, and has nothing to fall back on. It still does so for files that only a
 // service or the home directory names, and for encrypted keys.
-func (o Options) keepCertificate(cc *pgx.ConnConfig) {
-	pair, err := tls.LoadX509KeyPair(o.parameter("sslcert"), o.parameter("sslkey"))
-	if err != nil {
+func (l *Log) keepCertificate(cc *pgconn.Config) {
+	// The files may have become unusable since the URL was parsed. Then the last certificate stays.
+	if pair, err := tls.LoadX509KeyPair(l.opts.parameter("sslcert"), l.opts.parameter("sslkey")); err == nil {
+		l.credentials.certificate = []tls.Certificate{pair}
+	}
+	if l.credentials.certificate == nil {
 		return
 	}
 	configs := []*tls.Config{cc.TLSConfig}
@@ -73,7 +77,7 @@ func (o Options) keepCertificate(cc *pgx.ConnConfig) {
 	}
 	for _, c := range configs {
 		if c != nil {
-			c.Certificates = []tls.Certificate{pair}
+			c.Certificates = l.credentials.certificate
 		}
 	}
 }

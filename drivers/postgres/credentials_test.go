@@ -94,6 +94,19 @@ func TestRenewedCertificates(t *testing.T) {
 	if n := strings.Count(log.String(), "stays in use"); n < len(logs) {
 		t.Errorf("%d warnings of files that cannot be used:\n%s", n, log.String())
 	}
+	// The key is emptied just after the URL was parsed.
+	l := logs[0]
+	parsed, _, err := l.opts.parse()
+	if err = errors.Join(err, os.Truncate(dir+"/client.key", 0)); err != nil {
+		t.Fatal(err)
+	}
+	l.credentials.mu.Lock()
+	l.equip(parsed)
+	l.credentials.mu.Unlock()
+	if len(parsed.TLSConfig.Certificates) != 1 {
+		t.Error("the last certificate was not kept")
+	}
+	install(t, dir, renewed)
 	if err := os.Remove(dir + "/ca.crt"); err != nil {
 		t.Fatal(err)
 	}
@@ -165,7 +178,7 @@ func TestUselessAuthorities(t *testing.T) {
 	if err := os.WriteFile(path, []byte("-----BEGIN TRUSTED CERTIFICATE-----\nMAA=\n-----END TRUSTED CERTIFICATE-----\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, err := Options{URL: "postgres://127.0.0.1/?sslmode=verify-full&sslrootcert=" + path}.poolConfig()
+	_, _, err := Options{URL: "postgres://127.0.0.1/?sslmode=verify-full&sslrootcert=" + path}.parse()
 	if err == nil || !strings.Contains(err.Error(), "sslrootcert "+path+" has no readable BEGIN CERTIFICATE") {
 		t.Error(err)
 	}

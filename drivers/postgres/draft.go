@@ -6,11 +6,10 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
 var (
@@ -25,10 +24,10 @@ var (
 //
 // It belongs to one goroutine.
 type Draft struct {
-	place *Log          // of the name that it is for; only its connections are used
-	claim *pgxpool.Conn // its transaction lasts as long as the draft and holds the name among drafts
-	opts  Options       // of the draft itself
-	last  []string      // position and batch of the last row, once it is to be published
+	place *Log     // of the name that it is for; only its connections are used
+	claim *pooled  // its transaction lasts as long as the draft and holds the name among drafts
+	opts  Options  // of the draft itself
+	last  []string // position and batch of the last row, once it is to be published
 }
 
 // draftSuffix is behind the names of drafts' schemas. No log's name has a dot.
@@ -113,7 +112,7 @@ func (d *Draft) vacant(ctx context.Context) error {
 func (d *Draft) claimed(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.opts.Answer)
 	defer cancel()
-	return fn(ctx, d.claim.Conn().PgConn())
+	return fn(ctx, d.claim.pg)
 }
 
 // remove removes a draft, where there is one. What its process had sent when it was killed ends first.
@@ -130,7 +129,7 @@ func (d *Draft) remove(ctx context.Context) error {
 	})
 }
 
-func (d *Draft) schema() string { return pgx.Identifier{d.opts.Name}.Sanitize() }
+func (d *Draft) schema() string { return pgclient.Quote(d.opts.Name) }
 
 // Open opens the draft, to be written, or with readOnly for inspection. It must be closed before Publish and Discard.
 func (d *Draft) Open(ctx context.Context, readOnly bool) (*Log, error) {
@@ -263,7 +262,7 @@ func (d *Draft) holds() bool {
 	if d.claim == nil {
 		return false
 	}
-	c := d.claim.Conn().PgConn()
+	c := d.claim.pg
 	return !c.IsClosed() && c.TxStatus() != 'I' &&
 		d.claimed(context.Background(), func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, "ROLLBACK TO SAVEPOINT held") }) == nil
 }
@@ -271,7 +270,7 @@ func (d *Draft) holds() bool {
 // end ends the claim and closes the connections.
 func (d *Draft) end() {
 	if d.claim != nil {
-		if c := d.claim.Conn().PgConn(); !c.IsClosed() && c.TxStatus() != 'I' {
+		if c := d.claim.pg; !c.IsClosed() && c.TxStatus() != 'I' {
 			ctx, cancel := context.WithTimeout(context.Background(), d.opts.Answer)
 			defer cancel()
 			_ = run(ctx, c, "ROLLBACK") // a connection on which that fails is closed by Release

@@ -5,14 +5,13 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // frozen is a transaction that sees the log as it is at one moment, however long it is read.
 type frozen struct {
 	log  *Log
 	mu   sync.Mutex
-	conn *pgxpool.Conn
+	conn *pooled
 }
 
 // snapshotSQL begins it. Its first statement decides which moment that is. Whoever reads may take his time between two statements.
@@ -51,7 +50,7 @@ func (f *frozen) exchange(ctx context.Context, fn func(context.Context, *pgconn.
 	defer f.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), f.log.opts.Answer)
 	defer cancel()
-	return fn(ctx, f.conn.Conn().PgConn())
+	return fn(ctx, f.conn.pg)
 }
 
 // close ends the transaction, unless everything is read from it.
@@ -63,7 +62,7 @@ func (f *frozen) close() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), f.log.opts.Answer)
 	defer cancel()
-	if pc := f.conn.Conn().PgConn(); !pc.IsClosed() {
+	if pc := f.conn.pg; !pc.IsClosed() {
 		_ = run(ctx, pc, "ROLLBACK") // a connection on which that fails is closed by Release
 	}
 	f.conn.Release()

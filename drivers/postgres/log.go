@@ -11,10 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
-
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
 var (
@@ -35,7 +33,7 @@ type Log struct {
 	self drivers.BatchID
 
 	credentials credentials
-	pool        *pgxpool.Pool
+	pool        *pool
 	outage      outage
 	// epochs are told apart by the timelines of the servers that connections lead to.
 	epochs epochs
@@ -98,7 +96,7 @@ func newLog(opts Options) (*Log, error) {
 	l := &Log{
 		opts:      opts,
 		logger:    opts.Logger,
-		quoted:    pgx.Identifier{opts.Name}.Sanitize(),
+		quoted:    pgclient.Quote(opts.Name),
 		reading:   make(chan struct{}, opts.readsAtOnce()),
 		appending: make(chan struct{}, 1),
 		appended:  make(chan struct{}, 1),

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
 // Times of the work in the background.
@@ -115,13 +115,12 @@ func (b *background) listenOnce(ctx context.Context) error {
 	cc.OnNotification = func(_ *pgconn.PgConn, n *pgconn.Notification) { l.notified(n.Payload, echo) }
 	cctx, cancel := context.WithTimeout(ctx, l.opts.Answer)
 	defer cancel()
-	c, err := pgx.ConnectConfig(markConnecting(cctx), cc)
+	pc, err := pgconn.ConnectConfig(markConnecting(cctx), cc)
 	if err != nil {
 		return err
 	}
-	defer c.Close(context.Background())
-	pc := c.PgConn()
-	if err := run(cctx, pc, "LISTEN "+pgx.Identifier{l.channel()}.Sanitize()); err != nil {
+	defer pc.Close(context.Background())
+	if err := run(cctx, pc, "LISTEN "+pgclient.Quote(l.channel())); err != nil {
 		return err
 	}
 	if err := l.sendNotification(ctx); err != nil {

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
 // Options says which log and how it is reached. Only URL is required.
@@ -37,6 +37,12 @@ type Options struct {
 	// Connections is the most connections that are open at a time, at least 4. Default: 8.
 	Connections int
 
+	// IdleConnections is how many unused connections stay open. The others are closed within a minute. Default: all.
+	IdleConnections int
+
+	// IdleTime is how long an unused connection stays open. Lifetime is the age at which any connection is replaced. Defaults: 5 minutes and 1 hour.
+	IdleTime, Lifetime time.Duration
+
 	// Patience is how long a database that cannot be reached, that is starting, or that refuses for the moment, is
 	// tried again before a call fails; it counts from the first failure of an outage. Default: 5 s.
 	Patience time.Duration
@@ -58,6 +64,9 @@ type Options struct {
 func (o Options) withDefaults() Options {
 	o.Name = cmp.Or(o.Name, "keelson")
 	o.Connections = cmp.Or(o.Connections, 8)
+	o.IdleConnections = cmp.Or(o.IdleConnections, o.Connections)
+	o.IdleTime = cmp.Or(o.IdleTime, 5*time.Minute)
+	o.Lifetime = cmp.Or(o.Lifetime, time.Hour)
 	o.Patience = cmp.Or(o.Patience, 5*time.Second)
 	o.Answer = cmp.Or(o.Answer, 15*time.Second)
 	o.PollListening = cmp.Or(o.PollListening, time.Second)
@@ -90,37 +99,37 @@ func (o Options) validate() error {
 // question of ReadIndex, two for housekeeping, one listens.
 func (o Options) readsAtOnce() int { return max(o.Connections-5, 1) }
 
-// idleTime is how long a connection that is not used stays.
-const idleTime = 5 * time.Minute
-
-// poolConfig reads the URL. Errors do not show its password.
-func (o Options) poolConfig() (*pgxpool.Config, error) {
-	c, err := pgxpool.ParseConfig(o.URL)
+// parse reads the URL, as pgclient.Parse does. Errors do not show its password.
+func (o Options) parse() (*pgconn.Config, map[string]string, error) {
+	cc, params, err := pgclient.Parse(o.URL)
 	if reason := errors.Unwrap(err); reason != nil && strings.Contains(err.Error(), "failed to configure TLS (") {
 		// Only parameters that have to do with TLS are in the reason, and no password.
 		if strings.Contains(reason.Error(), "unable to add CA") {
 			reason = fmt.Errorf("sslrootcert %s has no readable BEGIN CERTIFICATE (openssl x509 -in FILE -out NEW converts a TRUSTED CERTIFICATE)", o.parameter("sslrootcert"))
 		}
-		return nil, fmt.Errorf("the TLS files or parameters of the database's URL or environment cannot be used: %w", reason)
+		return nil, nil, fmt.Errorf("the TLS files or parameters of the database's URL or environment cannot be used: %w", reason)
 	}
 	if err != nil {
 		// What is wrong with it may be what makes a password in it show.
-		return nil, errors.New("cannot parse the database's URL: it must be postgres://user@host:port/database?parameter=value, or key=value pairs. It is not shown, because it may have a password")
+		return nil, nil, errors.New("cannot parse the database's URL: it must be postgres://user@host:port/database?parameter=value, or key=value pairs. It is not shown, because it may have a password")
 	}
-	c.MaxConns = int32(o.Connections - 1) // one listens, beside the pool
-	c.MinConns, c.MinIdleConns = 0, 0
-	c.MaxConnIdleTime = idleTime
-	cc := c.ConnConfig
 	if cc.ConnectTimeout == 0 {
 		cc.ConnectTimeout = 5 * time.Second
 	}
 	if cc.RuntimeParams["application_name"] == "" {
 		cc.RuntimeParams["application_name"] = "keelson"
 	}
-	// All statements go through pgconn, which prepares none by itself; so does the pool's ping.
-	cc.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	cc.DialFunc = dial
-	return c, nil
+	return cc, params, nil
+}
+
+// ConnConfig returns the configuration of a plain connection to the log's database.
+func (o Options) ConnConfig() (*pgconn.Config, error) {
+	config, _, err := o.parse()
+	if err == nil && o.PasswordFile != "" {
+		config.Password, err = o.password()
+	}
+	return config, err
 }
 
 // errPassword: the file with the password cannot be read.

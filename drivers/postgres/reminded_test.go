@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -18,7 +17,7 @@ func TestFailuresAreLoggedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		l := &Log{logger: slog.New(slog.NewTextHandler(&log, nil)), opts: Options{URL: "postgres://127.0.0.1/?sslmode=require&sslrootcert=/none"}}
-		l.credentials.last = &pgx.ConnConfig{}
+		l.credentials.last = &pgconn.Config{}
 		for _, reason := range []string{"refused", "timeout"} {
 			for range 120 {
 				l.tries().again(t.Context(), errors.New(reason))

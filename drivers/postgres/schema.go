@@ -7,10 +7,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
 // migrations lead from each schema to the next, forward only: migrations[n] takes a schema n to n+1. A released one is
@@ -183,7 +183,7 @@ func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 		return err
 	}
 	if row[0] != "true" {
-		return fmt.Errorf("%w: the role lacks privileges: GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA %s TO %s", drivers.ErrReadOnly, l.quoted, pgx.Identifier{row[1]}.Sanitize())
+		return fmt.Errorf("%w: the role lacks privileges: GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA %s TO %s", drivers.ErrReadOnly, l.quoted, pgclient.Quote(row[1]))
 	}
 	return nil
 }

@@ -1,0 +1,53 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/pgclient"
+)
+
+// Rename gives a log another name. It returns drivers.ErrLocked while a server is alive on the log.
+// A server that was only cut off finds its tables gone, so it cannot write either.
+func Rename(ctx context.Context, opts Options, to string) error {
+	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
+		row, err := one(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))
+		if err != nil {
+			return err
+		}
+		if row[0] != "0" {
+			return fmt.Errorf("%w: stop all of its servers. A killed server counts for %v", drivers.ErrLocked, drivers.PresenceTTL)
+		}
+		return run(ctx, c, l.q("ALTER SCHEMA {schema} RENAME TO ")+pgclient.Quote(to))
+	})
+}
+
+// Exists reports whether the database has a log with this name.
+func Exists(ctx context.Context, opts Options) (exists bool, err error) {
+	err = unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
+		row, err := one(ctx, c, thereSQL+quoteLiteral(l.opts.Name))
+		exists = err == nil && row[0] != "0"
+		return err
+	})
+	return exists, err
+}
+
+// unopened calls fn with a connection, without opening or creating the log.
+func unopened(ctx context.Context, opts Options, fn func(context.Context, *Log, *pgconn.PgConn) error) error {
+	opts = opts.withDefaults()
+	if err := opts.validate(); err != nil {
+		return err
+	}
+	l, err := newLog(opts)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	if err := l.connect(); err != nil {
+		return err
+	}
+	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return fn(ctx, l, c) })
+}

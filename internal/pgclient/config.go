@@ -1,0 +1,32 @@
+// Package pgclient connects to Postgres with pgconn, the lower layer of pgx.
+//
+// The product must not import the upper layers (pgx, pgxpool, stdlib). Their type system adds megabytes to the binary, and nothing here needs it.
+package pgclient
+
+import (
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// Parse reads a URL, or libpq's key=value pairs. It returns the parameters for pgx's upper layers separately, because Postgres would refuse them.
+// An error may show the password.
+func Parse(source string) (_ *pgconn.Config, client map[string]string, err error) {
+	config, err := pgconn.ParseConfig(source)
+	if err != nil {
+		return nil, nil, err
+	}
+	client = map[string]string{}
+	for name, value := range config.RuntimeParams {
+		if strings.HasPrefix(name, "pool_") || strings.HasSuffix(name, "_cache_capacity") || name == "default_query_exec_mode" {
+			client[name] = value
+			delete(config.RuntimeParams, name)
+		}
+	}
+	return config, client, nil
+}
+
+// Quote returns a name as an identifier of SQL.
+func Quote(name string) string {
+	return `"` + strings.NewReplacer(`"`, `""`, "\x00", "").Replace(name) + `"`
+}
