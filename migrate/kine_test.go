@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -217,13 +218,13 @@ func TestVersions(t *testing.T) {
 	path := fill(t, []kine.Change{
 		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 10},
 		{ID: 5, Name: "old", CreateRevision: 3, PrevRevision: 4, Value: []byte("x")},
-		{ID: 6, Name: kineAPIName, CreateRevision: 2, PrevRevision: 4, Value: []byte("7|900")},
+		{ID: 6, Name: kineconv.APIRow, CreateRevision: 2, PrevRevision: 4, Value: []byte("7|900")},
 		{ID: 11, Name: "old", CreateRevision: 3, PrevRevision: 5},
 		{ID: 12, Name: "new", Created: true},
 		{ID: 13, Name: "new", CreateRevision: 12, PrevRevision: 12},
 		{ID: 14, Name: "new", Deleted: true, CreateRevision: 12, PrevRevision: 13},
 		{ID: 15, Name: "new", Created: true, PrevRevision: 14},
-		{ID: 16, Name: kineAPIName, CreateRevision: 2, PrevRevision: 6, Value: []byte("8|")},
+		{ID: 16, Name: kineconv.APIRow, CreateRevision: 2, PrevRevision: 6, Value: []byte("8|")},
 	})
 	to := filepath.Join(t.TempDir(), "snapshot")
 	var notes []string

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/kineconv"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
@@ -96,9 +97,9 @@ type migration struct {
 	Options
 	dir   string // for temporary files
 	n     int
-	notes []string // of the source
-	lost  []string // what the source itself has lost
-	seen  *witness // what a kine that is the source has shown
+	notes []string          // of the source
+	lost  []string          // what the source itself has lost
+	seen  *kineconv.Witness // what a kine that is the source has shown
 
 	// damagedToo reads a source in which damage is found, as far as it can be, and adds to damage what it is.
 	damagedToo bool

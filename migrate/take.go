@@ -63,7 +63,7 @@ func (m *migration) take(ctx context.Context, p Place) (*etcdfile.File, error) {
 	}
 	err = Reaches(f.Meta().Revision, acknowledged)
 	if err == nil && p.Kind == Kine {
-		err = m.seen.equals(f)
+		err = confirm(m.seen, f)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())

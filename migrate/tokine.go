@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -82,8 +83,8 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	k.last = id
 	before := k.keys[name]
 	c := kine.Change{ID: id, Name: name, PrevRevision: before.id}
-	if name == apiName {
-		c.Name = kineAPIName
+	if name == kine.CompactName {
+		c.Name = kineconv.APIRow
 	}
 	switch {
 	case row.Tombstone:
@@ -98,7 +99,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	}
 	if !row.Tombstone {
 		c.Value = kv.Value
-		if name == apiName {
+		if name == kine.CompactName {
 			c.Value = encodeVersion(kv.Version, kv.Value)
 		}
 		c.Lease = min(k.leases[kv.Lease], math.MaxInt32) // the column has 32 bits

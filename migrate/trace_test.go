@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -36,17 +37,17 @@ func TestConversionProved(t *testing.T) {
 		changed := append([]kine.Change{}, rows...)
 		fault(&changed[at])
 		target := &kineTarget{migration: &migration{Options: Options{To: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, changed)}, Progress: func(string, int64, int64) {}}}, sum: newKineSum()}
-		seen, all := newWitness(compact), read(t, target.To.Where)
+		seen, all := kineconv.NewWitness(compact), read(t, target.To.Where)
 		for i := range all {
 			target.sum.add(&all[i])
-			seen.change(&all[len(all)-1-i])
+			seen.Add(&all[len(all)-1-i])
 		}
 		proof, err := target.prove(t.Context(), f, &Content{})
 		if proof.Source != proof.Target || errors.Is(err, ErrDiffers) != (name != "nothing") || err != nil && !errors.Is(err, ErrDiffers) {
 			t.Errorf("with another %s: %+v, %v", name, proof, err)
 		}
 		// And the other way round.
-		if err := seen.equals(f); errors.Is(err, ErrDiffers) != (name != "nothing") {
+		if err := confirm(seen, f); errors.Is(err, ErrDiffers) != (name != "nothing") {
 			t.Errorf("from another %s: %v", name, err)
 		}
 	}
@@ -71,11 +72,11 @@ func TestWitness(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen := newWitness(4)
+		seen := kineconv.NewWitness(4)
 		for i := range rows {
-			seen.change(&rows[len(rows)-1-i])
+			seen.Add(&rows[len(rows)-1-i])
 		}
-		if err := seen.equals(f); errors.Is(err, ErrDiffers) != (missed > 0) {
+		if err := confirm(seen, f); errors.Is(err, ErrDiffers) != (missed > 0) {
 			t.Errorf("without row %d: %v", rows[missed].ID, err)
 		}
 		if err := f.Close(); err != nil {

@@ -2,21 +2,16 @@ package kine
 
 import (
 	"errors"
-	"fmt"
-	"io/fs"
 	"net/url"
 	"strings"
 
 	"github.com/go-sql-driver/mysql"
-	"github.com/jackc/pgx/v5"
-)
 
-// defaultDatabase is the one that kine takes if none is named.
-const defaultDatabase = "kubernetes"
+	"github.com/keelson-io/keelson/internal/kinetable"
+)
 
 // Errors of parsers are not given on: what is wrong with a source may be what makes them show a password in it.
 var (
-	errURL = errors.New("kine: the database's URL must be postgres://user@host:port/database?parameter=value (it is not shown, because it may have a password); special characters in it must be escaped with %")
 	errDSN = errors.New("kine: the database's DSN must be user:password@tcp(host:port)/database?parameter=value (it is not shown, because it may have a password)")
 )
 
@@ -26,7 +21,7 @@ func WithPassword(dialect Dialect, source, password string) (string, error) {
 	case Postgres:
 		u, err := url.Parse(source)
 		if err != nil {
-			return "", errURL
+			return "", kinetable.ErrURL
 		}
 		q := u.Query()
 		q.Del("password")
@@ -70,26 +65,6 @@ func DescribeURL(source string) string {
 	return u.Redacted()
 }
 
-// postgresURL names the database as kine does where the URL names none, or one in capitals.
-func postgresURL(source string) (string, error) {
-	u, err := url.Parse(source)
-	if err != nil {
-		return "", errURL
-	}
-	if u.Path = strings.ToLower(u.Path); strings.Trim(u.Path, "/") == "" {
-		u.Path = "/" + defaultDatabase
-	}
-	source = u.String()
-	if _, err := pgx.ParseConfig(source); err != nil {
-		var file *fs.PathError
-		if errors.As(err, &file) {
-			return "", fmt.Errorf("kine: a file that the URL of the database names: %w", file)
-		}
-		return "", errURL
-	}
-	return source, nil
-}
-
 // mysqlDSN names the database as kine does where the DSN names none.
 func mysqlDSN(source string) (string, error) {
 	config, err := mysql.ParseDSN(source)
@@ -97,7 +72,7 @@ func mysqlDSN(source string) (string, error) {
 		return "", errDSN
 	}
 	if config.DBName == "" {
-		config.DBName = defaultDatabase
+		config.DBName = kinetable.DefaultDatabase
 	}
 	return config.FormatDSN(), nil
 }

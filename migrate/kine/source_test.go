@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/go-sql-driver/mysql"
+
+	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
 // TestPostgresURL: without a database it is kine's usual one.
@@ -17,11 +19,11 @@ func TestPostgresURL(t *testing.T) {
 		"postgres://u:p@h/?sslmode=disable":   "postgres://u:p@h/kubernetes?sslmode=disable",
 		"postgres://u:p%25@h:1/K3s?user=b%26": "postgres://u:p%25@h:1/k3s?user=b%26",
 	} {
-		if got, err := postgresURL(source); got != want || err != nil {
+		if got, err := kinetable.PostgresURL(source); got != want || err != nil {
 			t.Errorf("%s is %s, %v, and not %s", source, got, err, want)
 		}
 	}
-	if _, err := postgresURL("postgres://u@h/x?sslmode=verify-ca&sslrootcert=/none/at/all"); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := kinetable.PostgresURL("postgres://u@h/x?sslmode=verify-ca&sslrootcert=/none/at/all"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("%v", err)
 	}
 }
@@ -43,7 +45,7 @@ func TestSecrets(t *testing.T) {
 		"postgres://u:secret@h/d", "postgres://u:secret@h:port/d", "postgres://u:1#secret@h/d", "postgres://u:1/secret@h/d", "postgres://u:1?secret@h/d", "postgres://u:x@y/secret@h/d", "postgres://u:x@y#secret@h/d",
 		"postgres://u@h/d?password=secret", "postgres://u@h/d?password=secret&sslmode=x", "postgres://u:secret@h/d?sslmode=x", "postgres://u:%zzsecret@h/d",
 	} {
-		if _, err := postgresURL(source); err != nil && err != errURL {
+		if _, err := kinetable.PostgresURL(source); err != nil && err != kinetable.ErrURL {
 			t.Errorf("%s: %v", source, err)
 		}
 		if s := Describe(Postgres, source); strings.Contains(s, "secret") {

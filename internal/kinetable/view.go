@@ -1,4 +1,4 @@
-package kine
+package kinetable
 
 import (
 	"context"
@@ -43,7 +43,7 @@ var dialects = map[Dialect]statements{
 	Postgres: {
 		table: "kine", reverse: "kine", id: "$1", odd: `COALESCE(name, '') = ''`,
 		// The settings are for the planner, whatever the server, the database or the user have set.
-		forward:  []string{"SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
+		forward:  []string{unhurried, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},
 	// InnoDB keeps the table in its primary key.
@@ -165,19 +165,33 @@ func (v *View) each(ctx context.Context, query string, fn func(*Change) error, a
 		return err
 	}
 	defer func() { err = errors.Join(err, rows.Close()) }()
+	var c Change
+	var created, deleted integer
+	dest := []any{(*integer)(&c.ID), &c.Name, &created, &deleted, (*integer)(&c.CreateRevision), (*integer)(&c.PrevRevision), (*integer)(&c.Lease), (*sql.RawBytes)(&c.Value)}
 	for rows.Next() {
-		var c Change
-		var name sql.NullString
-		var created, deleted, create, prev, lease sql.NullInt64
-		var value sql.RawBytes
-		if err := rows.Scan(&c.ID, &name, &created, &deleted, &create, &prev, &lease, &value); err != nil {
+		c.Value = nil // or Scan may write into the driver's buffer
+		if err := rows.Scan(dest...); err != nil {
 			return err
 		}
-		c.Name, c.Created, c.Deleted = name.String, created.Int64 != 0, deleted.Int64 != 0
-		c.CreateRevision, c.PrevRevision, c.Lease, c.Value = create.Int64, prev.Int64, lease.Int64, value
+		c.Created, c.Deleted = created != 0, deleted != 0
 		if err := fn(&c); err != nil {
 			return err
 		}
 	}
 	return rows.Err()
+}
+
+// integer is a column in which NULL means 0. It avoids the reflection of sql.NullInt64.
+type integer int64
+
+// Scan implements sql.Scanner.
+func (i *integer) Scan(value any) error {
+	if n, ok := value.(int64); ok {
+		*i = integer(n)
+		return nil
+	}
+	var n sql.NullInt64
+	err := n.Scan(value)
+	*i = integer(n.Int64)
+	return err
 }

@@ -1,4 +1,4 @@
-package kine
+package kinetable
 
 import (
 	"context"
@@ -7,8 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	_ "github.com/go-sql-driver/mysql" // the driver mysql
-	_ "github.com/jackc/pgx/v5/stdlib" // the driver pgx
+	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
 // Dialect is a database that kine can use.
@@ -84,20 +83,20 @@ func sqliteURI(path, params string) string {
 }
 
 func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
-	driver := "sqlite3"
+	var db *sql.DB
 	var err error
 	switch dialect {
 	case Postgres:
-		driver = "pgx"
-		source, err = postgresURL(source)
+		config, err := postgresConfig(source)
+		if err != nil {
+			return nil, err
+		}
+		db = pgclient.OpenDB(config)
 	case MySQL:
-		driver = "mysql"
-		source, err = mysqlDSN(source)
+		db, err = sql.Open("mysql", source) // package migrate/kine links the driver
+	default:
+		db, err = sql.Open("sqlite3", source)
 	}
-	if err != nil {
-		return nil, err
-	}
-	db, err := sql.Open(driver, source)
 	if err == nil {
 		if err = db.PingContext(ctx); err != nil {
 			err = errors.Join(err, db.Close())

@@ -1,4 +1,4 @@
-// Package kine reads and fills the table that kine keeps its keys in: SQLite, Postgres, MySQL and MariaDB. It knows kine's SQL
+// Package kinetable reads and fills the table that kine keeps its keys in: SQLite, Postgres, MySQL and MariaDB. It knows kine's SQL
 // (github.com/k3s-io/kine, pkg/drivers) and nothing of etcd.
 //
 // The table has a row for each change of a key, and the row's id is the revision of that change:
@@ -9,4 +9,4 @@
 // the database has given away and not used.
 //
 // A reading is of one moment, and kine may go on meanwhile. It reads the table and not its indexes, which may lack rows. A table that is filled comes to be as a whole or not at all.
-package kine
+package kinetable

@@ -1,4 +1,4 @@
-package kine
+package kinetable
 
 import (
 	"context"

@@ -1,0 +1,174 @@
+// Package kineconv converts the rows of kine's table into those of etcd, and checks the result in an independent way.
+package kineconv
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// APIRow is the name of the row in which kine keeps kube-apiserver's key compact_rev_key. kine uses that name itself.
+// The row's value begins with the key's version.
+const APIRow = "compact_rev_key_apiserver"
+
+// Converter makes the rows of an etcd that shows clients the same as kine did.
+//
+// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. Above the compact revision, an empty row
+// stands at the end of each run of them, so that no revision is missing. etcdutl does the same when it raises the revision.
+//
+// kine keeps no versions, so they are counted from 1. If a key's first changes were compacted, the count begins at 2.
+//
+// kine's lease ID is the number of seconds that the client asked for. Each key expires that long after its last change, or after kine's start.
+// Here each such number becomes a lease with that ID and TTL. So keys expire as if kine had started when the new server starts.
+type Converter struct {
+	emit    func(etcdfile.Row) error
+	compact int64
+	last    int64 // the last revision
+	keys    map[string]kineKey
+	guessed int64              // keys whose version was not known
+	broken  int64              // changes that follow one that the table does not have
+	first   string             // says which is the first of them
+	leases  map[int64]struct{} // also those of earlier changes, which nobody has any more: then a kine can be made of it again that shows the same
+	buf     []byte
+}
+
+// kineKey is a key that lives, at its last change.
+type kineKey struct{ create, version, last int64 }
+
+// Notes says what kine could not tell.
+func (k *Converter) Notes(meta *etcdfile.Meta) []string {
+	notes := []string{"kine has no versions of keys: they are counted from the existing changes"}
+	if k.guessed > 0 {
+		notes[0] += fmt.Sprintf(", starting at 2 for %d keys whose first changes were compacted", k.guessed)
+	}
+	if len(meta.Leases) > 0 {
+		notes = append(notes, fmt.Sprintf("kine stores a number of seconds instead of a lease: %d leases are created, each with that number as its ID, and they begin when the target is started", len(meta.Leases)))
+	}
+	return notes
+}
+
+// NewConverter returns a converter for a table with this compact revision. A row is valid only during the call of emit.
+func NewConverter(compact int64, emit func(etcdfile.Row) error) *Converter {
+	return &Converter{emit: emit, compact: compact, last: 1, keys: map[string]kineKey{}, leases: map[int64]struct{}{}}
+}
+
+// Add takes in the next change.
+func (k *Converter) Add(c *kinetable.Change) error {
+	if !c.Key() {
+		return nil
+	}
+	if c.ID < 2 {
+		return fmt.Errorf("key %q has revision %d, which etcd does not use: write the key again in kine (its value may stay the same), and try again", c.Name, c.ID)
+	}
+	if err := k.reach(c.ID - 1); err != nil {
+		return err
+	}
+	name, value, version := c.Name, c.Value, int64(0)
+	if name == APIRow {
+		name = kinetable.CompactName
+		version, value = decodeVersion(value)
+	}
+	before, lives := k.keys[name]
+	k.follow(c, before, lives)
+	if c.Deleted {
+		if !lives {
+			return nil // kine writes a row for the delete of a key that is not there; etcd does nothing
+		}
+		delete(k.keys, name)
+		k.buf = mvcc.AppendKeyValue(k.buf[:0], name, &mvcc.Version{}, nil)
+		return k.row(c.ID, true)
+	}
+	now := kineKey{create: before.create, version: before.version + 1}
+	if !lives {
+		now = k.begin(c, version)
+	}
+	now.last = c.ID
+	k.keys[name] = now
+	v := mvcc.Version{Main: c.ID, Create: now.create, Count: now.version, Lease: max(c.Lease, 0)}
+	if v.Lease > 0 {
+		k.leases[v.Lease] = struct{}{}
+	}
+	k.buf = mvcc.AppendKeyValue(k.buf[:0], name, &v, value)
+	return k.row(c.ID, false)
+}
+
+// follow finds out whether the table has lost the change before this one. Each change of a key that lives names the one before it, and a key is not created while it lives.
+// What a row that creates a key names does not count: in older kines that is no change of the same key.
+func (k *Converter) follow(c *kinetable.Change, before kineKey, lives bool) {
+	if c.ID <= k.compact || !lives && (c.Created || c.PrevRevision == 0) || lives && !c.Created && c.PrevRevision == before.last {
+		return
+	}
+	if k.broken++; k.broken == 1 {
+		k.first = fmt.Sprintf("%q before revision %d", c.Name, c.ID)
+	}
+}
+
+// Lost says what the table must have had and has not.
+func (k *Converter) Lost() []string {
+	if k.broken == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("changes that are missing in kine's table: %d existing changes follow a missing one, the first for %s", k.broken, k.first)}
+}
+
+// begin is the first row of a key: it creates the key, or those before it were compacted.
+func (k *Converter) begin(c *kinetable.Change, version int64) kineKey {
+	now := kineKey{create: c.ID, version: 1}
+	if !c.Created && c.ID <= k.compact && c.CreateRevision > 1 && c.CreateRevision < c.ID {
+		if now.create, now.version = c.CreateRevision, 2; version > 2 {
+			now.version = version
+		} else {
+			k.guessed++
+		}
+	}
+	return now
+}
+
+func (k *Converter) row(revision int64, tombstone bool) error {
+	k.last = revision
+	return k.emit(etcdfile.Row{Revision: etcdfile.Revision{Main: revision}, Tombstone: tombstone, KeyValue: k.buf})
+}
+
+// reach makes the revision at least this one. What is missing up to the compact revision may be missing.
+func (k *Converter) reach(revision int64) error {
+	if revision <= max(k.last, k.compact) {
+		return nil
+	}
+	k.last = revision
+	return k.emit(etcdfile.Row{Revision: etcdfile.Revision{Main: revision}})
+}
+
+// Finish brings the file to the current revision, and gives what it has beside rows.
+func (k *Converter) Finish(current int64) (*etcdfile.Meta, error) {
+	if err := k.reach(current); err != nil {
+		return nil, err
+	}
+	meta := &etcdfile.Meta{Compact: -1}
+	if k.compact > 0 {
+		meta.Compact = k.compact
+	}
+	for _, ttl := range slices.Sorted(maps.Keys(k.leases)) {
+		meta.Leases = append(meta.Leases, etcdfile.Lease{ID: ttl, TTL: ttl})
+	}
+	meta.Revision = max(k.last, k.compact)
+	return meta, nil
+}
+
+// decodeVersion takes kine's value of the API server's key apart. Old ones are just a version.
+func decodeVersion(value []byte) (version int64, rest []byte) {
+	number, rest, ok := bytes.Cut(value, []byte("|"))
+	if !ok {
+		rest = []byte("0")
+	}
+	version, err := strconv.ParseInt(string(number), 10, 64)
+	if err != nil {
+		return 0, rest
+	}
+	return version, rest
+}

@@ -1,0 +1,116 @@
+package kineconv
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"strconv"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/keelson-io/keelson/internal/kinetable"
+)
+
+// Event is a change of a key as clients see it.
+type Event struct {
+	Revision int64
+	Key      string
+	Value    []byte
+	Seconds  int64 // to live
+	Deleted  bool
+}
+
+// Append adds all of the event to b.
+func (e *Event) Append(b []byte) []byte {
+	value, seconds := e.Value, e.Seconds
+	if e.Deleted {
+		value, seconds = nil, 0
+	}
+	b = binary.BigEndian.AppendUint64(b, uint64(e.Revision))
+	b = binary.BigEndian.AppendUint64(b, uint64(len(e.Key)))
+	b = append(b, e.Key...)
+	b = binary.BigEndian.AppendUint64(b, uint64(len(value)))
+	b = append(b, value...)
+	b = binary.BigEndian.AppendUint64(b, uint64(min(seconds, math.MaxInt32))) // kine's column has 32 bits
+	return strconv.AppendBool(b, e.Deleted)
+}
+
+// EventOf is what a row of kine's shows, if it is the change of a key. Its value is the row's.
+func EventOf(c *kinetable.Change) Event {
+	e := Event{Revision: c.ID, Key: c.Name, Value: c.Value, Seconds: max(c.Lease, 0), Deleted: c.Deleted}
+	if c.Name == APIRow {
+		e.Key = kinetable.CompactName
+		if _, value, ok := bytes.Cut(c.Value, []byte("|")); ok {
+			e.Value = value
+		} else {
+			e.Value = []byte("0")
+		}
+	}
+	return e
+}
+
+// Witness sums up what the table of a kine that is the source shows. It is given all rows, the newest first, and finds by itself what the compaction keeps. So it has nothing
+// in common with the reading that Converter copies, neither the query nor the rules, and a row that one of the two misses makes them differ.
+type Witness struct {
+	compact int64
+	sum     Sum
+	// deletes are those whose key has no older row yet: to clients a delete of what is not there is nothing.
+	deletes map[string]Event
+	// kept has the keys whose last row up to the compact revision has come. Their older rows are freed.
+	kept map[string]struct{}
+}
+
+// NewWitness returns a witness for a table with this compact revision.
+func NewWitness(compact int64) *Witness {
+	return &Witness{compact: compact, deletes: map[string]Event{}, kept: map[string]struct{}{}}
+}
+
+// Add takes the next older row.
+func (w *Witness) Add(c *kinetable.Change) {
+	if !c.Key() {
+		return
+	}
+	e := EventOf(c)
+	if _, freed := w.kept[e.Key]; freed {
+		return
+	}
+	if later, ok := w.deletes[e.Key]; ok {
+		delete(w.deletes, e.Key)
+		if !c.Deleted {
+			w.sum.Add(later)
+		}
+	}
+	if c.ID <= w.compact {
+		w.kept[e.Key] = struct{}{}
+	}
+	switch {
+	case !c.Deleted:
+		w.sum.Add(e)
+	case c.ID > w.compact:
+		e.Value = nil // which is the row's
+		w.deletes[e.Key] = e
+	}
+}
+
+// Confirm returns an error unless a copy shows the same events as the table.
+func (w *Witness) Confirm(copied *Sum) error {
+	if w.sum.hash != copied.hash || w.sum.n != copied.n {
+		return fmt.Errorf("two ways to read kine's table give %d and %d changes of keys, or different ones. An index of the table may be damaged: rebuild the indexes, in Postgres with REINDEX TABLE kine. If that does not help, this is a bug in Keelson", w.sum.n, copied.n)
+	}
+	return nil
+}
+
+// Sum is a checksum of events that does not depend on their order.
+type Sum struct {
+	hash uint64
+	n    int64
+	buf  []byte
+}
+
+// Add adds an event.
+func (s *Sum) Add(e Event) {
+	s.buf = e.Append(s.buf[:0])
+	s.hash += xxhash.Sum64(s.buf)
+	s.n++
+}

@@ -1,0 +1,127 @@
+package kinetable
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// A block makes the database refuse all writes to kine's table. It consists of triggers, and of the table keelson_takeover.
+// Both are created and removed in one transaction. kine's rows do not change.
+
+// Phase says how far a takeover has come.
+type Phase int
+
+const (
+	// Free means that there is no block.
+	Free Phase = iota
+	// Copying means that the table is blocked, and that Keelson has not served yet.
+	Copying
+	// Owned means that Keelson may have newer data than the table.
+	Owned
+)
+
+// Status describes kine's table and its block.
+type Status struct {
+	Exists bool
+	Phase  Phase
+	// Revision is the table's highest id now, and BlockedAt when it was blocked.
+	Revision, BlockedAt int64
+	// Schema is where the table is in Postgres, or would be created.
+	Schema string
+}
+
+// blockedText is the error that kine gets.
+const blockedText = `'Keelson has taken over this table. To go back to kine, stop Keelson and run: keelson kine release'`
+
+func blockSQL(d Dialect) []string {
+	all := []string{
+		`CREATE TABLE keelson_takeover (phase INTEGER NOT NULL, revision BIGINT PRIMARY KEY)`,
+		fmt.Sprintf(`INSERT INTO keelson_takeover SELECT %d, COALESCE(MAX(id), 0) FROM kine`, Copying),
+	}
+	if d == Postgres {
+		// CREATE TRIGGER waits for open writes. So the revision is read after it.
+		return append([]string{
+			`CREATE OR REPLACE FUNCTION keelson_block() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION ` + blockedText + `; END $$`,
+			`CREATE TRIGGER keelson_block BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON kine FOR EACH STATEMENT EXECUTE FUNCTION keelson_block()`,
+		}, all...)
+	}
+	for _, op := range []string{"insert", "update", "delete"} {
+		all = append(all, `CREATE TRIGGER keelson_block_`+op+` BEFORE `+op+` ON kine BEGIN SELECT RAISE(ABORT, `+blockedText+`); END`)
+	}
+	return all
+}
+
+func unblockSQL(d Dialect) []string {
+	all := []string{`DROP TABLE IF EXISTS keelson_takeover`}
+	if d == Postgres {
+		return append(all, `DROP FUNCTION IF EXISTS keelson_block() CASCADE`)
+	}
+	return append(all, `DROP TRIGGER IF EXISTS keelson_block_insert`, `DROP TRIGGER IF EXISTS keelson_block_update`, `DROP TRIGGER IF EXISTS keelson_block_delete`)
+}
+
+// OpenFile opens an SQLite file for reading and blocking.
+func OpenFile(ctx context.Context, source string) (*DB, error) {
+	d, err := open(ctx, SQLite, sqliteURI(source, "mode=rw&_busy_timeout=5000&_synchronous=EXTRA&_mutex=no"))
+	if err != nil {
+		return nil, damaged(err, source)
+	}
+	d.path = source
+	d.db.SetMaxIdleConns(0) // Unused would count an idle connection
+	return d, nil
+}
+
+// Status reads the status. It does not scan the table.
+func (d *DB) Status(ctx context.Context) (s Status, err error) {
+	query := `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'kine'), EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'keelson_takeover'), ''`
+	if d.dialect == Postgres {
+		// kine creates its table in the first schema of the search path, also if a later schema has one.
+		query = `SELECT to_regclass(quote_ident(current_schema()) || '.kine') IS NOT NULL,
+			to_regclass(quote_ident(current_schema()) || '.keelson_takeover') IS NOT NULL, COALESCE(current_schema(), '')`
+	}
+	var blocked bool
+	err = d.db.QueryRowContext(ctx, query).Scan(&s.Exists, &blocked, &s.Schema)
+	if err == nil && s.Exists {
+		err = d.db.QueryRowContext(ctx, `SELECT COALESCE(MAX(id), 0) FROM kine `+ownQuery).Scan(&s.Revision)
+	}
+	if err == nil && blocked {
+		err = d.db.QueryRowContext(ctx, `SELECT phase, revision FROM keelson_takeover`).Scan(&s.Phase, &s.BlockedAt)
+	}
+	return s, damaged(err, d.path)
+}
+
+// Block leads to the phase Copying. It creates a missing table: otherwise a kine would begin an empty store there.
+func (d *DB) Block(ctx context.Context) error {
+	create := createSQLite
+	if d.dialect == Postgres {
+		create = createPostgres
+	}
+	create = strings.Replace(create, "TABLE", "TABLE IF NOT EXISTS", 1)
+	return d.transact(ctx, slices.Concat([]string{create}, unblockSQL(d.dialect), blockSQL(d.dialect))...)
+}
+
+// Own leads from Copying to Owned.
+func (d *DB) Own(ctx context.Context) error {
+	return d.transact(ctx, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned))
+}
+
+// Unblock leads to Free.
+func (d *DB) Unblock(ctx context.Context) error { return d.transact(ctx, unblockSQL(d.dialect)...) }
+
+func (d *DB) transact(ctx context.Context, statements ...string) error {
+	tx, err := d.db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = tx.Rollback() }() // does nothing after Commit
+	if d.dialect == Postgres {
+		// Only the first schema is ours to change.
+		statements = slices.Insert(statements, 0, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, `SET LOCAL lock_timeout = '30s'`, `SET LOCAL synchronous_commit = on`,
+			`SELECT set_config('search_path', COALESCE(quote_ident(current_schema()), ''), true)`)
+	}
+	if err := exec(ctx, tx, statements...); err != nil {
+		return damaged(err, d.path)
+	}
+	return tx.Commit()
+}

@@ -1,0 +1,77 @@
+package kinetable
+
+import (
+	"context"
+	"errors"
+	"net"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/internal/pgclient"
+)
+
+// takeoverLock is the first key of the advisory lock that Lock takes. The second one is the schema.
+const takeoverLock = 0x6b696e65
+
+// unhurried turns off the timeouts that would end a long transaction. Older servers lack some of them.
+const unhurried = `SELECT set_config(name, '0', true) FROM pg_settings
+	WHERE name IN ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')`
+
+// TryLock takes the takeover lock of a Postgres database. unlock is nil if another process has it.
+// The lock belongs to a transaction, so it works through a pooler. It is held until unlock, also after ctx has ended.
+func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
+	held, release := context.WithCancel(context.WithoutCancel(ctx))
+	defer context.AfterFunc(ctx, release)()
+	tx, err := d.db.BeginTx(held, nil)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	unlock = func() {
+		_ = tx.Rollback()
+		release()
+	}
+	var got bool
+	if err = exec(ctx, tx, unhurried, `SET LOCAL tcp_keepalives_idle = 10`, `SET LOCAL tcp_keepalives_interval = 2`); err == nil {
+		err = tx.QueryRowContext(ctx, `SELECT pg_try_advisory_xact_lock($1, hashtext(COALESCE(current_schema(), '')))`, takeoverLock).Scan(&got)
+	}
+	if !got {
+		unlock()
+		return nil, err
+	}
+	return unlock, nil
+}
+
+// Connect opens a Postgres database for reading and blocking.
+func Connect(ctx context.Context, config *pgconn.Config) (*DB, error) {
+	db := pgclient.OpenDB(config)
+	if err := db.PingContext(ctx); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return &DB{db: db, dialect: Postgres}, nil
+}
+
+// CreateDatabase creates the database that config names, as kine does at its first start.
+func CreateDatabase(ctx context.Context, config *pgconn.Config) error {
+	name := config.Database
+	config = config.Copy()
+	config.Database = "postgres"
+	db := pgclient.OpenDB(config)
+	defer db.Close()
+	return exec(ctx, db, `CREATE DATABASE `+pgclient.Quote(name))
+}
+
+// NoDatabase reports whether an error says that the Postgres database does not exist.
+func NoDatabase(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && e.Code == "3D000"
+}
+
+// Away reports whether an error says that Postgres does not listen, or is still starting.
+func Away(err error) bool {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return e.Code == "57P03"
+	}
+	dial, ok := errors.AsType[*net.OpError](err)
+	return ok && dial.Op == "dial" || errors.As(err, new(*net.DNSError))
+}

@@ -1,0 +1,94 @@
+package kinetable
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	sqlite3 "github.com/mattn/go-sqlite3"
+)
+
+// ErrInUse means that a kine still runs on the table.
+var ErrInUse = errors.New("kine's table is still in use: stop every kine on this database, and start again")
+
+// observeFor is longer than the second after which an idle kine polls its table.
+const observeFor = 1500 * time.Millisecond
+
+// ownQuery marks a query that must not be taken for kine's.
+const ownQuery = "/* keelson */"
+
+// Unused returns ErrInUse if it finds a running kine. It may miss an idle one, whose next write then meets the block.
+func (d *DB) Unused(ctx context.Context) error {
+	before, err := d.Status(ctx)
+	if err != nil {
+		return err
+	}
+	look := d.lookAtFile
+	if d.dialect == Postgres {
+		look = d.lookAtSessions
+	}
+	if certain, err := look(ctx, 0); certain || err != nil {
+		return err
+	}
+	select {
+	case <-time.After(observeFor):
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if _, err := look(ctx, observeFor); err != nil {
+		return err
+	}
+	after, err := d.Status(ctx)
+	if err == nil && after.Revision != before.Revision {
+		return fmt.Errorf("%w (the revision rose from %d to %d)", ErrInUse, before.Revision, after.Revision)
+	}
+	return err
+}
+
+// lookAtFile tries to lock the whole file. In WAL mode every open connection prevents that, so the answer is certain.
+// In other modes it also looks for the file among those of all visible processes.
+func (d *DB) lookAtFile(ctx context.Context, _ time.Duration) (certain bool, err error) {
+	var mode string
+	probe, err := open(ctx, SQLite, sqliteURI(d.path, "mode=rw&_locking_mode=EXCLUSIVE&_busy_timeout=1000"))
+	if err == nil {
+		err = exec(ctx, probe.db, `BEGIN EXCLUSIVE; COMMIT`)
+		if err == nil {
+			err = probe.db.QueryRowContext(ctx, `PRAGMA journal_mode`).Scan(&mode)
+		}
+		err = errors.Join(err, probe.Close())
+	}
+	if e, ok := errors.AsType[sqlite3.Error](err); ok && e.Code == sqlite3.ErrBusy {
+		return true, fmt.Errorf("%w (another program has %s open)", ErrInUse, d.path)
+	}
+	if err != nil || mode == "wal" {
+		return true, err
+	}
+	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
+	own, err := os.Stat(d.path)
+	for _, link := range links {
+		// The name is compared first: Stat may hang on another file system.
+		if target, _ := os.Readlink(link); filepath.Base(target) == filepath.Base(d.path) {
+			if other, err := os.Stat(link); err == nil && os.SameFile(own, other) {
+				return true, fmt.Errorf("%w (process %s has %s open)", ErrInUse, strings.Split(link, "/")[2], d.path)
+			}
+		}
+	}
+	return false, err
+}
+
+// lookAtSessions looks for recent queries of the table. It sees only those of its own role.
+// If several schemas have a table kine, a query does not show which one it reads.
+func (d *DB) lookAtSessions(ctx context.Context, within time.Duration) (certain bool, err error) {
+	var found bool
+	err = d.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM pg_tables WHERE tablename = 'kine') = 1 AND EXISTS (SELECT FROM pg_stat_activity
+		WHERE datname = current_database() AND backend_type = 'client backend' AND query ~* '(from|into|update)\s+kine\M' AND strpos(query, $1) = 0
+		AND query_start > now() - $2 * interval '1 ms')`, ownQuery, within.Milliseconds()).Scan(&found)
+	if found {
+		err = fmt.Errorf("%w (pg_stat_activity shows queries of the table)", ErrInUse)
+	}
+	return found, err
+}

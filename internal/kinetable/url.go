@@ -1,0 +1,54 @@
+package kinetable
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/internal/pgclient"
+)
+
+// DefaultDatabase is the database that kine uses if none is named.
+const DefaultDatabase = "kubernetes"
+
+// ErrURL replaces the parser's error, which may show a password.
+var ErrURL = errors.New("kine: the database's URL must be postgres://user@host:port/database?parameter=value (it is not shown, because it may have a password); special characters in it must be escaped with %")
+
+// PostgresURL names the database as kine does where the URL names none, or one in capitals.
+func PostgresURL(source string) (string, error) {
+	u, err := url.Parse(source)
+	if err != nil {
+		return "", ErrURL
+	}
+	if u.Path = strings.ToLower(u.Path); strings.Trim(u.Path, "/") == "" {
+		u.Path = "/" + DefaultDatabase
+	}
+	source = u.String()
+	if _, _, err := pgclient.Parse(source); err != nil {
+		var file *fs.PathError
+		if errors.As(err, &file) {
+			return "", fmt.Errorf("kine: a file that the URL of the database names: %w", file)
+		}
+		return "", ErrURL
+	}
+	return source, nil
+}
+
+func postgresConfig(source string) (*pgconn.Config, error) {
+	source, err := PostgresURL(source)
+	if err != nil {
+		return nil, err
+	}
+	config, _, err := pgclient.Parse(source)
+	if err != nil {
+		return nil, ErrURL
+	}
+	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, 30*time.Second)
+	return config, nil
+}
