@@ -38,6 +38,8 @@ type Options struct {
 	Mode      Mode
 	Period    time.Duration
 	Revisions int64
+	// MinRevisions is how many of the newest revisions an automatic compaction keeps at least.
+	MinRevisions int64
 	// Due tells whether something that the log has kept for a while is to be removed by now, and is asked every DueEvery, a minute at most. Optional.
 	Due      func(context.Context) bool
 	DueEvery time.Duration
@@ -151,6 +153,7 @@ func (c *Compactor) compact(ctx context.Context, seen *history) bool {
 	if c.opts.Mode == Revision {
 		rev = c.opts.Store.Index().Rev - c.opts.Revisions
 	}
+	rev = min(rev, c.opts.Store.Index().Rev-c.opts.MinRevisions)
 	if rev <= max(c.opts.Store.Index().Compact, 0) {
 		return false
 	}

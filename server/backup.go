@@ -48,7 +48,9 @@ func (n *Node) openBackups() (err error) {
 	if n.opts.BackupDir != "" {
 		// It may be one that hangs, or that is away: nothing waits for it here.
 		b.target = backup.DirToBe(n.opts.BackupDir)
-	} else if b.target, err = BackupTarget(n.opts, nil); err != nil {
+	} else if n.host.OpenBucket == nil {
+		return errors.New("an embedded server cannot make backups to S3: use --backup-dir")
+	} else if b.target, err = n.host.OpenBucket(n.opts, nil); err != nil {
 		return err
 	}
 	n.backups = b

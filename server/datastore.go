@@ -25,6 +25,9 @@ type Datastore interface {
 	Run(ctx context.Context) error
 }
 
+// ErrInMemory refuses to open or restore a store in memory without its server.
+var ErrInMemory = errors.New("a store in memory exists only while its server runs: use the server's endpoint")
+
 // errEqual says that options name others where servers find each other by themselves.
 var errEqual = errors.New("servers that share a --datastore find each other there")
 
@@ -33,6 +36,8 @@ func refuseOthers(o config.Options) error {
 	switch others, err := o.Others(); {
 	case err != nil:
 		return err
+	case o.InMemory() && (len(others) > 0 || o.Discovers()):
+		return errors.New("a server with --datastore=memory: cannot have other members: remove them from --initial-cluster, and use no discovery")
 	case len(others) > 0 && o.Datastore != "":
 		return fmt.Errorf("--initial-cluster names other members (%s): %w: name this member only, or none", strings.Join(others, ", "), errEqual)
 	case o.Discovers() && o.Datastore != "":
@@ -43,6 +48,9 @@ func refuseOthers(o config.Options) error {
 
 // OpenDatastore opens the log that options name, without the other members of a cluster. With readOnly it is opened for inspection, and nothing is made or changed.
 func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
+	if o.InMemory() {
+		return nil, ErrInMemory
+	}
 	if o.Datastore != "" {
 		return postgres.Open(ctx, postgres.Options{
 			URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger, ReadOnly: readOnly,

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/http"
@@ -109,7 +110,7 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options) error {
 	for _, e := range n.endpoints {
 		o := listen.ServerOptions{
 			Listeners: e.listeners, Name: "client", Log: n.logger, // in etcd's log they all are
-			StopTimeout: n.opts.RequestTimeout(), MaxConcurrentStreams: n.opts.MaxConcurrentStreams,
+			StopTimeout: cmp.Or(n.host.StopTimeout, n.opts.RequestTimeout()), MaxConcurrentStreams: n.opts.MaxConcurrentStreams,
 		}
 		if e.grpc {
 			o.GRPC = g
@@ -141,7 +142,9 @@ func (n *Node) becameReady() {
 		}
 		n.logger.Info("serving client traffic "+how, "address", u.Host+u.Path)
 	}
-	notifySupervisor(n.logger)
+	if n.host.OwnsProcess {
+		notifySupervisor(n.logger)
+	}
 }
 
 func (n *Node) webAPI(gateway http.Handler) (*httpapi.API, error) {

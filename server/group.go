@@ -15,7 +15,7 @@ import (
 // group is all servers of one store, as one of them sees them. There are two kinds, and a Node does not ask which it has.
 //
 //   - cluster: each member has files of its own, and Raft keeps them equal. A single server is a cluster of one.
-//   - equals: the servers share one log, and each of them may append.
+//   - equals: the servers share one log, and each of them may append. A server in memory is the only one on its log.
 type group interface {
 	wiring
 	lifecycle

@@ -260,7 +260,9 @@ func (c *cluster) publish(ctx context.Context) error {
 		case c.log.Unbegun():
 			// Whoever knows where its clients reach it is to be sure that it has begun, and that it knows so itself.
 		case conn == nil:
-			_, err = c.node.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.node.opts.Name, ClientURLs: urls}, 0)
+			if _, err = c.node.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.node.opts.Name, ClientURLs: urls}, 0); err == nil {
+				return nil
+			}
 		default:
 			_, err = peerpb.NewPeerClient(conn).Publish(ctx, &peerpb.PublishRequest{Name: c.node.opts.Name, ClientUrls: urls})
 		}

@@ -13,18 +13,20 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
-	"github.com/keelson-io/keelson/sqllog/roster"
 	"github.com/keelson-io/keelson/watch"
 )
 
 // Node is one server: a store on a log, and the API in front of it.
 type Node struct {
 	opts   config.Options
+	host   Host
 	logger *slog.Logger
 
 	log       Datastore
@@ -48,15 +50,22 @@ type Node struct {
 // Open opens the log, loads the store and binds the sockets. It waits a while for what another process still uses: a
 // server that stops. The node must be closed; it serves in Run.
 func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node, error) {
-	n := &Node{opts: opts, logger: logger, ready: make(chan struct{}), metrics: prometheus.NewRegistry(), counted: metrics.New(metrics.Options{
+	return OpenIn(ctx, opts, Host{Logger: logger, OwnsProcess: true, OpenBucket: BackupTarget})
+}
+
+// OpenIn is Open for a server inside a given program.
+func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) {
+	n := &Node{opts: opts, host: host, logger: host.Logger, ready: make(chan struct{}), metrics: prometheus.NewRegistry(), counted: metrics.New(metrics.Options{
 		SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive,
 	})}
 	if err := n.prepare(ctx); err != nil {
 		return nil, errors.Join(err, n.Close())
 	}
-	// Loading, and starting at all, take memory that serving does not.
-	debug.FreeOSMemory()
-	releaseProgram()
+	if host.OwnsProcess {
+		// Loading, and starting at all, take memory that serving does not.
+		debug.FreeOSMemory()
+		releaseProgram()
+	}
 	return n, nil
 }
 
@@ -81,7 +90,10 @@ func (n *Node) prepare(ctx context.Context) error {
 	if err := n.group.start(ctx); err != nil {
 		return err
 	}
-	return n.bind(ctx)
+	if err := n.bind(ctx); err != nil {
+		return err
+	}
+	return n.finishSockets()
 }
 
 // load reads the log into the store, and connects the parts that follow the store.
@@ -108,7 +120,8 @@ func (n *Node) load(ctx context.Context) (err error) {
 	}
 	n.compactor = compact.New(compact.Options{
 		Store: n.counted.Compactions(n.store), Logger: n.logger, Mode: compact.Mode(n.opts.AutoCompactionMode),
-		Period: auto.Period, Revisions: auto.Revisions, Due: n.store.Due, DueEvery: n.opts.HistoryRetention / 16,
+		Period: auto.Period, Revisions: auto.Revisions, MinRevisions: n.host.MinRevisions,
+		Due: n.store.Due, DueEvery: n.opts.HistoryRetention / 16,
 	})
 	return nil
 }
@@ -137,9 +150,17 @@ func (n *Node) openLog(ctx context.Context) error {
 		}
 		return err
 	}
-	log, err := OpenDatastore(ctx, n.opts, n.logger, false)
+	if n.opts.InMemory() {
+		n.logger.Warn("all data are in memory: they are lost when the server stops")
+		log := memory.NewDatastore()
+		n.log, n.group = log, newEquals(n, log)
+		return nil
+	}
+	o := n.host.Postgres
+	o.URL, o.Name, o.PasswordFile, o.Logger = n.opts.Datastore, n.opts.DatastoreName, n.opts.DatastorePasswordFile, n.logger
+	log, err := postgres.Open(ctx, o)
 	if err == nil {
-		n.log, n.group = log, newEquals(n, log.(roster.Log))
+		n.log, n.group = log, newEquals(n, log)
 	}
 	return err
 }

@@ -59,7 +59,7 @@ func (n *Node) showMetrics(member uint64) error {
 	s := metrics.Sources{
 		Index: n.store.Index, Hub: n.hub.Stats, Pending: n.hub.Pending, Size: n.log.Size, Kept: n.store.Kept,
 		HasLeader: n.HasLeader, IsLearner: n.IsLearner, Members: n.memberIDs,
-		Member: member, Quota: max(n.opts.QuotaBackendBytes, 0),
+		Guest: !n.host.OwnsProcess, Member: member, Quota: max(n.opts.QuotaBackendBytes, 0),
 		ServerVersion: config.EtcdVersion(), ClusterVersion: cluster[:strings.LastIndexByte(cluster, '.')],
 	}
 	n.group.wireMetrics(&s)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,9 @@ func (n *Node) Run(ctx context.Context) error {
 	spawn(n.log.Run)
 	spawn(n.store.Run)
 	spawn(n.store.Follow)
-	spawn(giveBack)
+	if n.host.OwnsProcess {
+		spawn(giveBack)
+	}
 
 	serving, stopServing := context.WithCancel(storeCtx)
 	reason := make(chan error, 1)
@@ -90,7 +93,7 @@ func (n *Node) apiOptions(member *mvcc.Member, snapshots *snapshot.Maker) etcdv3
 	api := etcdv3.Options{
 		Store: n.store, Hub: n.hub, Lessor: n.lessor, Backend: n.log, Compactor: n.compactor, Snapshots: snapshots,
 		Cluster: etcdv3.Cluster{
-			ID: member.ClusterID, Member: member.ID, Term: n.group.term, Version: config.EtcdVersion(), Members: n.group.Members,
+			ID: member.ClusterID, Member: member.ID, Term: n.group.term, Version: cmp.Or(n.host.Version, config.EtcdVersion()), Members: n.group.Members,
 		},
 		Logger:               n.logger,
 		MaxTxnOps:            int(n.opts.MaxTxnOps),
@@ -109,6 +112,7 @@ func (n *Node) apiOptions(member *mvcc.Member, snapshots *snapshot.Maker) etcdv3
 		ClientCertAuth:       n.opts.ClientTLS.ClientCertAuth,
 		MayEnableAuth:        n.mayEnableAuth,
 	}
+	api.Cluster.Single = n.opts.InMemory() || len(n.opts.ListenPeerURLs) == 0 && n.hasFiles()
 	n.group.wireAPI(&api)
 	return api
 }

@@ -9,7 +9,28 @@ import (
 	"github.com/keelson-io/keelson/drivers/drivertest"
 )
 
-func TestContract(t *testing.T) {
+func TestContract(t *testing.T) { contract(t, NewStore) }
+
+func TestDatastoreContract(t *testing.T) {
+	contract(t, func() *Store { return NewDatastore().log.store })
+}
+
+func TestDatastoreFreesScrubbedEntries(t *testing.T) {
+	d := NewDatastore()
+	end := mustAppend(t, d.log, drivers.End{}, batch(1, 1))
+	one, _, _ := d.Size(t.Context())
+	for range 1000 {
+		end = mustAppend(t, d.log, end, batch(1, 1))
+		if err := d.Scrub(t.Context(), []int64{end.Position - 1}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if size, _, _ := d.Size(t.Context()); size != one || one == 0 || cap(d.log.store.records) > 8 || d.log.store.scrubs != nil {
+		t.Errorf("%d bytes, want %d; room for %d records", size, one, cap(d.log.store.records))
+	}
+}
+
+func contract(t *testing.T, newStore func() *Store) {
 	var mu sync.Mutex
 	stores := make(map[string]*Store)
 	drivertest.Run(t, drivertest.Harness{
@@ -18,7 +39,7 @@ func TestContract(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			place := fmt.Sprint(len(stores))
-			stores[place] = NewStore()
+			stores[place] = newStore()
 			return place
 		},
 		Open: func(place string) (drivertest.Log, error) {

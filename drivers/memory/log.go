@@ -151,7 +151,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 			}
 		}
 		if next == after {
-			break // the log was rewound below UpTo meanwhile
+			break // nothing is left up to UpTo
 		}
 		after = next
 	}
@@ -219,10 +219,11 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, p := range positions {
-		if p < 1 || p > int64(len(s.records)) || s.records[p-1] == nil {
+		r := s.at(p)
+		if r == nil {
 			return fmt.Errorf("values: position %d: %w", p, drivers.ErrScrubbed)
 		}
-		dst[i] = clone(s.records[p-1].value)
+		dst[i] = clone(r.value)
 	}
 	return nil
 }

@@ -22,9 +22,9 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	s.mu.Lock()
 	bounds := drivers.Bounds{End: s.endLocked(), Scrubbed: s.scrubbed}
 	var entries []drivers.Entry
-	for i, r := range s.records {
-		if r != nil {
-			entries = append(entries, r.entry(int64(i)+1, values))
+	for _, r := range s.records {
+		if !r.gone {
+			entries = append(entries, r.entry(values))
 		}
 	}
 	s.mu.Unlock()

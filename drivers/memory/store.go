@@ -3,6 +3,7 @@ package memory
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"sort"
 	"sync"
 	"time"
@@ -13,9 +14,12 @@ import (
 // Store holds a log. Its methods may be called from any number of goroutines.
 type Store struct {
 	mu sync.Mutex
-	// records holds position p at index p-1, scrubbed ones as nil; the last
-	// one is never nil (rule D5).
-	records  []*record
+	// records is in the order of positions. The last one is never gone (rule D5).
+	records []record
+	gone    int   // how many records are gone
+	bytes   int64 // of the others
+	// undoable keeps the content of scrubbed records, for Unscrub.
+	undoable bool
 	scrubbed int64
 	// scrubs are those done so far, for Unscrub.
 	scrubs []scrub
@@ -28,6 +32,8 @@ type Store struct {
 }
 
 type record struct {
+	position    int64
+	gone        bool // scrubbed
 	kind        uint8
 	meta, value []byte
 	// last is set on the last entry of each batch.
@@ -36,7 +42,7 @@ type record struct {
 
 // scrub is what one scrub has changed.
 type scrub struct {
-	gone     map[int64]*record
+	gone     []int64
 	scrubbed int64 // the mark before
 	end      drivers.End
 }
@@ -48,9 +54,9 @@ type closing struct {
 	first  int64
 }
 
-// NewStore makes an empty log.
+// NewStore returns an empty log for tests. It never frees memory, so that scrubs can be undone.
 func NewStore() *Store {
-	return &Store{moved: make(chan struct{}), turns: make(chan struct{}, 1)}
+	return &Store{undoable: true, moved: make(chan struct{}), turns: make(chan struct{}, 1)}
 }
 
 // Open makes a connection to the store.
@@ -81,13 +87,13 @@ func (s *Store) Bounds() drivers.Bounds {
 func (s *Store) Rewind(position int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if position > int64(len(s.records)) || position < s.scrubbed {
-		return fmt.Errorf("rewind to %d: the log ends at %d and is scrubbed up to %d", position, len(s.records), s.scrubbed)
+	if position > s.endLocked().Position || position < s.scrubbed {
+		return fmt.Errorf("rewind to %d: the log ends at %d and is scrubbed up to %d", position, s.endLocked().Position, s.scrubbed)
 	}
-	if position > 0 && (s.records[position-1] == nil || s.records[position-1].last == nil) {
+	if r := s.at(position); position > 0 && (r == nil || r.last == nil) {
 		return fmt.Errorf("rewind to %d: no batch ends there", position)
 	}
-	s.records = s.records[:position:position]
+	s.records = s.records[:s.indexAfter(position)]
 	s.epoch++
 	s.wakeLocked()
 	return nil
@@ -109,8 +115,8 @@ func (s *Store) Unscrub(n int) {
 	defer s.mu.Unlock()
 	for ; n > 0 && len(s.scrubs) > 0; n-- {
 		last := s.scrubs[len(s.scrubs)-1]
-		for p, r := range last.gone {
-			s.records[p-1] = r
+		for _, p := range last.gone {
+			s.records[s.indexAfter(p-1)].gone = false
 		}
 		s.scrubbed = last.scrubbed
 		s.scrubs = s.scrubs[:len(s.scrubs)-1]
@@ -124,7 +130,7 @@ func (s *Store) endLocked() drivers.End {
 	if n == 0 {
 		return drivers.End{}
 	}
-	return drivers.End{Position: int64(n), Batch: s.records[n-1].last.id}
+	return drivers.End{Position: s.records[n-1].position, Batch: s.records[n-1].last.id}
 }
 
 func (s *Store) appendLocked(after drivers.End, batch *drivers.Batch) error {
@@ -141,7 +147,9 @@ func (s *Store) appendLocked(after drivers.End, batch *drivers.Batch) error {
 	}
 	for i := range batch.Entries {
 		e := &batch.Entries[i]
-		s.records = append(s.records, &record{kind: e.Kind, meta: bytes.Clone(e.Meta), value: clone(e.Value)})
+		r := record{position: after.Position + int64(i) + 1, kind: e.Kind, meta: bytes.Clone(e.Meta), value: clone(e.Value)}
+		s.records = append(s.records, r)
+		s.bytes += r.size()
 	}
 	s.records[len(s.records)-1].last = &closing{
 		id:     batch.ID,
@@ -165,10 +173,10 @@ func (s *Store) checkLocked(after drivers.End) error {
 		return fmt.Errorf("follow after %d: %w up to %d", after.Position, drivers.ErrScrubbed, s.scrubbed)
 	case after == drivers.End{}:
 		return nil
-	case after.Position < 1 || after.Position > int64(len(s.records)):
-		return fmt.Errorf("follow after %d: %w: it ends at %d", after.Position, drivers.ErrDiverged, len(s.records))
+	case after.Position < 1 || after.Position > s.endLocked().Position:
+		return fmt.Errorf("follow after %d: %w: it ends at %d", after.Position, drivers.ErrDiverged, s.endLocked().Position)
 	}
-	r := s.records[after.Position-1]
+	r := s.at(after.Position)
 	switch {
 	case r == nil:
 		// The mark is exactly here: nothing can be compared any more.
@@ -181,13 +189,13 @@ func (s *Store) checkLocked(after drivers.End) error {
 
 // batchLocked gives the batch that begins after the position, nil if there is none yet.
 func (s *Store) batchLocked(after int64) *drivers.Batch {
-	if after == int64(len(s.records)) {
+	if after == s.endLocked().Position {
 		return nil
 	}
 	var entries []drivers.Entry
 	for p := after + 1; ; p++ {
-		r := s.records[p-1]
-		entries = append(entries, r.entry(p, true))
+		r := s.at(p)
+		entries = append(entries, r.entry(true))
 		if r.last != nil {
 			return &drivers.Batch{ID: r.last.id, Time: r.last.time, Server: r.last.server, Entries: entries}
 		}
@@ -199,18 +207,19 @@ func (s *Store) slice(after int64, opts drivers.ScanOptions, limit int) ([]drive
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var entries []drivers.Entry
-	p := after
-	for p < min(opts.UpTo, int64(len(s.records))) && len(entries) < limit {
-		p++
-		if r := s.records[p-1]; r != nil {
-			e := r.entry(p, opts.Values)
+	for _, r := range s.records[s.indexAfter(after):] {
+		if r.position > opts.UpTo || len(entries) == limit {
+			break
+		}
+		if after = r.position; !r.gone {
+			e := r.entry(opts.Values)
 			if opts.Times && r.last != nil {
 				e.Written = r.last.time.UnixMilli()
 			}
 			entries = append(entries, e)
 		}
 	}
-	return entries, p
+	return entries, after
 }
 
 func (s *Store) scrubLocked(positions []int64) error {
@@ -224,23 +233,57 @@ func (s *Store) scrubLocked(positions []int64) error {
 		return fmt.Errorf("scrub: there is no position %d", positions[0])
 	}
 	highest := positions[len(positions)-1]
-	if highest >= int64(len(s.records)) {
-		return fmt.Errorf("scrub: position %d is not below the log's last, %d", highest, len(s.records))
+	if highest >= s.endLocked().Position {
+		return fmt.Errorf("scrub: position %d is not below the log's last, %d", highest, s.endLocked().Position)
 	}
-	done := scrub{map[int64]*record{}, s.scrubbed, s.endLocked()}
+	done := scrub{scrubbed: s.scrubbed, end: s.endLocked()}
 	for _, p := range positions {
-		if r := s.records[p-1]; r != nil {
-			done.gone[p], s.records[p-1] = r, nil
+		if r := s.at(p); r != nil {
+			r.gone, done.gone = true, append(done.gone, p)
 		}
 	}
-	s.scrubs = append(s.scrubs, done)
+	if s.undoable {
+		s.scrubs = append(s.scrubs, done)
+	} else {
+		s.free(done.gone)
+	}
 	s.scrubbed = max(s.scrubbed, highest)
 	s.wakeLocked()
 	return nil
 }
 
-func (r *record) entry(position int64, withValue bool) drivers.Entry {
-	e := drivers.Entry{Position: position, Kind: r.kind, Meta: bytes.Clone(r.meta)}
+// free releases scrubbed records. It rebuilds the slice when half of it is gone.
+func (s *Store) free(positions []int64) {
+	for _, p := range positions {
+		r := &s.records[s.indexAfter(p-1)]
+		s.bytes -= r.size()
+		*r = record{position: p, gone: true}
+	}
+	if s.gone += len(positions); 2*s.gone > len(s.records) {
+		s.records, s.gone = slices.Clone(slices.DeleteFunc(s.records, func(r record) bool { return r.gone })), 0
+	}
+}
+
+// indexAfter returns the index of the first record after a position.
+func (s *Store) indexAfter(position int64) int {
+	return sort.Search(len(s.records), func(i int) bool { return s.records[i].position > position })
+}
+
+// at returns the record at a position, or nil.
+func (s *Store) at(position int64) *record {
+	if i := s.indexAfter(position - 1); i < len(s.records) && s.records[i].position == position && !s.records[i].gone {
+		return &s.records[i]
+	}
+	return nil
+}
+
+// recordOverhead is about the memory that a record needs beside its bytes.
+const recordOverhead = 128
+
+func (r *record) size() int64 { return int64(len(r.meta) + len(r.value) + recordOverhead) }
+
+func (r *record) entry(withValue bool) drivers.Entry {
+	e := drivers.Entry{Position: r.position, Kind: r.kind, Meta: bytes.Clone(r.meta)}
 	if withValue {
 		e.Value = clone(r.value)
 	}

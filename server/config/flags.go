@@ -238,7 +238,7 @@ func (f *flags) unsafe(o *Options) {
 
 func (f *flags) ours(o *Options) {
 	f.begin("Keelson's own").own = true
-	f.text(&o.Datastore, "datastore", "The URL of a PostgreSQL database for the data, such as postgres://user@host/database?sslmode=verify-full, with libpq's parameters. Several servers may share it. If empty, the data are in an SQLite file under --data-dir.")
+	f.text(&o.Datastore, "datastore", "The URL of a PostgreSQL database for the data, such as postgres://user@host/database?sslmode=verify-full, with libpq's parameters. Several servers may share it. With memory: all data are in memory, and are lost at a stop. If empty, the data are in an SQLite file under --data-dir.")
 	f.text(&o.DatastoreName, "datastore-name", "The schema in that database. Each cluster needs its own.")
 	f.duration(&o.HistoryRetention, "history-retention", "How long to keep old values for 'keelson history' and 'keelson rewind', also after a compaction. Give all servers the same. The old values count for --quota-backend-bytes, and are dropped early when it is nearly reached. 0: keep none.")
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")

@@ -289,6 +289,14 @@ func Default() Options {
 	}
 }
 
+// DatastoreMemory is the Datastore that keeps all data in memory.
+const DatastoreMemory = "memory:"
+
+// InMemory reports whether the data end with the process.
+func (o *Options) InMemory() bool {
+	return strings.EqualFold(strings.TrimSuffix(o.Datastore, "//"), DatastoreMemory)
+}
+
 // RequestTimeout is how long a request may take: etcd's 5 s, and two elections.
 func (o *Options) RequestTimeout() time.Duration {
 	return 5*time.Second + 2*time.Duration(o.ElectionTimeout)*time.Millisecond

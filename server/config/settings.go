@@ -78,13 +78,13 @@ func ShownArguments(args []string) []string {
 
 // secretFlags are the flags, of commands too, whose values may have secrets.
 func secretFlags() []string {
-	return []string{"datastore", "discovery-endpoints", "discovery-user", "discovery-password", "backup-s3-endpoint", "user", "password", "to-user"}
+	return []string{"datastore", "discovery-endpoints", "discovery-user", "discovery-password", "backup-s3-endpoint", "user", "password", "to-user", "endpoint", "s3-access-key", "s3-secret-key", "s3-session-token"}
 }
 
 // withoutSecrets shows of a URL who asks what of whom. Its parameters may have passwords, as may what is no URL.
 func withoutSecrets(text string) string {
-	if text == "" {
-		return ""
+	if text == "" || text == DatastoreMemory {
+		return text
 	}
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" {

@@ -59,6 +59,9 @@ func (o *Options) validateHistory() error {
 
 // ValidateDatastore refuses databases that are not known; Validate includes it. It shows no URL, which may have a password in it.
 func (o *Options) ValidateDatastore() error {
+	if o.InMemory() {
+		return nil
+	}
 	if o.Datastore == "" {
 		if o.DatastorePasswordFile != "" {
 			return errors.New("--datastore-password-file is given without --datastore")
@@ -68,9 +71,9 @@ func (o *Options) ValidateDatastore() error {
 	scheme, _, ok := strings.Cut(o.Datastore, "://")
 	switch {
 	case ok && scheme != "postgres" && scheme != "postgresql":
-		return errors.New("--datastore: only postgres:// is supported")
+		return errors.New("--datastore: only postgres:// is supported, and memory:")
 	case !ok && !strings.Contains(o.Datastore, "="):
-		return errors.New("--datastore must be a URL such as postgres://user@host/database, or libpq's key=value pairs")
+		return errors.New("--datastore must be a URL such as postgres://user@host/database, or libpq's key=value pairs, or memory:")
 	}
 	return nil
 }

@@ -57,6 +57,8 @@ type Cluster struct {
 	Raft func() (index, applied uint64)
 	// Equal is set if the members are servers on one database, which come and go by being started and stopped.
 	Equal bool
+	// Single is set if no member can be added: the server is in memory, or has no peer URL.
+	Single bool
 }
 
 // Options configures a Server.

@@ -39,6 +39,21 @@ type Listener struct {
 // Addr is the address that was bound, the port chosen by the system if it was 0.
 func (l *Listener) Addr() net.Addr { return l.socket.Addr() }
 
+// URL returns where a client on this machine reaches the listener.
+func (l *Listener) URL() url.URL {
+	u := url.URL{Scheme: "unix", Opaque: "//" + l.Addr().String()} // etcd's client takes the path without escapes
+	if a, ok := l.Addr().(*net.TCPAddr); ok {
+		if a.IP.IsUnspecified() {
+			a = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: a.Port}
+		}
+		u = url.URL{Scheme: "http", Host: a.String()}
+	}
+	if l.secure {
+		u.Scheme += "s"
+	}
+	return u
+}
+
 // Close gives up a socket that no Server has run. It may be called again.
 func (l *Listener) Close() error {
 	err := l.socket.Close()

@@ -45,6 +45,8 @@ type Sources struct {
 	Quota  int64
 	// ServerVersion and ClusterVersion are etcd's versions, such as "3.7.4" and "3.7".
 	ServerVersion, ClusterVersion string
+	// Guest leaves out the metrics of Go and of the process: they belong to another program.
+	Guest bool
 }
 
 // Consensus is a member's part in agreeing on the log. Where the log is in one place, and nothing has to be agreed on, the indexes are positions of the log.
@@ -71,8 +73,9 @@ func (m *Metrics) Register(r prometheus.Registerer, s Sources) error {
 	showFeatures(set, s.Features)
 	m.leads = s.IsLeader
 	m.rpcs(set)
-	all := []prometheus.Collector{
-		set, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+	all := []prometheus.Collector{set}
+	if !s.Guest {
+		all = append(all, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	}
 	for _, c := range m.calls {
 		if c.handling != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -15,6 +16,9 @@ import (
 //
 // After a kill there may be a schema of the log's name that ends in ".restoring", which the next Database removes.
 func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (stand Stand, err error) {
+	if opts.InMemory() {
+		return Stand{}, server.ErrInMemory
+	}
 	o.Members = nil
 	draft, err := postgres.NewDraft(ctx, postgres.Options{
 		URL: opts.Datastore, Name: opts.DatastoreName, PasswordFile: opts.DatastorePasswordFile, Logger: logger,

@@ -1,0 +1,46 @@
+package memory
+
+import (
+	"context"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// Datastore is the log of one server. It frees scrubbed entries at once.
+type Datastore struct {
+	drivers.Log // hides the methods for shared logs
+	log         *Log
+}
+
+// NewDatastore returns an empty log.
+func NewDatastore() *Datastore {
+	s := NewStore()
+	s.undoable = false
+	log := s.Open()
+	return &Datastore{log, log}
+}
+
+// Size implements drivers.Sizer. It estimates the memory of the entries.
+func (d *Datastore) Size(ctx context.Context) (total, inUse int64, err error) {
+	s := d.log.store
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.bytes, s.bytes, d.log.usable(ctx)
+}
+
+// Defragment implements drivers.Defragmenter. There is no free space to return.
+func (d *Datastore) Defragment(ctx context.Context) error { return d.log.usable(ctx) }
+
+// Announce is the same as in drivers.Shared.
+func (d *Datastore) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
+	return d.log.Announce(ctx, self)
+}
+
+// Run waits until ctx ends. There is no background work.
+func (d *Datastore) Run(ctx context.Context) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// Close makes all further calls fail.
+func (d *Datastore) Close() error { return d.log.Close() }

@@ -1,0 +1,69 @@
+package server
+
+import (
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Host describes the program that a server runs in. It has the settings that are not flags of etcd. Only Logger is required.
+//
+// Other programs should use package embed, which fills it in.
+type Host struct {
+	Logger *slog.Logger
+	// OwnsProcess lets the server return memory to the system, report the metrics of the process, and talk to systemd.
+	OwnsProcess bool
+	// OpenBucket is BackupTarget, or nil. A program that leaves it nil does not link the code for S3.
+	OpenBucket func(config.Options, func(string) string) (backup.Target, error)
+	// AdvertiseBound advertises the client addresses as they were bound. So port 0 can be used.
+	AdvertiseBound bool
+	// SocketMode is the mode of the clients' unix sockets. Default: as the umask says.
+	SocketMode fs.FileMode
+	// StopTimeout is how long open requests may delay a stop. Default: the timeout of a request.
+	StopTimeout time.Duration
+	// Version is the version of etcd that Status reports. Default: config.EtcdVersion.
+	Version string
+	// MinRevisions is how many revisions an automatic compaction keeps at least.
+	MinRevisions int64
+	// Postgres has the settings of the connections. The server sets the URL, the name, the password file and the logger.
+	Postgres postgres.Options
+}
+
+// Ready returns a channel that is closed when Run serves clients.
+func (n *Node) Ready() <-chan struct{} { return n.ready }
+
+// ClientURLs returns the URLs that the server advertises to clients.
+func (n *Node) ClientURLs() []string { return n.opts.AdvertiseClientURLs.Strings() }
+
+// Metrics returns the server's metrics. They are complete when the server is ready.
+func (n *Node) Metrics() prometheus.Collector { return n.metrics }
+
+// finishSockets applies SocketMode and AdvertiseBound to the clients' listeners.
+func (n *Node) finishSockets() error {
+	var bound config.URLs
+	for _, e := range n.endpoints {
+		for _, l := range e.listeners {
+			if a, ok := l.Addr().(*net.UnixAddr); ok && n.host.SocketMode != 0 && !strings.HasPrefix(a.Name, "@") {
+				if err := os.Chmod(a.Name, n.host.SocketMode); err != nil {
+					return err
+				}
+			}
+			if e.grpc {
+				bound = append(bound, l.URL())
+			}
+		}
+	}
+	if n.host.AdvertiseBound {
+		n.opts.AdvertiseClientURLs = bound
+	}
+	return nil
+}
