@@ -1,5 +1,5 @@
 # The image of Keelson in the place of etcd's: make image assembles its root in .build/image/ARCH, and builds it.
-# /usr/local/bin has keelson, etcd (which is keelson), and etcdctl and etcdutl of etcd, all static. There is no shell. It runs as
+# /usr/local/bin has keelson, etcd and kine (which are keelson), and etcdctl and etcdutl of etcd, all static. There is no shell. It runs as
 # root, as etcd's image does, since the files that kubeadm makes are root's; --user is up to you.
 FROM scratch
 COPY . /

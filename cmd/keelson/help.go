@@ -13,6 +13,7 @@ const commands = `Keelson is an etcd v3 server that keeps its data in SQL.
 Commands:
 
   keelson [flags]    run a server, with etcd's flags
+  keelson kine       run a server, with kine's flags and on kine's data
   keelson get        read keys
   keelson put        set a key
   keelson del        delete keys

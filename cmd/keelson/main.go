@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -21,6 +22,9 @@ func main() {
 	// A second signal ends a stop that a disk keeps from ending, as such a signal does by itself.
 	context.AfterFunc(ctx, stop)
 	args := os.Args[1:]
+	if filepath.Base(os.Args[0]) == "kine" {
+		args = append([]string{"kine"}, args...)
+	}
 	os.Args = config.ShownArguments(os.Args)
 	m := program{args: args, environ: os.Environ(), stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}
 	code := m.run(ctx)
@@ -64,6 +68,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 		"rewind":           p.rewind,
 		"migrate":          p.migrate,
 		"backup":           p.backup,
+		"kine":             p.kine,
 	}
 	for n := min(2, len(args)); n > 0; n-- {
 		name := strings.Join(args[:n], " ")

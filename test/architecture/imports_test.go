@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -16,41 +17,49 @@ const module = "github.com/keelson-io/keelson/"
 func allowed() map[string][]string {
 	api := []string{"server", "sqllog", "watch", "compact", "drivers", "backup"}
 	return map[string][]string{
-		"drivers":            {},
-		"drivers/memory":     {"drivers"},
-		"drivers/sqlite":     {"drivers", "drivers/internal/wake", "drivers/sqlite/internal/memwal", "internal/reminder"},
-		"drivers/drivertest": {"drivers"},
-		"drivers/postgres":   {"drivers", "internal/reminder"},
-		"drivers/raft":       {"drivers", "drivers/internal/wake", "drivers/sqlite", "drivers/raft/internal/copywatch", "drivers/raft/internal/wal", "internal/reminder"},
-		"sqllog/mvcc":        {"drivers"},
-		"sqllog":             {"sqllog/mvcc", "drivers", "internal/reminder"},
-		"sqllog/lessor":      {"sqllog/mvcc", "drivers"},
-		"sqllog/roster":      {"drivers", "internal/reminder"},
-		"watch":              {"sqllog/mvcc", "drivers"},
-		"compact":            {"sqllog/mvcc"},
-		"internal/locks":     {"internal/token"},
-		"internal/token":     {"sqllog", "sqllog/mvcc"},
-		"internal/pemfile":   {},
-		"internal/reminder":  {},
-		"internal/syncdir":   {},
-		"etcdfile":           {"internal/syncdir"},
-		"backup":             {"internal/pemfile", "internal/syncdir"},
-		"server/etcdv3":      {"internal/token", "server/membership", "sqllog", "sqllog/mvcc", "sqllog/lessor", "watch", "drivers", "etcdfile"},
-		"server/config":      {"server/membership"},
-		"internal/discovery": {"server/config", "server/membership"},
-		"server/httpapi":     {},
-		"server/history":     {"server/history/historypb", "sqllog", "sqllog/mvcc"},
-		"server/listen":      {"internal/pemfile", "internal/reminder"},
-		"server/membership":  {},
-		"server/peer":        {"server/peer/peerpb"},
-		"server":             append(api, "internal/locks", "internal/syncdir", "internal/token", "etcdfile", "sqllog/mvcc", "sqllog/lessor", "sqllog/roster", "drivers/sqlite", "drivers/postgres", "drivers/raft", "server/config", "internal/discovery", "server/etcdv3", "server/history", "server/history/historypb", "server/httpapi", "server/listen", "server/membership", "server/metrics", "server/peer", "server/peer/peerpb", "server/snapshot"),
-		"server/restore":     {"server", "server/config", "etcdfile", "sqllog/mvcc", "drivers", "drivers/sqlite", "drivers/raft", "drivers/postgres"},
-		"server/snapshot":    {"etcdfile", "sqllog/mvcc"},
-		"sqllog/verify":      {"sqllog/mvcc", "drivers"},
-		"server/metrics":     {"sqllog/mvcc", "watch", "compact", "sqllog"},
-		"migrate":            {"internal/pemfile", "internal/syncdir", "migrate/kine", "etcdfile", "drivers", "drivers/raft", "server", "server/config", "server/restore", "server/snapshot", "sqllog", "sqllog/mvcc", "sqllog/verify"},
-		"migrate/kine":       {},
-		"cmd":                append(api, "internal/pemfile", "internal/syncdir", "etcdfile", "migrate", "sqllog/verify", "sqllog/mvcc", "drivers/sqlite", "server/config", "server/history/historypb", "server/restore"),
+		"drivers":             {},
+		"drivers/memory":      {"drivers"},
+		"drivers/sqlite":      {"drivers", "drivers/internal/wake", "drivers/sqlite/internal/memwal", "internal/reminder"},
+		"drivers/drivertest":  {"drivers"},
+		"drivers/postgres":    {"internal/pgclient", "drivers", "internal/reminder"},
+		"drivers/raft":        {"drivers", "drivers/internal/wake", "drivers/sqlite", "drivers/raft/internal/copywatch", "drivers/raft/internal/wal", "internal/reminder"},
+		"sqllog/mvcc":         {"drivers"},
+		"sqllog":              {"sqllog/mvcc", "drivers", "internal/reminder"},
+		"sqllog/lessor":       {"sqllog/mvcc", "drivers"},
+		"sqllog/roster":       {"drivers", "internal/reminder"},
+		"watch":               {"sqllog/mvcc", "drivers"},
+		"compact":             {"sqllog/mvcc"},
+		"internal/locks":      {"internal/token"},
+		"internal/token":      {"sqllog", "sqllog/mvcc"},
+		"internal/pemfile":    {},
+		"internal/reminder":   {},
+		"internal/syncdir":    {},
+		"etcdfile":            {"internal/syncdir"},
+		"backup":              {"internal/pemfile", "internal/syncdir"},
+		"server/etcdv3":       {"internal/token", "server/membership", "sqllog", "sqllog/mvcc", "sqllog/lessor", "watch", "drivers", "etcdfile"},
+		"server/config":       {"server/membership"},
+		"internal/discovery":  {"server/config", "server/membership"},
+		"server/httpapi":      {},
+		"server/history":      {"server/history/historypb", "sqllog", "sqllog/mvcc"},
+		"server/listen":       {"internal/pemfile", "internal/reminder"},
+		"server/membership":   {},
+		"server/peer":         {"server/peer/peerpb"},
+		"server":              append(api, "drivers/memory", "internal/locks", "internal/syncdir", "internal/token", "etcdfile", "sqllog/mvcc", "sqllog/lessor", "sqllog/roster", "drivers/sqlite", "drivers/postgres", "drivers/raft", "server/config", "internal/discovery", "server/etcdv3", "server/history", "server/history/historypb", "server/httpapi", "server/listen", "server/membership", "server/metrics", "server/peer", "server/peer/peerpb", "server/snapshot"),
+		"server/restore":      {"server", "server/config", "etcdfile", "sqllog/mvcc", "drivers", "drivers/sqlite", "drivers/raft", "drivers/postgres"},
+		"server/snapshot":     {"etcdfile", "sqllog/mvcc"},
+		"sqllog/verify":       {"sqllog/mvcc", "drivers"},
+		"server/metrics":      {"sqllog/mvcc", "watch", "compact", "sqllog"},
+		"migrate":             {"internal/pemfile", "internal/syncdir", "internal/kineconv", "migrate/kine", "etcdfile", "drivers", "drivers/raft", "server", "server/config", "server/restore", "server/snapshot", "sqllog", "sqllog/mvcc", "sqllog/verify"},
+		"migrate/kine":        {"internal/kinetable"},
+		"internal/pgclient":   {},
+		"internal/kinetable":  {"internal/pgclient", "internal/syncdir"},
+		"internal/kineconv":   {"internal/kinetable", "etcdfile", "sqllog/mvcc"},
+		"internal/takeover":   {"internal/kineconv", "internal/kinetable", "internal/syncdir", "etcdfile", "drivers", "drivers/postgres", "drivers/sqlite", "server", "sqllog/mvcc"},
+		"internal/instance":   {"server", "server/config"},
+		"internal/kineserver": {"embed/kine/drivers", "embed/kine/drivers/generic", "embed/kine/tls", "internal/instance", "internal/kinetable", "internal/takeover", "drivers/postgres", "server", "server/config", "server/listen"},
+		"embed":               {"embed/kine/tls", "internal/instance", "internal/takeover", "drivers/postgres", "server", "server/config"},
+		"embed/kine":          {"embed/kine/endpoint", "embed/kine/tls", "internal/kineserver", "server"},
+		"cmd":                 append(api, "internal/kineserver", "internal/pemfile", "internal/syncdir", "etcdfile", "migrate", "sqllog/verify", "sqllog/mvcc", "drivers/sqlite", "server/config", "server/history/historypb", "server/restore"),
 	}
 }
 
@@ -105,8 +114,11 @@ func checkFile(t *testing.T, path, pkg string) {
 	for _, spec := range f.Imports {
 		name := strings.Trim(spec.Path.Value, `"`)
 		sql := name == "database/sql" || strings.Contains(name, "sqlite3") || strings.Contains(name, "jackc/pgx") || strings.Contains(name, "go-sql-driver")
-		if sql && !strings.HasPrefix(pkg, "drivers/") && pkg != "migrate/kine" {
-			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in migrate/kine", path, name)
+		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kinetable", "internal/pgclient"}, pkg) {
+			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kinetable", path, name)
+		}
+		if strings.Contains(name, "jackc/pgx") && !strings.HasSuffix(name, "/pgconn") && !strings.HasSuffix(name, "/pgproto3") {
+			t.Errorf("%s imports %s, which makes the binary much larger: use pgconn", path, name)
 		}
 		// Raft's library is no part of etcd's API.
 		raft := strings.HasPrefix(name, "go.etcd.io/raft/") && strings.HasPrefix(pkg, "drivers/raft")

@@ -1,0 +1,129 @@
+// Package embed runs a Keelson server inside another Go program.
+//
+//	srv, err := embed.Start(ctx, embed.Config{Dir: "/var/lib/mydistro/db"})
+//	if err != nil {
+//		return err
+//	}
+//	defer srv.Close()
+//	client, err := clientv3.New(srv.ClientConfig())
+//
+// The server listens on one address. It does not touch GOMAXPROCS, signals, flags or the garbage collector.
+// A process may run any number of servers.
+//
+// Later versions keep every name of this package, and its meaning. They may add fields, so use keyed struct literals.
+// The packages under embed/kine replace those of kine.
+package embed
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/internal/instance"
+	"github.com/keelson-io/keelson/server"
+)
+
+// Config describes a server. Exactly one of Dir, Postgres and Memory must be set.
+type Config struct {
+	// Dir is the data directory. It is created if it is missing. If it has kine's state.db, the server takes over that data.
+	Dir string
+	// Postgres is the URL of a database. Several servers may share it. If it has kine's table, the server takes over that data.
+	Postgres string
+	// Memory keeps all data in memory. They are lost when the server stops.
+	Memory bool
+
+	// Listen is host:port or unix://path. With port 0 the system chooses a port.
+	// Default: a unix socket that only this user can open, in Dir or in a temporary directory.
+	Listen string
+	// TLS protects that address. Default: no TLS.
+	TLS TLS
+	// Logger gets the server's log. Default: slog.Default().
+	Logger *slog.Logger
+	// Metrics gets the server's metrics until it stops. Servers that share one registry need prometheus.WrapRegistererWith. Optional.
+	Metrics prometheus.Registerer
+	// Flags are further flags of the keelson command, such as "--quota-backend-bytes=8000000000".
+	// The fields above decide the store, the address and the log. Clusters and backups to S3 are refused.
+	Flags []string
+}
+
+// TLS names PEM files.
+type TLS struct {
+	// CertFile and KeyFile are the server's. The certificate must name the IP address, or the file name of the socket.
+	CertFile, KeyFile string
+	// CAFile has the authority that signed the certificates.
+	CAFile string
+	// ClientCertFile and ClientKeyFile are for ClientConfig. If they are set, every client needs a certificate from CAFile.
+	ClientCertFile, ClientKeyFile string
+}
+
+// Server is a running server. Its methods are safe for concurrent use.
+type Server struct {
+	instance  *instance.Instance
+	clientTLS *tls.Config
+}
+
+// Start starts a server, and returns when it serves. The server runs until ctx ends or Close is called.
+// If another server uses the directory or the address, Start waits up to 30 seconds for it to stop.
+func Start(ctx context.Context, c Config) (*Server, error) {
+	s, err := start(ctx, c)
+	if err != nil {
+		return nil, fmt.Errorf("start keelson: %w", err)
+	}
+	return s, nil
+}
+
+func start(ctx context.Context, c Config) (_ *Server, err error) {
+	c.Logger = cmp.Or(c.Logger, slog.Default())
+	o, err := c.options()
+	if err != nil {
+		return nil, err
+	}
+	s := new(Server)
+	s.clientTLS, err = kinetls.Config{CAFile: c.TLS.CAFile, CertFile: c.TLS.ClientCertFile, KeyFile: c.TLS.ClientKeyFile}.ClientConfig()
+	if err != nil {
+		return nil, err
+	}
+	address, cleanUp, err := c.address()
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			cleanUp()
+		}
+	}()
+	if err := instance.Configure(&o, address); err != nil {
+		return nil, err
+	}
+	if err := c.takeOver(ctx, &o); err != nil {
+		return nil, err
+	}
+	if s.instance, err = instance.Start(ctx, o, server.Host{Logger: c.Logger}); err != nil {
+		return nil, err
+	}
+	s.instance.AtStop(cleanUp)
+	if err := s.instance.Register(c.Metrics); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// ClientConfig returns the configuration for a client. Its Endpoints also suit kube-apiserver's --etcd-servers.
+func (s *Server) ClientConfig() clientv3.Config {
+	return clientv3.Config{Endpoints: s.instance.ClientURLs(), TLS: s.clientTLS.Clone()}
+}
+
+// Done returns a channel that is closed when the server has stopped. If the server has failed, Close returns the reason.
+func (s *Server) Done() <-chan struct{} { return s.instance.Done() }
+
+// Close stops the server within two seconds. It may be called again.
+// If the disk or the database hangs, the error wraps context.DeadlineExceeded, and Done tells when the store is closed.
+func (s *Server) Close() error { return s.instance.Close() }

@@ -1,0 +1,33 @@
+// Package app replaces kine's package of the same name: kine's command line.
+package app
+
+import (
+	"context"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/keelson-io/keelson/embed/kine/endpoint"
+	"github.com/keelson-io/keelson/internal/kineserver"
+	"github.com/keelson-io/keelson/server"
+)
+
+// Config returns the configuration that kine's flags and the KINE_ variables describe. If one of them is wrong, endpoint.Listen returns the error.
+func Config(args []string) endpoint.Config { return kineserver.ParseConfig(args, os.Environ()) }
+
+// App is the kine command. Unlike kine's, it is not a cli.App: it can only be run.
+type App struct{}
+
+// New returns the command.
+func New() *App { return new(App) }
+
+// Run serves until SIGINT or SIGTERM. args begins with the program's name.
+func (a *App) Run(args []string) error { return a.RunContext(context.Background(), args) }
+
+// RunContext is Run, and also stops when ctx ends.
+func (a *App) RunContext(ctx context.Context, args []string) error {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	p := kineserver.Program{Host: server.Host{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
+	return p.Run(ctx, args[min(1, len(args)):])
+}

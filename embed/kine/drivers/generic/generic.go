@@ -1,0 +1,16 @@
+// Package generic has the type that kine's endpoint.Config takes from kine's package of the same name.
+package generic
+
+import "time"
+
+// ConnectionPoolConfig limits the connections to Postgres. Zero or less selects Keelson's default.
+type ConnectionPoolConfig struct {
+	// MaxIdle is how many unused connections stay open. Default: all.
+	MaxIdle int
+	// MaxOpen is how many connections may be open. Keelson needs at least 4. Default: 8.
+	MaxOpen int
+	// MaxLifetime is the age at which a connection is replaced. Default: 1 hour.
+	MaxLifetime time.Duration
+	// MaxIdleTime is how long an unused connection stays open. Default: 5 minutes.
+	MaxIdleTime time.Duration
+}

@@ -1,0 +1,56 @@
+// Package endpoint replaces kine's package of the same name. It starts Keelson on kine's database, and takes over the data.
+package endpoint
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/internal/kineserver"
+	"github.com/keelson-io/keelson/server"
+)
+
+const (
+	// KineSocket is the default of Config.Listener.
+	KineSocket = kineserver.DefaultSocket
+	// GracefulStopTimeout bounds how long the server answers clients after its context has ended.
+	GracefulStopTimeout = 2 * time.Second
+)
+
+// Config has the fields of kine's Config. It adds Logger, and Flags for further flags of the keelson command.
+type Config = kineserver.Config
+
+// ETCDConfig says how clients reach the store.
+type ETCDConfig struct {
+	Endpoints []string
+	TLSConfig tls.Config
+	// LeaderElect reports whether other control planes may use the same store.
+	LeaderElect bool
+}
+
+// Listen starts a server, and returns when it serves. The server runs until ctx ends.
+// If config.Endpoint has the URLs of an etcd, Listen starts nothing and returns them.
+func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
+	if config.Remote() {
+		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
+	}
+	logger := cmp.Or(config.Logger, slog.Default())
+	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: server.Host{Logger: logger}})
+	if err != nil {
+		return ETCDConfig{}, err
+	}
+	if err := s.Register(config.MetricsRegisterer); err != nil {
+		logger.Warn("the server's metrics are not shown", "error", err) // a program that also links etcd has the same names
+	}
+	cmp.Or(config.WaitGroup, new(sync.WaitGroup)).Go(func() {
+		<-s.Done()
+		if err := s.Close(); err != nil {
+			logger.Error("the server failed", "error", err)
+		}
+	})
+	return ETCDConfig{Endpoints: s.ClientURLs(), TLSConfig: tls.Config{CAFile: config.ServerTLSConfig.CAFile}, LeaderElect: config.Shared()}, nil
+}

@@ -1,0 +1,87 @@
+package embed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/instance"
+	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// options checks the configuration, and translates it. It makes Dir absolute, because the program may change its directory.
+func (c *Config) options() (config.Options, error) {
+	o, warnings, err := config.Parse(config.Input{Args: c.Flags})
+	t := c.TLS
+	switch {
+	case err != nil:
+		return o, fmt.Errorf("read Flags: %w", err)
+	case c.Memory == (c.Dir+c.Postgres != ""), c.Dir != "" && c.Postgres != "":
+		return o, errors.New("set exactly one of Dir, Postgres and Memory")
+	case o.DataDir+o.Datastore != "", !o.ClientTLS.Empty(), o.ClientTLS.AutoTLS, o.ListenClientURLs.String() != config.Default().ListenClientURLs.String():
+		return o, errors.New("the store, the address and the certificate belong in the fields of Config, not in Flags")
+	case t != TLS{} && (t.CertFile == "" || t.KeyFile == "" || t.CAFile == ""):
+		return o, errors.New("TLS needs CertFile, KeyFile and CAFile")
+	}
+	for _, w := range warnings {
+		c.Logger.Warn(w.Text, "flag", w.Flag)
+	}
+	o.ClientTLS.CertFile, o.ClientTLS.KeyFile = t.CertFile, t.KeyFile
+	if t.ClientCertFile != "" {
+		o.ClientTLS.ClientCertAuth, o.ClientTLS.TrustedCAFile = true, t.CAFile
+	}
+	switch {
+	case c.Memory:
+		o.Datastore = config.DatastoreMemory
+	case c.Postgres != "":
+		o.Datastore = c.Postgres
+	default:
+		c.Dir, err = filepath.Abs(c.Dir)
+		o.DataDir = c.Dir
+	}
+	return o, err
+}
+
+const socketName = "keelson.sock"
+
+// address returns where the server listens. cleanUp removes the temporary directory, if one was needed.
+func (c *Config) address() (address string, cleanUp func(), err error) {
+	if c.Listen != "" {
+		return c.Listen, func() {}, nil
+	}
+	// Clients read the path as a URL, in a list with commas.
+	if path := filepath.Join(c.Dir, socketName); c.Dir != "" && len(path) <= instance.MaxSocketPath && !strings.ContainsAny(path, "%?#, ") {
+		return "unix://" + path, func() {}, nil
+	}
+	dir, err := os.MkdirTemp("", "keelson-")
+	return "unix://" + filepath.Join(dir, socketName), func() { os.RemoveAll(dir) }, err
+}
+
+// takeOver takes over kine's data if there are any, and points the options at the resulting store.
+func (c *Config) takeOver(ctx context.Context, o *config.Options) error {
+	t := takeover.Options{IfThere: true, Logger: c.Logger}
+	store := &o.DataDir
+	switch file := filepath.Join(c.Dir, "state.db"); {
+	case c.Dir != "" && !exists(filepath.Join(c.Dir, "member")) && (exists(file) || exists(file+takeover.Suffix)):
+		t.File = file
+	case c.Postgres != "" && o.DatastoreName == config.Default().DatastoreName:
+		t.Postgres, store = postgres.Options{URL: c.Postgres, PasswordFile: o.DatastorePasswordFile}, &o.DatastoreName
+	default:
+		return nil
+	}
+	name, err := takeover.Run(ctx, t)
+	*store = cmp.Or(name, *store)
+	return err
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}

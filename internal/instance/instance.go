@@ -1,0 +1,152 @@
+// Package instance runs one server in the background, on one address. Package embed and the replacement of kine are built on it.
+package instance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+const (
+	// requestGrace is how long open requests may delay a stop.
+	requestGrace = 500 * time.Millisecond
+	// closeTimeout keeps the promise that Close returns within two seconds.
+	closeTimeout = 1900 * time.Millisecond
+)
+
+// Instance is a running server. Its methods are safe for concurrent use.
+type Instance struct {
+	*server.Node
+	stop context.CancelFunc
+	done chan struct{}
+	err  error // set before done is closed
+
+	mu       sync.Mutex
+	cleanups []func()
+}
+
+// Configure makes a server listen only on address: host:port, or unix://path. Then it completes and checks the options.
+func Configure(o *config.Options, address string) error {
+	scheme, rest, ok := strings.Cut(address, "://")
+	if !ok {
+		scheme, rest = "", address
+	}
+	u := url.URL{Scheme: "unix", Path: rest}
+	switch {
+	case o.ClientTLS.Empty() && (scheme == "https" || scheme == "unixs"):
+		return fmt.Errorf("the address %s needs a certificate and a key", address)
+	case scheme != "unix" && scheme != "unixs":
+		tcp, err := net.ResolveTCPAddr("tcp", rest)
+		if err != nil || rest == "" {
+			return errors.Join(fmt.Errorf("the address %q must be host:port or unix://path", address), err)
+		}
+		if tcp.IP == nil {
+			tcp.IP = net.IPv4zero
+		}
+		u = url.URL{Scheme: "http", Host: tcp.String()}
+	case rest == "" || len(rest) > MaxSocketPath:
+		return fmt.Errorf("the path of the socket %q must have 1 to %d bytes", rest, MaxSocketPath)
+	}
+	if !o.ClientTLS.Empty() {
+		u.Scheme += "s"
+	}
+	o.ListenClientURLs, o.AdvertiseClientURLs = config.URLs{u}, config.Default().AdvertiseClientURLs // replaced when the socket is bound
+	o.EnsureDefaults()
+	if err := o.Validate(); err != nil {
+		return err
+	}
+	if others, _ := o.Others(); len(others) > 0 || o.Discovers() {
+		return errors.New("this server cannot have other members")
+	}
+	o.ListenPeerURLs = nil
+	return nil
+}
+
+// MaxSocketPath is Linux's limit.
+const MaxSocketPath = 107
+
+// Start returns when the server serves. The server stops when ctx ends, or at Close.
+func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	host.AdvertiseBound, host.SocketMode, host.StopTimeout = true, 0o600, requestGrace
+	node, err := server.OpenIn(ctx, o, host)
+	if err != nil {
+		return nil, err
+	}
+	ctx, stop := context.WithCancel(ctx)
+	in := &Instance{Node: node, stop: stop, done: make(chan struct{})}
+	go func() {
+		err := node.Run(ctx)
+		stop()
+		in.cleanUp() // before the next server can open the store
+		in.err = errors.Join(err, node.Close())
+		close(in.done)
+		in.cleanUp()
+	}()
+	select {
+	case <-node.Ready():
+		return in, nil
+	case <-ctx.Done():
+		return nil, cmp.Or(in.Close(), ctx.Err())
+	}
+}
+
+// AtStop has fn called when the server stops, or at once if it has stopped.
+func (in *Instance) AtStop(fn func()) {
+	in.mu.Lock()
+	in.cleanups = append(in.cleanups, fn)
+	in.mu.Unlock()
+	select {
+	case <-in.done:
+		in.cleanUp()
+	default:
+	}
+}
+
+func (in *Instance) cleanUp() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for _, fn := range in.cleanups {
+		fn()
+	}
+	in.cleanups = nil
+}
+
+// Register shows the server's metrics in r until the server stops. r may be nil.
+func (in *Instance) Register(r prometheus.Registerer) error {
+	if r == nil {
+		return nil
+	}
+	if err := r.Register(in.Metrics()); err != nil {
+		return fmt.Errorf("register the metrics: %w", err)
+	}
+	in.AtStop(func() { r.Unregister(in.Metrics()) })
+	return nil
+}
+
+// Done returns a channel that is closed when the server has stopped and has closed its store.
+func (in *Instance) Done() <-chan struct{} { return in.done }
+
+// Close stops the server, and returns its failure if there was one. It may be called again.
+func (in *Instance) Close() error {
+	in.stop()
+	select {
+	case <-in.done:
+		return in.err
+	case <-time.After(closeTimeout):
+		return fmt.Errorf("the storage is slow, so the server goes on closing it in the background: %w", context.DeadlineExceeded)
+	}
+}

@@ -1,0 +1,177 @@
+package kineserver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/pprof"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/keelson-io/keelson/internal/instance"
+	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/listen"
+)
+
+// Program is the process that the server runs in.
+type Program struct {
+	// Host is passed to the server. Run sets its Logger.
+	Host server.Host
+	// Environ has the KINE_ and KEELSON_ variables.
+	Environ        []string
+	Stdout, Stderr io.Writer
+	// Version is Keelson's version. Optional.
+	Version string
+	// Starting is called with the server's logger, before the server starts. Optional.
+	Starting func(*slog.Logger)
+}
+
+// Run is the kine command. It serves until ctx ends.
+func (p Program) Run(ctx context.Context, args []string) error {
+	command := p.serve
+	if len(args) > 0 && args[0] == "release" {
+		command, args = p.release, args[1:]
+	}
+	c := newCommandLine()
+	err := c.parse(args, p.Environ)
+	switch {
+	case errors.Is(err, flag.ErrHelp):
+		_, err = fmt.Fprint(p.Stdout, c.help())
+	case err != nil:
+	case c.version:
+		_, err = fmt.Fprintf(p.Stdout, "kine version v0.17 (%s)\n", strings.TrimSpace("keelson "+p.Version))
+	default:
+		c.Logger = c.newLogger(p.Stderr)
+		err = command(ctx, c)
+	}
+	return err
+}
+
+func (p Program) serve(ctx context.Context, c *commandLine) error {
+	p.Host.Logger = c.Logger
+	if p.Starting != nil {
+		p.Starting(c.Logger)
+	}
+	c.Logger.Info("starting Keelson in the place of kine", "version", p.Version)
+	if names := c.ignored(); len(names) > 0 {
+		c.Logger.Warn("these flags have no effect in Keelson", "flags", strings.Join(names, " "))
+	}
+	if slices.Contains(p.Environ, "_K0S_MANAGED=yes") && !c.Shared() {
+		c.Logger.Warn("k0s backup does not include Keelson's data: set KEELSON_BACKUP_SCHEDULE and KEELSON_BACKUP_DIR")
+	}
+	s, err := Start(ctx, c.Config, p)
+	if err != nil {
+		if ctx.Err() == nil {
+			return err
+		}
+		c.Logger.Info("stopped before the server was ready", "error", err)
+		return nil
+	}
+	if err := c.serveMetrics(s); err != nil {
+		return errors.Join(fmt.Errorf("--metrics-bind-address: %w", err), s.Close())
+	}
+	c.Logger.Info("Kine available at " + s.ClientURLs()[0]) // scripts wait for kine's words
+	<-s.Done()
+	return s.Close()
+}
+
+// serveMetrics serves until the server stops. As in kine, it asks for no client certificate.
+func (c *commandLine) serveMetrics(s *instance.Instance) error {
+	if c.metricsAddress == "0" {
+		return nil
+	}
+	registry, mux := prometheus.NewRegistry(), http.NewServeMux()
+	if err := s.Register(registry); err != nil {
+		return err
+	}
+	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	if c.profiling {
+		mux.HandleFunc("/debug/pprof/", pprof.Index)
+		mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+		mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+		mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	}
+	u := url.URL{Scheme: "http", Host: cmp.Or(c.metricsAddress, ":8080")}
+	var o listen.Options
+	var err error
+	if t := c.ServerTLSConfig; t.CertFile != "" && !c.plainMetrics {
+		u.Scheme = "https"
+		if o.TLS, err = listen.NewTLS(listen.TLSOptions{CertFile: t.CertFile, KeyFile: t.KeyFile, Log: c.Logger}); err != nil {
+			return err
+		}
+	}
+	listeners, err := listen.Open([]url.URL{u}, o)
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	s.AtStop(stop)
+	go func() {
+		if err := listen.NewServer(listen.ServerOptions{Listeners: listeners, Name: "metrics", Log: c.Logger, HTTP: mux}).Run(ctx); err != nil {
+			c.Logger.Error("metrics are no longer served", "error", err)
+		}
+	}()
+	return nil
+}
+
+func (p Program) release(ctx context.Context, c *commandLine) error {
+	table, err := c.table(c.Logger)
+	if err != nil {
+		return err
+	}
+	if table.File+table.Postgres.URL == "" {
+		return errors.New("a store in memory has no table to release")
+	}
+	for _, v := range p.Environ {
+		if file, ok := strings.CutPrefix(v, "KEELSON_DATASTORE_PASSWORD_FILE="); ok {
+			table.Postgres.PasswordFile = file
+		}
+	}
+	r, err := takeover.Release(ctx, table)
+	if err != nil {
+		return fmt.Errorf("release kine's table: %w", err)
+	}
+	text := "kine's table was not blocked.\n"
+	if r.WasBlocked {
+		text = fmt.Sprintf("kine can write its table again. It goes on at revision %d.\n", r.Revision)
+	}
+	if r.Store != "" {
+		text += "The table lacks all writes since the takeover. Keelson's data are kept in " + r.Store + "\n"
+	}
+	_, err = fmt.Fprint(p.Stdout, text)
+	return err
+}
+
+// newLogger returns a logger with kine's keys and levels.
+func (c *commandLine) newLogger(w io.Writer) *slog.Logger {
+	json := c.LogFormat == "json"
+	o := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		switch {
+		case a.Key == slog.LevelKey:
+			a.Value = slog.StringValue(strings.Replace(strings.ToLower(a.Value.String()), "warn", "warning", 1))
+			if json {
+				a.Key = "severity"
+			}
+		case a.Key == slog.MessageKey && json:
+			a.Key = "message"
+		}
+		return a
+	}}
+	if c.debug {
+		o.Level = slog.LevelDebug
+	}
+	if json {
+		return slog.New(slog.NewJSONHandler(w, o))
+	}
+	return slog.New(slog.NewTextHandler(w, o))
+}

@@ -1,0 +1,116 @@
+package kineserver
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/internal/takeover"
+)
+
+// kine's defaults.
+const (
+	defaultFile     = "./db/state.db"
+	defaultPostgres = "postgres:postgres@localhost/"
+)
+
+// minConnections is what the Postgres driver needs.
+const minConnections = 4
+
+func (c Config) hasScheme(schemes ...string) bool {
+	scheme, _, ok := strings.Cut(c.Endpoint, "://")
+	return ok && slices.Contains(schemes, strings.ToLower(scheme))
+}
+
+// Remote reports whether Endpoint names an etcd.
+func (c Config) Remote() bool { return c.hasScheme("http", "https", "unix", "unixs") }
+
+// Shared reports whether Endpoint names a Postgres database.
+func (c Config) Shared() bool { return c.hasScheme("postgres", "postgresql") }
+
+// table returns where kine's table is. For a store in memory, neither a file nor a URL is set.
+// Errors do not show the endpoint, which may have a password.
+func (c Config) table(logger *slog.Logger) (t takeover.Options, err error) {
+	t.Logger = logger
+	_, rest, _ := strings.Cut(c.Endpoint, "://")
+	switch {
+	case c.Endpoint == "", c.hasScheme("sqlite"):
+		t.File, err = sqliteFile(cmp.Or(rest, defaultFile))
+	case c.Shared():
+		pool := c.ConnectionPoolConfig
+		if pool.MaxOpen > 0 && pool.MaxOpen < minConnections {
+			logger.Warn("--datastore-max-open-connections is raised to the minimum", "connections", minConnections)
+			pool.MaxOpen = minConnections
+		}
+		t.Postgres = postgres.Options{
+			Connections: max(pool.MaxOpen, 0), IdleConnections: max(pool.MaxIdle, 0),
+			Lifetime: max(pool.MaxLifetime, 0), IdleTime: max(pool.MaxIdleTime, 0), PollListening: max(c.PollInterval, 0),
+		}
+		t.Postgres.URL, err = c.postgresURL(cmp.Or(rest, defaultPostgres))
+	case c.hasScheme("memory"):
+	case c.hasScheme("mysql"):
+		err = errors.New("MySQL is not supported. Move the data with: keelson migrate --from kine+mysql://… --to postgres://… Then use that database as --endpoint")
+	case c.hasScheme("nats", "jetstream", "t4", "split"):
+		err = errors.New("NATS, t4 and split are not supported. Copy the keys from the running kine: see \"Other databases\" in docs/kine.md")
+	case c.hasScheme("litestream"):
+		err = errors.New("litestream:// is not supported, because Litestream would copy only kine's old file. Use sqlite:// and KEELSON_BACKUP_SCHEDULE")
+	case c.Remote():
+		err = errors.New("--endpoint names an etcd, so there is nothing to serve: give that URL to the clients")
+	default:
+		err = errors.New("--endpoint must begin with sqlite://, postgres:// or memory://")
+	}
+	return t, err
+}
+
+// sqliteFile returns the path in a DSN of go-sqlite3, or "" for a database in memory. Only the form file: has escapes, and the parameter mode.
+func sqliteFile(dsn string) (path string, err error) {
+	path, query, _ := strings.Cut(dsn, "?")
+	if uri, ok := strings.CutPrefix(path, "file:"); ok {
+		if params, _ := url.ParseQuery(query); params.Get("mode") == "memory" || params.Get("vfs") == "memdb" {
+			return "", nil
+		}
+		if after, ok := strings.CutPrefix(uri, "//"); ok {
+			if uri = strings.TrimPrefix(after, "localhost"); !strings.HasPrefix(uri, "/") {
+				return "", errors.New("--endpoint: an absolute path must follow file://")
+			}
+		}
+		uri, _, _ = strings.Cut(uri, "#")
+		if path, err = url.PathUnescape(uri); err != nil {
+			return "", fmt.Errorf("--endpoint: %w", err)
+		}
+	}
+	switch path {
+	case "":
+		return "", errors.New("--endpoint has no path")
+	case ":memory:":
+		return "", nil
+	}
+	return path, nil
+}
+
+// postgresURL adds the files for TLS. As in kine, the URL's own parameters win, and an added file turns on verify-full.
+func (c Config) postgresURL(rest string) (string, error) {
+	u, err := url.Parse("postgres://" + rest)
+	if err != nil {
+		return "", kinetable.ErrURL
+	}
+	params, err := url.ParseQuery(u.RawQuery)
+	if err != nil {
+		return "", kinetable.ErrURL
+	}
+	t := c.BackendTLSConfig
+	for name, file := range map[string]string{"sslrootcert": t.CAFile, "sslcert": t.CertFile, "sslkey": t.KeyFile} {
+		if file != "" && !params.Has(name) {
+			params.Set(name, file)
+			params.Set("sslmode", cmp.Or(params.Get("sslmode"), "verify-full"))
+		}
+	}
+	u.RawQuery = strings.ReplaceAll(params.Encode(), "+", "%20") // libpq's URLs do not know the plus
+	return kinetable.PostgresURL(u.String())
+}

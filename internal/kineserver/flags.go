@@ -1,0 +1,140 @@
+package kineserver
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+)
+
+// commandLine is kine's flags and their values. The defaults are kine's.
+type commandLine struct {
+	Config
+	set *flag.FlagSet
+
+	metricsAddress          string
+	profiling, plainMetrics bool
+	debug, version          bool
+}
+
+// noEffect is the help text of a flag that means nothing here.
+const noEffect = "has no effect"
+
+func newCommandLine() *commandLine {
+	c := &commandLine{set: flag.NewFlagSet("kine", flag.ContinueOnError)}
+	f, pool := c.set, &c.ConnectionPoolConfig
+	f.SetOutput(io.Discard)
+	f.StringVar(&c.Endpoint, "endpoint", "", "the database: sqlite://PATH, postgres://… or memory://; "+defaultFile+" if not given")
+	f.StringVar(&c.Listener, "listen-address", "0.0.0.0:2379", "where clients connect: host:port or unix://PATH")
+	f.StringVar(&c.ServerTLSConfig.CertFile, "server-cert-file", "", "the server's certificate")
+	f.StringVar(&c.ServerTLSConfig.KeyFile, "server-key-file", "", "the server's key")
+	f.StringVar(&c.ServerTLSConfig.TrustedCAFile, "trusted-ca-file", "", "require client certificates from these authorities")
+	f.StringVar(&c.BackendTLSConfig.CAFile, "ca-file", "", "the authorities for the certificate of Postgres")
+	f.StringVar(&c.BackendTLSConfig.CertFile, "cert-file", "", "the client certificate for Postgres")
+	f.StringVar(&c.BackendTLSConfig.KeyFile, "key-file", "", "the client key for Postgres")
+	f.IntVar(&pool.MaxIdle, "datastore-max-idle-connections", 20, "how many unused connections to Postgres stay open")
+	f.IntVar(&pool.MaxOpen, "datastore-max-open-connections", 0, "how many connections to Postgres may be open: at least 4; 0 means 8")
+	f.DurationVar(&pool.MaxLifetime, "datastore-connection-max-lifetime", 0, "the age at which a connection is replaced; 0 means 1h")
+	f.DurationVar(&pool.MaxIdleTime, "datastore-connection-max-idle-time", 2*time.Minute, "how long an unused connection stays open")
+	f.DurationVar(&c.PollInterval, "datastore-poll-interval", time.Second, "how often to look for changes that Postgres did not announce")
+	f.DurationVar(&c.NotifyInterval, "watch-progress-notify-interval", 5*time.Second, "the time between the progress notifications of a watch")
+	f.StringVar(&c.EmulatedETCDVersion, "emulated-etcd-version", "3.6.11", "the version that Status reports")
+	f.DurationVar(&c.CompactInterval, "compact-interval", 0, "compact history of this age; with 0 only clients compact")
+	f.IntVar(&c.CompactIntervalJitter, "compact-interval-jitter", 0, "change --compact-interval at random, by up to this many percent")
+	f.Int64Var(&c.CompactMinRetain, "compact-min-retain", 1000, "how many revisions an automatic compaction keeps at least")
+	f.StringVar(&c.metricsAddress, "metrics-bind-address", ":8080", "where /metrics is served; 0 turns it off")
+	f.BoolVar(&c.profiling, "metrics-enable-profiling", false, "serve /debug/pprof/ beside /metrics")
+	f.BoolVar(&c.plainMetrics, "metrics-ignore-tls-config", false, "serve /metrics without TLS")
+	f.StringVar(&c.LogFormat, "log-format", "plain", "plain or json")
+	f.BoolVar(&c.debug, "debug", false, "log more")
+	f.BoolVar(&c.version, "version", false, "print the version")
+	f.BoolVar(&c.version, "v", false, "")
+
+	f.BoolVar(&c.BackendTLSConfig.SkipVerify, "skip-verify", false, noEffect) // kine ignores it for Postgres too
+	f.DurationVar(&c.CompactTimeout, "compact-timeout", 5*time.Second, noEffect)
+	f.Int64Var(&c.CompactBatchSize, "compact-batch-size", 1000, noEffect)
+	f.Int64Var(&c.PollBatchSize, "poll-batch-size", 500, noEffect)
+	for _, name := range strings.Fields(`slow-sql-threshold slow-sql-warning-threshold peer-bind-address peer-advertise-address
+		s3-bucket s3-folder s3-endpoint s3-region s3-access-key s3-secret-key s3-session-token s3-profile s3-ca-bundle`) {
+		f.String(name, "", noEffect)
+	}
+	return c
+}
+
+// parse reads the variables, and then the flags, which win.
+func (c *commandLine) parse(args, environ []string) error {
+	for _, entry := range environ {
+		variable, value, _ := strings.Cut(entry, "=")
+		name, ok := strings.CutPrefix(variable, "KINE_")
+		name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
+		if !ok || c.set.Lookup(name) == nil || name == "version" || name == "v" {
+			continue
+		}
+		// As in kine, an empty variable counts only for a text.
+		if _, text := c.set.Lookup(name).Value.(flag.Getter).Get().(string); value == "" && !text {
+			continue
+		}
+		if err := c.set.Set(name, value); err != nil {
+			return fmt.Errorf("invalid value %q for %s", value, variable)
+		}
+	}
+	switch err := c.set.Parse(args); {
+	case err != nil:
+		return err
+	case c.set.Arg(0) == "help":
+		return flag.ErrHelp
+	case c.set.NArg() > 0:
+		return errors.New("kine takes only flags. A command such as release must come first")
+	case c.LogFormat != "plain" && c.LogFormat != "json":
+		return fmt.Errorf("--log-format must be plain or json, not %q", c.LogFormat)
+	}
+	return nil
+}
+
+// ParseConfig returns the configuration that flags and variables describe. Start reports their mistakes.
+func ParseConfig(args, environ []string) Config {
+	c := newCommandLine()
+	c.parseErr = c.parse(args, environ)
+	return c.Config
+}
+
+// ignored returns the given flags that have no effect on this endpoint.
+func (c *commandLine) ignored() (names []string) {
+	c.set.Visit(func(f *flag.Flag) {
+		postgres := strings.HasPrefix(f.Name, "datastore-") || slices.Contains([]string{"ca-file", "cert-file", "key-file"}, f.Name)
+		if f.Value.String() != "" && (f.Usage == noEffect || postgres && !c.Shared()) {
+			names = append(names, "--"+f.Name)
+		}
+	})
+	return names
+}
+
+const usage = `Usage: keelson kine [flags]
+       keelson kine release [flags]
+
+Run Keelson with the flags of kine. A link named kine does the same.
+The first start takes over kine's data, and blocks kine's table against writes.
+
+release gives the table back to kine. Stop Keelson first, and use the same --endpoint.
+kine does not get the writes since the takeover.
+
+Each flag has a variable, such as KINE_ENDPOINT. The flag wins.
+
+`
+
+func (c *commandLine) help() string {
+	text, ignored := usage, ""
+	c.set.VisitAll(func(f *flag.Flag) {
+		switch f.Usage {
+		case "":
+		case noEffect:
+			ignored += "  --" + f.Name + "\n"
+		default:
+			text += strings.TrimSuffix("  --"+f.Name+"="+f.DefValue, "=") + "\n      " + f.Usage + "\n"
+		}
+	})
+	return text + "\nThese flags are accepted, and have no effect:\n\n" + ignored
+}

@@ -1,0 +1,140 @@
+// Package kineserver runs Keelson with kine's configuration and command line. It follows kine 0.17.
+//
+// The packages under embed/kine and the command "keelson kine" are thin layers over it.
+package kineserver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/embed/kine/drivers"
+	"github.com/keelson-io/keelson/embed/kine/drivers/generic"
+	"github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/internal/instance"
+	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
+)
+
+// DefaultSocket is where the server listens if Config.Listener is empty.
+const DefaultSocket = "unix://kine.sock"
+
+// Config has the fields of kine's endpoint.Config. Other programs use it under that name, so no field may go.
+type Config struct {
+	// Endpoint names the database. Default: SQLite in ./db/state.db.
+	Endpoint string
+	// Listener is host:port or unix://path.
+	Listener string
+	// ServerTLSConfig is for the listener, and BackendTLSConfig for the database.
+	ServerTLSConfig, BackendTLSConfig tls.Config
+	ConnectionPoolConfig              generic.ConnectionPoolConfig
+	// PollInterval is how often the server looks for changes that Postgres did not announce.
+	PollInterval time.Duration
+	// NotifyInterval is the time between the progress notifications of a watch. Default: 5 seconds.
+	NotifyInterval time.Duration
+	// EmulatedETCDVersion is the version that Status reports.
+	EmulatedETCDVersion string
+	// CompactInterval is how long history is kept, give or take CompactIntervalJitter percent. With 0 only clients compact.
+	CompactInterval       time.Duration
+	CompactIntervalJitter int
+	// CompactMinRetain is how many revisions an automatic compaction keeps at least.
+	CompactMinRetain int64
+	// WaitGroup is held until the server has stopped. Optional.
+	WaitGroup *sync.WaitGroup
+	// MetricsRegisterer gets etcd's metrics. Optional.
+	MetricsRegisterer prometheus.Registerer
+	// LogFormat is plain or json. Only the command uses it.
+	LogFormat string
+	// GRPCServer must be nil: Keelson needs its own codec and interceptors.
+	GRPCServer *grpc.Server
+
+	// These have no effect.
+	CompactTimeout                  time.Duration
+	CompactBatchSize, PollBatchSize int64
+	PeerConfig                      drivers.PeerConfig
+	S3Config                        drivers.S3Config
+
+	// Logger gets the server's log. Default: slog.Default(). kine does not have this field.
+	Logger *slog.Logger
+	// Flags are further flags of the keelson command. kine does not have this field.
+	Flags []string
+
+	parseErr error // of ParseConfig
+}
+
+// maxRequestBytes is what kine accepts. Objects of that size may be in its table.
+const maxRequestBytes = 2 << 20
+
+// Start takes over kine's data, and returns when the server serves.
+func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error) {
+	table, err := c.table(p.Host.Logger)
+	if err != nil {
+		return nil, err
+	}
+	o, err := c.options(table, p)
+	if err != nil {
+		return nil, err
+	}
+	switch {
+	case table.File != "":
+		o.DataDir, err = takeover.Run(ctx, table)
+	case c.Shared():
+		table.Postgres.PasswordFile = o.DatastorePasswordFile
+		o.DatastoreName, err = takeover.Run(ctx, table)
+	}
+	if err != nil {
+		return nil, err
+	}
+	host := p.Host
+	host.Version, host.MinRevisions, host.Postgres = c.EmulatedETCDVersion, max(c.CompactMinRetain, 0), table.Postgres
+	return instance.Start(ctx, o, host)
+}
+
+// options translates the configuration. It finds mistakes before the takeover changes anything.
+func (c Config) options(table takeover.Options, p Program) (config.Options, error) {
+	// kine has no quota, and ignores etcd's variables.
+	args := append([]string{"--name=kine", "--quota-backend-bytes=-1", fmt.Sprint("--max-request-bytes=", maxRequestBytes)}, c.Flags...)
+	own := slices.DeleteFunc(slices.Clone(p.Environ), func(v string) bool { return !strings.HasPrefix(v, "KEELSON_") })
+	o, _, err := config.Parse(config.Input{Args: args, Environ: own})
+	t := c.ServerTLSConfig
+	switch {
+	case err != nil || c.parseErr != nil:
+		return o, cmp.Or(c.parseErr, err)
+	case o.Datastore+o.DataDir != "" || o.DatastoreName != config.Default().DatastoreName:
+		return o, errors.New("only --endpoint names the store: unset KEELSON_DATASTORE and KEELSON_DATASTORE_NAME, and their flags")
+	case c.GRPCServer != nil:
+		return o, errors.New("GRPCServer is not supported: leave it nil")
+	case c.CompactIntervalJitter < 0 || c.CompactIntervalJitter > 100:
+		return o, errors.New("--compact-interval-jitter must be between 0 and 100")
+	case t.CertFile+t.KeyFile+t.TrustedCAFile != "" && (t.CertFile == "" || t.KeyFile == ""):
+		return o, errors.New("TLS needs both --server-cert-file and --server-key-file") // kine would serve without TLS
+	}
+	if table.File == "" {
+		o.Datastore = cmp.Or(table.Postgres.URL, config.DatastoreMemory)
+	}
+	o.ClientTLS.CertFile, o.ClientTLS.KeyFile, o.ClientTLS.TrustedCAFile = t.CertFile, t.KeyFile, t.TrustedCAFile
+	o.ClientTLS.ClientCertAuth = t.TrustedCAFile != ""
+	o.WatchProgressNotifyInterval = cmp.Or(max(c.NotifyInterval, 0), 5*time.Second)
+	if c.CompactInterval > 0 {
+		factor := 1 + (2*rand.Float64()-1)*float64(c.CompactIntervalJitter)/100
+		o.AutoCompactionMode, o.AutoCompactionRetention = config.CompactionPeriodic, time.Duration(factor*float64(c.CompactInterval)).String()
+	}
+	if t.CertFile != "" {
+		if _, err := listen.NewTLS(listen.TLSOptions{CertFile: t.CertFile, KeyFile: t.KeyFile, TrustedCAFile: t.TrustedCAFile, Log: p.Host.Logger}); err != nil {
+			return o, fmt.Errorf("read the files for --server-cert-file, --server-key-file and --trusted-ca-file: %w", err)
+		}
+	}
+	err = instance.Configure(&o, cmp.Or(c.Listener, DefaultSocket))
+	return o, err
+}

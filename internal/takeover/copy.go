@@ -1,0 +1,195 @@
+package takeover
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/kineconv"
+	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// A batch ends at this many entries or bytes. At most three batches are in memory. The rest of the memory grows with the number of keys.
+const (
+	batchEntries = 5_000
+	batchBytes   = 4 << 20
+)
+
+const progressEvery = 2 * time.Second
+
+// copier fills a draft from the blocked table, and proves the result.
+type copier struct {
+	*site
+	state   kinetable.State
+	written *xxhash.Digest // of all entries
+	logged  time.Time
+}
+
+// copy has two rounds. First it reads the table and writes the draft. Then it reads both, and compares them.
+func (s *site) copy(ctx context.Context, open opener) error {
+	start := time.Now()
+	c := &copier{site: s, written: xxhash.New(), logged: start}
+	if s.status.Revision > 0 {
+		s.Logger.Info("taking over kine's data", "revision", s.status.Revision, "store", s.store.name())
+	}
+	var failed error // View would call it a failure to read
+	err := s.table.View(ctx, func(v *kinetable.View) error {
+		c.state = v.State()
+		if failed = c.write(ctx, v, open); failed == nil {
+			failed = c.prove(ctx, v, open)
+		}
+		return failed
+	})
+	if failed != nil && !errors.Is(err, kinetable.ErrDamaged) {
+		return failed
+	}
+	if err == nil && c.state.Rows > 0 {
+		s.Logger.Info("kine's data are copied, and the copy equals the table", "rows", c.state.Rows, "revision", c.state.Current, "took", time.Since(start))
+	}
+	return err
+}
+
+func (c *copier) write(ctx context.Context, v *kinetable.View, open opener) error {
+	log, err := open(false)
+	if err != nil {
+		return err
+	}
+	batches := make(chan []drivers.Entry, 1)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		defer close(batches)
+		return c.convert(ctx, v, batches)
+	})
+	g.Go(func() error {
+		var end drivers.End
+		for entries := range batches {
+			b := &drivers.Batch{Time: time.Now(), Entries: entries}
+			rand.Read(b.ID[:])
+			if err := log.Append(ctx, end, b); err != nil {
+				return err
+			}
+			end = drivers.End{Position: end.Position + int64(len(entries)), Batch: b.ID}
+		}
+		return nil
+	})
+	return errors.Join(g.Wait(), log.Close())
+}
+
+// convert turns the table's rows into batches of entries.
+func (c *copier) convert(ctx context.Context, v *kinetable.View, batches chan<- []drivers.Entry) error {
+	var batch []drivers.Entry
+	var size int
+	send := func() error {
+		select {
+		case batches <- batch:
+			batch, size = make([]drivers.Entry, 0, len(batch)), 0
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	restorer := mvcc.NewRestorer(c.state.Compact, func(e drivers.Entry) error {
+		hashEntry(c.written, &e)
+		batch, size = append(batch, e), size+len(e.Meta)+len(e.Value)
+		if len(batch) < batchEntries && size < batchBytes {
+			return nil
+		}
+		return send()
+	})
+	converter := kineconv.NewConverter(c.state.Compact, func(r etcdfile.Row) error {
+		return restorer.Add(&mvcc.Row{Main: r.Main, Tombstone: r.Tombstone, KeyValue: r.KeyValue})
+	})
+	if err := v.Kept(ctx, c.withProgress("copying kine's data", converter.Add)); err != nil {
+		return err
+	}
+	meta, err := converter.Finish(c.state.Current)
+	if err != nil {
+		return err
+	}
+	for _, text := range converter.Lost() {
+		c.Logger.Warn(text) // kine did not show them either
+	}
+	rest := &mvcc.Beside{AuthRev: 1}
+	for _, l := range meta.Leases {
+		rest.Leases = append(rest.Leases, mvcc.Lease{ID: l.ID, TTL: l.TTL})
+	}
+	if err := restorer.Finish(rest); err != nil || len(batch) == 0 {
+		return err
+	}
+	return send()
+}
+
+func (c *copier) prove(ctx context.Context, v *kinetable.View, open opener) error {
+	log, err := open(true)
+	if err != nil {
+		return err
+	}
+	witness, copied := kineconv.NewWitness(c.state.Compact), new(kineconv.Sum)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return c.readBack(ctx, log, copied) })
+	g.Go(func() error {
+		return v.Backward(ctx, c.withProgress("comparing the copy with kine's table", func(row *kinetable.Change) error {
+			witness.Add(row)
+			return nil
+		}))
+	})
+	if err := errors.Join(g.Wait(), log.Close()); err != nil {
+		return err
+	}
+	return witness.Confirm(copied)
+}
+
+var errDiffers = errors.New("the copy differs from what was written: examine the disk")
+
+// readBack checks that the draft has the written entries, and sums up the events that clients will see.
+func (c *copier) readBack(ctx context.Context, log drivers.Log, events *kineconv.Sum) error {
+	dump, read := mvcc.NewDump(mvcc.NewIndex()), xxhash.New()
+	var kv mvccpb.KeyValue
+	add := func(r *mvcc.Row) error {
+		err := proto.Unmarshal(r.KeyValue, &kv)
+		if len(kv.Key) > 0 {
+			events.Add(kineconv.Event{Revision: r.Main, Key: string(kv.Key), Value: kv.Value, Seconds: kv.Lease, Deleted: r.Tombstone})
+		}
+		return err
+	}
+	err := log.Scan(ctx, drivers.ScanOptions{Values: true}, func(entries []drivers.Entry) error {
+		for i := range entries {
+			hashEntry(read, &entries[i])
+			if err := dump.Add(&entries[i], add); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err == nil && read.Sum64() != c.written.Sum64() {
+		return errDiffers
+	}
+	return err
+}
+
+func hashEntry(h *xxhash.Digest, e *drivers.Entry) {
+	h.Write([]byte{e.Kind})
+	h.Write(e.Meta)
+	h.Write(e.Value)
+}
+
+// withProgress wraps fn, and logs how many rows it has seen.
+func (c *copier) withProgress(text string, fn func(*kinetable.Change) error) func(*kinetable.Change) error {
+	var rows int64
+	return func(row *kinetable.Change) error {
+		if rows++; rows%256 == 0 && time.Since(c.logged) >= progressEvery {
+			c.logged = time.Now()
+			c.Logger.Info(text, "rows", rows, "of", c.state.Rows)
+		}
+		return fn(row)
+	}
+}

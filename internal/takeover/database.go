@@ -1,0 +1,91 @@
+package takeover
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/kinetable"
+)
+
+// databasePatience is how long a start waits for Postgres, as kine does.
+const databasePatience = 5 * time.Minute
+
+func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
+	config, err := s.Postgres.ConnConfig()
+	if err != nil {
+		return nil, err
+	}
+	start := time.Now()
+	err = s.await(ctx, "the database, which cannot be reached", func() (_ bool, err error) {
+		s.table, err = kinetable.Connect(ctx, config)
+		switch {
+		case s.IfThere:
+		case kinetable.Away(err) && time.Since(start) < databasePatience:
+			return false, nil
+		case kinetable.NoDatabase(err):
+			creating := kinetable.CreateDatabase(ctx, config) // another server may be first
+			if s.table, err = kinetable.Connect(ctx, config); err != nil {
+				err = errors.Join(err, creating)
+			}
+		}
+		return true, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	var unlock func()
+	err = s.await(ctx, otherServer, func() (_ bool, err error) {
+		unlock, err = s.table.TryLock(ctx)
+		return unlock != nil, err
+	})
+	if err != nil {
+		return nil, errors.Join(err, s.table.Close())
+	}
+	return func() {
+		unlock()
+		s.table.Close()
+	}, nil
+}
+
+// schema is a store in Postgres.
+type schema struct{ opts postgres.Options }
+
+// newSchema returns the store for kine's table in a schema. Each schema gets its own: clusters may share a database by search_path.
+func newSchema(o Options, kineSchema string) schema {
+	s := schema{o.Postgres}
+	s.opts.Name, s.opts.Logger = "keelson", slog.New(slog.DiscardHandler) // the server logs the same later
+	if kineSchema != "public" {
+		s.opts.Name += "_" + kineSchema
+	}
+	if !postgres.ValidName(s.opts.Name + releasedSuffix()) {
+		sum := sha256.Sum256([]byte(kineSchema))
+		s.opts.Name = fmt.Sprintf("keelson-%x", sum[:7])
+	}
+	return s
+}
+
+func (s schema) name() string { return s.opts.Name }
+
+func (s schema) exists(ctx context.Context) (bool, error) { return postgres.Exists(ctx, s.opts) }
+
+func (s schema) create(ctx context.Context, fill func(opener) error) (err error) {
+	d, err := postgres.NewDraft(ctx, s.opts)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.Discard()) }()
+	if err := fill(func(readOnly bool) (draft, error) { return d.Open(ctx, readOnly) }); err != nil {
+		return err
+	}
+	return d.Publish(ctx)
+}
+
+func (s schema) setAside(ctx context.Context) (string, error) {
+	aside := s.opts.Name + releasedSuffix()
+	return aside, postgres.Rename(ctx, s.opts, aside)
+}

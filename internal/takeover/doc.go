@@ -1,0 +1,32 @@
+// Package takeover moves kine's data into a store of Keelson's, at the first start. The store lies beside kine's table.
+//
+// # Steps
+//
+// All steps run under a lock, so two servers take over once.
+//
+//  1. Refuse if a kine still runs.
+//  2. Block the table. Its phase is now Copying.
+//  3. Copy the rows into a draft. Read the draft back, and compare it with a second reading of the table.
+//  4. Give the draft the store's name, atomically.
+//  5. Set the phase to Owned. Only then does the server serve.
+//
+// # Invariants
+//
+// T1. The table is blocked before it is read. So every write of a kine is in the copy, or has failed.
+//
+// T2. A store under its name is complete.
+//
+// T3. Keelson serves only in the phase Owned. So a lost store is noticed, and the old rows never replace it in silence.
+//
+// T4. No row of kine's changes, and no store is deleted.
+//
+// # What a start finds
+//
+//	phase    store    meaning                              action
+//	Free     no       first start                          step 1
+//	Copying  no       crash during step 3                  step 2
+//	Copying  yes      crash after step 4                   step 5
+//	Owned    yes      any later start                      serve, unless the table has grown
+//	Owned    no       store lost, or crash during Release  refuse
+//	Free     yes      table replaced                       refuse, unless the table is empty
+package takeover

@@ -1,0 +1,141 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/server"
+)
+
+// Suffix turns the name of kine's file into the name of Keelson's data directory.
+const Suffix = ".keelson"
+
+// openFile takes the lock first. So a waiting server does not have kine's file open, and is not taken for a kine.
+func (s *site) openFile(ctx context.Context) (done func(), err error) {
+	if s.File, err = s.findFile(); err != nil {
+		return nil, err
+	}
+	s.store = directory{s.File + Suffix, s.Logger}
+	lock, err := os.OpenFile(s.File+Suffix+".lock", os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	// A lock file that root leaves must not keep the server's user out.
+	if info, err := os.Stat(s.File); err == nil {
+		_ = lock.Chown(int(info.Sys().(*syscall.Stat_t).Uid), -1)
+	}
+	err = s.await(ctx, otherServer, func() (bool, error) {
+		err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		if errors.Is(err, syscall.EWOULDBLOCK) {
+			return false, nil
+		}
+		return true, err
+	})
+	if err == nil {
+		s.table, err = kinetable.OpenFile(ctx, s.File)
+	}
+	if err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return func() {
+		s.table.Close()
+		lock.Close()
+	}, nil
+}
+
+// findFile returns the absolute path of kine's file, without symlinks. So all names of one file lead to one store.
+func (s *site) findFile() (string, error) {
+	path, err := filepath.Abs(s.File)
+	if err != nil {
+		return "", err
+	}
+	_, noStore := os.Stat(path + Suffix) // before the file, which another server creates first
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+		switch {
+		case noStore == nil:
+			// Users of kine remove its file to begin anew. Users of Keelson may remove it because it is old.
+			return "", fmt.Errorf("%s is missing, but Keelson's data are in %s. To keep them, create an empty %[1]s. To begin with an empty store, move %[2]s away", path, path+Suffix)
+		case s.IfThere:
+			return "", err
+		}
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			return "", err
+		}
+		f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+		if err != nil {
+			return "", err
+		}
+		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(filepath.Dir(path)))); err != nil {
+			return "", err
+		}
+	}
+	return filepath.EvalSymlinks(path)
+}
+
+// directory is a store in a data directory.
+type directory struct {
+	path   string
+	logger *slog.Logger
+}
+
+func (d directory) name() string { return d.path }
+
+func (d directory) database() string { return filepath.Join(d.path, "member", "keelson.db") }
+
+func (d directory) exists(context.Context) (bool, error) {
+	_, err := os.Stat(d.database())
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+func (d directory) create(ctx context.Context, fill func(opener) error) error {
+	work := d.path + ".new"
+	if err := os.RemoveAll(work); err != nil { // left by a crash
+		return err
+	}
+	defer os.RemoveAll(work)
+	path, err := server.DatabasePath(work)
+	if err != nil {
+		return err
+	}
+	err = fill(func(readOnly bool) (draft, error) {
+		return sqlite.Open(ctx, sqlite.Options{Path: path, Logger: d.logger, ReadOnly: readOnly, Lazy: true}) // Close saves
+	})
+	if err = errors.Join(err, syncdir.Sync(filepath.Dir(path)), syncdir.Sync(work)); err != nil {
+		return err
+	}
+	_ = syscall.Rmdir(d.path) // removes only an empty directory
+	return rename(work, d.path)
+}
+
+func (d directory) setAside(ctx context.Context) (string, error) {
+	// The open database keeps servers out. A damaged one must not bar the way back.
+	log, err := sqlite.Open(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
+	switch {
+	case err == nil:
+		defer log.Close()
+	case errors.Is(err, drivers.ErrLocked), errors.Is(err, fs.ErrPermission), ctx.Err() != nil:
+		return "", err
+	}
+	aside := d.path + releasedSuffix()
+	return aside, rename(d.path, aside)
+}
+
+func rename(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	return syncdir.Sync(filepath.Dir(to))
+}
