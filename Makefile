@@ -22,7 +22,7 @@ tools: ## Check that a Go toolchain and a C compiler are there.
 
 .PHONY: build
 build: tools ## Build keelson into .build/bin.
-	$(GO) build -o $(BIN)/keelson ./cmd/keelson
+	GO=$(GO) deploy/tools/build $(BIN)/keelson
 
 .PHONY: keelson-kube
 keelson-kube: ## Build keelson-kube, which decodes objects of Kubernetes for keelson history, into .build/bin.
