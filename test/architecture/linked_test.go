@@ -1,0 +1,22 @@
+package architecture
+
+import (
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// TestEmbedLeavesOut: a program that embeds a server does not get what only the command needs.
+func TestEmbedLeavesOut(t *testing.T) {
+	out, err := exec.Command("go", "list", "-deps", module+"embed/...").Output()
+	packages := strings.Fields(string(out))
+	if err != nil || !slices.Contains(packages, module+"server") {
+		t.Fatalf("%d packages, %v", len(packages), err)
+	}
+	for _, name := range []string{"github.com/go-sql-driver/mysql", "github.com/jackc/pgx/v5/pgtype", module + "migrate", module + "server/restore"} {
+		if slices.Contains(packages, name) {
+			t.Errorf("embed links %s", name)
+		}
+	}
+}
