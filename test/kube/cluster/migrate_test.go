@@ -8,65 +8,19 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
-
-// kine is a kine on an SQLite file, with the parameters that k3s gives it.
-type kine struct {
-	dir, binary, file string
-	port              int
-	process           *process.Process
-}
-
-func startKine(t *testing.T, h *harness, file string) *kine {
-	t.Helper()
-	ports, err := process.FreePorts(1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	k := &kine{dir: h.dir, binary: filepath.Join(h.binDir, "kine"), file: file, port: ports[0]}
-	if err := k.Restart(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(k.Kill)
-	return k
-}
-
-func (k *kine) Endpoint() string      { return fmt.Sprintf("http://127.0.0.1:%d", k.port) }
-func (k *kine) Kill()                 { k.process.Kill() }
-func (k *kine) Tail(lines int) string { return k.process.Tail(lines) }
-
-func (k *kine) Restart(ctx context.Context) (err error) {
-	k.process, err = process.Start(process.Command{Name: "kine", Path: k.binary, LogDir: k.dir, Args: []string{
-		"--endpoint=sqlite://" + k.file + "?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate",
-		"--listen-address=tcp://" + strings.TrimPrefix(k.Endpoint(), "http://"), "--metrics-bind-address=0",
-	}})
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	return k.process.AwaitLog(ctx, "Kine available at")
-}
-
-func (k *kine) Stop() error {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	return k.process.Stop(ctx)
-}
 
 // TestMigrated takes a control plane from kine's SQLite, as k3s has it, to Keelson and back. Objects are the same each time, to Keelson with their revisions, and controllers go on with
 // what there is. On the way back there are events that expired together, at one revision, and kine has one change to a revision.
 func TestMigrated(t *testing.T) {
 	h := emptyHarness(t)
 	first := filepath.Join(h.dir, "state.db")
-	h.storage = []server{startKine(t, h, first)}
+	h.storage = []server{startKine(t, h, kineSQLite(first))}
 	h.startAPI(t, Options{})
 	if err := h.cluster.StartControllers(); err != nil {
 		t.Fatal(err)
@@ -110,7 +64,7 @@ func TestMigrated(t *testing.T) {
 	second := filepath.Join(h.dir, "back.db")
 	out = h.migrate(t, "dir:"+data, "kine+sqlite:"+second, "--yes", "--renumber")
 	t.Logf("from Keelson to kine:\n%s", out)
-	h.storage = []server{startKine(t, h, second)}
+	h.storage = []server{startKine(t, h, kineSQLite(second))}
 	h.goOn(t, namespace, resourceVersion.ReplaceAllString(before, ""), 3)
 }
 

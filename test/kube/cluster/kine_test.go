@@ -1,0 +1,202 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/watch"
+
+	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/kube/storage"
+)
+
+// kine is a server that is started with kine's command line.
+type kine struct {
+	dir, binary, database string
+	port                  int
+	process               *process.Process
+}
+
+// kineSQLite returns kine's endpoint for a file, with the parameters that k3s gives it.
+func kineSQLite(file string) string {
+	return "sqlite://" + file + "?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate"
+}
+
+// startKine starts the real kine. The database is the value of --endpoint.
+func startKine(t *testing.T, h *harness, database string) *kine {
+	t.Helper()
+	ports, err := process.FreePorts(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	k := &kine{dir: h.dir, binary: filepath.Join(h.binDir, "kine"), database: database, port: ports[0]}
+	if err := k.Restart(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(k.Kill)
+	return k
+}
+
+func (k *kine) Endpoint() string      { return fmt.Sprintf("http://127.0.0.1:%d", k.port) }
+func (k *kine) Kill()                 { k.process.Kill() }
+func (k *kine) Tail(lines int) string { return k.process.Tail(lines) }
+
+func (k *kine) Restart(ctx context.Context) (err error) {
+	k.process, err = process.Start(process.Command{Name: "kine", Path: k.binary, LogDir: k.dir, Args: []string{
+		"--endpoint=" + k.database,
+		"--listen-address=tcp://" + strings.TrimPrefix(k.Endpoint(), "http://"), "--metrics-bind-address=0",
+	}})
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	return k.process.AwaitLog(ctx, "Kine available at")
+}
+
+func (k *kine) Stop() error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	return k.process.Stop(ctx)
+}
+
+// TestInPlaceOfKine runs kube-apiserver on kine, then on Keelson with the same command line, and then on kine again.
+func TestInPlaceOfKine(t *testing.T) {
+	t.Run("SQLite", func(t *testing.T) {
+		t.Parallel()
+		h := emptyHarness(t)
+		replaceKine(t, h, kineSQLite(filepath.Join(h.dir, "state.db")))
+	})
+	t.Run("Postgres", func(t *testing.T) {
+		t.Parallel()
+		place, err := storage.Postgres(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		database, err := url.Parse(place.URL)
+		if err != nil {
+			t.Fatal(err)
+		}
+		database.Path = "/" + place.Name // kine creates the database
+		replaceKine(t, emptyHarness(t), database.String())
+	})
+}
+
+const kineNamespace = "replaced"
+
+func replaceKine(t *testing.T, h *harness, database string) {
+	k := startKine(t, h, database)
+	h.storage = []server{k}
+	original, keelson, link := k.binary, filepath.Join(h.binDir, "keelson"), filepath.Join(h.dir, "kine")
+	if err := os.Symlink(keelson, link); err != nil {
+		t.Fatal(err)
+	}
+	// A watch of config maps must reach the store's history: the watch cache knows nothing from before its start.
+	api := Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}}
+	stop := func() {
+		t.Helper()
+		h.cluster.Stop()
+		if err := k.Stop(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	start := func(binary, want string) {
+		t.Helper()
+		k.binary = binary
+		if err := k.Restart(t.Context()); err != nil {
+			t.Fatalf("%v\n%s", err, k.Tail(40))
+		}
+		h.startAPI(t, api)
+		if got := h.objects(t, kineNamespace); got != want || !strings.Contains(got, "object-1\n") {
+			t.Fatalf("%s serves\n%s\nwant\n%s", binary, got, want)
+		}
+	}
+
+	h.startAPI(t, api)
+	h.kubectl(t, "", "create", "namespace", kineNamespace)
+	h.kubectl(t, "", "--namespace="+kineNamespace, "create", "secret", "generic", "cached", "--from-literal=key=value")
+	h.writeObjects(t, kineNamespace)
+	onKine := h.changeMaps(t, "on-kine")
+	objects := h.objects(t, kineNamespace)
+	stop()
+
+	start(link, objects)
+	if log, err := k.process.Output(); err != nil || !strings.Contains(log, "Keelson in the place of kine") {
+		t.Fatalf("the link did not start Keelson: %v\n%s", err, log)
+	}
+	h.watchAcross(t, onKine, "on-keelson")
+	stop()
+
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, keelson, "kine", "release", "--endpoint="+database).CombinedOutput()
+	if err != nil {
+		t.Fatalf("keelson kine release: %v\n%s", err, out)
+	}
+	t.Logf("keelson kine release:\n%s", out)
+
+	// kine serves the table as it left it, without the writes to Keelson.
+	start(original, objects)
+	h.watchAcross(t, onKine, "on-kine-again")
+}
+
+// mapChange is a write to a config map, as a watch must report it.
+type mapChange struct {
+	kind   watch.EventType
+	object *corev1.ConfigMap
+}
+
+// changeMaps updates a config map of writeObjects. Then it creates two, and deletes one of them.
+func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
+	t.Helper()
+	ctx, maps := t.Context(), h.kube.CoreV1().ConfigMaps(kineNamespace)
+	must := func(object *corev1.ConfigMap, err error) *corev1.ConfigMap {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return object
+	}
+	old := must(maps.Get(ctx, "object-1", metav1.GetOptions{}))
+	old.Data[name] = "changed"
+	updated := must(maps.Update(ctx, old, metav1.UpdateOptions{}))
+	kept := must(maps.Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{}))
+	gone := must(maps.Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name + "-gone"}}, metav1.CreateOptions{}))
+	if err := maps.Delete(ctx, gone.Name, metav1.DeleteOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	return []mapChange{{watch.Modified, updated}, {watch.Added, kept}, {watch.Added, gone}, {watch.Deleted, gone}}
+}
+
+// watchAcross watches from the first of an earlier server's changes. The watch must report the others, and then new ones.
+func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	w, err := h.kube.CoreV1().ConfigMaps(kineNamespace).Watch(ctx, metav1.ListOptions{ResourceVersion: earlier[0].object.ResourceVersion})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Stop()
+	for _, want := range slices.Concat(earlier[1:], h.changeMaps(t, name)) {
+		event := <-w.ResultChan()
+		got, ok := event.Object.(*corev1.ConfigMap)
+		if ok && event.Type == watch.Deleted {
+			got.ResourceVersion = want.object.ResourceVersion // Delete does not return the version of the deletion
+		}
+		if event.Type != want.kind || !reflect.DeepEqual(got, want.object) {
+			t.Fatalf("%s: the watch reports %s %v, want %s %v", name, event.Type, event.Object, want.kind, want.object)
+		}
+	}
+}
