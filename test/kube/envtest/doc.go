@@ -1,0 +1,9 @@
+// Package envtest has a small controller, and tests it with controller-runtime's envtest as operators are tested.
+//
+// The code knows nothing of Keelson. Two variables put Keelson in the place of etcd:
+//
+//	TEST_ASSET_ETCD=/path/to/keelson KEELSON_DATASTORE=memory: go test ./...
+//
+// The test sets them itself. It needs keelson and kube-apiserver in .build/bin. The benchmark runs the same controller
+// through cmd/envtest-bench.
+package envtest
