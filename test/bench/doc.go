@@ -6,8 +6,8 @@
 // the project whether it is met. It is printed, kept as JSON in .build/bench, and, when everything was measured at full
 // length, written into the page between two markers.
 //
-// There are six tables, each with servers, loads and floors of its own: single servers, servers on Postgres, clusters of
-// three members, a store of 4 GB, a Kubernetes control plane, and a single server's way to disk.
+// There are seven tables, each with servers, loads and floors of its own: single servers, servers on Postgres, clusters of
+// three members, a store of 4 GB, a Kubernetes control plane, a single server's way to disk, and the start on an empty store.
 //
 // Each run on Postgres has one of its own,
 // real and durable, on a fresh data directory, and where two servers share it the clients are spread over both. The members
@@ -17,6 +17,7 @@
 //	bench -root ../..                                    everything
 //	bench -root ../.. -table postgres                    one of the tables, whole
 //	bench -root ../.. -table raft -only failover -rounds 1
+//	bench -root ../.. -only envtest -rounds 1            20 control planes of envtest on each server
 //	bench -root ../.. -keelson /tmp/other -only list     with another build of keelson
 //	bench -root ../.. -scale 0.1 -rounds 1               a quick look
 //	bench -root ../.. -table disk -servers before,keelson   beside the released version

@@ -48,7 +48,7 @@ func parse(args []string) (options, error) {
 	flags.Float64Var(&o.scale, "scale", 1, "multiplies durations and numbers of keys, for a quick look")
 	flags.IntVar(&o.connections, "connections", load.Connections, "how many connections the clients of a load share")
 	flags.StringVar(&o.profile, "profile", "", "directory for CPU profiles of etcd and keelson during each load")
-	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube and disk (default all)")
+	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk and start (default all)")
 	keelson := flags.String("keelson", "", "another executable than .build/bin/keelson to measure as Keelson")
 	only := flags.String("only", "", "comma-separated loads (default all)")
 	servers := flags.String("servers", "", "comma-separated servers (default all)")

@@ -10,13 +10,14 @@ import (
 
 func TestParse(t *testing.T) {
 	o, err := parse(nil)
-	if err != nil || !o.whole || len(o.tables) != 6 ||
+	if err != nil || !o.whole || len(o.tables) != 7 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
 		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 3 ||
 		len(o.tables[3].Loads) != len(load.Large()) || len(o.tables[3].Servers) != 3 ||
 		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 3 ||
-		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 4 {
+		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 4 ||
+		len(o.tables[6].Loads) != len(load.Start("")) || len(o.tables[6].Servers) != 5 {
 		t.Errorf("without flags: %+v, %v, want everything", o, err)
 	}
 	for _, args := range [][]string{{"-scale=0.1"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}} {
@@ -66,8 +67,8 @@ func TestAnotherKeelson(t *testing.T) {
 			}
 		}
 	}
-	if replaced != 7 {
-		t.Errorf("%d servers are replaced, want 7", replaced)
+	if replaced != 9 {
+		t.Errorf("%d servers are replaced, want 9", replaced)
 	}
 }
 

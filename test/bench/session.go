@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"time"
 
@@ -99,23 +100,30 @@ func (s *session) run(ctx context.Context) error {
 	return s.finish()
 }
 
-// turn runs one load on all servers, beginning with another one in each round.
+// turn runs one load on all servers, beginning with another one in each round and in each of its runs.
 func (s *session) turn(ctx context.Context, round int, l load.Load) error {
-	for i := range s.table.Servers {
-		spec := s.table.Servers[(i+round)%len(s.table.Servers)]
-		if l.Without[spec.Name] != "" {
-			continue
+	specs := slices.DeleteFunc(slices.Clone(s.table.Servers), func(spec server.Spec) bool { return l.Without[spec.Name] != "" })
+	runs := map[string][]load.Figures{}
+	for run := range l.Runs(s.opts.scale) {
+		for i := range specs {
+			spec := specs[(i+round+run)%len(specs)]
+			if run > 0 && l.Combine(runs[spec.Name]) == nil {
+				continue // its round has failed, and another run would overwrite the log
+			}
+			figures, err := s.once(ctx, round, spec, l)
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			if err != nil {
+				s.log.Error("failed", "round", round+1, "load", l.Name, "server", spec.Name, "error", err)
+				s.results.Failures = append(s.results.Failures,
+					report.Failure{Round: round + 1, Load: l.Name, Server: spec.Name, Error: err.Error()})
+			}
+			runs[spec.Name] = append(runs[spec.Name], figures)
 		}
-		figures, err := s.once(ctx, round, spec, l)
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err != nil {
-			s.log.Error("failed", "round", round+1, "load", l.Name, "server", spec.Name, "error", err)
-			s.results.Failures = append(s.results.Failures,
-				report.Failure{Round: round + 1, Load: l.Name, Server: spec.Name, Error: err.Error()})
-		}
-		s.results.Add(l, spec.Name, figures)
+	}
+	for name, figures := range runs {
+		s.results.Add(l, name, l.Combine(figures))
 	}
 	return nil
 }

@@ -69,27 +69,31 @@ func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, 
 		if c.pods > 0 {
 			args = append(args, fmt.Sprintf("-nodes=%d", r.number(kubeNodes, 1)), fmt.Sprintf("-pods=%d", r.number(c.pods, 1)))
 		}
-		cmd := exec.CommandContext(ctx, program, args...)
-		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // it ends the control plane
-		cmd.WaitDelay = time.Minute
-		log, err := os.Create(r.LogFile)
-		if err != nil {
-			return nil, err
-		}
-		defer log.Close()
-		var out bytes.Buffer
-		cmd.Stdout, cmd.Stderr = &out, log
-		if err := cmd.Run(); err != nil {
-			return nil, fmt.Errorf("%w, see %s", err, r.LogFile)
-		}
-		var printed Figures
-		if err := json.Unmarshal(out.Bytes(), &printed); err != nil {
-			return nil, fmt.Errorf("read the figures of %s: %w", program, err)
-		}
-		figures := Figures{}
-		for name, value := range printed {
-			figures[c.name+"."+name] = value
-		}
-		return figures, nil
+		return r.figuresOf(exec.CommandContext(ctx, program, args...), c.name)
 	}
+}
+
+// figuresOf runs a program of test/kube, and returns the figures that it prints, under the name of the load.
+func (r *Run) figuresOf(cmd *exec.Cmd, load string) (Figures, error) {
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // it ends the control plane
+	cmd.WaitDelay = time.Minute
+	log, err := os.Create(r.LogFile)
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, log
+	if err := cmd.Run(); err != nil {
+		return nil, fmt.Errorf("%w, see %s", err, r.LogFile)
+	}
+	var printed Figures
+	if err := json.Unmarshal(out.Bytes(), &printed); err != nil {
+		return nil, fmt.Errorf("read the figures of %s: %w", cmd.Path, err)
+	}
+	figures := Figures{}
+	for name, value := range printed {
+		figures[load+"."+name] = value
+	}
+	return figures, nil
 }

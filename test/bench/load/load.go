@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/test/bench/server"
+	"github.com/keelson-io/keelson/test/bench/stats"
 )
 
 // ErrWrong says that a server answered without an error, but not what it should have.
@@ -52,12 +53,39 @@ type Load struct {
 	Without map[string]string
 	// Shares are the IDs of those measures that have a meaning only where several servers share the data.
 	Shares []string
+	// repeats is how many runs make a round at full scale; 0 means one.
+	repeats int
+	// summed makes a round's figure the sum of its runs, instead of their median.
+	summed bool
 	// run is nil when the figures come from elsewhere (see Elsewhere).
 	run func(ctx context.Context, r *Run) (Figures, error)
 }
 
 // Elsewhere says that this load is not run here: its figures are read from a file that another test has left.
 func (l Load) Elsewhere() bool { return l.run == nil }
+
+// Runs returns how many runs on each server make a round. The servers take turns run by run.
+func (l Load) Runs(scale float64) int { return max(1, int(float64(l.repeats)*scale)) }
+
+// Combine returns the figures of a round from those of its runs. It returns nil if a run has failed, and so is nil.
+func (l Load) Combine(runs []Figures) Figures {
+	round, values := Figures{}, map[string][]float64{}
+	for _, run := range runs {
+		if run == nil {
+			return nil
+		}
+		for id, v := range run {
+			round[id] += v
+			values[id] = append(values[id], v)
+		}
+	}
+	if !l.summed {
+		for id := range round {
+			round[id] = stats.Of(values[id]).Median
+		}
+	}
+	return round
+}
 
 // gives says whether a run of the load on the server has the measure.
 func (l Load) gives(m Measure, spec server.Spec) bool {

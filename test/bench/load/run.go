@@ -191,11 +191,15 @@ func (n *node) await(ctx context.Context, k known) error {
 	return nil
 }
 
-// awaitOne asks until the server answers. The other process has no signal to give, so it is asked every few milliseconds.
+// awaitOne asks until the server answers.
 func (n *node) awaitOne(ctx context.Context, at int, k known) error {
-	p := n.procs[at]
+	return poll(ctx, n.procs[at], 2*time.Millisecond, func() error { return n.ask(ctx, at, k) })
+}
+
+// poll waits for the server's port, and calls try until it succeeds or returns ErrWrong. The process has no signal to give.
+func poll(ctx context.Context, p *server.Process, interval time.Duration, try func() error) error {
 	var lastErr error
-	tick := time.NewTicker(2 * time.Millisecond)
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		select {
@@ -212,7 +216,7 @@ func (n *node) awaitOne(ctx context.Context, at int, k known) error {
 			continue
 		}
 		_ = conn.Close()
-		if lastErr = n.ask(ctx, at, k); lastErr == nil || errors.Is(lastErr, ErrWrong) {
+		if lastErr = try(); lastErr == nil || errors.Is(lastErr, ErrWrong) {
 			return lastErr
 		}
 	}

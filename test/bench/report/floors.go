@@ -78,6 +78,16 @@ func diskFloors() []Floor {
 	return floors
 }
 
+// startFloors are those of the start, the memory mode and the binary.
+func startFloors() []Floor {
+	return []Floor{
+		{Measure: "start.write", Of: server.KeelsonMemory, Factor: 0.05},
+		{Measure: "idle.memory", Of: server.KeelsonMemory, Against: server.Etcd, Factor: 0.5},
+		{Measure: "binary.stripped", Of: server.Keelson, Against: server.Etcd, Factor: 1, Strict: true},
+		{Measure: "envtest.total", Of: server.KeelsonMemory, Against: server.Etcd, Factor: 1, Strict: true},
+	}
+}
+
 // largeFloors are those of Keelson with several gigabytes in SQLite.
 func largeFloors() []Floor {
 	var floors []Floor

@@ -15,6 +15,7 @@ const (
 	Large    = "large"
 	Kube     = "kube"
 	Disk     = "disk"
+	Start    = "start"
 )
 
 // The pages that show the tables.
@@ -74,6 +75,11 @@ func Tables(bin, self string) []Table {
 			Name: Disk, Page: singlePage, Marker: "bench-disk", Servers: server.DiskSpecs(bin, self), Loads: load.WayToDisk(), Floors: diskFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " Bytes are counted until the server has stopped, so they include deferred writes. At 20 puts a second, the bytes of a stop without puts are subtracted.",
+		},
+		{
+			Name: Start, Page: singlePage, Marker: "bench-start", Servers: server.StartSpecs(bin), Loads: load.Start(bin), Floors: startFloors(),
+			Ours: server.KeelsonMemory, Reference: server.Etcd,
+			Note: " A round's time to the first write is the median of 15 starts. The servers take turns start by start, and control plane by control plane. envtest runs etcd without fsync.",
 		},
 	}
 }

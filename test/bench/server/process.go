@@ -70,6 +70,7 @@ func Start(spec Spec, opts Options) (*Process, error) {
 	}
 	cmd := exec.Command(spec.Binary, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = opts.Dir, logFile, logFile
+	cmd.Env = append(cmd.Environ(), spec.Env...)
 	// The server dies with the benchmark, and a Ctrl-C reaches it through Stop alone.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	proc := &Process{Client: p.client, cmd: cmd, exited: make(chan struct{}), log: opts.Log, Exec: time.Now()}

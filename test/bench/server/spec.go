@@ -15,6 +15,9 @@ const (
 	Null     = "null"
 	Before   = "before" // the released version of Keelson
 
+	KineMemory    = "kine-memory"
+	KeelsonMemory = "keelson-memory"
+
 	KinePostgres       = "kine-postgres"
 	KinePostgresTuned  = "kine-postgres-120"
 	KeelsonPostgres    = "keelson-postgres"
@@ -44,6 +47,8 @@ type Spec struct {
 	Raft bool
 	// Postgres says that the data is in a PostgreSQL database, see Options.Database.
 	Postgres bool
+	// Env is added to its environment.
+	Env []string
 	// args gives the command line for these ports; the working directory is the data directory.
 	args func(p ports, o Options) []string
 }
@@ -110,6 +115,23 @@ func KubeSpecs(bin string) []Spec {
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd")},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson")},
 	})
+}
+
+// StartSpecs lists the servers whose start is measured, on disk and in memory.
+func StartSpecs(bin string) []Spec {
+	kine, keelson := filepath.Join(bin, "kine"), filepath.Join(bin, "keelson")
+	return []Spec{
+		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), args: etcdArgs},
+		{Name: Kine, Title: "kine 0.17.6", Binary: kine, args: kineArgs},
+		{Name: KineMemory, Title: "kine 0.17.6 in memory", Binary: kine, args: kineMemoryArgs},
+		{Name: Keelson, Title: "Keelson", Binary: keelson, args: etcdArgs},
+		// A variable reaches the server also where envtest writes the command line.
+		{Name: KeelsonMemory, Title: "Keelson in memory", Binary: keelson, Env: []string{"KEELSON_DATASTORE=memory:"}, args: etcdArgs},
+	}
+}
+
+func kineMemoryArgs(p ports, o Options) []string {
+	return append(kineArgs(p, o), "--endpoint=memory://")
 }
 
 // kineArgs leave kine's storage at its default: SQLite in ./db/state.db with _synchronous=NORMAL.
