@@ -139,15 +139,6 @@ func (n *node) run(ctx context.Context) error {
 	tick := time.NewTicker(n.log.opts.HeartbeatInterval)
 	defer tick.Stop()
 	for {
-		select {
-		case <-ctx.Done():
-			return n.persistCommitIndex()
-		case <-tick.C:
-			n.tick()
-		case <-n.inbox.wake:
-		case f := <-n.work:
-			f()
-		}
 		n.turned()
 		n.drain()
 		n.giveCopy()
@@ -162,6 +153,16 @@ func (n *node) run(ctx context.Context) error {
 		}
 		n.dropCopy()
 		n.pace(tick)
+		// The loop waits last: the only voter has begun its election before run, and must not wait for a tick.
+		select {
+		case <-ctx.Done():
+			return n.persistCommitIndex()
+		case <-tick.C:
+			n.tick()
+		case <-n.inbox.wake:
+		case f := <-n.work:
+			f()
+		}
 	}
 }
 

@@ -1,0 +1,35 @@
+package raft
+
+import (
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+)
+
+// TestAloneNeedsNoTick hangs if the only member waits for a tick, at its first start or at a later one.
+func TestAloneNeedsNoTick(t *testing.T) {
+	dir := t.TempDir()
+	o := Options{
+		Database: sqlite.Options{Path: filepath.Join(dir, "db")}, Dir: filepath.Join(dir, "raft"),
+		HeartbeatInterval: time.Hour, Logger: slog.New(slog.DiscardHandler),
+	}
+	if err := Bootstrap(o, Identity{Cluster: 1, Member: 1}, []uint64{1}, drivers.End{}); err != nil {
+		t.Fatal(err)
+	}
+	for i := range byte(2) {
+		l, err := Open(t.Context(), o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = l.Start(func(Identity) (Network, error) { return nobody{}, nil })
+		b := &drivers.Batch{ID: drivers.BatchID{i + 1}, Entries: []drivers.Entry{{Meta: []byte("m")}}}
+		if err := errors.Join(err, l.Append(t.Context(), l.Known().End, b), l.Close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
