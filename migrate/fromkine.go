@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kineconv"
+	"github.com/keelson-io/keelson/internal/kinetable"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -54,7 +55,7 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writ
 		if n++; n%1024 == 0 {
 			m.Progress("reading", n, v.State().Rows)
 		}
-		return k.Add(c)
+		return k.Add((*kinetable.Change)(c))
 	})
 	if err != nil {
 		return nil, err
@@ -75,7 +76,7 @@ func (m *migration) witness(ctx context.Context, v *kine.View) error {
 		if n++; n%1024 == 0 {
 			m.Progress("reading it the other way", n, v.State().Rows)
 		}
-		m.seen.Add(c)
+		m.seen.Add((*kinetable.Change)(c))
 		return nil
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kineconv"
+	"github.com/keelson-io/keelson/internal/kinetable"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -61,7 +62,7 @@ func (t *trace) change(c *kine.Change) {
 	if !c.Key() {
 		return
 	}
-	e := kineconv.EventOf(c)
+	e := kineconv.EventOf((*kinetable.Change)(c))
 	if _, ok := t.lives[e.Key]; c.Deleted && !ok {
 		return
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kineconv"
+	"github.com/keelson-io/keelson/internal/kinetable"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -40,7 +41,7 @@ func TestConversionProved(t *testing.T) {
 		seen, all := kineconv.NewWitness(compact), read(t, target.To.Where)
 		for i := range all {
 			target.sum.add(&all[i])
-			seen.Add(&all[len(all)-1-i])
+			seen.Add((*kinetable.Change)(&all[len(all)-1-i]))
 		}
 		proof, err := target.prove(t.Context(), f, &Content{})
 		if proof.Source != proof.Target || errors.Is(err, ErrDiffers) != (name != "nothing") || err != nil && !errors.Is(err, ErrDiffers) {
@@ -74,7 +75,7 @@ func TestWitness(t *testing.T) {
 		}
 		seen := kineconv.NewWitness(4)
 		for i := range rows {
-			seen.Add(&rows[len(rows)-1-i])
+			seen.Add((*kinetable.Change)(&rows[len(rows)-1-i]))
 		}
 		if err := confirm(seen, f); errors.Is(err, ErrDiffers) != (missed > 0) {
 			t.Errorf("without row %d: %v", rows[missed].ID, err)

@@ -9,25 +9,58 @@ import (
 	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
-type (
-	// Dialect is a database that kine can use.
-	Dialect = kinetable.Dialect
-	// Change is a row of the table, without old_value.
-	Change = kinetable.Change
-	// State has the revisions of a table, and its number of rows.
-	State = kinetable.State
-	// DB is a database with kine's table.
-	DB = kinetable.DB
-	// View is the table at one moment.
-	View = kinetable.View
-)
+// Dialect is a database that kine can use.
+type Dialect int
 
 // The dialects. MySQL includes MariaDB.
 const (
-	SQLite   = kinetable.SQLite
-	Postgres = kinetable.Postgres
-	MySQL    = kinetable.MySQL
+	SQLite   = Dialect(kinetable.SQLite)
+	Postgres = Dialect(kinetable.Postgres)
+	MySQL    = Dialect(kinetable.MySQL)
 )
+
+// Change is a row of the table, without old_value.
+type Change kinetable.Change
+
+// Key reports whether the row is the change of a key.
+func (c *Change) Key() bool { return (*kinetable.Change)(c).Key() }
+
+// State has the revisions of a table, and its number of rows.
+type State kinetable.State
+
+// DB is a database with kine's table.
+type DB struct{ db *kinetable.DB }
+
+// Close closes the database.
+func (d *DB) Close() error { return d.db.Close() }
+
+// All calls fn with every row, in the order of their ids and as of one moment. A row is valid only during the call.
+func (d *DB) All(ctx context.Context, fn func(*Change) error) error { return d.db.All(ctx, adapt(fn)) }
+
+// View calls fn with the table as it is now. kine may go on writing.
+func (d *DB) View(ctx context.Context, fn func(*View) error) error {
+	return d.db.View(ctx, func(v *kinetable.View) error { return fn(&View{v}) })
+}
+
+// View is the table at one moment.
+type View struct{ *kinetable.View }
+
+// State returns the state of the table.
+func (v *View) State() State { return State(v.View.State()) }
+
+// Kept calls fn with the rows that the compaction keeps, in the order of their ids.
+func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
+	return v.View.Kept(ctx, adapt(fn))
+}
+
+// Backward calls fn with every row, the newest first. Kept must not be called after it.
+func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
+	return v.View.Backward(ctx, adapt(fn))
+}
+
+func adapt(fn func(*Change) error) func(*kinetable.Change) error {
+	return func(c *kinetable.Change) error { return fn((*Change)(c)) }
+}
 
 // CompactName is the name of the row whose prev_revision is the compact revision.
 const CompactName = kinetable.CompactName
@@ -48,7 +81,11 @@ func Open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	return kinetable.Open(ctx, dialect, source)
+	db, err := kinetable.Open(ctx, kinetable.Dialect(dialect), source)
+	if err != nil {
+		return nil, err
+	}
+	return &DB{db}, nil
 }
 
 // Vacant returns nil if Fill may create a table, and ErrExists if there is one.
@@ -57,7 +94,7 @@ func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	if err != nil {
 		return err
 	}
-	return kinetable.Vacant(ctx, dialect, source)
+	return kinetable.Vacant(ctx, kinetable.Dialect(dialect), source)
 }
 
 // Fill creates the table from the changes that fill adds, in the order of their ids. After an error or a kill there is no table.
@@ -66,7 +103,9 @@ func Fill(ctx context.Context, dialect Dialect, source string, fill func(add fun
 	if err != nil {
 		return err
 	}
-	return kinetable.Fill(ctx, dialect, source, fill)
+	return kinetable.Fill(ctx, kinetable.Dialect(dialect), source, func(add func(*kinetable.Change) error) error {
+		return fill(func(c *Change) error { return add((*kinetable.Change)(c)) })
+	})
 }
 
 func complete(dialect Dialect, source string) (string, error) {

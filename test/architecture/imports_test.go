@@ -49,7 +49,7 @@ func allowed() map[string][]string {
 		"server/snapshot":     {"etcdfile", "sqllog/mvcc"},
 		"sqllog/verify":       {"sqllog/mvcc", "drivers"},
 		"server/metrics":      {"sqllog/mvcc", "watch", "compact", "sqllog"},
-		"migrate":             {"internal/pemfile", "internal/syncdir", "internal/kineconv", "migrate/kine", "etcdfile", "drivers", "drivers/raft", "server", "server/config", "server/restore", "server/snapshot", "sqllog", "sqllog/mvcc", "sqllog/verify"},
+		"migrate":             {"internal/pemfile", "internal/syncdir", "internal/kineconv", "internal/kinetable", "migrate/kine", "etcdfile", "drivers", "drivers/raft", "server", "server/config", "server/restore", "server/snapshot", "sqllog", "sqllog/mvcc", "sqllog/verify"},
 		"migrate/kine":        {"internal/kinetable"},
 		"internal/pgclient":   {},
 		"internal/kinetable":  {"internal/pgclient", "internal/syncdir"},

@@ -14,7 +14,7 @@ func TestEmbedLeavesOut(t *testing.T) {
 	if err != nil || !slices.Contains(packages, module+"server") {
 		t.Fatalf("%d packages, %v", len(packages), err)
 	}
-	for _, name := range []string{"github.com/go-sql-driver/mysql", "github.com/jackc/pgx/v5/pgtype", module + "migrate", module + "server/restore"} {
+	for _, name := range []string{"github.com/go-sql-driver/mysql", "github.com/jackc/pgx/v5", module + "migrate", module + "server/restore"} {
 		if slices.Contains(packages, name) {
 			t.Errorf("embed links %s", name)
 		}

@@ -1,4 +1,4 @@
-package kinetable
+package kine
 
 import "context"
 
