@@ -32,11 +32,14 @@ func giveBack(ctx context.Context) error {
 	defer tick.Stop()
 	read := usageReader()
 	last := read()
-	for {
+	for first := true; ; first = false {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return nil
+		}
+		if first {
+			releaseProgram() // the start is over
 		}
 		now := read()
 		if now.quiet(last) {

@@ -64,7 +64,6 @@ func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) 
 	if host.OwnsProcess {
 		// Loading, and starting at all, take memory that serving does not.
 		debug.FreeOSMemory()
-		releaseProgram()
 	}
 	return n, nil
 }

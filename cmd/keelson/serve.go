@@ -43,7 +43,7 @@ func (p *program) serve(ctx context.Context) int {
 	for _, w := range warnings {
 		logger.Warn(w.Text, "flag", w.Flag)
 	}
-	if opts.UnsafeNoFsync {
+	if opts.UnsafeNoFsync && !opts.InMemory() {
 		logger.Warn("option has no effect: every write is durable before it is acknowledged", "flag", "unsafe-no-fsync")
 	}
 	logger.Info("starting", "version", version(), "etcd_version", config.EtcdVersion(), "name", opts.Name, "data_dir", opts.DataDir)
