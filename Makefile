@@ -138,7 +138,7 @@ test-cluster-long: build clock-server ## The same for a quarter of an hour. CLUS
 
 .PHONY: test-kube
 test-kube: build ## Test with the storage tests of k8s.io/apiserver.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 $$($(GO) list ./... | grep -v /cluster$$)
+	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
 
 .PHONY: test-etcd
 test-etcd: build peers ## Test with those of etcd's own tests that concern one member.
@@ -158,8 +158,8 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(TEST_FLAGS) -p 1 ./store ./upstream
 
 .PHONY: test-control-plane
-test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a whole Kubernetes control plane, with kill -9 of keelson in between: one server, two on Postgres, three by Raft; kubeadm joining members; from kine to Keelson and back; and two clusters on one server. Eight minutes.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -v ./cluster
+test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a whole Kubernetes control plane, with kill -9 of keelson in between: one server, two on Postgres, three by Raft; kubeadm joining members; from kine to Keelson and back; two clusters on one server; and envtest. Nine minutes.
+	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v ./cluster ./envtest
 
 .PHONY: test-differential
 test-differential: build peers ## Compare keelson with etcd on many random requests. DIFFER takes flags, as in DIFFER="-seed 7".
@@ -223,7 +223,7 @@ node: ## Check that node and npm are there for the test of a client in JavaScrip
 .PHONY: bench
 bench: build peers postgres kube-components $(BIN)/keelson-$(RELEASED) ## Measure keelson beside etcd, kine and the released version; some three hours. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -o $(BIN)/bench .
-	cd test/kube && $(GO) build -o $(BIN)/kube-bench ./cmd/kube-bench
+	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)
 
 # The components of Kubernetes, from k8s.io/kubernetes as a module: minutes once, the caches' speed after that.

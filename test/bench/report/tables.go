@@ -22,6 +22,7 @@ const (
 const (
 	singlePage   = "docs/benchmarks.md"
 	clustersPage = "docs/benchmarks-clusters.md"
+	startPage    = "docs/benchmarks-start.md"
 	scalePage    = "docs/benchmarks-scale.md"
 )
 
@@ -77,7 +78,7 @@ func Tables(bin, self string) []Table {
 			Note: " Bytes are counted until the server has stopped, so they include deferred writes. At 20 puts a second, the bytes of a stop without puts are subtracted.",
 		},
 		{
-			Name: Start, Page: singlePage, Marker: "bench-start", Servers: server.StartSpecs(bin), Loads: load.Start(bin), Floors: startFloors(),
+			Name: Start, Page: startPage, Marker: "bench-start", Servers: server.StartSpecs(bin), Loads: load.Start(bin), Floors: startFloors(),
 			Ours: server.KeelsonMemory, Reference: server.Etcd,
 			Note: " A round's time to the first write is the median of 15 starts. The servers take turns start by start, and control plane by control plane. envtest runs etcd without fsync.",
 		},
