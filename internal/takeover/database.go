@@ -62,7 +62,7 @@ func newSchema(o Options, kineSchema string) schema {
 	if kineSchema != "public" {
 		s.opts.Name += "_" + kineSchema
 	}
-	if !postgres.ValidName(s.opts.Name + releasedSuffix()) {
+	if !postgres.ValidName(s.opts.Name + releasedSuffix) {
 		sum := sha256.Sum256([]byte(kineSchema))
 		s.opts.Name = fmt.Sprintf("keelson-%x", sum[:7])
 	}
@@ -86,6 +86,13 @@ func (s schema) create(ctx context.Context, fill func(opener) error) (err error)
 }
 
 func (s schema) setAside(ctx context.Context) (string, error) {
-	aside := s.opts.Name + releasedSuffix()
+	aside, err := releasedName(s.opts.Name, func(name string) (bool, error) {
+		other := s
+		other.opts.Name = name
+		return other.exists(ctx)
+	})
+	if err != nil {
+		return "", err
+	}
 	return aside, postgres.Rename(ctx, s.opts, aside)
 }

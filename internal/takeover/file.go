@@ -129,7 +129,10 @@ func (d directory) setAside(ctx context.Context) (string, error) {
 	case errors.Is(err, drivers.ErrLocked), errors.Is(err, fs.ErrPermission), ctx.Err() != nil:
 		return "", err
 	}
-	aside := d.path + releasedSuffix()
+	aside, err := releasedName(d.path, func(name string) (bool, error) { return directory{path: name}.exists(ctx) })
+	if err != nil {
+		return "", err
+	}
 	return aside, rename(d.path, aside)
 }
 

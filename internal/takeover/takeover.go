@@ -181,5 +181,15 @@ func (s *site) await(ctx context.Context, what string, try func() (ok bool, err 
 
 const otherServer = "another server, which is taking over kine's data"
 
-// releasedSuffix returns the end of the name of a store that is set aside now.
-func releasedSuffix() string { return time.Now().UTC().Format("-released-20060102-150405") }
+// releasedSuffix is the time layout that ends the name of a released store.
+const releasedSuffix = "-released-20060102-150405"
+
+// releasedName returns a free name for a store that is set aside now. If the name is taken, it tries the next second.
+func releasedName(store string, taken func(name string) (bool, error)) (string, error) {
+	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
+		name := store + at.Format(releasedSuffix)
+		if is, err := taken(name); !is || err != nil {
+			return name, err
+		}
+	}
+}
