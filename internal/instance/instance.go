@@ -25,6 +25,9 @@ const (
 	closeTimeout = 1900 * time.Millisecond
 )
 
+// ErrS3 refuses backups to S3 before a takeover. The server itself would refuse them only after it.
+var ErrS3 = errors.New("an embedded server cannot make backups to S3: use --backup-dir")
+
 // Instance is a running server. Its methods are safe for concurrent use.
 type Instance struct {
 	*server.Node

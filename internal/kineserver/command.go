@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/pprof"
 	"net/url"
@@ -68,6 +69,12 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 	}
 	if slices.Contains(p.Environ, "_K0S_MANAGED=yes") && !c.Shared() {
 		c.Logger.Warn("k0s backup does not include Keelson's data: set KEELSON_BACKUP_SCHEDULE and KEELSON_BACKUP_DIR")
+	}
+	// A mistake must show before the takeover blocks kine's table.
+	if c.metricsAddress != "0" {
+		if _, err := net.ResolveTCPAddr("tcp", c.metricsAddress); err != nil {
+			return fmt.Errorf("--metrics-bind-address must be host:port or 0: %w", err)
+		}
 	}
 	s, err := Start(ctx, c.Config, p)
 	if err != nil {

@@ -82,10 +82,14 @@ func (c *commandLine) parse(args, environ []string) error {
 		}
 	}
 	switch err := c.set.Parse(args); {
-	case err != nil:
-		return err
-	case c.set.Arg(0) == "help":
+	case errors.Is(err, flag.ErrHelp), err == nil && (c.set.Arg(0) == "help" || c.set.Arg(0) == "h"):
 		return flag.ErrHelp
+	case err != nil:
+		// Package flag quotes a malformed argument, which may be an endpoint with a password.
+		if before, _, ok := strings.Cut(err.Error(), "://"); ok {
+			return errors.New(before + "://…")
+		}
+		return err
 	case c.set.NArg() > 0:
 		return errors.New("kine takes only flags. A command such as release must come first")
 	case c.LogFormat != "plain" && c.LogFormat != "json":

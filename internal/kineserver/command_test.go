@@ -1,0 +1,151 @@
+package kineserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+// serve runs the command until stop is called, or the test ends.
+func serve(t *testing.T, args ...string) (c *clientv3.Client, log *kt.Log, stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	log, done, socket := new(kt.Log), make(chan error, 1), "unix://"+kt.Dir(t)+"/s"
+	go func() {
+		done <- Program{Stderr: log}.Run(ctx, append(args, "--listen-address="+socket, "--metrics-bind-address=0"))
+	}()
+	stop = sync.OnceFunc(func() {
+		cancel()
+		kt.Equal(t, <-done, nil)
+	})
+	t.Cleanup(stop)
+	kt.Await(t, func() error {
+		if len(done) > 0 {
+			t.Fatal(log)
+		}
+		return log.Has("Kine available at " + socket)
+	})
+	return kt.Client(t, clientv3.Config{Endpoints: []string{socket}}), log, stop
+}
+
+func TestVariables(t *testing.T) {
+	c := ParseConfig([]string{"-endpoint", "flag"}, []string{
+		"KINE_ENDPOINT=variable", "KINE_COMPACT_INTERVAL=1m", "KINE_COMPACT_MIN_RETAIN=", "KINE_EMULATED_ETCD_VERSION=", "KINE_VERSION=v1", "KINE_PORT=x", "LISTEN_ADDRESS=x",
+	})
+	kt.OK(t, c.parseErr)
+	kt.Equal(t, fmt.Sprintf("%s %v %d %q %s", c.Endpoint, c.CompactInterval, c.CompactMinRetain, c.EmulatedETCDVersion, c.Listener), `flag 1m0s 1000 "" 0.0.0.0:2379`)
+	kt.Fails(t, ParseConfig(nil, []string{"KINE_DEBUG=perhaps"}).parseErr, "KINE_DEBUG")
+}
+
+func TestHelpAndVersion(t *testing.T) {
+	for arg, want := range map[string]string{"--help": "--s3-bucket", "help": "release", "h": "release", "-v": "kine version"} {
+		var out kt.Log
+		kt.OK(t, Program{Stdout: &out}.Run(t.Context(), []string{arg}))
+		kt.OK(t, out.Has(want))
+	}
+}
+
+// A refusal shows no password, and creates no file.
+func TestRefusals(t *testing.T) {
+	rest := "u:SECRET@" + pg.Run(t, pg.Options{}).Address() + "/d"
+	t.Chdir(t.TempDir())
+	for arg, want := range map[string]string{
+		"--endpoint=mysql://" + rest:                   "keelson migrate",
+		"--endpoint=nats://" + rest:                    "docs/kine.md",
+		"--endpoint=t4://" + rest:                      "docs/kine.md",
+		"--endpoint=litestream://a":                    "KEELSON_BACKUP_SCHEDULE",
+		"--endpoint=https://" + rest:                   "names an etcd",
+		"--endpoint=" + rest:                           "must begin",
+		"--endpoint=postgres://" + rest:                "authentication failed",
+		"--endpoint=postgres://%" + rest:               "escaped",
+		"--endpoint=postgres://" + rest + "?sslmode=x": "URL",
+		"---endpoint=postgres://" + rest:               "flag",
+		"--endpoint postgres://" + rest:                "flag", // one argument, as from a mistake in YAML
+		"postgres://" + rest:                           "only flags",
+		"--endpoint=sqlite://?a":                       "no path",
+		"--endpoint=sqlite://file://h/a":               "absolute path",
+		"--unknown":                                    "unknown",
+		"--log-format=xml":                             "plain or json",
+		"--compact-interval-jitter=101":                "between 0 and 100",
+		"--trusted-ca-file=a":                          "--server-cert-file",
+		"--listen-address=unixs://s":                   "needs a certificate",
+		"--listen-address=1":                           "host:port",
+		"--metrics-bind-address=1":                     "--metrics-bind-address",
+	} {
+		var log kt.Log
+		err := Program{Stderr: &log}.Run(kt.Context(t), []string{"--listen-address=unix://s", "--metrics-bind-address=0", "--debug", arg})
+		kt.Fails(t, err, want)
+		if left, _ := os.ReadDir("."); len(left) > 0 || strings.Contains(fmt.Sprint(err, &log), "SECRET") {
+			t.Errorf("%s: files %v, error %v", arg, left, err)
+			kt.OK(t, os.RemoveAll("db"))
+		}
+	}
+}
+
+func TestDefaultFileAndIgnoredFlags(t *testing.T) {
+	t.Chdir(t.TempDir())
+	c, log, _ := serve(t, "--s3-secret-key=SECRET", "--ca-file=a", "--key-file=", "--log-format=json", "--emulated-etcd-version=3.5.99", "--watch-progress-notify-interval=100ms")
+	kt.OK(t, log.Has(`"severity":"warning","message":"these flags have no effect in Keelson","flags":"--ca-file --s3-secret-key"`))
+	kt.Fails(t, log.Has("SECRET"), "lacks")
+	_, err := os.Stat("db/state.db.keelson")
+	kt.OK(t, err)
+	status, err := c.Status(kt.Context(t), c.Endpoints()[0])
+	kt.OK(t, err)
+	kt.Equal(t, status.Version, "3.5.99")
+	kt.Create(t, c, "/large", strings.Repeat("x", 2_000_000))
+	r := <-c.Watch(kt.Context(t), "/a", clientv3.WithProgressNotify())
+	kt.Equal(t, r.IsProgressNotify(), true)
+}
+
+func TestReleaseWhileServing(t *testing.T) {
+	kt.Each(t, func(t *testing.T, d kt.Database) {
+		c, log, stop := serve(t, "--endpoint", d.Endpoint(), "--debug")
+		release := func() error {
+			return Program{Stdout: log, Stderr: log}.Run(kt.Context(t), []string{"release", "--endpoint", d.Endpoint()})
+		}
+		kt.Fails(t, release(), "release kine's table")
+		kt.Create(t, c, "/a", "v")
+		stop()
+		kt.OK(t, release())
+		kt.OK(t, log.Has("Keelson's data are kept in"))
+		if u, _ := url.Parse(d.URL); u.User != nil {
+			password, _ := u.User.Password()
+			kt.Fails(t, log.Has(password), "lacks")
+			kt.Fails(t, log.Has(u.User.String()), "lacks")
+		}
+	})
+}
+
+func TestCreatesTheDatabase(t *testing.T) {
+	s := pg.Run(t, pg.Options{})
+	c, _, _ := serve(t, "--endpoint", s.URL(""), "--datastore-max-open-connections=1", "--datastore-max-idle-connections=1")
+	kt.Create(t, c, "/a", "v")
+	kt.Equal(t, kt.Database{URL: s.URL("kubernetes")}.Rows(t), "")
+}
+
+func TestCompaction(t *testing.T) {
+	c, _, _ := serve(t, "--endpoint=memory://", "--compact-interval=50ms", "--compact-min-retain=5")
+	var rev int64
+	for i := range 20 {
+		rev = kt.Create(t, c, fmt.Sprint(i), "v")
+	}
+	kt.Await(t, func() error {
+		_, err := c.Get(t.Context(), "0", clientv3.WithRev(rev-6))
+		if err == nil {
+			return errors.New("the history is not compacted")
+		}
+		kt.Fails(t, err, "compacted")
+		return nil
+	})
+	_, err := c.Get(t.Context(), "0", clientv3.WithRev(rev-5))
+	kt.OK(t, err)
+}
