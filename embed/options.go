@@ -3,6 +3,7 @@ package embed
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -27,8 +28,15 @@ func (c *Config) options() (config.Options, error) {
 		return o, errors.New("set exactly one of Dir, Postgres and Memory")
 	case o.DataDir+o.Datastore != "", !o.ClientTLS.Empty(), o.ClientTLS.AutoTLS, o.ListenClientURLs.String() != config.Default().ListenClientURLs.String():
 		return o, errors.New("the store, the address and the certificate belong in the fields of Config, not in Flags")
+	case o.BackupS3Bucket != "":
+		return o, instance.ErrS3
 	case t != TLS{} && (t.CertFile == "" || t.KeyFile == "" || t.CAFile == ""):
 		return o, errors.New("TLS needs CertFile, KeyFile and CAFile")
+	}
+	if t.CertFile != "" { // a mistake must show before the takeover blocks kine's table
+		if _, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile); err != nil {
+			return o, fmt.Errorf("read CertFile and KeyFile: %w", err)
+		}
 	}
 	for _, w := range warnings {
 		c.Logger.Warn(w.Text, "flag", w.Flag)
@@ -41,7 +49,9 @@ func (c *Config) options() (config.Options, error) {
 	case c.Memory:
 		o.Datastore = config.DatastoreMemory
 	case c.Postgres != "":
-		o.Datastore = c.Postgres
+		if o.Datastore = c.Postgres; o.InMemory() {
+			err = errors.New("the URL in Postgres must begin with postgres://")
+		}
 	default:
 		c.Dir, err = filepath.Abs(c.Dir)
 		o.DataDir = c.Dir

@@ -1,0 +1,202 @@
+package embed_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/keelson-io/keelson/embed"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/ports"
+)
+
+func start(t *testing.T, c embed.Config) (*embed.Server, *clientv3.Client) {
+	t.Helper()
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	s, err := embed.Start(t.Context(), c)
+	kt.OK(t, err)
+	t.Cleanup(func() { stop(t, s) })
+	return s, kt.Client(t, s.ClientConfig())
+}
+
+// stop does not judge the time, which depends on the machine.
+func stop(t *testing.T, s *embed.Server) {
+	_ = s.Close()
+	<-s.Done()
+	kt.OK(t, s.Close())
+}
+
+// listeners counts the listening sockets of this process.
+func listeners() (n int) {
+	for fd := range 1024 {
+		if on, _ := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_ACCEPTCONN); on == 1 {
+			n++
+		}
+	}
+	return n
+}
+
+func globals() string {
+	gc, flags := debug.SetGCPercent(100), 0
+	debug.SetGCPercent(gc)
+	flag.VisitAll(func(*flag.Flag) { flags++ })
+	metrics, _ := prometheus.DefaultGatherer.Gather()
+	umask := syscall.Umask(0o022)
+	syscall.Umask(umask)
+	return fmt.Sprint(gc, flags, umask, len(metrics), runtime.GOMAXPROCS(0), debug.SetMemoryLimit(-1), signal.Ignored(syscall.SIGHUP), signal.Ignored(syscall.SIGPIPE))
+}
+
+func TestLifeCycle(t *testing.T) {
+	for name, config := range map[string]embed.Config{
+		"dir":      {Dir: kt.Dir(t) + "/new/db"},
+		"long dir": {Dir: kt.Dir(t) + "/" + strings.Repeat("d", 110)},
+		"odd dir":  {Dir: kt.Dir(t) + "/a b?c#d%"},
+		"postgres": {Postgres: pg.Run(t, pg.Options{}).URL("postgres")},
+		"memory":   {Memory: true},
+		"port 0":   {Memory: true, Listen: "127.0.0.1:0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			scratch := kt.Dir(t)
+			t.Chdir(scratch)
+			t.Setenv("TMPDIR", scratch)
+			log, stray, registry := new(kt.Log), new(kt.Log), prometheus.NewPedanticRegistry()
+			defer slog.SetDefault(slog.Default())
+			slog.SetDefault(stray.Logger())
+			config.Logger, config.Metrics = log.Logger(), registry
+			before, sockets, goroutines := globals(), listeners(), runtime.NumGoroutine()
+
+			s, c := start(t, config)
+			watch := c.Watch(kt.Context(t), "/a", clientv3.WithRev(kt.Create(t, c, "/a", "v")))
+			kt.Equal(t, len((<-watch).Events), 1)
+			_, err := c.MemberAdd(kt.Context(t), []string{"http://" + ports.Address(t)})
+			kt.Fails(t, err, "member")
+			kt.Equal(t, listeners(), sockets+1)
+			kt.Equal(t, globals(), before)
+			kt.OK(t, log.Has("ready to serve"))
+			metrics, err := registry.Gather()
+			kt.OK(t, err)
+			kt.Equal(t, strings.Contains(fmt.Sprint(metrics), "etcd_mvcc_put_total"), true)
+
+			stop(t, s) // the watch is still open
+			c.Close()
+			metrics, _ = registry.Gather()
+			left, _ := os.ReadDir(scratch)
+			kt.Equal(t, len(metrics), 0)
+			kt.Equal(t, fmt.Sprint(left), "[]")
+			kt.Equal(t, listeners(), sockets)
+			kt.Equal(t, stray.String(), "")
+			stacks := make([]byte, 1<<16)
+			kt.Await(t, func() error {
+				if runtime.NumGoroutine() > goroutines {
+					return fmt.Errorf("goroutines are left:\n%s", stacks[:runtime.Stack(stacks, true)])
+				}
+				return nil
+			})
+
+			_, c = start(t, config)
+			kt.Equal(t, kt.Get(t, c, "/a") == "v", !config.Memory)
+		})
+	}
+}
+
+func TestSeveralServers(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	config := embed.Config{Memory: true, Logger: slog.New(slog.DiscardHandler)}
+	for _, name := range []string{"a", "b", "c"} {
+		config.Metrics = prometheus.WrapRegistererWith(prometheus.Labels{"store": name}, registry)
+		_, c := start(t, config)
+		kt.Equal(t, kt.Create(t, c, "/a", name), 2)
+	}
+	sockets := listeners()
+	_, err := embed.Start(t.Context(), config)
+	kt.Fails(t, err, "register the metrics")
+	kt.Equal(t, listeners(), sockets)
+	_, err = registry.Gather()
+	kt.OK(t, err)
+}
+
+func TestContextEndsTheServer(t *testing.T) {
+	config := embed.Config{Dir: kt.Dir(t), Metrics: prometheus.DefaultRegisterer, Logger: slog.New(slog.DiscardHandler)}
+	ctx, cancel := context.WithCancel(t.Context())
+	s, err := embed.Start(ctx, config)
+	cancel()
+	kt.OK(t, err)
+	_, c := start(t, config) // does not wait for the first server
+	<-s.Done()
+	kt.Create(t, c, "/a", "v")
+	_, err = embed.Start(ctx, config)
+	kt.Equal(t, errors.Is(err, context.Canceled), true)
+}
+
+func TestTakesOverKine(t *testing.T) {
+	kt.Each(t, func(t *testing.T, d kt.Database) {
+		d.Fill(t, 3)
+		for i := range int64(2) {
+			s, c := start(t, embed.Config{Dir: strings.TrimSuffix(d.File, "state.db"), Postgres: d.URL})
+			kt.Equal(t, kt.Get(t, c, "/3"), "v")
+			kt.Equal(t, kt.Create(t, c, fmt.Sprint("/new", i), "v"), 5+i)
+			stop(t, s)
+		}
+	})
+}
+
+func TestTLS(t *testing.T) {
+	cert, key := kt.Certificate(t)
+	for _, address := range []string{"", "127.0.0.1:0"} {
+		s, c := start(t, embed.Config{Memory: true, Listen: address, TLS: embed.TLS{CertFile: cert, KeyFile: key, CAFile: cert, ClientCertFile: cert, ClientKeyFile: key}})
+		kt.Create(t, c, "/a", "v")
+		if config := s.ClientConfig(); address != "" {
+			config.TLS.Certificates, config.TLS.GetClientCertificate = nil, nil
+			_, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: config.TLS}}).Get(config.Endpoints[0] + "/version")
+			kt.Fails(t, err, "https://")
+		}
+	}
+}
+
+func TestBadConfigs(t *testing.T) {
+	t.Chdir(t.TempDir())
+	cert, _ := kt.Certificate(t)
+	d := kt.File(t)
+	d.Fill(t, 1)
+	dir, peer := filepath.Dir(d.File), "http://"+ports.Address(t)
+	for _, c := range []struct {
+		embed.Config
+		want string
+	}{
+		{embed.Config{}, "exactly one"},
+		{embed.Config{Dir: dir, Memory: true}, "exactly one"},
+		{embed.Config{Dir: dir, Postgres: "x"}, "exactly one"},
+		{embed.Config{Postgres: "postgres://u:SECRET@%/d"}, "URL"},
+		{embed.Config{Postgres: "memory:", Flags: []string{"--datastore-name=a"}}, "postgres://"},
+		{embed.Config{Dir: dir, Listen: "1"}, "host:port"},
+		{embed.Config{Dir: dir, Listen: "unix://" + strings.Repeat("s", 108)}, "107 bytes"},
+		{embed.Config{Dir: dir, TLS: embed.TLS{CAFile: cert}}, "TLS needs"},
+		{embed.Config{Dir: dir, Flags: []string{"--unknown"}}, "unknown"},
+		{embed.Config{Dir: dir, Flags: []string{"--data-dir=a"}}, "not in Flags"},
+		{embed.Config{Dir: dir, Flags: []string{"--initial-advertise-peer-urls=" + peer, "--initial-cluster=default=" + peer + ",b=http://" + ports.Address(t)}}, "other members"},
+		{embed.Config{Dir: dir, Flags: []string{"--backup-schedule=1h", "--backup-s3-bucket=backups", "--backup-s3-endpoint=" + peer}}, "S3"},
+		{embed.Config{Dir: dir, TLS: embed.TLS{CAFile: cert, CertFile: cert, KeyFile: "missing"}}, "missing"},
+	} {
+		_, err := embed.Start(kt.Context(t), c.Config)
+		kt.Fails(t, err, c.want)
+		kt.Equal(t, strings.Contains(fmt.Sprint(err), "SECRET"), false)
+		d.Query(t, "UPDATE kine SET lease = 0") // kine still has its table
+	}
+}
