@@ -1,0 +1,37 @@
+package kine
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"os/exec"
+	"testing"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// build builds testdata/distro in a module, with kine's packages taken from prefix.
+func build(t *testing.T, module, prefix string) string {
+	source, err := os.ReadFile("testdata/distro/main.go")
+	kt.OK(t, err)
+	program := t.TempDir() + "/distro"
+	kt.OK(t, os.WriteFile(program+".go", bytes.ReplaceAll(source, []byte(kinePackages), []byte(prefix)), 0o600))
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-C", module, "-ldflags=-s", "-o", program, program+".go").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return program
+}
+
+const kinePackages = "github.com/k3s-io/kine/pkg/"
+
+func TestOnlyImportPathsChange(t *testing.T) {
+	kine, keelson := build(t, "../../peers/kine", kinePackages), build(t, "../../..", "github.com/keelson-io/keelson/embed/kine/")
+	cert, key := kt.Certificate(t)
+	kt.Each(t, func(t *testing.T, d kt.Database) {
+		dir := kt.Dir(t)
+		for i, program := range []string{kine, keelson, keelson} {
+			spawn(t, program, dir, d.URL, cert, key).exits(0, fmt.Sprintf(
+				"earlier runs: %d; [unix://kine.sock] [unixs://kine.sock]; elect: %v; key exists; revision 1 doesnt match; etcdwrapper: key not found\n", i, d.URL != ""))
+		}
+	})
+}

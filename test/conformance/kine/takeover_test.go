@@ -1,0 +1,136 @@
+package kine
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// write makes a history of creations, updates and deletions, and compacts half of it.
+func write(t *testing.T, c *clientv3.Client) (compacted, current int64) {
+	ctx := kt.Context(t)
+	lease, err := c.Grant(ctx, 3600)
+	kt.OK(t, err)
+	kt.Create(t, c, "/r/ttl", "v", clientv3.WithLease(lease.ID))
+	revs := map[string]int64{}
+	for i := range 40 {
+		key := fmt.Sprint("/r/ü%", i%7)
+		if revs[key] == 0 {
+			revs[key] = kt.Create(t, c, key, "")
+		}
+		op := clientv3.OpPut(key, fmt.Sprint("\x00\xff", i))
+		if i%3 == 0 {
+			op = clientv3.OpDelete(key)
+		}
+		r, err := c.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revs[key])).Then(op).Else(clientv3.OpGet(key)).Commit()
+		kt.OK(t, err)
+		kt.Equal(t, r.Succeeded, true)
+		if revs[key] = r.Header.Revision; op.IsDelete() {
+			delete(revs, key)
+		}
+	}
+	current = kt.Create(t, c, "/r/last", "v")
+	<-c.Watch(ctx, "/r/last", clientv3.WithRev(current))
+	_, err = c.Compact(ctx, current/2)
+	kt.OK(t, err)
+	return current / 2, current
+}
+
+// observe returns the keys at each revision, and all events. It leaves out versions, which kine does not count.
+func observe(t *testing.T, c *clientv3.Client, compacted, current int64) (text string) {
+	ctx := kt.Context(t)
+	_, err := c.Get(ctx, "/r/", clientv3.WithPrefix(), clientv3.WithRev(compacted-1))
+	kt.Fails(t, err, "compacted")
+	for rev := compacted; rev <= current; rev++ {
+		r, err := c.Get(ctx, "/r/", clientv3.WithPrefix(), clientv3.WithRev(rev))
+		kt.OK(t, err)
+		for _, kv := range r.Kvs {
+			text += fmt.Sprintf("%d: %s=%q %d %d %d\n", rev, kv.Key, kv.Value, kv.CreateRevision, kv.ModRevision, kv.Lease)
+		}
+	}
+	for r := range c.Watch(ctx, "/r/", clientv3.WithPrefix(), clientv3.WithRev(compacted+1), clientv3.WithPrevKV()) {
+		for _, e := range r.Events {
+			text += fmt.Sprintf("%v %s %d %q\n", e.Type, e.Kv.Key, e.Kv.ModRevision, e.PrevKv.GetValue())
+			if e.Kv.ModRevision == current {
+				return text
+			}
+		}
+	}
+	t.Fatal("the watch ended early")
+	return ""
+}
+
+func TestThereAndBack(t *testing.T) {
+	kt.Each(t, func(t *testing.T, d kt.Database) { thereAndBack(t, d, d.Endpoint()) })
+	t.Run("without WAL", func(t *testing.T) {
+		d := kt.File(t)
+		thereAndBack(t, d, strings.Replace(d.Endpoint(), "=WAL", "=DELETE", 1))
+		kt.Equal(t, d.Query(t, "PRAGMA journal_mode"), "delete")
+	})
+}
+
+func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
+	args := []string{"--endpoint=" + endpoint, "--compact-min-retain=0"}
+	kine := spawn(t, binary(t, "kine"), args...)
+	kine.await(ready)
+	spawn(t, link(t), args...).exits(1, "still in use")
+	compacted, current := write(t, kine.client())
+	want := observe(t, kine.client(), compacted, current)
+	kine.signal(syscall.SIGKILL) // leaves its WAL to the takeover
+
+	keelson := spawn(t, link(t), args...)
+	c := keelson.client()
+	kt.Equal(t, observe(t, c, compacted, current), want)
+	ttl, err := c.TimeToLive(kt.Context(t), 3600, clientv3.WithAttachedKeys())
+	kt.OK(t, err)
+	kt.Equal(t, fmt.Sprintf("%d %s", ttl.GrantedTTL, ttl.Keys), "3600 [/r/ttl]")
+	kt.Equal(t, kt.Create(t, c, "/keelson", "v"), current+1)
+
+	kine = spawn(t, binary(t, "kine"), args...)
+	_, err = kine.client().Put(kt.Context(t), "/blocked", "v")
+	kt.Fails(t, err, "keelson kine release")
+	kine.signal(syscall.SIGKILL)
+	keelson.signal(syscall.SIGTERM).exits(0, "")
+	spawn(t, binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("goes on at revision ", current))
+
+	kine = spawn(t, binary(t, "kine"), args...)
+	kt.Equal(t, observe(t, kine.client(), compacted, current), want)
+	kt.Equal(t, kt.Create(t, kine.client(), "/kine", "v"), current+1)
+	kine.signal(syscall.SIGKILL)
+
+	rows := d.Rows(t)
+	c = spawn(t, link(t), args...).client()
+	kt.Equal(t, kt.Get(t, c, "/kine"), "v")
+	kt.Create(t, c, "/keelson", "the way back has lost this key")
+	kt.Equal(t, d.Rows(t), rows)
+}
+
+// The first kill aims at the copy, and the second at its publication. The result must be right wherever they land.
+func TestKilledDuringTakeover(t *testing.T) {
+	kt.Each(t, func(t *testing.T, d kt.Database) {
+		const keys = 30_000
+		d.Fill(t, 1)
+		d.Query(t, fmt.Sprintf(`WITH RECURSIVE n(i) AS (SELECT 2 UNION ALL SELECT i+1 FROM n WHERE i < %d)
+			INSERT INTO kine SELECT i+1, '/' || i, 1, 0, 0, 0, 0, 'v', NULL FROM n`, keys))
+		for _, line := range []string{"taking over kine's data\" revision", "are copied"} {
+			p := spawn(t, link(t), "--endpoint", d.Endpoint())
+			kt.Await(t, func() error {
+				if p.Has(ready) == nil {
+					return nil
+				}
+				return p.Has(line)
+			})
+			p.signal(syscall.SIGKILL)
+			t.Log("phase after the kill:", d.Query(t, "SELECT phase FROM keelson_takeover"))
+		}
+		r, err := spawn(t, link(t), "--endpoint", d.Endpoint()).client().Get(kt.Context(t), "/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+		kt.OK(t, err)
+		kt.Equal(t, r.Count, keys)
+		kt.Equal(t, r.Header.Revision, keys+1)
+	})
+}

@@ -1,0 +1,71 @@
+// Distro uses kine's packages as k3s does with --kine-tls. Each run adds one key.
+//
+//	distro DIR ENDPOINT CERT KEY
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+
+	"github.com/k3s-io/kine/pkg/app"
+	"github.com/k3s-io/kine/pkg/client"
+	"github.com/k3s-io/kine/pkg/endpoint"
+	"github.com/k3s-io/kine/pkg/tls"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](v T, err error) T {
+	check(err)
+	return v
+}
+
+func main() {
+	check(os.Chdir(os.Args[1]))
+	config := app.Config([]string{"--listen-address=" + endpoint.KineSocket, "--emulated-etcd-version=3.6.7", "--compact-interval=0s"})
+	config.Endpoint, config.WaitGroup = os.Args[2], new(sync.WaitGroup)
+
+	// The first server has no TLS, because k3s reads its certificates from the store.
+	ctx, cancel := context.WithCancel(context.Background())
+	plain := must(endpoint.Listen(ctx, config))
+	c := must(client.New(endpoint.ETCDConfig{Endpoints: []string{"unix://kine.sock"}}))
+	runs := must(c.List(ctx, "/runs/", 0))
+	for _, v := range runs {
+		if string(v.Data) != fmt.Sprint(v.Modified) {
+			panic(fmt.Sprintf("%s has moved from revision %s to %d", v.Key, v.Data, v.Modified))
+		}
+	}
+	key := fmt.Sprint("/runs/", len(runs))
+	check(c.Create(ctx, key, nil))
+	check(c.Close())
+	cancel() // k3s does not wait for the server
+
+	ctx, cancel = context.WithCancel(context.Background())
+	config.MetricsRegisterer = prometheus.DefaultRegisterer
+	config.ServerTLSConfig = tls.Config{CAFile: os.Args[3], CertFile: os.Args[3], KeyFile: os.Args[4]}
+	secure := must(endpoint.Listen(ctx, config))
+	must(secure.TLSConfig.ClientConfig())
+	must(prometheus.DefaultGatherer.Gather())
+
+	// k3s stores the result in its configuration. Listen then starts nothing.
+	config.Endpoint, config.BackendTLSConfig = strings.Join(secure.Endpoints, ","), secure.TLSConfig
+	c = must(client.New(must(endpoint.Listen(ctx, config))))
+	check(c.Create(ctx, "/scratch", nil))
+	rev := must(c.Get(ctx, "/scratch")).Modified
+	check(c.Delete(ctx, "/scratch", rev))
+	check(c.Put(ctx, key, fmt.Append(nil, rev+2)))
+	must(c.Compact(ctx, rev))
+	fmt.Printf("earlier runs: %d; %v %v; elect: %v; %v; %v; %v\n", len(runs), plain.Endpoints, secure.Endpoints, secure.LeaderElect,
+		c.Create(ctx, key, nil), c.Update(ctx, key, 1, nil), c.Put(ctx, "/scratch", nil))
+	check(c.Close())
+	cancel()
+	config.WaitGroup.Wait()
+}
