@@ -21,6 +21,9 @@ func TestEtcdctl(t *testing.T) {
 			if *datastore == "postgres" {
 				steps = ctl.Shared(steps)
 			}
+			if *datastore == "memory" { // it takes no members: package embed tests the refusal
+				steps = slices.DeleteFunc(steps, func(s ctl.Step) bool { return strings.HasPrefix(s.String(), "member add learner") })
+			}
 			compareEtcdctl(t, *server, format, steps)
 		})
 	}

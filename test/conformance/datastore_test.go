@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-var datastore = flag.String("datastore", "sqlite", "where the server under test keeps its data: sqlite, or postgres for a real PostgreSQL that the tests start")
+var datastore = flag.String("datastore", "sqlite", "where the server under test keeps its data: sqlite, memory, or postgres for a real PostgreSQL that the tests start")
 
 // database is the PostgreSQL that all servers under test share, each with a name of its own.
 var database struct {
@@ -39,8 +39,11 @@ func datastoreFlags(tb testing.TB, path string) []string {
 	if *datastore == "sqlite" || filepath.Base(path) != "keelson" {
 		return nil
 	}
+	if *datastore == "memory" {
+		return []string{"--datastore=memory:"}
+	}
 	if *datastore != "postgres" {
-		tb.Fatalf("-datastore=%s is neither sqlite nor postgres", *datastore)
+		tb.Fatalf("-datastore=%s must be sqlite, memory or postgres", *datastore)
 	}
 	database.Lock()
 	defer database.Unlock()

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -47,9 +48,30 @@ func TestCorpusOnEtcd(t *testing.T) {
 
 // TestCorpus plays the corpus on the server under test.
 func TestCorpus(t *testing.T) {
+	if *datastore == "memory" {
+		runUntilRestart(t)
+		return
+	}
 	script.RunCorpus(t, starter(*server))
 	if *datastore == "sqlite" {
 		runAlone(t, *server)
+	}
+}
+
+// runUntilRestart plays each script up to its first restart, which would empty a store in memory.
+func runUntilRestart(t *testing.T) {
+	restart := regexp.MustCompile(`\n(#.*\n)*(restart|kill)\n----`)
+	for _, load := range []func() ([]script.Script, error){script.Corpus, script.Alone} {
+		scripts, err := load()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, s := range scripts {
+			if at := restart.FindIndex(s.Source); at != nil {
+				scripts[i].Source = s.Source[:at[0]]
+			}
+		}
+		script.Run(t, starter(*server), scripts)
 	}
 }
 

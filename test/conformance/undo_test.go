@@ -57,8 +57,10 @@ func TestUndo(t *testing.T) {
 		before, rev := u.all("/r/")
 		u.deleteAll("/r/")
 		u.compact()
-		if err := p.Restart(t.Context(), true); err != nil {
-			t.Fatal(err)
+		if *datastore != "memory" {
+			if err := p.Restart(t.Context(), true); err != nil {
+				t.Fatal(err)
+			}
 		}
 		u.put("/other", 0)
 		u.compact()
@@ -100,6 +102,9 @@ func TestUndo(t *testing.T) {
 		after, _ := u.all("/n/")
 		u.same("after it was refused", after, now)
 	})
+	if *datastore == "memory" {
+		return // the rest needs restarts, or several servers
+	}
 	t.Run("certificates", func(t *testing.T) { undoTLS(t, path) })
 	if *datastore == "postgres" {
 		t.Run("shared", func(t *testing.T) { undoShared(t, path) })
