@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
@@ -111,7 +112,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 		return err
 	}
 	err = fill(func(readOnly bool) (draft, error) {
-		return sqlite.Open(ctx, sqlite.Options{Path: path, Logger: d.logger, ReadOnly: readOnly, Lazy: true}) // Close saves
+		return openLog(ctx, sqlite.Options{Path: path, Logger: d.logger, ReadOnly: readOnly, Lazy: true}) // Close saves
 	})
 	if err = errors.Join(err, syncdir.Sync(filepath.Dir(path)), syncdir.Sync(work)); err != nil {
 		return err
@@ -122,7 +123,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 
 func (d directory) setAside(ctx context.Context) (string, error) {
 	// The open database keeps servers out. A damaged one must not bar the way back.
-	log, err := sqlite.Open(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
+	log, err := openLog(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
 	switch {
 	case err == nil:
 		defer log.Close()
@@ -134,6 +135,21 @@ func (d directory) setAside(ctx context.Context) (string, error) {
 		return "", err
 	}
 	return aside, rename(d.path, aside)
+}
+
+// openLog tries a locked log again for about two seconds. A child of this process holds the lock of a closed log until its exec.
+func openLog(ctx context.Context, o sqlite.Options) (draft, error) {
+	for pause := time.Millisecond; ; pause *= 2 {
+		log, err := sqlite.Open(ctx, o)
+		if !errors.Is(err, drivers.ErrLocked) || pause > 2*time.Second {
+			return log, err
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 }
 
 func rename(from, to string) error {

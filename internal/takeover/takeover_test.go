@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/url"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -275,4 +276,21 @@ func TestFileLinkedOrRemoved(t *testing.T) {
 	kt.Fails(t, err, "create an empty")
 	kt.OK(t, os.WriteFile(d.File, nil, 0o600))
 	kt.Equal(t, run(t, d), store)
+}
+
+// A program that embeds the server also starts processes. Between fork and exec they hold its file locks.
+func TestBesideForks(t *testing.T) {
+	var g errgroup.Group
+	for range 4 {
+		g.Go(func() (err error) {
+			for err == nil && t.Context().Err() == nil {
+				err = exec.Command("true").Run()
+			}
+			return err
+		})
+	}
+	t.Cleanup(func() { kt.OK(t, g.Wait()) })
+	for range 30 {
+		run(t, kt.File(t))
+	}
 }
