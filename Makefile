@@ -93,6 +93,7 @@ test-race: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Test every pa
 .PHONY: test-conformance
 test-conformance: build peers postgres mariadb node ## Compare the server and its commands with etcd, its tools and kine; test the benchmark and keelson-kube.
 	$(GO) test $(TEST_FLAGS) ./test/...
+	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
 	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # it counts what reaches a disk
 	cd cmd/keelson-kube && $(GO) test $(TEST_FLAGS) ./...
 

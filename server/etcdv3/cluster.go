@@ -60,14 +60,11 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 
 // MemberAdd is refused where it is not the log that has the members: a server on SQLite alone has no peers.
 func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
-	if s.opts.Cluster.Single {
-		return nil, status.Error(codes.FailedPrecondition, "keelson: no member can be added to a server that is in memory, embedded, or started as kine")
-	}
 	urls, ok := peerURLs(r.PeerURLs)
 	if !ok {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if s.opts.Members != nil {
+	if s.opts.Members != nil && !s.opts.Cluster.Single {
 		return s.add(ctx, &pb.Member{PeerURLs: urls, IsLearner: r.IsLearner})
 	}
 	for _, m := range s.members() {
@@ -76,6 +73,9 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 				return nil, rpctypes.ErrGRPCPeerURLExist
 			}
 		}
+	}
+	if s.opts.Cluster.Single {
+		return nil, status.Error(codes.FailedPrecondition, "keelson: no member can be added to a server that is in memory, embedded, or started as kine")
 	}
 	if s.opts.Cluster.Equal {
 		return nil, errEqual
