@@ -154,6 +154,14 @@ func TestTakesOverKine(t *testing.T) {
 			kt.Equal(t, kt.Create(t, c, fmt.Sprint("/new", i), "v"), 5+i)
 			stop(t, s)
 		}
+		// No doubt about the store may lead to an empty one.
+		c, refusal := embed.Config{Postgres: d.URL + "&search_path=a"}, "--datastore-name"
+		if d.File != "" {
+			c, refusal = embed.Config{Dir: filepath.Dir(d.File)}, "two stores"
+			kt.OK(t, os.CopyFS(c.Dir, os.DirFS(d.File+".keelson")))
+		}
+		_, err := embed.Start(kt.Context(t), c)
+		kt.Fails(t, err, refusal)
 	})
 }
 

@@ -78,8 +78,11 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 func (c *Config) takeOver(ctx context.Context, o *config.Options) error {
 	t := takeover.Options{IfThere: true, Logger: c.Logger}
 	store := &o.DataDir
-	switch file := filepath.Join(c.Dir, "state.db"); {
-	case c.Dir != "" && !exists(filepath.Join(c.Dir, "member")) && (exists(file) || exists(file+takeover.Suffix)):
+	file := filepath.Join(c.Dir, "state.db")
+	switch own, taken := exists(filepath.Join(c.Dir, "member", "keelson.db")), exists(file+takeover.Suffix); {
+	case c.Dir != "" && own && taken:
+		return fmt.Errorf("%s has two stores, in member and in state.db%s: move one of them away", c.Dir, takeover.Suffix)
+	case c.Dir != "" && !own && (exists(file) || taken):
 		t.File = file
 	case c.Postgres != "" && o.DatastoreName == config.Default().DatastoreName:
 		t.Postgres, store = postgres.Options{URL: c.Postgres, PasswordFile: o.DatastorePasswordFile}, &o.DatastoreName
@@ -87,6 +90,9 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options) error {
 		return nil
 	}
 	name, err := takeover.Run(ctx, t)
+	if err == nil && name == "" && strings.Contains(c.Postgres, "search_path") {
+		return errors.New("search_path does not separate stores: remove it, or add --datastore-name to Flags")
+	}
 	*store = cmp.Or(name, *store)
 	return err
 }

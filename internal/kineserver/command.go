@@ -70,11 +70,13 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 	if slices.Contains(p.Environ, "_K0S_MANAGED=yes") && !c.Shared() {
 		c.Logger.Warn("k0s backup does not include Keelson's data: set KEELSON_BACKUP_SCHEDULE and KEELSON_BACKUP_DIR")
 	}
-	// A mistake must show before the takeover blocks kine's table.
+	// A wrong or busy address must show before the takeover blocks kine's table.
 	if c.metricsAddress != "0" {
-		if _, err := net.ResolveTCPAddr("tcp", c.metricsAddress); err != nil {
-			return fmt.Errorf("--metrics-bind-address must be host:port or 0: %w", err)
+		probe, err := net.Listen("tcp", cmp.Or(c.metricsAddress, ":8080"))
+		if err != nil {
+			return fmt.Errorf("--metrics-bind-address must be a free host:port, or 0: %w", err)
 		}
+		probe.Close()
 	}
 	s, err := Start(ctx, c.Config, p)
 	if err != nil {
@@ -153,6 +155,9 @@ func (p Program) release(ctx context.Context, c *commandLine) error {
 		text = fmt.Sprintf("kine can write its table again. It goes on at revision %d.\n", r.Revision)
 	}
 	if r.Store != "" {
+		if c.Shared() {
+			r.Store = "the schema " + r.Store
+		}
 		text += "The table lacks all writes since the takeover. Keelson's data are kept in " + r.Store + "\n"
 	}
 	_, err = fmt.Fprint(p.Stdout, text)

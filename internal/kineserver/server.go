@@ -98,7 +98,11 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 	}
 	host := p.Host
 	host.Version, host.MinRevisions, host.Postgres = c.EmulatedETCDVersion, max(c.CompactMinRetain, 0), table.Postgres
-	return instance.Start(ctx, o, host)
+	s, err := instance.Start(ctx, o, host)
+	if err != nil && !o.InMemory() {
+		err = fmt.Errorf("%w (kine's table stays blocked: see keelson kine --help)", err)
+	}
+	return s, err
 }
 
 // options translates the configuration. It finds mistakes before the takeover changes anything.

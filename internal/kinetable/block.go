@@ -30,6 +30,10 @@ type Status struct {
 	Revision, BlockedAt int64
 	// Schema is where the table is in Postgres, or would be created.
 	Schema string
+	// Searched has all names in the search path of Postgres, also those of missing schemas.
+	Searched []string
+	// PublicBlocked reports whether the schema public has a block.
+	PublicBlocked bool
 }
 
 // blockedText is the error that kine gets.
@@ -84,6 +88,12 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	err = d.db.QueryRowContext(ctx, query).Scan(&s.Exists, &blocked, &s.Schema)
 	if err == nil && s.Exists {
 		err = d.db.QueryRowContext(ctx, `SELECT COALESCE(MAX(id), 0) FROM kine `+ownQuery).Scan(&s.Revision)
+	}
+	if err == nil && d.dialect == Postgres {
+		var path string
+		err = d.db.QueryRowContext(ctx, `SELECT lower(replace(current_setting('search_path'), '$user', current_user)),
+			EXISTS (SELECT FROM pg_tables WHERE schemaname = 'public' AND tablename = 'keelson_takeover')`).Scan(&path, &s.PublicBlocked)
+		s.Searched = strings.FieldsFunc(path, func(r rune) bool { return r == ',' || r == '"' || r == ' ' })
 	}
 	if err == nil && blocked {
 		err = d.db.QueryRowContext(ctx, `SELECT phase, revision FROM keelson_takeover`).Scan(&s.Phase, &s.BlockedAt)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
@@ -67,6 +68,30 @@ func newSchema(o Options, kineSchema string) schema {
 		s.opts.Name = fmt.Sprintf("keelson-%x", sum[:7])
 	}
 	return s
+}
+
+// findSchema returns the store that belongs to kine's table.
+func (s *site) findSchema(ctx context.Context) (store, error) {
+	usual := newSchema(s.Options, "public")
+	hasUsual, err := usual.exists(ctx)
+	if err != nil || hasUsual && s.status.Schema == usual.name() {
+		return usual, err
+	}
+	own := newSchema(s.Options, s.status.Schema)
+	if slices.Contains(s.status.Searched, own.name()) {
+		// A role named keelson searches that schema first. A new store there would hide kine's table.
+		if has, err := own.exists(ctx); has || err != nil {
+			return own, err
+		}
+		own = newSchema(s.Options, s.status.Schema+".") // which gets a hash
+	}
+	if !hasUsual || own.name() == usual.name() || s.status.Exists || s.status.PublicBlocked || s.IfThere {
+		return own, nil
+	}
+	if has, err := own.exists(ctx); has || err != nil {
+		return own, err
+	}
+	return nil, fmt.Errorf("the database has a store in the schema keelson, but this search path belongs to the store %[1]s. To use the data, rename the schema to %[1]s. To begin with an empty store, start kine once", own.name())
 }
 
 func (s schema) name() string { return s.opts.Name }

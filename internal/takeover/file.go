@@ -69,6 +69,9 @@ func (s *site) findFile() (string, error) {
 		case s.IfThere:
 			return "", err
 		}
+		if _, err := os.Stat(directory{path: filepath.Dir(path)}.database()); err == nil {
+			return "", fmt.Errorf("%s is a data directory of Keelson: serve it with keelson --data-dir, or choose another directory", filepath.Dir(path))
+		}
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			return "", err
 		}

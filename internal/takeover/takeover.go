@@ -53,13 +53,16 @@ type site struct {
 }
 
 // Run takes over kine's data, unless that was done before. It returns the server's data directory, or its --datastore-name.
-// With IfThere it returns "" if kine has never used the database.
+// With IfThere it returns "" if there is neither a table nor a store.
 func Run(ctx context.Context, o Options) (name string, err error) {
 	err = o.locked(ctx, func(s *site) error {
-		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && (o.File == "" || !s.hasStore) {
+		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {
 			return nil
 		}
 		name = s.store.name()
+		if o.IfThere && o.File == "" && !s.status.Exists && s.status.Phase == kinetable.Free {
+			return nil // Keelson has always had this database
+		}
 		return s.takeOver(ctx)
 	})
 	if err != nil {
@@ -87,14 +90,14 @@ func (s *site) takeOver(ctx context.Context) error {
 	}
 	if !s.hasStore {
 		if err := s.store.create(ctx, func(open opener) error { return s.copy(ctx, open) }); err != nil {
-			return errors.Join(err, s.giveBack(ctx, err))
+			return errors.Join(err, s.undoBlock(ctx, err))
 		}
 	}
 	return s.table.Own(ctx)
 }
 
-// giveBack lets kine run again after a failure. The block stays if a store exists, or may still appear.
-func (s *site) giveBack(ctx context.Context, failure error) error {
+// undoBlock lets kine run again after a failure. The block stays if a store exists, or may still appear.
+func (s *site) undoBlock(ctx context.Context, failure error) error {
 	if errors.Is(failure, drivers.ErrUncertain) || errors.Is(failure, postgres.ErrBusy) {
 		return nil
 	}
@@ -154,7 +157,9 @@ func (o Options) locked(ctx context.Context, fn func(*site) error) error {
 		return err
 	}
 	if o.File == "" {
-		s.store = newSchema(o, s.status.Schema)
+		if s.store, err = s.findSchema(ctx); err != nil {
+			return err
+		}
 	}
 	if s.hasStore, err = s.store.exists(ctx); err != nil {
 		return err

@@ -294,3 +294,37 @@ func TestBesideForks(t *testing.T) {
 		run(t, kt.File(t))
 	}
 }
+
+// A role's own schema comes first in its search path. A store there would hide kine's table.
+func TestRoleNamedKeelson(t *testing.T) {
+	t.Parallel()
+	admin := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
+	admin.Query(t, "CREATE ROLE keelson SUPERUSER")
+	d := kt.Database{URL: admin.URL + "&role=keelson"}
+	d.Fill(t, 3)
+	rows := d.Rows(t)
+	block(t, d)
+	kt.Equal(t, run(t, d), run(t, d))
+	kt.Equal(t, d.Rows(t), rows)
+	r, err := Release(kt.Context(t), options(d))
+	kt.OK(t, err)
+	kt.Equal(t, r.Revision, 4)
+	d.Query(t, insert)
+}
+
+func TestNoEmptyStoreBesideAnother(t *testing.T) {
+	t.Parallel()
+	inside := kt.Database{File: filepath.Join(run(t, kt.File(t)), "state.db")}
+	_, err := Run(kt.Context(t), options(inside))
+	kt.Fails(t, err, "is a data directory")
+
+	d := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
+	log, err := postgres.Open(kt.Context(t), options(d).Postgres)
+	kt.OK(t, err)
+	kt.OK(t, log.Close())
+	d.Query(t, "CREATE SCHEMA a")
+	_, err = Run(kt.Context(t), options(kt.Database{URL: d.URL + "&search_path=a"}))
+	kt.Fails(t, err, "rename the schema to keelson_a")
+	kt.Equal(t, run(t, kt.Database{URL: d.URL + "&search_path=keelson"}), "keelson")
+	kt.Equal(t, run(t, d), "keelson")
+}
