@@ -3,6 +3,7 @@ package drivers
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -46,6 +47,19 @@ type Batch struct {
 	// batch is refused, with ErrNotLeader. 0: it may come in any. It is not kept.
 	Term    uint64
 	Entries []Entry
+}
+
+// Validate returns an error if no log may accept the batch.
+func (b *Batch) Validate() error {
+	if len(b.Entries) == 0 {
+		return errors.New("the batch is empty")
+	}
+	for i := range b.Entries {
+		if len(b.Entries[i].Meta) == 0 {
+			return fmt.Errorf("entry %d of the batch has no meta", i)
+		}
+	}
+	return nil
 }
 
 // Bounds describes the extent of a log.

@@ -134,13 +134,8 @@ func (s *Store) endLocked() drivers.End {
 }
 
 func (s *Store) appendLocked(after drivers.End, batch *drivers.Batch) error {
-	if len(batch.Entries) == 0 {
-		return fmt.Errorf("append: the batch is empty")
-	}
-	for i := range batch.Entries {
-		if len(batch.Entries[i].Meta) == 0 {
-			return fmt.Errorf("append: entry %d of the batch has no meta", i)
-		}
+	if err := batch.Validate(); err != nil {
+		return fmt.Errorf("append: %w", err)
 	}
 	if end := s.endLocked(); end != after {
 		return fmt.Errorf("append after %d: %w: it is %d", after.Position, drivers.ErrConflict, end.Position)

@@ -34,24 +34,11 @@ const (
 	insertBytes = 1 << 20
 )
 
-// validate refuses batches that are against the contract.
-func validate(batch *drivers.Batch) error {
-	if len(batch.Entries) == 0 {
-		return fmt.Errorf("%w: the batch is empty", errRefused)
-	}
-	for i := range batch.Entries {
-		if len(batch.Entries[i].Meta) == 0 {
-			return fmt.Errorf("%w: entry %d of the batch has no meta", errRefused, i)
-		}
-	}
-	return nil
-}
-
 // Append implements drivers.Log. Of a batch that fits into one statement all is sent at once, its COMMIT included, so it takes
 // one round trip: the conditions are judged by the database. In a turn it is the same, but for the lock.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
-	if err := validate(batch); err != nil {
-		return fmt.Errorf("append: %w", err)
+	if err := batch.Validate(); err != nil {
+		return fmt.Errorf("append: %w: %w", errRefused, err)
 	}
 	if err := l.begin(ctx); err != nil {
 		return fmt.Errorf("append: %w", err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // ForceNew makes a member the only one of its cluster, with everything that it has: what its Raft log holds counts as agreed on, since it may have been
@@ -61,7 +62,7 @@ func (l *Log) EndForcing() error {
 	if err := os.Remove(l.forcing()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return syncDir(filepath.Dir(l.opts.Dir))
+	return syncdir.Strict(filepath.Dir(l.opts.Dir))
 }
 
 // HadRaftLog reports whether the database belongs to a Raft log, wherever that is. Without it the newest acknowledged writes are lost.
@@ -94,7 +95,7 @@ func (l *Log) forcing() string { return l.opts.Dir + ".forcing" }
 func (l *Log) noteForcing() error {
 	f, err := os.OpenFile(l.forcing(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
-		err = errors.Join(f.Sync(), f.Close(), syncDir(filepath.Dir(l.opts.Dir)))
+		err = errors.Join(f.Sync(), f.Close(), syncdir.Strict(filepath.Dir(l.opts.Dir)))
 	}
 	if err != nil {
 		return fmt.Errorf("note that a new cluster is forced: %w", err)

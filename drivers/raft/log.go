@@ -164,7 +164,7 @@ func (l *Log) saved() (end drivers.End, mark sqlite.Mark) {
 
 // Append implements drivers.Log. In a cluster it is done by the leader alone: drivers.ErrNotLeader.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
-	if err := errors.Join(validate(batch), l.usable(ctx)); err != nil {
+	if err := errors.Join(batch.Validate(), l.usable(ctx)); err != nil {
 		return fmt.Errorf("append: %w", err)
 	}
 	if l.unresolved.Load() {
@@ -192,18 +192,6 @@ func (l *Log) append(after drivers.End, batch *drivers.Batch) error {
 		return err
 	}
 	return n.append(after, batch)
-}
-
-func validate(batch *drivers.Batch) error {
-	if len(batch.Entries) == 0 {
-		return errors.New("the batch is empty")
-	}
-	for i := range batch.Entries {
-		if len(batch.Entries[i].Meta) == 0 {
-			return fmt.Errorf("entry %d of the batch has no meta", i)
-		}
-	}
-	return nil
 }
 
 // usable says why a call cannot begin.

@@ -262,11 +262,3 @@ func (l *Log) Close() error {
 	})
 	return l.closeErr
 }
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}

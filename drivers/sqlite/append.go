@@ -115,13 +115,8 @@ func validate(batches []Marked) error {
 		return errors.New("there is no batch")
 	}
 	for _, m := range batches {
-		if len(m.Batch.Entries) == 0 {
-			return errors.New("the batch is empty")
-		}
-		for i := range m.Batch.Entries {
-			if len(m.Batch.Entries[i].Meta) == 0 {
-				return fmt.Errorf("entry %d of the batch has no meta", i)
-			}
+		if err := m.Batch.Validate(); err != nil {
+			return err
 		}
 	}
 	return nil

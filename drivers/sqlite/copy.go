@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 const (
@@ -265,7 +266,7 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 	if err := isWhole(c.file, c.path); err != nil {
 		return err
 	}
-	return syncPath(filepath.Dir(c.path))
+	return syncdir.Strict(filepath.Dir(c.path))
 }
 
 // check compares what was written with the bounds that the log is to have.

@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // create makes an empty log at the path unless something is there already.
@@ -41,13 +42,13 @@ func create(o Options) error {
 	if err := makeLog(tmp.Name(), o); err != nil {
 		return err
 	}
-	if err := syncPath(tmp.Name()); err != nil {
+	if err := syncdir.Strict(tmp.Name()); err != nil {
 		return err
 	}
 	if err := os.Link(tmp.Name(), o.Path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return syncPath(filepath.Dir(o.Path))
+	return syncdir.Strict(filepath.Dir(o.Path))
 }
 
 // tmpInfix marks the names of databases in the making.
@@ -82,14 +83,6 @@ func initialise(c *conn, o Options) error {
 		return err
 	}
 	return migrate(c)
-}
-
-func syncPath(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 // removeLeftovers deletes databases in the making that a crash left behind. The caller

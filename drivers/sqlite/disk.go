@@ -4,6 +4,8 @@ import (
 	"io"
 	"os"
 	"sync/atomic"
+
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // disk is how a save reaches the disk, past SQLite. Tests put one in its place that fails.
@@ -27,7 +29,7 @@ func (osDisk) create(path string) (diskFile, error) {
 	return os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
 }
 func (osDisk) remove(path string) error  { return os.Remove(path) }
-func (osDisk) syncDir(path string) error { return syncPath(path) }
+func (osDisk) syncDir(path string) error { return syncdir.Strict(path) }
 
 // written counts the bytes that saves have written.
 var written atomic.Uint64

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 var (
@@ -145,7 +146,7 @@ func (l *Log) open() error {
 		return l.openReadOnly()
 	}
 	// The file's name is durable before a journal lies beside it: see Swap.
-	if err := syncPath(filepath.Dir(l.opts.Path)); err != nil {
+	if err := syncdir.Strict(filepath.Dir(l.opts.Path)); err != nil {
 		return err
 	}
 	removeLeftovers(l.opts.Path)

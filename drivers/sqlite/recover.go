@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // recoverFiles has SQLite take in what lies beside a database that was not closed: the journal of a save that was broken off, which
@@ -34,7 +35,7 @@ func (l *Log) recoverFiles() error {
 		return err
 	}
 	// What is gone is gone before anything else is written.
-	return syncPath(filepath.Dir(l.opts.Path))
+	return syncdir.Strict(filepath.Dir(l.opts.Path))
 }
 
 // rollBack undoes a save that was broken off, for an inspection: SQLite reads no such database before that.

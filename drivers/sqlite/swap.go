@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // Swap puts a finished copy, in the same directory, at the place of a log that is closed. After a
@@ -15,7 +16,7 @@ import (
 // Errors: ErrLocked if either is open, ErrForeign if the copy was not finished; it refuses when a -wal lies
 // beside one of them, as a log leaves it that was not closed. DESIGN.md, "A copy in place of the log", has the reasoning.
 func Swap(path, copyPath string) error {
-	s := swap{sync: syncPath, rename: os.Rename}
+	s := swap{sync: syncdir.Strict, rename: os.Rename}
 	if err := s.do(path, copyPath); err != nil {
 		return fmt.Errorf("put %s in place of the log %s: %w", copyPath, path, classify(err))
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // swapFixture has the files of a swap as bytes: two logs with different batches at the same positions.
@@ -214,7 +215,7 @@ func TestSwapCrashes(t *testing.T) {
 						}
 						pending = nil
 					}
-					return syncPath(path)
+					return syncdir.Strict(path)
 				})
 			},
 			rename: func(from, to string) error {

@@ -8,6 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // unfinished ends the name of a file, and of a table where creating one is no part of a transaction, until it is whole.
@@ -154,13 +156,13 @@ func fillFile(ctx context.Context, path string, fill func(add func(*Change) erro
 }
 
 func place(work, path string) error {
-	if err := sync(work); err != nil {
+	if err := syncdir.Strict(work); err != nil {
 		return err
 	}
 	if err := rename(work, path); err != nil {
 		return err
 	}
-	return sync(filepath.Dir(path))
+	return syncdir.Strict(filepath.Dir(path))
 }
 
 // rename gives a file its name if nothing has it.
@@ -174,14 +176,6 @@ func rename(work, path string) error {
 		return os.Rename(work, path)
 	}
 	return err
-}
-
-func sync(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error) (err error) {

@@ -7,16 +7,20 @@ import (
 	"syscall"
 )
 
-// Sync makes durable what names a directory has. Some file systems that people keep backups on cannot be asked for that, as SMB shares on older kernels and those of
-// VirtualBox, and refuse with EINVAL: there it does nothing.
-func Sync(dir string) error {
-	d, err := os.Open(dir)
+// Strict syncs a directory or a file. A store uses it, because it must not run where a sync is impossible.
+func Strict(path string) error {
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	err = d.Sync()
-	if errors.Is(err, syscall.EINVAL) {
-		err = nil
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// Sync is Strict, but accepts file systems that cannot sync a directory. People keep backups on them.
+// Examples are SMB shares on older kernels, and the shared folders of VirtualBox.
+func Sync(dir string) error {
+	if err := Strict(dir); !errors.Is(err, syscall.EINVAL) {
+		return err
 	}
-	return errors.Join(err, d.Close())
+	return nil
 }

@@ -79,7 +79,7 @@ func (s *site) findFile() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(filepath.Dir(path)))); err != nil {
+		if err := errors.Join(f.Close(), syncdir.Strict(filepath.Dir(filepath.Dir(path)))); err != nil {
 			return "", err
 		}
 	}
@@ -117,7 +117,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 	err = fill(func(readOnly bool) (draft, error) {
 		return openLog(ctx, sqlite.Options{Path: path, Logger: d.logger, ReadOnly: readOnly, Lazy: true}) // Close saves
 	})
-	if err = errors.Join(err, syncdir.Sync(filepath.Dir(path)), syncdir.Sync(work)); err != nil {
+	if err = errors.Join(err, syncdir.Strict(filepath.Dir(path)), syncdir.Strict(work)); err != nil {
 		return err
 	}
 	_ = syscall.Rmdir(d.path) // removes only an empty directory
@@ -159,5 +159,5 @@ func rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return syncdir.Sync(filepath.Dir(to))
+	return syncdir.Strict(filepath.Dir(to))
 }

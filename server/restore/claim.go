@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // ErrBusy says that another process restores to the same place.
@@ -52,7 +54,7 @@ func makeAll(dir string) error {
 		return err
 	}
 	made := err == nil
-	if err = syncDir(filepath.Dir(dir)); err != nil && made {
+	if err = syncdir.Strict(filepath.Dir(dir)); err != nil && made {
 		_ = os.Remove(dir)
 	}
 	return err

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -69,7 +70,7 @@ func member(ctx context.Context, f *etcdfile.File, opts *config.Options, o Optio
 		}
 	}
 	for _, dir := range []string{filepath.Dir(path), opts.DataDir} {
-		if err := syncDir(dir); err != nil {
+		if err := syncdir.Strict(dir); err != nil {
 			return Stand{}, err
 		}
 	}

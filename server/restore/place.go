@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -114,7 +115,7 @@ func occupy(opts *config.Options) (*site, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &site{sync: syncDir}
+	s := &site{sync: syncdir.Strict}
 	if s.data, err = occupySpot(t.data); err != nil {
 		return nil, err
 	}
@@ -292,7 +293,7 @@ func writeSynced(path, text string) error {
 		return err
 	}
 	_, err = file.WriteString(text)
-	return errors.Join(err, file.Sync(), file.Close(), syncDir(filepath.Dir(path)))
+	return errors.Join(err, file.Sync(), file.Close(), syncdir.Strict(filepath.Dir(path)))
 }
 
 // move renames a directory for good. An empty one may be at the place.
@@ -301,13 +302,5 @@ func move(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(filepath.Clean(to)))
-}
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return syncdir.Strict(filepath.Dir(filepath.Clean(to)))
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // fsys is what the log does to a file system. Errors are those of package os.
@@ -123,13 +124,7 @@ func (osFS) exists(path string) (bool, error) {
 	return err == nil, err
 }
 
-func (osFS) syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
-}
+func (osFS) syncDir(dir string) error { return syncdir.Strict(dir) }
 
 type osFile struct{ *os.File }
 
