@@ -11,54 +11,53 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// client is the client of a stream. It knows what it asked for, and so what it should be told.
+// client is a simulated client of a stream. It checks each response against its requests.
 type client struct {
 	sim    *simulation
 	stream *Stream
 
-	served  map[int64]*watching // the watchers that it has asked for, less those that it cancelled
-	known   map[int64]*watching // likewise, by what it has been told
-	answers []answer            // still to come, in this order
+	served  map[int64]*watching // watchers requested and not cancelled
+	known   map[int64]*watching // the same, according to the responses so far
+	answers []answer            // expected answers, in order
 	nextID  int64
-	told    int64 // the highest revision it was told of
+	lastRev int64 // the highest revision received
 	mayFail bool  // the log could not be read
 	reading bool
 
 	asked, answered int  // requests for progress
-	waiting         bool // for an answer to one, which has to come
+	progressPending bool // a progress request must still be answered
 }
 
-// answer is what a request is answered with.
+// answer is the expected response to a request.
 type answer struct {
 	refused  error
-	w        *watching // created
-	canceled int64     // otherwise: the one cancelled
-	least    int64     // the revision of the answer, at least
+	w        *watching // the created watcher
+	canceled int64     // otherwise, the id of the cancelled watcher
+	least    int64     // the lowest valid revision
 }
 
 // watching is a watcher, as its client sees it.
 type watching struct {
 	Request
-	served  *watcher
-	from    int64 // the first revision wanted
-	next    int   // in the simulation's changes: the first that was not received
-	upTo    int64 // everything up to this revision has been received
-	past    bool  // it started there
-	refused bool  // below the compact revision
-	compact int64 // the compact revision then
-	gaveUp  bool  // prev_kv was gone
-	ended   bool
+	served       *watcher
+	from         int64 // the first revision wanted
+	next         int   // index in simulation.changes of the first event not received
+	upTo         int64 // everything up to this revision has been received
+	past         bool  // started in the past
+	refused      bool  // started below the compact revision
+	compact      int64 // the compact revision at creation
+	prevScrubbed bool  // prev_kv was gone
+	ended        bool
 
-	notified bool // of its progress, at the last revision
+	notified bool // got a progress notification at the latest revision
 }
 
-// wants tells whether an event is to be received.
 func (w *watching) wants(e *mvccpb.Event) bool {
 	unwanted := e.Type == mvccpb.Event_PUT && w.NoPut || e.Type == mvccpb.Event_DELETE && w.NoDelete
 	return e.Kv.ModRevision >= w.from && !unwanted && w.Range.Contains(string(e.Kv.Key))
 }
 
-// missing gives the first event up to rev that the watcher has not received, or nil.
+// missing returns the first event up to rev that the watcher has not received, or nil.
 func (w *watching) missing(s *simulation, rev int64) *mvccpb.Event {
 	for ; w.next < len(s.changes) && s.changes[w.next].Kv.ModRevision <= rev; w.next++ {
 		if w.wants(s.changes[w.next]) {
@@ -85,15 +84,14 @@ func (c *client) step() {
 	}
 }
 
-// requestProgress asks for progress. As in etcd, there will be an answer if there are watchers and none of them starts in
-// the future; it comes when all have everything.
+// requestProgress expects an answer, once all watchers are synced, if there are watchers and none starts in the future.
 func (c *client) requestProgress() {
 	c.stream.RequestProgress()
 	c.asked++
-	c.waiting = c.waiting || c.watching() && !c.ahead()
+	c.progressPending = c.progressPending || c.watching() && !c.ahead()
 }
 
-// ahead tells whether a watcher starts in the future.
+// ahead reports whether a watcher starts in the future.
 func (c *client) ahead() bool {
 	for _, w := range c.served {
 		if w.Start > c.sim.hub.rev.Load() {
@@ -103,7 +101,7 @@ func (c *client) ahead() bool {
 	return false
 }
 
-// watching tells whether any watcher of the stream has not ended, nobody having been told so yet.
+// watching reports whether the stream has a live watcher on the server's side.
 func (c *client) watching() bool {
 	for _, w := range c.stream.watchers {
 		if !w.ended {
@@ -128,7 +126,7 @@ func (c *client) watch() {
 	rng := mvcc.NewRange(s.key(), nil)
 	switch s.IntN(4) {
 	case 0:
-		rng = mvcc.NewRange(s.key(), s.key()) // also empty ones
+		rng = mvcc.NewRange(s.key(), s.key()) // may be empty
 	case 1:
 		rng = mvcc.NewRange([]byte{0}, []byte{0})
 	}
@@ -172,13 +170,13 @@ func (c *client) watch() {
 	}
 }
 
-// cancel cancels a watcher, or one that is not there.
+// cancel cancels a random id, which may not exist.
 func (c *client) cancel() {
 	id := c.sim.Int64N(8)
 	err := c.stream.Cancel(id)
 	if c.served[id] == nil {
 		if !errors.Is(err, ErrNotExist) {
-			c.fail("watcher %d, which is not there, was cancelled: %v", id, err)
+			c.fail("Cancel of unknown watcher %d: got %v, want ErrNotExist", id, err)
 		}
 		return
 	}
@@ -194,7 +192,7 @@ func (c *client) fail(format string, args ...any) {
 	c.sim.t.Fatalf("with %d steps to go: "+format, append([]any{c.sim.steps}, args...)...)
 }
 
-// read takes what there is to be told, as Stream.Next does; it gives false if that is nothing.
+// read is Stream.Next without the wait, and checks the responses. It reports whether the stream was ready.
 func (c *client) read() bool {
 	if c.reading {
 		return false
@@ -206,31 +204,31 @@ func (c *client) read() bool {
 	}
 	c.reading = true
 	defer func() { c.reading = false }()
-	responses, err := c.stream.take()
+	responses, err := c.stream.poll()
 	if err != nil {
 		if !c.mayFail || !errors.Is(err, errUnreadable) {
 			c.fail("%v", err)
 		}
 		c.close()
 	}
-	// A watcher that came after the request may delay the answer until something else is told.
+	// A watcher created after the progress request may delay the answer until the next response.
 	if progresses(responses) || !c.watching() || c.ahead() {
-		c.waiting = false
+		c.progressPending = false
 	}
 	for len(responses) > 0 {
 		r := &responses[0]
 		if responses = responses[1:]; !c.receive(r) {
-			c.sim.happening["prev_kv gone"]++
+			c.sim.coverage["prev_kv gone"]++
 			c.sim.step()
 			takenBack := progresses(responses)
 			responses = c.stream.Compacted(r, responses)
-			c.waiting = c.waiting || takenBack && c.watching()
+			c.progressPending = c.progressPending || takenBack && c.watching()
 		}
 	}
 	return true
 }
 
-// receive takes a response; it gives false if the events cannot be had with their prev_kv.
+// receive checks a response. It returns false if a prev_kv was scrubbed.
 func (c *client) receive(r *Response) bool {
 	s := c.sim
 	s.step()
@@ -250,10 +248,10 @@ func (c *client) receive(r *Response) bool {
 	return true
 }
 
-// receiveAnswer takes an answer: they come in the order of the requests.
+// receiveAnswer checks that answers come in the order of the requests.
 func (c *client) receiveAnswer(r *Response) {
 	if len(c.answers) == 0 {
-		c.fail("%+v answers nothing", r)
+		c.fail("unexpected answer %+v", r)
 	}
 	a := c.answers[0]
 	c.answers = c.answers[1:]
@@ -261,7 +259,7 @@ func (c *client) receiveAnswer(r *Response) {
 	switch {
 	case a.refused != nil:
 		want.ID, want.Created, want.Reason = NoID, true, a.refused.Error()
-		c.sim.happening["refused"]++
+		c.sim.coverage["refused"]++
 	case a.w != nil:
 		want.ID, want.Created, want.Canceled = a.w.ID, true, false
 		if a.w.from == 0 {
@@ -269,13 +267,13 @@ func (c *client) receiveAnswer(r *Response) {
 		}
 		a.w.upTo = a.w.from - 1
 		c.known[a.w.ID] = a.w
-		c.told = max(c.told, r.Revision)
+		c.lastRev = max(c.lastRev, r.Revision)
 	default:
 		delete(c.known, a.canceled)
-		c.sim.happening["cancelled"]++
+		c.sim.coverage["cancelled"]++
 	}
 	if r.Revision < a.least || !sameAnswer(r, &want) {
-		c.fail("%+v instead of %+v, at revision %d or later", r, want, a.least)
+		c.fail("got %+v, want %+v at revision %d or later", r, want, a.least)
 	}
 }
 
@@ -283,64 +281,63 @@ func sameAnswer(a, b *Response) bool {
 	return a.ID == b.ID && a.Created == b.Created && a.Canceled == b.Canceled && a.Reason == b.Reason && len(a.Events)+len(b.Events) == 0
 }
 
-// receiveCompacted takes the end of a watcher whose events are gone: one that had not been given
-// everything, so that a client could not resume it where it is either.
+// receiveCompacted checks that a compaction cancelled only a watcher that was too far behind to resume.
 func (c *client) receiveCompacted(r *Response) {
 	w := c.known[r.ID]
 	switch {
 	case w == nil || w.ended:
-		c.fail("%+v is of no watcher", r)
+		c.fail("got %+v for an unknown or ended watcher", r)
 	case r.Revision != 0 || r.Compact > c.sim.ix.Compact || w.upTo+1 >= r.Compact:
 		c.fail("%+v, at compact revision %d; the watcher has everything up to %d", r, c.sim.ix.Compact, w.upTo)
-	case !w.gaveUp && (w.served.current || c.sim.roomy && !w.past && c.sim.happening["reloaded"] == 0):
-		c.fail("%+v ends a watcher that lacks nothing", r)
+	case !w.prevScrubbed && (w.served.synced || c.sim.roomy && !w.past && c.sim.coverage["reloaded"] == 0):
+		c.fail("%+v cancels a synced watcher", r)
 	}
 	w.ended = true
-	c.sim.happening["compacted"]++
+	c.sim.coverage["compacted"]++
 }
 
-// receiveEvents takes events: those wanted that come next, and all of their last revision.
+// receiveEvents checks that r has the watcher's next events, and that its last revision is complete.
 func (c *client) receiveEvents(r *Response) bool {
 	s, w := c.sim, c.known[r.ID]
 	if w == nil || w.ended || w.refused || r.PrevKV != w.PrevKV || r.Fragment != w.Fragment {
-		c.fail("%+v comes to %+v", r, w)
+		c.fail("unexpected response %+v for watcher %+v", r, w)
 	}
 	events, ok := c.decode(r, w)
 	if !ok {
-		w.gaveUp = true
+		w.prevScrubbed = true
 		return false
 	}
 	for _, got := range events {
 		want := w.missing(s, got.Kv.ModRevision)
 		if want == nil {
-			c.fail("the event %v is not wanted by %+v, or came before", got, w)
+			c.fail("unwanted or repeated event %v for watcher %+v", got, w)
 		}
 		w.next++
 		want = proto.CloneOf(want)
 		switch {
 		case !w.PrevKV || want.Kv.ModRevision <= w.compact:
-			want.PrevKv = nil // not wanted, or not there any more for any client
+			want.PrevKv = nil // not requested, or compacted before the watch began
 		case want.PrevKv != nil && got.PrevKv == nil && want.Kv.ModRevision <= s.ix.Compact:
 			want.PrevKv = nil // compacted since
-			s.happening["no prev_kv"]++
+			s.coverage["no prev_kv"]++
 		}
 		if !proto.Equal(got, want) {
-			c.fail("the event %v instead of %v to %+v, compact revision %d", got, want, w, s.ix.Compact)
+			c.fail("got event %v, want %v; watcher %+v, compact revision %d", got, want, w, s.ix.Compact)
 		}
 		if want.PrevKv != nil {
-			s.happening["prev_kv"]++
+			s.coverage["prev_kv"]++
 		}
-		s.happening["events"]++
+		s.coverage["events"]++
 	}
 	last := events[len(events)-1].Kv.ModRevision
 	if lacks := w.missing(s, last); lacks != nil || r.Revision < last {
-		c.fail("the header says %d, and the last event is of revision %d, of which %v is missing", r.Revision, last, lacks)
+		c.fail("header revision %d, last event at revision %d, missing event %v", r.Revision, last, lacks)
 	}
-	w.upTo, c.told = max(w.upTo, last), max(c.told, r.Revision)
+	w.upTo, c.lastRev = max(w.upTo, last), max(c.lastRev, r.Revision)
 	return true
 }
 
-// decode encodes the events of a response and reads them as the client does. It gives false if a prev_kv cannot be had.
+// decode encodes the events of a response and decodes them as a client does. ok is false if a prev_kv was scrubbed.
 func (c *client) decode(r *Response, w *watching) (events []*mvccpb.Event, ok bool) {
 	s := c.sim
 	for _, e := range r.Events {
@@ -358,20 +355,20 @@ func (c *client) decode(r *Response, w *watching) (events []*mvccpb.Event, ok bo
 			err = proto.Unmarshal(b, &m)
 		}
 		if err != nil || len(m.Events) != 1 {
-			c.fail("%d events are encoded: %v", len(m.Events), err)
+			c.fail("decoded %d events, want 1; error %v", len(m.Events), err)
 		}
 		events = append(events, m.Events[0])
 	}
 	return events, true
 }
 
-// receiveProgress takes a promise: everything up to a revision has come.
+// receiveProgress checks that all events up to the revision of r have arrived.
 func (c *client) receiveProgress(r *Response) {
 	s := c.sim
-	if r.Revision < c.told || r.Revision > s.hub.rev.Load() {
-		c.fail("%+v, after revision %d was told, with %d published", r, c.told, s.hub.rev.Load())
+	if r.Revision < c.lastRev || r.Revision > s.hub.rev.Load() {
+		c.fail("got %+v, want a revision from %d to %d", r, c.lastRev, s.hub.rev.Load())
 	}
-	c.told = r.Revision
+	c.lastRev = r.Revision
 	if r.ID == NoID {
 		if c.answered++; c.answered > c.asked {
 			c.fail("%+v was not asked for", r)
@@ -379,16 +376,16 @@ func (c *client) receiveProgress(r *Response) {
 		for _, w := range c.known {
 			c.checkProgress(w, r)
 		}
-		s.happening["progress"]++
+		s.coverage["progress"]++
 		return
 	}
 	w := c.known[r.ID]
 	if w == nil || w.ended || !w.Progress {
-		c.fail("%+v, which nobody wants", r)
+		c.fail("unrequested progress notification %+v", r)
 	}
 	c.checkProgress(w, r)
 	w.notified = r.Revision == s.ix.Rev
-	s.happening["progress of a watcher"]++
+	s.coverage["progress of a watcher"]++
 }
 
 func (c *client) checkProgress(w *watching, r *Response) {
@@ -401,7 +398,7 @@ func (c *client) checkProgress(w *watching, r *Response) {
 	w.upTo = max(w.upTo, r.Revision)
 }
 
-// finish asks for progress and reads everything, which has to be all there is.
+// finish requests progress, reads all responses and checks that none is missing.
 func (c *client) finish() {
 	s := c.sim
 	live, ahead := 0, c.ahead()
@@ -410,29 +407,29 @@ func (c *client) finish() {
 			live++
 		}
 	}
-	if c.waiting && live > 0 && !ahead {
-		c.fail("asked for progress %d times, and no answer to the last time", c.asked)
+	if c.progressPending && live > 0 && !ahead {
+		c.fail("the last of %d progress requests got no answer", c.asked)
 	}
 	before := c.answered
 	c.requestProgress()
 	s.settle()
-	if want := live > 0 && !ahead; want != (c.answered > before) || want && c.told != s.ix.Rev {
+	if want := live > 0 && !ahead; want != (c.answered > before) || want && c.lastRev != s.ix.Rev {
 		c.fail("%d watchers, one in the future: %v; asked for progress, %d answers at revision %d of %d",
-			live, ahead, c.answered-before, c.told, s.ix.Rev)
+			live, ahead, c.answered-before, c.lastRev, s.ix.Rev)
 	}
 	if len(c.answers) > 0 || len(c.known) != len(c.served) {
-		c.fail("%d answers have not come; %d watchers instead of %d", len(c.answers), len(c.known), len(c.served))
+		c.fail("%d answers are missing; got %d watchers, want %d", len(c.answers), len(c.known), len(c.served))
 	}
-	// A watcher that was told something since the last time is passed over.
+	// The first Notify skips watchers that recently got events.
 	for range 2 {
 		c.stream.Notify()
 		s.settle()
 	}
 	for _, w := range c.known {
 		if w.Progress && !w.ended && w.Start <= s.ix.Rev && !w.notified {
-			c.fail("%+v was not told its progress", w)
+			c.fail("%+v got no progress notification", w)
 		}
-		if lacks := w.missing(s, s.ix.Rev); !w.ended && (lacks != nil || w.refused || w.gaveUp) {
+		if lacks := w.missing(s, s.ix.Rev); !w.ended && (lacks != nil || w.refused || w.prevScrubbed) {
 			c.fail("%+v has not ended, and not received %v", w, lacks)
 		}
 	}

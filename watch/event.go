@@ -7,20 +7,19 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Event is a change on its way to watchers. However many get it, it is encoded once.
+// Event is a change on its way to watchers. It is encoded once for all of them.
 type Event struct {
 	*mvcc.Event
 	plain, prev atomic.Pointer[[]byte]
 }
 
-// withoutPrev gives the event without the version that it replaced.
 func (e *Event) withoutPrev() *Event {
 	c := *e.Event
 	c.Prev = mvcc.Version{}
 	return &Event{Event: &c}
 }
 
-// cost is what an event takes in memory, roughly.
+// cost estimates the event's size in memory.
 func (e *Event) cost() int { return len(e.Key) + len(e.Value) + 256 }
 
 // Fields of mvccpb.Event and of etcdserverpb.WatchResponse, wire types included.
@@ -31,9 +30,8 @@ const (
 	tagEvents = 11<<3 | 2
 )
 
-// Encode gives the event as it stands in a WatchResponse: a field of its own,
-// ready to be put together with others. prevValue fetches the value of the version
-// replaced; nil leaves prev_kv out. The bytes are shared and not to be changed.
+// Encode returns the event as one encoded field of a WatchResponse, ready to be concatenated with others. prevValue fetches the
+// previous value; if it is nil, prev_kv is omitted. The result is shared and must not be modified.
 func (e *Event) Encode(prevValue func() (value []byte, ok bool, err error)) ([]byte, error) {
 	if prevValue == nil || e.Prev.Main == 0 {
 		return encodeOnce(&e.plain, func() []byte { return e.encode(false, nil) }), nil
@@ -57,8 +55,8 @@ func encodeOnce(p *atomic.Pointer[[]byte], encode func() []byte) []byte {
 	return b
 }
 
-// forget gives the memory of the encodings back; they are made again when needed.
-func (e *Event) forget() {
+// dropEncodings frees the cached encodings. Encode rebuilds them when needed.
+func (e *Event) dropEncodings() {
 	e.plain.Store(nil)
 	e.prev.Store(nil)
 }
@@ -67,7 +65,7 @@ func (e *Event) encode(withPrev bool, prevValue []byte) []byte {
 	v := e.Version
 	size := 0
 	if v.Tombstone() {
-		v = mvcc.Version{Main: v.Main} // all that etcd tells of a deleted key
+		v = mvcc.Version{Main: v.Main} // etcd reports only the revision of a deleted key
 		size += 2
 	}
 	kv := mvcc.KeyValueSize(e.Key, &v, len(e.Value))

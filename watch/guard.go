@@ -4,8 +4,8 @@ import "github.com/keelson-io/keelson/sqllog/mvcc"
 
 // Guard decides whether a client may watch.
 type Guard interface {
-	// Permit returns an error if the client may not watch at the moment of an index. Its text is the reason that the client is told. It is
-	// called when the watcher is made, and after each change of users and roles.
+	// Permit returns an error if the index does not allow the client to watch. The client gets the error's text as the reason. Permit
+	// is called when the watcher is created, and after each change of users or roles.
 	Permit(*mvcc.Index) error
 }
 
@@ -22,8 +22,8 @@ type denied struct {
 	why error
 }
 
-// Restrict ends the watchers whose clients may not watch their ranges any more: with the next Publish or Reloaded, after the events up to
-// revision at. A watcher that is behind does not get those that it lacks.
+// Restrict ends the watchers whose clients have lost their permission. The next Publish or Reloaded ends them, after the events up
+// to revision at. A lagging watcher ends without catching up.
 func (h *Hub) Restrict(ix *mvcc.Index, at int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -53,7 +53,7 @@ func (h *Hub) endDenied() {
 	h.denied = h.denied[:0]
 }
 
-// forbid ends a watcher after the events that are due. Like a watcher that was compacted, it keeps its id.
+// forbid ends a watcher after its pending events. The watcher keeps its id, as a compacted watcher does.
 func (s *Stream) forbid(w *watcher, why error, rev int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

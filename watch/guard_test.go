@@ -25,7 +25,7 @@ func (hasRole) Permit(ix *mvcc.Index) error {
 	return nil
 }
 
-// TestGuard: a watcher ends behind the last event that its client may see. One that its client has cancelled is not ended again.
+// A watcher ends after the last event that its client may see. A cancelled watcher is not ended twice.
 func TestGuard(t *testing.T) {
 	h := NewHub(Options{})
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Publish: h.Publish, Auth: h.Restrict})
@@ -80,7 +80,7 @@ func TestGuard(t *testing.T) {
 	}
 	slices.Sort(events)
 	if !slices.Equal(events, []int64{0, 2}) || !slices.Equal(ends, []int64{NoID, 0}) {
-		t.Errorf("events for %v and ends of %v in %+v", events, ends, got)
+		t.Errorf("got events for %v and cancellations of %v, want [0 2] and [-1 0]; responses: %+v", events, ends, got)
 	}
 	for _, r := range got {
 		if r.ID == 0 && len(r.Events) > 1 {

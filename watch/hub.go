@@ -2,7 +2,6 @@ package watch
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -11,33 +10,55 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is what the hub needs of the store.
+// The hub's pipeline
+//
+// The hub must deliver every event in order, and a slow client must never delay a commit. Each client has a Stream
+// with any number of watchers. A watcher is either synced (it has all events up to Hub.rev) or lagging.
+//
+// An event reaches a synced watcher in three steps:
+//
+//  1. Match. The commit loop calls Hub.Publish, which finds each event's watchers in an interval tree. It does no I/O.
+//  2. Queue. Publish queues the events on the watchers' streams, where they are pending. It also adds them to a ring of
+//     recent events. Only then does it advance Hub.rev (W3).
+//  3. Send. The client's goroutine drains its stream with Stream.Next. Stream.Encode then fetches the previous values
+//     and encodes the events, without a lock. All watchers share an event's encoding.
+//
+// A watcher lags if it starts in the past, if its stream is full in step 2, or if the store reloads its index. It is
+// then absent from the tree, and only remembers the next revision that it needs. Draining a full stream wakes Hub.Run,
+// which catches up the watchers whose streams have room:
+//
+//  1. If the next revision is compacted, pick cancels the watcher.
+//  2. If that revision is older than the ring, catchUp reads the log, once for all such watchers and without Hub.mu.
+//  3. Once the ring has all missing events, sync queues them and puts the watcher into the tree. It holds Hub.mu for
+//     both, so the watcher cannot miss a commit.
+//
+// A progress response promises that all events up to its revision were sent. So Stream.Next builds it after draining
+// the stream, under Hub.mu, and only for synced watchers.
+
+// Store is the part of the store that the hub uses.
 type Store interface {
-	// Index gives the current index.
+	// Index returns the current index.
 	Index() *mvcc.Index
-	// History gives the events of revision from and later up to the index's
-	// current one to fn, in order, in slices that end with a whole revision.
+	// History passes the events of the revisions [from, ix.Rev] to fn, in order. Each slice holds whole revisions.
 	History(ctx context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) error
-	// Values fetches values by position; drivers.ErrScrubbed if one is gone.
+	// Values fetches values by position. It returns drivers.ErrScrubbed if a value is gone.
 	Values(ctx context.Context, positions []int64) ([][]byte, error)
 }
 
 // Options configures a Hub.
 type Options struct {
-	// Logger gets what operators should know. Default: slog.Default.
+	// Logger receives messages for operators. Default: slog.Default.
 	Logger *slog.Logger
-	// RecentBytes bounds the memory for recent events, from which watchers that
-	// are a little behind catch up without the log. Default 4 MiB.
+	// RecentBytes limits the ring of recent events, from which watchers catch up without reading the log. Default 4 MiB.
 	RecentBytes int
-	// StreamBytes bounds the events due on one stream; beyond it, its watchers lag. Default 8 MiB.
+	// StreamBytes limits the pending events of one stream. Beyond the limit, its watchers lag. Default 8 MiB.
 	StreamBytes int
 }
 
-// EnsureDefaults fills in what was left out.
+// EnsureDefaults sets unset options to their defaults.
 func (o *Options) EnsureDefaults() {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
@@ -57,36 +78,35 @@ type Hub struct {
 
 	// rev is the revision up to which events have been published (W2, W3).
 	rev atomic.Int64
-	// woken tells Run that a lagging watcher may be caught up.
+	// woken signals Run that a lagging watcher may be able to catch up.
 	woken chan struct{}
 
-	mu      sync.Mutex
-	synced  intervals
-	lagging map[*watcher]struct{}
-	recent  recent
-	touched []*watcher // scratch of Publish
-	waiting []*Stream  // to be told their progress after the next commit
-	denied  []denied   // to be ended after the next commit
-	streams map[*Stream]struct{}
-	broken  error // set for good by Break
-	stats   Stats
-	// looked counts events offered to lagging watchers since mu was taken, and pauses how often that was too much at once.
-	looked, pauses int
+	mu             sync.Mutex
+	synced         intervals
+	lagging        map[*watcher]struct{}
+	recent         recent
+	touched        []*watcher // scratch space for Publish
+	awaitingCommit []*Stream  // streams whose progress responses wait for the next commit
+	denied         []denied   // watchers that the next commit ends
+	streams        map[*Stream]struct{}
+	broken         error // set by Break, never cleared
+	stats          Stats
+	// scanned counts the events checked for lagging watchers since the last pause. pauses counts the pauses.
+	scanned, pauses int
 }
 
-// lookedAtOnce is how many events are offered to lagging watchers before a commit gets its turn.
-const lookedAtOnce = 50_000
+// scanBudget is how many events are checked for lagging watchers before Hub.mu is released.
+const scanBudget = 50_000
 
-// pause lets others have mu, if n more events offered to a lagging watcher make it long enough. Commits need it to publish. It is called
-// between two watchers.
+// pause counts n scanned events. At scanBudget it briefly releases mu, so that a commit can publish. Call it between watchers.
 func (h *Hub) pause(n int) {
-	if h.looked += n; h.looked < lookedAtOnce {
+	if h.scanned += n; h.scanned < scanBudget {
 		return
 	}
 	h.pauses++
 	h.mu.Unlock()
 	h.mu.Lock()
-	h.looked = 0
+	h.scanned = 0
 }
 
 // Stats are figures for metrics.
@@ -94,16 +114,16 @@ type Stats struct {
 	Streams  int
 	Watchers int
 	Lagging  int
-	Events   int64 // put on streams since the start
+	Events   int64 // total queued on streams
 }
 
-// NewHub makes a hub. It takes commits at once; watchers need Run.
+// NewHub returns a hub. Publish works without Run, but lagging watchers need Run to catch up.
 func NewHub(opts Options) *Hub {
 	opts.EnsureDefaults()
 	return &Hub{opts: opts, woken: make(chan struct{}, 1), lagging: make(map[*watcher]struct{}), streams: make(map[*Stream]struct{})}
 }
 
-// Attach gives the hub its store, before any commit and any stream.
+// Attach sets the hub's store. It must be called before the first commit and the first stream.
 func (h *Hub) Attach(store Store) {
 	h.store = store
 	rev := store.Index().Rev
@@ -111,7 +131,7 @@ func (h *Hub) Attach(store Store) {
 	h.recent.from = rev + 1
 }
 
-// Stats gives current figures.
+// Stats returns the current figures.
 func (h *Hub) Stats() Stats {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -120,7 +140,7 @@ func (h *Hub) Stats() Stats {
 	return s
 }
 
-// Pending returns how many events are due on streams and not taken by their senders yet.
+// Pending returns the number of events that are queued on all streams.
 func (h *Hub) Pending() (events int) {
 	h.mu.Lock()
 	streams := slices.Collect(maps.Keys(h.streams))
@@ -131,14 +151,14 @@ func (h *Hub) Pending() (events int) {
 	return events
 }
 
-// recent holds the last events: all of revision from and later.
+// recent is the ring of the latest events. It has every event whose revision is at least from.
 type recent struct {
 	events []*Event
 	from   int64
 	bytes  int
 }
 
-// add takes in the events of whole revisions and lets go of the oldest.
+// add appends the events of whole revisions, and evicts the oldest revisions to stay within limit.
 func (r *recent) add(events []*Event, limit int) {
 	for _, e := range events {
 		r.bytes += e.cost()
@@ -149,7 +169,7 @@ func (r *recent) add(events []*Event, limit int) {
 		main := r.events[n].Main
 		for n < len(r.events) && r.events[n].Main == main {
 			r.bytes -= r.events[n].cost()
-			r.events[n].forget()
+			r.events[n].dropEncodings()
 			r.events[n] = nil
 			n++
 		}
@@ -158,13 +178,12 @@ func (r *recent) add(events []*Event, limit int) {
 	r.events = r.events[n:]
 }
 
-// since gives the events of revision rev and later.
+// since returns the events of revision rev and later.
 func (r *recent) since(rev int64) []*Event {
 	return r.events[sort.Search(len(r.events), func(i int) bool { return r.events[i].Main >= rev }):]
 }
 
-// Publish takes the events of one commit, whole revisions in order, which end at revision rev. It does
-// not wait for anybody.
+// Publish queues the events of one commit: whole revisions, in order, up to ix.Rev. It never waits for a client.
 func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 	slab := make([]Event, len(changes))
 	events := make([]*Event, len(changes))
@@ -187,7 +206,7 @@ func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 	}
 	for i, w := range h.touched {
 		h.stats.Events += int64(len(w.batch))
-		if !w.stream.due(w, w.batch, 0) {
+		if !w.stream.enqueue(w, w.batch, 0) {
 			h.lag(w, w.batch[0].Main)
 		}
 		w.batch = nil
@@ -197,14 +216,14 @@ func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 	h.recent.add(events, h.opts.RecentBytes)
 	h.rev.Store(ix.Rev)
 	h.endDenied()
-	for _, s := range h.waiting {
+	for _, s := range h.awaitingCommit {
 		s.signal()
 	}
-	h.waiting = h.waiting[:0]
+	h.awaitingCommit = h.awaitingCommit[:0]
 }
 
-// Reloaded takes in that the index was loaded anew: what happened since the last commit published was not told. All
-// watchers are behind, and get it from the log, or are cancelled if it was compacted.
+// Reloaded is called when the store has reloaded its index, and so may have skipped commits without publishing them. All watchers
+// then lag. They catch up from the log, or are cancelled if their events were compacted.
 func (h *Hub) Reloaded(ix *mvcc.Index) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -213,7 +232,7 @@ func (h *Hub) Reloaded(ix *mvcc.Index) {
 		for _, w := range s.all() {
 			if _, ok := h.lagging[w]; !ok && !w.hasEnded() {
 				h.lag(w, max(w.next, rev+1))
-				s.behind(w)
+				s.markLagging(w)
 			}
 		}
 	}
@@ -223,7 +242,7 @@ func (h *Hub) Reloaded(ix *mvcc.Index) {
 	h.wake()
 }
 
-// Break ends all streams, and every one to come, with an error: what they were told does not hold.
+// Break fails all current and future streams with err. It is called when the events already sent are no longer valid.
 func (h *Hub) Break(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -233,7 +252,7 @@ func (h *Hub) Break(err error) {
 	}
 }
 
-// lag takes a watcher out of the synced ones: it has everything below next. Called with mu held.
+// lag marks a watcher as lagging. The watcher has all events below revision next. mu must be held.
 func (h *Hub) lag(w *watcher, next int64) {
 	h.synced.remove(w)
 	w.next = next
@@ -269,8 +288,7 @@ func (h *Hub) Run(ctx context.Context) error {
 	}
 }
 
-// pick takes the lagging watchers whose streams have room, and brings those up
-// to date that need only recent events.
+// pick returns the lagging watchers that need the log and whose streams have room. It syncs watchers that need only the ring.
 func (h *Hub) pick() (group []*watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -280,7 +298,7 @@ func (h *Hub) pick() (group []*watcher) {
 		case w.next < compact:
 			delete(h.lagging, w)
 			w.stream.compacted(w, compact)
-		case !w.stream.room():
+		case !w.stream.hasRoom():
 		case w.next < h.recent.from:
 			group = append(group, w)
 		default:
@@ -292,31 +310,30 @@ func (h *Hub) pick() (group []*watcher) {
 	return group
 }
 
-// sync gives a lagging watcher the recent events it has not had, which are all it lacks, and makes it a
-// synced one. Called with mu held.
+// sync catches a watcher up from the ring, which must have all its missing events, and marks it as synced. mu must be held.
 func (h *Hub) sync(w *watcher, compact int64) {
 	var events []*Event
 	for _, e := range h.recent.since(w.next) {
-		if !w.r.Contains(e.Key) || !w.wants(e) {
+		if !w.Range.Contains(e.Key) || !w.wants(e) {
 			continue
 		}
 		if e.Main <= compact {
-			e = e.withoutPrev() // what it replaced is compacted
+			e = e.withoutPrev() // the previous version is compacted
 		}
 		events = append(events, e)
 	}
 	h.stats.Events += int64(len(events))
-	if len(events) > 0 && !w.stream.due(w, events, h.rev.Load()) {
-		return // no room after all: it stays behind until there is
+	if len(events) > 0 && !w.stream.enqueue(w, events, h.rev.Load()) {
+		return // the stream is full: the watcher lags until there is room
 	}
 	w.next = max(w.next, h.rev.Load()+1)
 	delete(h.lagging, w)
 	h.synced.add(w)
-	w.stream.synced(w)
+	w.stream.markSynced(w)
 }
 
-// catchUp reads the log once for a group of watchers, from the earliest revision that any of
-// them needs. Afterwards each is close enough to be synced, has no room, or was cancelled.
+// catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. Afterwards each watcher is
+// close enough to be synced, has a full stream, or is cancelled.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	ix := h.store.Index()
 	group = h.dropCompacted(group, ix.Compact)
@@ -332,7 +349,7 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 		for i, c := range changes {
 			events[i] = &Event{Event: c}
 		}
-		// What was read may have been incomplete if it has been compacted since.
+		// These events may be incomplete if a compaction ran during the read.
 		group = h.dropCompacted(group, h.store.Index().Compact)
 		group = h.deliver(group, events)
 		return len(group) > 0
@@ -340,7 +357,7 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	if err != nil {
 		return err
 	}
-	// Where nothing was found, there may have been something that was freed meanwhile.
+	// Check again: the read may have missed events that were scrubbed meanwhile.
 	group = h.dropCompacted(group, h.store.Index().Compact)
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -350,7 +367,7 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	return nil
 }
 
-// deliver gives each of the group what it wants of the events, and gives back those with room for more.
+// deliver queues the matching events for each watcher of the group. It returns the watchers that have room for more.
 func (h *Hub) deliver(group []*watcher, events []*Event) (rest []*watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -362,16 +379,16 @@ func (h *Hub) deliver(group []*watcher, events []*Event) (rest []*watcher) {
 		}
 		var wanted []*Event
 		for _, e := range events {
-			if w.r.Contains(e.Key) && w.wants(e) {
+			if w.Range.Contains(e.Key) && w.wants(e) {
 				wanted = append(wanted, e)
 			}
 		}
 		h.stats.Events += int64(len(wanted))
-		if len(wanted) > 0 && !w.stream.due(w, wanted, h.rev.Load()) {
+		if len(wanted) > 0 && !w.stream.enqueue(w, wanted, h.rev.Load()) {
 			continue
 		}
 		w.next = max(w.next, last+1)
-		if w.stream.room() {
+		if w.stream.hasRoom() {
 			rest = append(rest, w)
 		}
 	}
@@ -395,7 +412,7 @@ func (h *Hub) dropCompacted(group []*watcher, compact int64) (rest []*watcher) {
 	return rest
 }
 
-// breakStreams ends the streams of watchers for which the log could not be read: their clients resume.
+// breakStreams fails the streams of a group after the log could not be read. Their clients then resume the watches.
 func (h *Hub) breakStreams(group []*watcher, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -405,11 +422,10 @@ func (h *Hub) breakStreams(group []*watcher, err error) {
 	}
 }
 
-// prevAtOnce is how many events' previous values are fetched together, before they are encoded one by one.
-const prevAtOnce = 256
+// prefetchBatch is how many previous values are fetched in one read.
+const prefetchBatch = 256
 
-// prefetch brings the previous values that encoding these events needs into the store's cache, in one go. What
-// is wrong with one of them is told when it is needed.
+// prefetch loads the events' previous values into the store's cache in one read. It leaves errors for PrevValue to report.
 func (h *Hub) prefetch(ctx context.Context, events []*Event) {
 	var positions []int64
 	for _, e := range events {
@@ -420,21 +436,4 @@ func (h *Hub) prefetch(ctx context.Context, events []*Event) {
 	if len(positions) > 1 {
 		_, _ = h.store.Values(ctx, positions)
 	}
-}
-
-// prevValue fetches the value of the version that an event replaced. It is not
-// there any more if it was compacted away, which leaves prev_kv out if it was so when the watcher could
-// still be given the event, and otherwise ends the watcher.
-func (h *Hub) prevValue(ctx context.Context, e *Event) (value []byte, ok bool, err error) {
-	if e.Prev.Size == 0 {
-		return nil, true, nil
-	}
-	got, err := h.store.Values(ctx, []int64{e.Prev.Position})
-	switch {
-	case errors.Is(err, drivers.ErrScrubbed) && h.store.Index().Compact <= e.Main:
-		return nil, false, nil
-	case err != nil:
-		return nil, false, err
-	}
-	return got[0], true, nil
 }

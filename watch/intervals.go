@@ -2,9 +2,9 @@ package watch
 
 import "github.com/keelson-io/keelson/sqllog/mvcc"
 
-// intervals finds watchers by a key in their range. It is a treap ordered by range,
-// in which every node knows the highest end below it; watchers of the same
-// range, of which Kubernetes has many, share a node. Finding m watchers among n ranges costs O(log n + m).
+// intervals finds the watchers whose range contains a key. It is a treap ordered by range. Each node stores the highest end in its
+// subtree. Watchers of the same range share a node; Kubernetes has many of those. Finding m watchers among n ranges costs O(log n +
+// m).
 type intervals struct {
 	root *interval
 	seed uint64
@@ -15,12 +15,12 @@ type interval struct {
 	watchers    map[*watcher]struct{}
 	priority    uint64
 	left, right *interval
-	maxEnd      string // "" is beyond every key
+	maxEnd      string // the empty string means no upper bound
 }
 
 func less(a, b mvcc.Range) bool { return a.Start < b.Start || a.Start == b.Start && a.End < b.End }
 
-// random gives the priorities that keep the tree balanced (xorshift64*).
+// random returns the next node priority (xorshift64*). Random priorities keep the tree balanced.
 func (t *intervals) random() uint64 {
 	if t.seed == 0 {
 		t.seed = 0x9e3779b97f4a7c15
@@ -35,14 +35,14 @@ func (t *intervals) add(w *watcher) { t.root = t.insert(t.root, w) }
 
 func (t *intervals) insert(n *interval, w *watcher) *interval {
 	if n == nil {
-		n = &interval{r: w.r, watchers: map[*watcher]struct{}{w: {}}, priority: t.random()}
+		n = &interval{r: w.Range, watchers: map[*watcher]struct{}{w: {}}, priority: t.random()}
 		n.update()
 		return n
 	}
 	switch {
-	case n.r == w.r:
+	case n.r == w.Range:
 		n.watchers[w] = struct{}{}
-	case less(w.r, n.r):
+	case less(w.Range, n.r):
 		if n.left = t.insert(n.left, w); n.left.priority > n.priority {
 			return n.rotateRight()
 		}
@@ -61,11 +61,11 @@ func (n *interval) remove(w *watcher) *interval {
 	switch {
 	case n == nil:
 		return nil
-	case n.r == w.r:
+	case n.r == w.Range:
 		if delete(n.watchers, w); len(n.watchers) == 0 {
 			return merge(n.left, n.right)
 		}
-	case less(w.r, n.r):
+	case less(w.Range, n.r):
 		n.left = n.left.remove(w)
 	default:
 		n.right = n.right.remove(w)
@@ -74,7 +74,7 @@ func (n *interval) remove(w *watcher) *interval {
 	return n
 }
 
-// merge joins two treaps of which the first comes before the second.
+// merge joins two treaps. All ranges of a must sort before those of b.
 func merge(a, b *interval) *interval {
 	switch {
 	case a == nil:

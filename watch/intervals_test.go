@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestIntervals holds the tree against asking every watcher.
+// TestIntervals compares the tree with a linear search.
 func TestIntervals(t *testing.T) {
 	for seed := range uint64(5) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -19,7 +19,7 @@ func TestIntervals(t *testing.T) {
 			if len(all) > 0 && (r.IntN(3) == 0 || step > 2000) {
 				for w := range all {
 					tree.remove(w)
-					tree.remove(w) // again: it is not there any more
+					tree.remove(w) // a second removal does nothing
 					delete(all, w)
 					break
 				}
@@ -31,7 +31,7 @@ func TestIntervals(t *testing.T) {
 				case 1:
 					rng.End = ""
 				}
-				w := &watcher{r: rng}
+				w := &watcher{Request: Request{Range: rng}}
 				tree.add(w)
 				all[w] = true
 			}
@@ -39,13 +39,13 @@ func TestIntervals(t *testing.T) {
 			found := map[*watcher]bool{}
 			tree.find(k, func(w *watcher) {
 				if found[w] {
-					t.Fatalf("seed %d: %q found twice", seed, w.r)
+					t.Fatalf("seed %d: %q found twice", seed, w.Range)
 				}
 				found[w] = true
 			})
 			for w := range all {
-				if w.r.Contains(k) != found[w] {
-					t.Fatalf("seed %d, step %d: %q in %q: found %v", seed, step, k, w.r, found[w])
+				if w.Range.Contains(k) != found[w] {
+					t.Fatalf("seed %d, step %d: %q in %q: found %v", seed, step, k, w.Range, found[w])
 				}
 				delete(found, w)
 			}

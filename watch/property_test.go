@@ -16,9 +16,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestWatchersBesideWriters: with streams and a ring too small for anything, every watcher gets every
-// event it asked for, once and in order, whole revisions, and no progress ahead of its events.
-func TestWatchersBesideWriters(t *testing.T) {
+// Even with tiny streams and a tiny ring, watchers get whole revisions, once and in order. Progress is never ahead of events.
+func TestWatchersWithConcurrentWriters(t *testing.T) {
 	h := NewHub(Options{RecentBytes: 2000, StreamBytes: 1500, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	var mu sync.Mutex
 	var all []*mvcc.Event
@@ -90,7 +89,7 @@ func TestWatchersBesideWriters(t *testing.T) {
 	background.Wait()
 }
 
-// checkComplete: what a watcher has is what was published from its start up to rev.
+// checkComplete checks that got has exactly the published events of rng in the revisions [from, rev].
 func checkComplete(t *testing.T, mu *sync.Mutex, all *[]*mvcc.Event, got []*mvcc.Event, rng mvcc.Range, from, rev int64) {
 	mu.Lock()
 	defer mu.Unlock()
@@ -106,14 +105,13 @@ func checkComplete(t *testing.T, mu *sync.Mutex, all *[]*mvcc.Event, got []*mvcc
 		n++
 	}
 	if n != len(got) {
-		t.Errorf("progress at %d: %d events, %d are due", rev, len(got), n)
+		t.Errorf("progress at %d: got %d events, want %d", rev, len(got), n)
 	}
 }
 
-// TestSimulation: whatever is interrupted by whatever, each watcher is told exactly what it asked for, in order, once, with
-// the right prev_kv, whole revisions, no progress ahead of its events; or that it was compacted, if it was.
+// TestSimulation checks the package's guarantees, prev_kv and cancellation by compaction under random interleavings.
 func TestSimulation(t *testing.T) {
-	happening := make(map[string]int)
+	coverage := make(map[string]int)
 	for seed := range uint64(300) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := newSimulation(t, seed)
@@ -128,15 +126,15 @@ func TestSimulation(t *testing.T) {
 			if left := s.hub.Stats(); left.Streams+left.Watchers+left.Lagging > 0 || s.hub.synced.root != nil {
 				t.Errorf("%+v are left when all streams are closed", left)
 			}
-			for k, n := range s.happening {
-				happening[k] += n
+			for k, n := range s.coverage {
+				coverage[k] += n
 			}
 		})
 	}
 	for _, k := range []string{"events", "prev_kv", "no prev_kv", "prev_kv gone", "compacted", "progress",
 		"progress of a watcher", "refused", "cancelled", "log unreadable", "reloaded"} {
-		if happening[k] < 10 && !t.Failed() {
-			t.Errorf("%q came about %d times: %v", k, happening[k], happening)
+		if coverage[k] < 10 && !t.Failed() {
+			t.Errorf("%q occurred %d times, want at least 10: %v", k, coverage[k], coverage)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// indexed is a store of which only the index matters.
+// indexed is a fake Store that has only an index.
 type indexed struct{ atomic.Pointer[mvcc.Index] }
 
 func (s *indexed) Index() *mvcc.Index { return s.Load() }
@@ -30,7 +30,7 @@ func (s *indexed) History(context.Context, *mvcc.Index, int64, func([]*mvcc.Even
 
 func (s *indexed) Values(context.Context, []int64) ([][]byte, error) { return nil, nil }
 
-// grow gives the index after n more puts.
+// grow returns the index after n more puts.
 func grow(t *testing.T, ix *mvcc.Index, n int) *mvcc.Index {
 	for i := range n {
 		b, results := mvcc.Evaluate(ix, mvcc.Env{}, []any{&pb.PutRequest{Key: fmt.Append(nil, "k", i)}})
@@ -42,9 +42,8 @@ func grow(t *testing.T, ix *mvcc.Index, n int) *mvcc.Index {
 	return ix
 }
 
-// TestReloadedTellsProgress: who asked for progress between the moment readers saw the new index and the one watchers
-// were told is answered, and does not have to wait for another commit.
-func TestReloadedTellsProgress(t *testing.T) {
+// A progress request arrives after the index is reloaded, but before Reloaded is called. It is answered without another commit.
+func TestProgressAfterReload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := new(indexed)
 		store.Store(grow(t, mvcc.NewIndex(), 5))
@@ -54,17 +53,17 @@ func TestReloadedTellsProgress(t *testing.T) {
 		done := make(chan error)
 		go func() { done <- h.Run(ctx) }()
 		s := h.NewStream()
-		told := make(chan int64, 10)
+		progress := make(chan int64, 10)
 		go func() {
 			for {
 				responses, err := s.Next(ctx)
 				if err != nil {
-					close(told)
+					close(progress)
 					return
 				}
 				for _, r := range responses {
 					if r.ID == NoID {
-						told <- r.Revision
+						progress <- r.Revision
 					}
 				}
 			}
@@ -73,30 +72,29 @@ func TestReloadedTellsProgress(t *testing.T) {
 		store.Store(ix)
 		s.Watch(Request{Range: mvcc.NewRange([]byte("k"), []byte("l"))})
 		s.RequestProgress()
-		if synctest.Wait(); len(told) != 0 {
-			t.Errorf("progress at %d, ahead of what watchers were told", <-told)
+		if synctest.Wait(); len(progress) != 0 {
+			t.Errorf("got progress at %d, want none before Reloaded", <-progress)
 		}
 		h.Reloaded(ix)
 		synctest.Wait()
 		select {
-		case rev := <-told:
+		case rev := <-progress:
 			if rev != ix.Rev {
 				t.Errorf("progress at %d, want %d", rev, ix.Rev)
 			}
 		default:
-			t.Error("progress is not told")
+			t.Error("got no progress response")
 		}
 		cancel()
 		<-done
 		s.Close()
-		for range told {
+		for range progress {
 			continue
 		}
 	})
 }
 
-// TestBreak: streams end with the error, those that wait, those with something to tell and those to come, and what happens
-// afterwards disturbs nobody.
+// Break fails blocked streams, streams with queued responses and future streams. Later calls to the hub do no harm.
 func TestBreak(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := new(indexed)
@@ -108,21 +106,21 @@ func TestBreak(t *testing.T) {
 		go func() { done <- h.Run(ctx) }()
 		errDifferent := errors.New("another history")
 		everything := Request{Range: mvcc.NewRange([]byte{0}, []byte{0})}
-		waiting, full, progress, closed := h.NewStream(), h.NewStream(), h.NewStream(), h.NewStream()
-		for _, s := range []*Stream{waiting, full, progress, closed} {
+		blocked, full, progress, closed := h.NewStream(), h.NewStream(), h.NewStream(), h.NewStream()
+		for _, s := range []*Stream{blocked, full, progress, closed} {
 			s.Watch(everything)
 		}
-		if _, err := waiting.Next(ctx); err != nil {
+		if _, err := blocked.Next(ctx); err != nil {
 			t.Fatal(err)
 		}
 		ended := make(chan error)
-		go func() { _, err := waiting.Next(ctx); ended <- err }()
+		go func() { _, err := blocked.Next(ctx); ended <- err }()
 		progress.RequestProgress()
 		closed.Close()
 		synctest.Wait()
 		h.Break(errDifferent)
 		if err := <-ended; !errors.Is(err, errDifferent) {
-			t.Errorf("a stream that waits ends with %v", err)
+			t.Errorf("blocked stream: got %v, want the error of Break", err)
 		}
 		late := h.NewStream()
 		late.Watch(everything)
@@ -133,13 +131,13 @@ func TestBreak(t *testing.T) {
 			s.Notify()
 			for range 2 {
 				if responses, err := s.Next(ctx); !errors.Is(err, errDifferent) {
-					t.Errorf("stream %d tells %v, %v", i, responses, err)
+					t.Errorf("stream %d: got %v, %v, want the error of Break", i, responses, err)
 				}
 				s.Notify() // wakes Next
 			}
 			s.Close()
 		}
-		waiting.Close()
+		blocked.Close()
 		cancel()
 		<-done
 		if left := h.Stats(); left.Streams != 0 || len(h.streams) != 0 {
@@ -148,9 +146,9 @@ func TestBreak(t *testing.T) {
 	})
 }
 
-// TestWatchersBesideOvertaking: on a server that is overtaken by what another one scrubs, again and again, every watcher gets all
-// events it asked for, in order and once, or is told that they were compacted; and no progress is ahead.
-func TestWatchersBesideOvertaking(t *testing.T) {
+// A server reloads repeatedly, because another server scrubs entries that it has not read. Every watcher gets its events once and
+// in order, or learns that they were compacted. Progress is never ahead of events.
+func TestWatchersAcrossReloads(t *testing.T) {
 	mem := memory.NewStore()
 	logger := slog.New(slog.NewTextHandler(io.Discard, nil))
 	h := NewHub(Options{RecentBytes: 2000, StreamBytes: 1500, Logger: logger})
@@ -204,20 +202,20 @@ func TestWatchersBesideOvertaking(t *testing.T) {
 	cancel()
 	background.Wait()
 	if reloads.Load() == 0 {
-		t.Error("the server was never overtaken")
+		t.Error("the server never reloaded")
 	}
 }
 
 // written is the key that is written at a revision.
 func written(rev int64) string { return fmt.Sprintf("%02d", rev*rev/7%6) }
 
-// watchSome watches a key from a revision on until everything up to last is known, or compacted, and gives where to go on.
+// watchSome watches key until revision last, or until a compaction cancels the watch. It returns the revision to resume at.
 func watchSome(t *testing.T, ctx context.Context, h *Hub, key string, from, last int64) int64 {
 	s := h.NewStream()
 	defer s.Close()
 	s.Watch(Request{Range: mvcc.NewRange([]byte(key), nil), Start: from})
-	upTo := from - 1 // all events up to it were told
-	come := func(rev int64) bool {
+	upTo := from - 1 // all events up to this revision have arrived
+	advanceTo := func(rev int64) bool {
 		for upTo++; upTo < rev; upTo++ {
 			if written(upTo) == key {
 				t.Errorf("revision %d of %q is left out before %d", upTo, key, rev)
@@ -235,19 +233,19 @@ func watchSome(t *testing.T, ctx context.Context, h *Hub, key string, from, last
 		}
 		for _, r := range responses {
 			for _, e := range r.Events {
-				if e.Key != key || e.Main <= upTo || written(e.Main) != key || !come(e.Main) {
+				if e.Key != key || e.Main <= upTo || written(e.Main) != key || !advanceTo(e.Main) {
 					t.Errorf("the event of %q at %d comes after everything up to %d", e.Key, e.Main, upTo)
 					return last + 1
 				}
 			}
 			switch {
 			case r.Compact > 0 && r.Compact <= upTo+1:
-				t.Errorf("compacted at %d, everything up to %d was told", r.Compact, upTo)
+				t.Errorf("compacted at %d, although all events up to %d have arrived", r.Compact, upTo)
 				return last + 1
 			case r.Compact > 0:
 				return r.Compact
 			case r.ID == NoID && !r.Created && r.Revision > upTo:
-				if !come(r.Revision+1) || r.Revision == last {
+				if !advanceTo(r.Revision+1) || r.Revision == last {
 					return last + 1
 				}
 				upTo = r.Revision

@@ -16,36 +16,35 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// simulation is a store, a hub and its clients in one goroutine. Wherever the real ones may be interrupted, it calls
-// step, which does something else first; so one seed is one interleaving. What etcd would tell of
-// the changes is kept apart, in etcd's own messages.
+// simulation runs a store, a hub and its clients in one goroutine. Wherever real code could be interrupted, it calls step to run
+// another action. So each seed is one interleaving. A separate model records the events that etcd would send.
 type simulation struct {
 	*rand.Rand
 	t     *testing.T
 	hub   *Hub
-	steps int  // still to be done
+	steps int  // remaining steps
 	roomy bool // streams have room for everything
 
-	ix        *mvcc.Index
-	log       []drivers.Entry // position p at p-1; scrubbed ones are of kind 0
-	publish   func()          // the commit that readers see already and watchers not yet
-	freed     []int64         // to be scrubbed
-	failing   bool            // the log cannot be read
-	catching  bool            // the hub is catching up: one at a time
-	behind    bool            // what is committed is another server's, and is told to nobody here
-	depth     int             // of steps within steps
-	live      map[string]*mvccpb.KeyValue
-	changes   []*mvccpb.Event // all of them, with prev_kv
-	clients   []*client
-	happening map[string]int // what came about how often
+	ix       *mvcc.Index
+	log      []drivers.Entry // position p at p-1; scrubbed ones are of kind 0
+	publish  func()          // publishes the commit that readers already see
+	freed    []int64         // to be scrubbed
+	failing  bool            // the log cannot be read
+	catching bool            // a catch-up is running; only one may run at a time
+	behind   bool            // commits come from another server, and are not published
+	depth    int             // nesting depth of step
+	live     map[string]*mvccpb.KeyValue
+	changes  []*mvccpb.Event // the model: all events, with prev_kv
+	clients  []*client
+	coverage map[string]int // how often each case occurred
 }
 
 func newSimulation(t *testing.T, seed uint64) *simulation {
 	s := &simulation{
 		Rand: rand.New(rand.NewPCG(seed, 1)), t: t, steps: 400, ix: mvcc.NewIndex(),
-		live: make(map[string]*mvccpb.KeyValue), happening: make(map[string]int),
+		live: make(map[string]*mvccpb.KeyValue), coverage: make(map[string]int),
 	}
-	// From no room at all to room for everything.
+	// The limits range from one byte to more than is ever needed.
 	s.roomy = s.IntN(3) == 0
 	opts := Options{RecentBytes: 1 + s.IntN(2)*s.IntN(6000), StreamBytes: 1 + s.IntN(3)*s.IntN(2000)}
 	if s.roomy {
@@ -103,7 +102,6 @@ func (s *simulation) Values(_ context.Context, positions []int64) ([][]byte, err
 	return out, nil
 }
 
-// run does all steps.
 func (s *simulation) run() {
 	for s.steps > 0 {
 		s.depth = 0
@@ -111,7 +109,7 @@ func (s *simulation) run() {
 	}
 }
 
-// step does something at random, or nothing when it is within too many others.
+// step runs a random action, unless it is nested too deeply.
 func (s *simulation) step() {
 	if s.depth == 3 || s.steps <= 0 || s.depth > 0 && s.IntN(3) > 0 {
 		return
@@ -154,7 +152,7 @@ func (s *simulation) publishLast() {
 
 func (s *simulation) key() []byte { return []byte{byte('a' + s.IntN(6))} }
 
-// evaluate does requests as one batch, and publishes it at once or later.
+// evaluate commits requests as one batch, and publishes it now or later.
 func (s *simulation) evaluate(requests ...any) {
 	s.publishLast()
 	b, results := mvcc.Evaluate(s.ix, mvcc.Env{}, requests)
@@ -177,7 +175,7 @@ func (s *simulation) evaluate(requests ...any) {
 	}
 }
 
-// commit makes a batch of requests and tells what they do.
+// commit commits a random batch and records its events in the model.
 func (s *simulation) commit() {
 	var requests []any
 	rev := s.ix.Rev
@@ -188,13 +186,13 @@ func (s *simulation) commit() {
 			requests = append(requests, &pb.DeleteRangeRequest{Key: []byte("d"), RangeEnd: []byte{0}})
 			for _, k := range slices.Sorted(maps.Keys(s.live)) {
 				if k >= "d" {
-					s.tellDelete(k, rev+1)
+					s.recordDelete(k, rev+1)
 				}
 			}
 		case n < 10:
 			p := &pb.PutRequest{Key: s.key(), Value: s.value()}
 			requests = append(requests, p)
-			s.tellPut(p, rev+1)
+			s.recordPut(p, rev+1)
 		default:
 			requests = append(requests, s.txn(rev+1))
 		}
@@ -204,11 +202,11 @@ func (s *simulation) commit() {
 	}
 	s.evaluate(requests...)
 	if s.ix.Rev != rev {
-		s.t.Fatalf("revision %d, %d in the model", s.ix.Rev, rev)
+		s.t.Fatalf("got revision %d, want %d", s.ix.Rev, rev)
 	}
 }
 
-// txn makes a transaction that changes some keys, or deletes one that is not there.
+// txn returns a transaction of random puts and deletes. A deleted key may not exist.
 func (s *simulation) txn(rev int64) *pb.TxnRequest {
 	txn := &pb.TxnRequest{}
 	for _, k := range s.Perm(6)[:1+s.IntN(4)] {
@@ -217,11 +215,11 @@ func (s *simulation) txn(rev int64) *pb.TxnRequest {
 		if s.IntN(3) == 0 {
 			d := &pb.DeleteRangeRequest{Key: []byte(key)}
 			op.Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: d}
-			s.tellDelete(key, rev)
+			s.recordDelete(key, rev)
 		} else {
 			p := &pb.PutRequest{Key: []byte(key), Value: s.value()}
 			op.Request = &pb.RequestOp_RequestPut{RequestPut: p}
-			s.tellPut(p, rev)
+			s.recordPut(p, rev)
 		}
 		txn.Success = append(txn.Success, op)
 	}
@@ -235,7 +233,7 @@ func (s *simulation) value() []byte {
 	return fmt.Appendf(nil, "%d", s.Uint64())
 }
 
-func (s *simulation) tellPut(p *pb.PutRequest, rev int64) {
+func (s *simulation) recordPut(p *pb.PutRequest, rev int64) {
 	kv := &mvccpb.KeyValue{Key: p.Key, Value: p.Value, CreateRevision: rev, ModRevision: rev, Version: 1}
 	prev := s.live[string(p.Key)]
 	if prev != nil {
@@ -245,7 +243,7 @@ func (s *simulation) tellPut(p *pb.PutRequest, rev int64) {
 	s.changes = append(s.changes, &mvccpb.Event{Type: mvccpb.Event_PUT, Kv: kv, PrevKv: prev})
 }
 
-func (s *simulation) tellDelete(key string, rev int64) {
+func (s *simulation) recordDelete(key string, rev int64) {
 	if prev := s.live[key]; prev != nil {
 		delete(s.live, key)
 		gone := &mvccpb.KeyValue{Key: []byte(key), ModRevision: rev}
@@ -259,7 +257,7 @@ func (s *simulation) compact() {
 	}
 }
 
-// prune frees in the index what is compacted, as sqllog.Store.Prune does between two batches.
+// prune removes compacted versions from the index, as sqllog.Store.Prune does between two batches.
 func (s *simulation) prune() {
 	if s.ix.Compact <= 0 {
 		return
@@ -272,32 +270,31 @@ func (s *simulation) prune() {
 	s.ix = b.Index(s.ix.End)
 }
 
-// scrub removes from the log what was freed in the index.
+// scrub removes the pruned entries from the log.
 func (s *simulation) scrub() {
 	s.freed = slices.DeleteFunc(s.freed, func(p int64) bool {
 		if p == int64(len(s.log)) {
-			return false // the last one stays
+			return false // the last entry is never scrubbed
 		}
 		s.log[p-1] = drivers.Entry{Position: p}
 		return true
 	})
 }
 
-// overhaul replaces every key in one revision and frees what there was.
+// overhaul overwrites every key in one revision, and scrubs all older versions.
 func (s *simulation) overhaul() {
 	txn, rev := &pb.TxnRequest{}, s.ix.Rev+1
 	for k := range 6 {
 		p := &pb.PutRequest{Key: []byte{byte('a' + k)}, Value: s.value()}
 		txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: p}})
-		s.tellPut(p, rev)
+		s.recordPut(p, rev)
 	}
 	s.evaluate(txn, &pb.CompactionRequest{Revision: rev})
 	s.prune()
 	s.scrub()
 }
 
-// reload has another server commit, and scrub, so much that this one has to load the log anew. Readers see the new
-// index before watchers do, as with a commit.
+// reload lets another server commit and scrub, then reloads the log. Readers see the new index before watchers do.
 func (s *simulation) reload() {
 	s.publishLast()
 	before := s.ix.Rev
@@ -326,7 +323,7 @@ func (s *simulation) reload() {
 	b.Settle()
 	s.ix = b.Index(s.ix.End)
 	if s.ix.Rev > before {
-		s.happening["reloaded"]++
+		s.coverage["reloaded"]++
 	}
 	ix := s.ix
 	s.publish = func() { s.hub.Reloaded(ix) }
@@ -335,7 +332,7 @@ func (s *simulation) reload() {
 	}
 }
 
-// catchUp is a round of Hub.Run, if that was woken.
+// catchUp runs one round of Hub.Run, if the hub was woken.
 func (s *simulation) catchUp() {
 	if s.catching {
 		return
@@ -353,14 +350,14 @@ func (s *simulation) catchUp() {
 			return
 		}
 		if rounds > 1000 {
-			s.t.Fatal("watchers are caught up for ever")
+			s.t.Fatal("the catch-up does not end")
 		}
 		s.step()
 		if err := s.hub.catchUp(s.t.Context(), group); err != nil {
 			if !errors.Is(err, errUnreadable) {
 				s.t.Fatal(err)
 			}
-			s.happening["log unreadable"]++
+			s.coverage["log unreadable"]++
 			for _, w := range group {
 				for _, c := range s.clients {
 					c.mayFail = c.mayFail || c.stream == w.stream
@@ -371,7 +368,7 @@ func (s *simulation) catchUp() {
 	}
 }
 
-// settle lets everything that is under way come to its end, and asks all clients to read.
+// settle finishes all work in progress, and lets all clients read.
 func (s *simulation) settle() {
 	s.depth, s.steps, s.failing = 0, 0, false
 	s.publishLast()

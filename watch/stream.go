@@ -19,7 +19,7 @@ var (
 	ErrClosed      = errors.New("watch: stream closed")
 )
 
-// NoID is the watch id of answers that speak of no watcher or of all.
+// NoID is the watch id of a response that is about no watcher, or about all watchers.
 const NoID = -1
 
 // Request describes a watcher.
@@ -27,51 +27,50 @@ type Request struct {
 	// ID is chosen by the client, or 0 to let the stream choose.
 	ID    int64
 	Range mvcc.Range
-	// Start is the first revision wanted, 0 for what comes next.
+	// Start is the first revision to send. 0 means the next revision.
 	Start int64
 	// NoPut and NoDelete leave out events of these types.
 	NoPut, NoDelete bool
-	// PrevKV asks for the versions replaced; Fragment allows a revision to be
-	// split over several messages; Progress asks for notifications when nothing else comes.
+	// PrevKV asks for the previous version with each event. Fragment allows splitting a revision over several messages. Progress asks
+	// for progress notifications while the watcher is idle.
 	PrevKV, Fragment, Progress bool
 	// Guard decides whether the client may watch the range. Optional.
 	Guard Guard
 }
 
-// Response is something to tell the client, in the terms of etcd's WatchResponse.
+// Response is a message for the client. It mirrors etcd's WatchResponse.
 type Response struct {
 	ID       int64
-	Revision int64 // the header's
+	Revision int64 // for the header
 	Created  bool
 	Canceled bool
-	Reason   string // why it was cancelled
-	Compact  int64  // the compact revision, if that is why
+	Reason   string // why the watcher was cancelled
+	Compact  int64  // the compact revision, if a compaction cancelled the watcher
 	Events   []*Event
 	PrevKV   bool // prev_kv is wanted
 	Fragment bool // may be split
 
-	w *watcher // whose events they are
+	w *watcher // the watcher that Events are for
 }
 
 // watcher is one watch of a stream.
 type watcher struct {
 	Request
-	r      mvcc.Range
 	stream *Stream
 
 	// Guarded by Hub.mu.
-	next  int64    // W1: the first revision that was not made due, while lagging; none before it is wanted ever
-	batch []*Event // of the commit being published
-	until int64    // the last revision that the client may see; 0: there is none
+	next  int64    // W1: earlier revisions are never sent; while lagging, the first revision not yet queued
+	batch []*Event // matching events of the commit being published
+	until int64    // the last revision that the client may see; 0: no limit
 
 	// Guarded by Stream.mu.
-	pending  []*Event // due
-	header   int64    // the current revision when the last of them that are of the past were made due
-	queued   bool     // in the stream's queue
-	current  bool     // synced
-	ended    bool     // cancelled by a compaction
-	announce bool     // a progress notification is wanted at the next occasion
-	active   bool     // told something since the last interval of notifications
+	pending       []*Event // events that wait for Next
+	header        int64    // the hub's revision when past events were last added to pending
+	queued        bool     // in the stream's queue
+	synced        bool     // false while lagging
+	ended         bool     // cancelled by a compaction or by its Guard
+	notifyPending bool     // a progress notification is owed
+	active        bool     // events were sent since the last Notify
 }
 
 func (w *watcher) wants(e *Event) bool {
@@ -86,24 +85,24 @@ func (w *watcher) wants(e *Event) bool {
 
 // Stream is one client's watches.
 type Stream struct {
-	hub   *Hub
-	ready chan struct{} // signals that Next has something to do
-	taken chan struct{} // signals that the queue has been taken
+	hub     *Hub
+	ready   chan struct{} // signals that Next has something to do
+	drained chan struct{} // signals that the queue was drained
 
-	mu       sync.Mutex
-	watchers map[int64]*watcher
-	nextID   int64
-	queue    []queued
-	bytes    int   // of the events due
-	sent     int64 // the highest revision told of, but for progress
-	starved  bool  // a watcher was refused for lack of room
-	progress bool  // asked for by the client and not answered yet
-	announce bool  // a watcher is to be told its progress
-	closed   bool
-	err      error
+	mu            sync.Mutex
+	watchers      map[int64]*watcher
+	nextID        int64
+	queue         []queued
+	bytes         int   // size of the pending events
+	sent          int64 // the highest revision in a response, not counting progress responses
+	starved       bool  // a watcher was refused for lack of room
+	progress      bool  // the client's progress request is not answered yet
+	notifyPending bool  // some watcher is owed a progress notification
+	closed        bool
+	err           error
 }
 
-// queued is a place in the order of what goes out: an answer, or a watcher's due events.
+// queued is an item of a stream's queue: either a response, or a watcher with pending events.
 type queued struct {
 	answer *Response
 	w      *watcher
@@ -114,7 +113,7 @@ func (h *Hub) NewStream() *Stream {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.stats.Streams++
-	s := &Stream{hub: h, ready: make(chan struct{}, 1), taken: make(chan struct{}, 1), watchers: make(map[int64]*watcher)}
+	s := &Stream{hub: h, ready: make(chan struct{}, 1), drained: make(chan struct{}, 1), watchers: make(map[int64]*watcher)}
 	h.streams[s] = struct{}{}
 	if h.broken != nil {
 		s.fail(h.broken)
@@ -122,7 +121,7 @@ func (h *Hub) NewStream() *Stream {
 	return s
 }
 
-// Watch adds a watcher and answers that it was created, before any of its events, or that it was not.
+// Watch adds a watcher. It queues a response that confirms or refuses the watcher, ahead of any of its events.
 func (s *Stream) Watch(r Request) {
 	h := s.hub
 	h.mu.Lock()
@@ -142,7 +141,7 @@ func (s *Stream) Watch(r Request) {
 	h.stats.Watchers++
 	if r.Start > 0 && r.Start <= published {
 		w.next = r.Start
-		// Also where recent events could still be had: to clients, compacted is gone.
+		// Refuse a compacted revision even if the ring still has its events.
 		if compact := h.store.Index().Compact; r.Start < compact {
 			s.compacted(w, compact)
 			return
@@ -155,7 +154,7 @@ func (s *Stream) Watch(r Request) {
 		w.next = rev + 1
 	}
 	h.synced.add(w)
-	s.synced(w)
+	s.markSynced(w)
 }
 
 func (s *Stream) register(r Request, rev int64) (*watcher, error) {
@@ -176,7 +175,7 @@ func (s *Stream) register(r Request, rev int64) (*watcher, error) {
 	} else if s.watchers[r.ID] != nil {
 		return nil, ErrDuplicateID
 	}
-	w := &watcher{Request: r, r: r.Range, stream: s}
+	w := &watcher{Request: r, stream: s}
 	s.watchers[r.ID] = w
 	s.sent = max(s.sent, rev)
 	s.queue = append(s.queue, queued{answer: &Response{ID: r.ID, Revision: rev, Created: true}})
@@ -184,7 +183,7 @@ func (s *Stream) register(r Request, rev int64) (*watcher, error) {
 	return w, nil
 }
 
-// Cancel ends a watcher and answers so; its due events are dropped.
+// Cancel ends a watcher, drops its pending events and queues a confirmation.
 func (s *Stream) Cancel(id int64) error {
 	h := s.hub
 	h.mu.Lock()
@@ -203,16 +202,15 @@ func (s *Stream) Cancel(id int64) error {
 	return nil
 }
 
-// remove takes a watcher out of the hub. Called with mu held.
+// remove takes a watcher out of the hub. mu must be held.
 func (h *Hub) remove(w *watcher) {
 	h.stats.Watchers--
 	h.synced.remove(w)
 	delete(h.lagging, w)
 }
 
-// RequestProgress asks for an answer that tells how far all watchers of the stream are. It
-// comes after the events due, as soon as no watcher lags. As in etcd there is
-// none if the stream has no watchers, or one that starts in the future.
+// RequestProgress asks for a response with the revision that all watchers of the stream have reached. It follows the pending
+// events, once no watcher lags. As in etcd, the request is ignored if there is no watcher, or if one starts in the future.
 func (s *Stream) RequestProgress() {
 	rev := s.hub.rev.Load()
 	s.mu.Lock()
@@ -230,16 +228,15 @@ func (s *Stream) RequestProgress() {
 	}
 }
 
-// Notify makes every watcher that asked for progress notifications, and that was told
-// nothing since the last call, be told how far it is.
+// Notify schedules a progress notification for each watcher that asked for them and got no event since the last call.
 func (s *Stream) Notify() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, w := range s.watchers {
 		if w.Progress && !w.ended {
-			w.announce = !w.active
+			w.notifyPending = !w.active
 			w.active = false
-			s.announce = s.announce || w.announce
+			s.notifyPending = s.notifyPending || w.notifyPending
 		}
 	}
 	s.signal()
@@ -263,11 +260,10 @@ func (s *Stream) Close() {
 	s.signal()
 }
 
-// maxAnswers is how many answers may wait before no more requests are taken.
+// maxAnswers is the queue length at which Admit blocks.
 const maxAnswers = 256
 
-// Admit waits until the stream has room for the answer to another request. A client
-// that asks and does not read is not listened to.
+// Admit waits until the queue has room for another response. This blocks a client that sends requests but does not read.
 func (s *Stream) Admit(ctx context.Context) error {
 	for {
 		s.mu.Lock()
@@ -277,14 +273,14 @@ func (s *Stream) Admit(ctx context.Context) error {
 			return nil
 		}
 		select {
-		case <-s.taken:
+		case <-s.drained:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// Next waits for something to tell the client and gives all of it, in order.
+// Next waits until there are responses for the client, and returns all of them in order.
 func (s *Stream) Next(ctx context.Context) ([]Response, error) {
 	for {
 		select {
@@ -292,34 +288,34 @@ func (s *Stream) Next(ctx context.Context) ([]Response, error) {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		if responses, err := s.take(); err != nil || len(responses) > 0 {
+		if responses, err := s.poll(); err != nil || len(responses) > 0 {
 			return responses, err
 		}
 	}
 }
 
-// take gives what is due. Progress is told last, and with the hub held: no
-// commit is half published then, so that it is neither ahead of an event nor behind one.
-func (s *Stream) take() ([]Response, error) {
+// poll is Next without the wait. Progress responses come last, and are built under Hub.mu. No commit is half published then, so
+// their revision is neither ahead of the events nor behind them.
+func (s *Stream) poll() ([]Response, error) {
 	if s.wantsProgress() {
 		s.hub.mu.Lock()
 		defer s.hub.mu.Unlock()
-		out, err := s.takeDue()
+		out, err := s.drain()
 		if err != nil {
 			return nil, err
 		}
-		return s.tellProgress(out, s.hub.rev.Load()), nil
+		return s.appendProgress(out, s.hub.rev.Load()), nil
 	}
-	return s.takeDue()
+	return s.drain()
 }
 
 func (s *Stream) wantsProgress() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.progress || s.announce
+	return s.progress || s.notifyPending
 }
 
-func (s *Stream) takeDue() ([]Response, error) {
+func (s *Stream) drain() ([]Response, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err != nil || s.closed {
@@ -347,7 +343,7 @@ func (s *Stream) takeDue() ([]Response, error) {
 	clear(s.queue)
 	s.queue, s.bytes = s.queue[:0], 0
 	select {
-	case s.taken <- struct{}{}:
+	case s.drained <- struct{}{}:
 	default:
 	}
 	if s.starved {
@@ -357,11 +353,11 @@ func (s *Stream) takeDue() ([]Response, error) {
 	return out, nil
 }
 
-// responseBytes is how many bytes of events share a response: few enough for clients that take no more than gRPC's default of 4 MiB, previous values
-// included. A revision is not divided.
+// responseBytes is the size at which a response ends, at the next revision boundary. It leaves room for previous values within
+// gRPC's default message limit of 4 MiB.
 const responseBytes = 1 << 20
 
-// responseEvents tells how many of the events that are due go into the next response.
+// responseEvents returns how many of the events go into the next response.
 func responseEvents(events []*Event) int {
 	size := 0
 	for i, e := range events {
@@ -373,31 +369,31 @@ func responseEvents(events []*Event) int {
 	return len(events)
 }
 
-// tellProgress appends what is to be told of progress at the hub's revision. Called with Hub.mu held.
-func (s *Stream) tellProgress(out []Response, rev int64) []Response {
+// appendProgress appends the progress responses that can be sent at rev, the hub's revision. Hub.mu must be held.
+func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := s.progress
 	if rev < s.sent {
-		// The log told of a commit that is about to be published.
-		s.hub.waiting = append(s.hub.waiting, s)
+		// The client has already seen a revision that is about to be published.
+		s.hub.awaitingCommit = append(s.hub.awaitingCommit, s)
 		return out
 	}
-	s.announce = false
+	s.notifyPending = false
 	watching := false
 	for _, w := range s.watchers {
 		if w.ended {
 			continue
 		}
 		watching = true
-		told := w.current && w.Start <= rev
-		all = all && told
+		upToDate := w.synced && w.Start <= rev
+		all = all && upToDate
 		switch {
-		case w.announce && told:
-			w.announce = false
+		case w.notifyPending && upToDate:
+			w.notifyPending = false
 			out = append(out, Response{ID: w.ID, Revision: rev})
-		case w.announce:
-			s.announce = true
+		case w.notifyPending:
+			s.notifyPending = true
 		}
 	}
 	if !watching {
@@ -411,17 +407,17 @@ func (s *Stream) tellProgress(out []Response, rev int64) []Response {
 	return out
 }
 
-// due makes events due for a watcher of the stream, or refuses all of them
-// for lack of room. A single batch may exceed the bound. As in etcd, the header of events of the past tells the
-// revision that was current when they were looked up, that of others their own: header is the former, or 0.
-func (s *Stream) due(w *watcher, events []*Event, header int64) bool {
+// enqueue queues events for a watcher. If the stream is full, it queues none and returns false. One call may exceed the limit.
+// header is the revision for the response header. As in etcd, past events get the revision that was current at their lookup. For
+// new events header is 0, and they get their own revision.
+func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return true
 	}
 	if s.bytes >= s.hub.opts.StreamBytes {
-		s.starved, w.current = true, false
+		s.starved, w.synced = true, false
 		return false
 	}
 	for _, e := range events {
@@ -436,15 +432,14 @@ func (s *Stream) due(w *watcher, events []*Event, header int64) bool {
 	return true
 }
 
-// room tells whether the stream takes more events, and sees to it that the hub is woken when it does again.
-func (s *Stream) room() bool {
+// hasRoom reports whether the stream accepts more events. If it does not, the next drain wakes the hub.
+func (s *Stream) hasRoom() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.starved = s.starved || s.bytes >= s.hub.opts.StreamBytes
 	return s.bytes < s.hub.opts.StreamBytes
 }
 
-// pending returns how many events are due.
 func (s *Stream) pending() (events int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -456,7 +451,6 @@ func (s *Stream) pending() (events int) {
 	return events
 }
 
-// all gives the stream's watchers.
 func (s *Stream) all() []*watcher {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -469,22 +463,20 @@ func (w *watcher) hasEnded() bool {
 	return w.ended
 }
 
-// behind notes that a watcher lags.
-func (s *Stream) behind(w *watcher) {
+func (s *Stream) markLagging(w *watcher) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	w.current = false
+	w.synced = false
 }
 
-func (s *Stream) synced(w *watcher) {
+func (s *Stream) markSynced(w *watcher) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	w.current = true
+	w.synced = true
 	s.signal()
 }
 
-// compacted ends a watcher whose events are not there any more, as etcd does:
-// its id stays taken, and the header has no revision.
+// compacted ends a watcher whose events were compacted. As in etcd, its id stays in use, and the header has no revision.
 func (s *Stream) compacted(w *watcher, compact int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -496,19 +488,19 @@ func (s *Stream) compacted(w *watcher, compact int64) {
 	s.signal()
 }
 
-// Compacted ends the watcher that a response with events was for, since they cannot be given whole any
-// more. It gives what is still true of the rest, the responses after it: progress
-// that counts those events is not, and is told again after the watcher's end.
+// Compacted ends the watcher of r, after Encode found that a previous value was scrubbed. rest holds the responses after r.
+// Compacted returns rest without its progress responses, which would claim that the events of r were sent. Progress is reported
+// again after the watcher's end.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.mu.Lock()
-	known := s.watchers[w.ID] == w // and not one that was cancelled, or has its id since
+	known := s.watchers[w.ID] == w // false if w was cancelled, even if its id was reused
 	if known {
 		s.drop(w)
 	}
-	rest = slices.DeleteFunc(rest, s.takeBack)
+	rest = slices.DeleteFunc(rest, s.retryProgress)
 	s.mu.Unlock()
 	if known {
 		h.synced.remove(w)
@@ -518,29 +510,28 @@ func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	return rest
 }
 
-// takeBack makes a response be told again if it is one of progress. Called with mu held.
-func (s *Stream) takeBack(r Response) bool {
+// retryProgress reports whether r is a progress response, and if so schedules a new one. mu must be held.
+func (s *Stream) retryProgress(r Response) bool {
 	if r.Created || r.Canceled || len(r.Events) > 0 {
 		return false
 	}
 	if r.ID == NoID {
 		s.progress = true
 	} else if w := s.watchers[r.ID]; w != nil && w.Progress && !w.ended {
-		w.announce, s.announce = true, true
+		w.notifyPending, s.notifyPending = true, true
 	}
 	s.signal()
 	return true
 }
 
-// Encode gives a response's events as they stand in a WatchResponse, see Event.Encode.
-// drivers.ErrScrubbed if the watcher is too far behind to be given them: see Compacted.
+// Encode encodes the events of r with Event.Encode. If it returns drivers.ErrScrubbed, the caller must call Compacted.
 func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
 	encoded := make([][]byte, len(r.Events))
 	for i, e := range r.Events {
 		var prev func() ([]byte, bool, error)
 		if r.PrevKV {
-			if i%prevAtOnce == 0 {
-				s.hub.prefetch(ctx, r.Events[i:min(i+prevAtOnce, len(r.Events))])
+			if i%prefetchBatch == 0 {
+				s.hub.prefetch(ctx, r.Events[i:min(i+prefetchBatch, len(r.Events))])
 			}
 			prev = func() ([]byte, bool, error) { return s.PrevValue(ctx, e) }
 		}
@@ -552,13 +543,23 @@ func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
 	return encoded, nil
 }
 
-// PrevValue fetches the value for an event's prev_kv; ok is false if the event comes without.
-// drivers.ErrScrubbed if the watcher is too far behind to be given it: see Compacted.
+// PrevValue fetches the value for an event's prev_kv. If the value was scrubbed, ok is false and prev_kv is omitted. If the event
+// itself is compacted too, PrevValue returns drivers.ErrScrubbed, and the caller must call Compacted.
 func (s *Stream) PrevValue(ctx context.Context, e *Event) (value []byte, ok bool, err error) {
-	return s.hub.prevValue(ctx, e)
+	if e.Prev.Size == 0 {
+		return nil, true, nil
+	}
+	got, err := s.hub.store.Values(ctx, []int64{e.Prev.Position})
+	switch {
+	case errors.Is(err, drivers.ErrScrubbed) && s.hub.store.Index().Compact <= e.Main:
+		return nil, false, nil
+	case err != nil:
+		return nil, false, err
+	}
+	return got[0], true, nil
 }
 
-// IsScrubbed tells whether an error of PrevValue means that the watcher is too far behind.
+// IsScrubbed reports whether an error from PrevValue means that the watcher is too far behind.
 func IsScrubbed(err error) bool { return errors.Is(err, drivers.ErrScrubbed) }
 
 func (s *Stream) fail(err error) {
@@ -568,7 +569,7 @@ func (s *Stream) fail(err error) {
 	s.signal()
 }
 
-// drop forgets the events due for a watcher. Called with mu held.
+// drop discards a watcher's pending events. mu must be held.
 func (s *Stream) drop(w *watcher) {
 	for _, e := range w.pending {
 		s.bytes -= e.cost()
@@ -591,7 +592,7 @@ func (s *Stream) signal() {
 	}
 }
 
-// Refuse answers a request for a watcher that cannot be made.
+// Refuse queues a response that rejects a watch request.
 func (s *Stream) Refuse(reason string) {
 	s.answer(&Response{ID: NoID, Revision: s.hub.rev.Load(), Created: true, Canceled: true, Reason: reason})
 }

@@ -13,12 +13,19 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// scriptedStore is a store whose log, if there is something to do during the reading of it, was scrubbed by then.
+// scriptedStore is a fake Store. If during is set, History calls it and finds no events, as if the log had been scrubbed.
 type scriptedStore struct {
 	ix       *mvcc.Index
 	log      []*mvcc.Event
 	during   func()
 	scrubbed bool
+}
+
+func newScriptedHub(opts Options) (*scriptedStore, *Hub) {
+	store := &scriptedStore{ix: mvcc.NewIndex()}
+	h := NewHub(opts)
+	h.Attach(store)
+	return store, h
 }
 
 func (s *scriptedStore) Index() *mvcc.Index { return s.ix }
@@ -68,11 +75,9 @@ func next(t *testing.T, s *Stream) []Response {
 	return got
 }
 
-// TestWatchBelowCompact: also when the events are still among the recent ones.
+// A watch below the compact revision is cancelled, even if the ring still has its events.
 func TestWatchBelowCompact(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{})
-	h.Attach(store)
+	store, h := newScriptedHub(Options{})
 	store.do(t, h, put("a"), put("a"), put("a"), &pb.CompactionRequest{Revision: 3})
 	s := h.NewStream()
 	defer s.Close()
@@ -82,16 +87,13 @@ func TestWatchBelowCompact(t *testing.T) {
 	}
 	got := next(t, s)
 	if len(got) != 2 || !got[0].Created || !got[1].Canceled || got[1].Compact != 3 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want created, then compacted at 3", got)
 	}
 }
 
-// TestCompactedWhileReading: a watcher whose events were scrubbed during the
-// reading of history is told so, and does not go on as if there had been none.
+// A watcher is cancelled if its events are scrubbed while the hub reads the log. It must not skip them silently.
 func TestCompactedWhileReading(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{RecentBytes: 1})
-	h.Attach(store)
+	store, h := newScriptedHub(Options{RecentBytes: 1})
 	store.do(t, h, put("a"), put("a"), put("a"))
 	store.during = func() { store.do(t, h, &pb.CompactionRequest{Revision: 4}) }
 	s := h.NewStream()
@@ -102,16 +104,13 @@ func TestCompactedWhileReading(t *testing.T) {
 	}
 	got := next(t, s)
 	if len(got) != 2 || !got[1].Canceled || got[1].Compact != 4 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want created, then compacted at 4", got)
 	}
 }
 
-// TestWatchAfterRead: a watcher of what comes next, made by a client that has read a commit
-// which is not published yet, is not given that commit, nor told of an earlier revision.
+// A client reads a commit that is not published yet, then watches from now. It gets neither that commit nor an earlier revision.
 func TestWatchAfterRead(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{})
-	h.Attach(store)
+	store, h := newScriptedHub(Options{})
 	b, _ := mvcc.Evaluate(store.ix, mvcc.Env{}, []any{put("a")})
 	store.ix = b.Index(store.ix.End)
 	s := h.NewStream()
@@ -120,20 +119,19 @@ func TestWatchAfterRead(t *testing.T) {
 	s.RequestProgress()
 	for _, r := range next(t, s) {
 		if r.Revision != 2 || r.ID == NoID {
-			t.Errorf("told %+v after a read at revision 2", r)
+			t.Errorf("got %+v, want only the creation, at revision 2", r)
 		}
 	}
 	h.Publish(store.ix, b.Events())
 	for _, r := range next(t, s) {
 		if r.Revision != 2 || len(r.Events) > 0 {
-			t.Errorf("told %+v after a read at revision 2", r)
+			t.Errorf("got %+v, want revision 2 and no events", r)
 		}
 	}
 }
 
-// giveUp makes a stream with a watcher of a whose events were taken, and whose prev_kv is gone
-// by then. It gives all that was taken, from the events on; it ends with progress.
-func giveUp(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Response) {
+// scrubbedPrevKV returns a stream and its responses. The first has events whose prev_kv was scrubbed; the last reports progress.
+func scrubbedPrevKV(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Response) {
 	t.Helper()
 	s := h.NewStream()
 	t.Cleanup(s.Close)
@@ -141,7 +139,7 @@ func giveUp(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Response) {
 	s.Watch(Request{ID: 2, Range: mvcc.NewRange([]byte("b"), nil), Progress: true})
 	next(t, s)
 	store.do(t, h, put("a"), put("a"), put("a"))
-	s.Notify() // those that were told something are active
+	s.Notify() // the first call skips active watchers
 	s.Notify()
 	s.RequestProgress()
 	got := next(t, s)
@@ -154,28 +152,23 @@ func giveUp(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Response) {
 	return s, got
 }
 
-// TestNoProgressPastWhatWasGivenUp: a client is not told that it has everything when the events before
-// could not be given to it. It is told again after the watcher's end.
-func TestNoProgressPastWhatWasGivenUp(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{})
-	h.Attach(store)
-	s, got := giveUp(t, store, h)
+// Progress must not cover events that could not be sent. It is reported again after the watcher's end.
+func TestNoProgressPastUnsentEvents(t *testing.T) {
+	store, h := newScriptedHub(Options{})
+	s, got := scrubbedPrevKV(t, store, h)
 	if rest := s.Compacted(&got[0], got[1:]); len(rest) != 0 {
-		t.Errorf("still to be told: %+v", rest)
+		t.Errorf("got remaining responses %+v, want none", rest)
 	}
 	got = next(t, s)
 	if len(got) != 3 || !got[0].Canceled || got[0].Compact != 4 || got[1].ID != 2 || got[2].ID != NoID || got[2].Revision != 4 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want compacted at 4, progress of watcher 2, progress of the stream at 4", got)
 	}
 }
 
-// TestGivenUpAfterCancel: a watcher that took the id of one given up meanwhile stays.
-func TestGivenUpAfterCancel(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{})
-	h.Attach(store)
-	s, got := giveUp(t, store, h)
+// Compacted must not end a new watcher that reuses the id of a cancelled one.
+func TestCompactedAfterIDReuse(t *testing.T) {
+	store, h := newScriptedHub(Options{})
+	s, got := scrubbedPrevKV(t, store, h)
 	if err := s.Cancel(1); err != nil {
 		t.Fatal(err)
 	}
@@ -184,17 +177,14 @@ func TestGivenUpAfterCancel(t *testing.T) {
 	store.do(t, h, put("a"))
 	got = next(t, s)
 	if len(got) != 3 || !got[0].Canceled || !got[1].Created || len(got[2].Events) != 1 || got[2].Events[0].Main != 5 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want cancelled, created, one event at revision 5", got)
 	}
 }
 
-// TestHeaderOfThePast: the header of events of the past has the current revision, whether they are found
-// among the recent ones or in the log, and that of what comes next has its own.
+// Past events, from the ring or the log, have the current revision in their header. New events have their own revision.
 func TestHeaderOfThePast(t *testing.T) {
 	for _, recent := range []int{1, 1 << 20} {
-		store := &scriptedStore{ix: mvcc.NewIndex()}
-		h := NewHub(Options{RecentBytes: recent})
-		h.Attach(store)
+		store, h := newScriptedHub(Options{RecentBytes: recent})
 		store.do(t, h, put("a"), put("b"), put("b"))
 		s := h.NewStream()
 		defer s.Close()
@@ -214,12 +204,9 @@ func TestHeaderOfThePast(t *testing.T) {
 	}
 }
 
-// TestNowBesidePrevKV: a watcher of what comes next, opened while another one with prev_kv is on the stream,
-// gets what comes next, and each gets prev_kv if it asked for it.
-func TestNowBesidePrevKV(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{})
-	h.Attach(store)
+// Watchers with and without prev_kv share a stream. Each gets its events, with prev_kv only if it asked for that.
+func TestMixedPrevKV(t *testing.T) {
+	store, h := newScriptedHub(Options{})
 	s := h.NewStream()
 	defer s.Close()
 	rng := mvcc.NewRange([]byte("a"), nil)
@@ -260,34 +247,30 @@ func TestNowBesidePrevKV(t *testing.T) {
 			want = append(want, e)
 		}
 		if !slices.EqualFunc(got[id], want, func(a, b *mvccpb.Event) bool { return proto.Equal(a, b) }) {
-			t.Errorf("watcher %d got %v instead of %v", id, got[id], want)
+			t.Errorf("watcher %d: got %v, want %v", id, got[id], want)
 		}
 	}
 }
 
-// TestNoProgressInTheFuture: as in etcd, a stream with a watcher that starts in the future is not told its progress.
+// As in etcd, a progress request is ignored if a watcher starts in the future.
 func TestNoProgressInTheFuture(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{})
-	h.Attach(store)
+	store, h := newScriptedHub(Options{})
 	s := h.NewStream()
 	defer s.Close()
 	s.Watch(Request{ID: 1, Range: mvcc.Everything, Start: 3})
 	s.RequestProgress()
 	if got := next(t, s); len(got) != 1 || !got[0].Created {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want only the creation", got)
 	}
 	store.do(t, h, put("a"), put("b"))
 	if got := next(t, s); len(got) != 1 || len(got[0].Events) != 1 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want only one event", got)
 	}
 }
 
-// TestPending: events count from when they are due until the sender takes them.
+// Events count as pending until Next returns them.
 func TestPending(t *testing.T) {
-	store := &scriptedStore{ix: mvcc.NewIndex()}
-	h := NewHub(Options{})
-	h.Attach(store)
+	store, h := newScriptedHub(Options{})
 	var streams []*Stream
 	for range 2 {
 		s := h.NewStream()
@@ -304,6 +287,65 @@ func TestPending(t *testing.T) {
 		if want > 0 {
 			next(t, streams[0])
 			streams = streams[1:]
+		}
+	}
+}
+
+// Commits can publish while many watchers catch up, from the ring or from the log.
+func TestCatchUpYieldsToCommits(t *testing.T) {
+	const events, watchers = 2000, 500
+	for name, recent := range map[string]int{"recent events": 1 << 20, "history": 1} {
+		t.Run(name, func(t *testing.T) {
+			store, h := newScriptedHub(Options{RecentBytes: recent})
+			for range events {
+				store.do(t, h, put("a"))
+			}
+			s := h.NewStream()
+			defer s.Close()
+			for range watchers {
+				s.Watch(Request{Range: mvcc.Range{Start: "b"}, Start: 2})
+			}
+			if group := h.pick(); len(group) > 0 {
+				if err := h.catchUp(t.Context(), group); err != nil {
+					t.Fatal(err)
+				}
+				h.pick()
+			}
+			if got, want := h.Stats().Lagging, 0; got != want {
+				t.Errorf("%d watchers lag behind, want %d", got, want)
+			}
+			if want := events * watchers / scanBudget; h.pauses < want-1 {
+				t.Errorf("commits had a turn %d times, want %d", h.pauses, want)
+			}
+		})
+	}
+}
+
+// Pending events are split into responses by size, but only between revisions.
+func TestResponses(t *testing.T) {
+	events := func(sizes ...int) (all []*Event) {
+		for i, size := range sizes {
+			e := &Event{Event: new(mvcc.Event)}
+			e.Value = make([]byte, size)
+			e.Main = int64(i/2 + 2) // two of each revision
+			all = append(all, e)
+		}
+		return all
+	}
+	const big = responseBytes + 1
+	for _, c := range []struct {
+		due  []*Event
+		want int
+	}{
+		{events(1), 1},
+		{events(1, 1, 1, 1), 4},
+		{events(big, 1, 1, 1), 2},
+		{events(1, big, 1, 1), 2},
+		{events(1, 1, big, big), 4},
+		{events(big, big), 2},
+	} {
+		if got := responseEvents(c.due); got != c.want {
+			t.Errorf("of %d events the first response has %d, want %d", len(c.due), got, c.want)
 		}
 	}
 }
