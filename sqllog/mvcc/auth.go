@@ -10,15 +10,14 @@ import (
 // RootName is the name of the user and of the role that may do everything.
 const RootName = "root"
 
-// maxName is the longest name of a user or role in bytes: what etcd's file format can carry. An etcd that is given a
-// longer one ends, and does not start again.
+// maxName is the longest user or role name, in bytes, that fits etcd's file format. A longer name stops etcd permanently.
 const maxName = 32768
 
-// AuthChange is the change of a user or role that made it what it is.
+// AuthChange describes the latest change of a user or role.
 type AuthChange struct {
-	// AuthRev is the auth revision that the change made.
+	// AuthRev is the auth revision after the change.
 	AuthRev int64
-	// Removed says that there is none of this name any more. No index holds one of these.
+	// Removed means that the change deleted the user or role. An index never holds a removed user or role.
 	Removed bool
 
 	position int64
@@ -29,14 +28,13 @@ func (c AuthChange) removal() AuthChange {
 	return c
 }
 
-// User is a user of the Auth API as the log tells it. It never changes: a change makes a new one. Its
-// password is a hash, and is never shown.
+// User is a user of the Auth API. It is immutable. Its password is a hash, and is never shown.
 type User struct {
 	*authpb.User
 	AuthChange
 }
 
-// Role is a role of the Auth API as the log tells it, likewise.
+// Role is a role of the Auth API. It is immutable.
 type Role struct {
 	*authpb.Role
 	AuthChange
@@ -45,7 +43,7 @@ type Role struct {
 func (*User) weight() int { return 1 }
 func (*Role) weight() int { return 1 }
 
-// Authentication says whether users must log in. It never changes: a change makes a new one.
+// Authentication says whether users must log in. It is immutable.
 type Authentication struct {
 	Enabled bool
 	// Key signs tokens. A restored store has none until a server serves it.
@@ -53,13 +51,13 @@ type Authentication struct {
 	AuthChange
 }
 
-// Has tells whether the user has been granted a role.
+// Has reports whether the user has been granted a role.
 func (u *User) Has(role string) bool {
 	i := sort.SearchStrings(u.Roles, role)
 	return i < len(u.Roles) && u.Roles[i] == role
 }
 
-// User gives the user of this name, or nil.
+// User returns the user with this name, or nil.
 func (ix *Index) User(name string) *User {
 	u, _ := ix.users.get(name)
 	return u
@@ -68,7 +66,7 @@ func (ix *Index) User(name string) *User {
 // Users yields every user, by name.
 func (ix *Index) Users() iter.Seq2[string, *User] { return ix.users.all(Everything) }
 
-// Role gives the role of this name, or nil.
+// Role returns the role with this name, or nil.
 func (ix *Index) Role(name string) *Role {
 	r, _ := ix.roles.get(name)
 	return r
@@ -87,7 +85,7 @@ func (b *Builder) applyUser(u *User) {
 	} else {
 		b.ix.users = b.ix.users.set(b.own, name, u)
 	}
-	b.reachAuth(u.AuthChange)
+	b.advanceAuth(u.AuthChange)
 }
 
 func (b *Builder) applyRole(r *Role) {
@@ -100,7 +98,7 @@ func (b *Builder) applyRole(r *Role) {
 	} else {
 		b.ix.roles = b.ix.roles.set(b.own, name, r)
 	}
-	b.reachAuth(r.AuthChange)
+	b.advanceAuth(r.AuthChange)
 }
 
 func (b *Builder) applyAuthentication(a *Authentication) {
@@ -111,12 +109,12 @@ func (b *Builder) applyAuthentication(a *Authentication) {
 	if a.Enabled {
 		b.ix.auth = a
 	}
-	b.reachAuth(a.AuthChange)
+	b.advanceAuth(a.AuthChange)
 }
 
-// reachAuth moves the auth revision to that of a change, which is the newest. A removal, which leaves nothing else
-// behind, stays in the log as long as it is that (invariant I11), and so tells the auth revision to whoever loads it.
-func (b *Builder) reachAuth(c AuthChange) {
+// advanceAuth raises the auth revision to that of c, the newest change. A removal stays in the log while it is the newest change,
+// because no other entry records that auth revision (invariant I11).
+func (b *Builder) advanceAuth(c AuthChange) {
 	if b.ix.authRemoval != 0 {
 		b.discard(b.ix.authRemoval)
 	}

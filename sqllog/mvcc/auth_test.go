@@ -20,8 +20,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// authModel is the naive store of users and roles. The order of permissions of one key is no business of
-// it; the scripts that etcd answered say that.
+// authModel is a naive store of users and roles. Scripts recorded from etcd test the order of permissions with the same key.
 type authModel struct {
 	rev   int64
 	users map[string]modelUser
@@ -175,7 +174,6 @@ func (m *authModel) revokePermission(r *pb.AuthRoleRevokePermissionRequest) erro
 	return nil
 }
 
-// compareAuth holds users and roles of an index against the model's.
 func compareAuth(t *testing.T, ix *Index, m *authModel) {
 	t.Helper()
 	if ix.AuthRev != m.rev {
@@ -210,7 +208,7 @@ func compareAuth(t *testing.T, ix *Index, m *authModel) {
 	}
 }
 
-// randomAuth makes a request that changes users or roles, or is refused.
+// randomAuth returns a random change of users or roles, which may be invalid.
 func randomAuth(r *rand.Rand) any {
 	user := []string{"", "alice", "bob", "root", "z"}[r.IntN(5)]
 	role := []string{"", "a", "b", "c", "root"}[r.IntN(5)]
@@ -246,7 +244,6 @@ func randomAuth(r *rand.Rand) any {
 	return grant
 }
 
-// TestAuthRoundTrip: what the log is given is what comes out of it.
 func TestAuthRoundTrip(t *testing.T) {
 	for _, u := range []*authpb.User{
 		{Name: []byte("u")},
@@ -276,17 +273,16 @@ func TestAuthRoundTrip(t *testing.T) {
 	for _, bad := range [][]byte{nil, {2}, {1, 0, 10, 1, 'u'}, {2, 2, 10, 1, 'u'}, {2, 0}, {2, 0, 10, 9, 'u'}} {
 		e := drivers.Entry{Position: 7, Meta: bad}
 		if _, err := decodeUser(&e); !errors.Is(err, ErrBadEntry) {
-			t.Errorf("%x is a user: %v", bad, err)
+			t.Errorf("decodeUser(%x): got %v, want ErrBadEntry", bad, err)
 		}
 		if _, err := decodeRole(&e); !errors.Is(err, ErrBadEntry) {
-			t.Errorf("%x is a role: %v", bad, err)
+			t.Errorf("decodeRole(%x): got %v, want ErrBadEntry", bad, err)
 		}
 	}
 }
 
-// TestAuthRevisionStays is invariant I11, change by change: with everything scrubbed that is free, a log that is
-// loaded gives the same users, roles and auth revision, and holds one entry for each of them and
-// at most one that says that somebody is gone.
+// TestAuthRevisionStays checks invariant I11. After each change, the scrubbed log loads with the same users, roles and auth
+// revision. It holds one entry per user and role, and at most one removal.
 func TestAuthRevisionStays(t *testing.T) {
 	l, ix := newTestLog(), NewIndex()
 	add := func(user string) any { return &pb.AuthUserAddRequest{Name: user} }
@@ -300,9 +296,9 @@ func TestAuthRevisionStays(t *testing.T) {
 		{add("u"), 1},
 		{&pb.AuthRoleAddRequest{Name: "r"}, 2},
 		{&pb.AuthUserGrantRoleRequest{User: "u", Role: "r"}, 2},
-		{&pb.AuthRoleDeleteRequest{Role: "r"}, 1}, // the user's entry tells the revision
+		{&pb.AuthRoleDeleteRequest{Role: "r"}, 1}, // the user's entry records the revision
 		{&pb.AuthRoleAddRequest{Name: "r"}, 2},
-		{&pb.AuthRoleDeleteRequest{Role: "r"}, 2}, // nobody had it: the removal does
+		{&pb.AuthRoleDeleteRequest{Role: "r"}, 2}, // no user had the role, so the removal records the revision
 		{&pb.AuthUserChangePasswordRequest{Name: "u"}, 1},
 		{remove("u"), 1},
 		{add("v"), 1},
@@ -315,13 +311,11 @@ func TestAuthRevisionStays(t *testing.T) {
 			t.Fatal(results[0].Err)
 		}
 		ix = b.Index(l.append(b.Entries()))
-		// The last position of a log is never scrubbed: this one says nothing.
+		// The last entry of a log is never scrubbed, so append a barrier.
 		b, _ = Evaluate(ix, Env{}, []any{&Barrier{}})
 		ix = b.Index(l.append(b.Entries()))
 		pruned, freed := pruneAll(ix, 10)
-		for _, p := range freed {
-			delete(l.entries, p)
-		}
+		l.scrub(freed)
 		loaded := l.load(t)
 		if loaded.AuthRev != int64(i)+2 || dump(loaded) != dump(pruned) {
 			t.Fatalf("after %T the index is\n%s\nand loaded\n%s", step.request, dump(pruned), dump(loaded))
@@ -339,7 +333,7 @@ func TestAuthRevisionStays(t *testing.T) {
 	}
 }
 
-// TestRoleDeletedIsOneChange: all whom a role is taken from are changed in one revision and one batch.
+// Deleting a role updates all its users in one auth revision and one batch.
 func TestRoleDeletedIsOneChange(t *testing.T) {
 	requests := []any{&pb.AuthRoleAddRequest{Name: "r"}, &pb.AuthRoleAddRequest{Name: "s"}}
 	const n = 100
@@ -369,15 +363,15 @@ func TestRoleDeletedIsOneChange(t *testing.T) {
 			t.Errorf("%s has %q", name, u.Roles)
 		}
 		if !ix.User(name).Has("s") {
-			t.Errorf("the index before has another %s", name)
+			t.Errorf("user %s changed in the old index", name)
 		}
 	}
 	if dump(l.load(t)) != dump(after) {
-		t.Error("the loaded index is another")
+		t.Error("the loaded index differs")
 	}
 }
 
-// TestAuthUnderAlarms: users and roles are kept also where keys are not, as in etcd.
+// As in etcd, alarms do not block changes of users and roles.
 func TestAuthUnderAlarms(t *testing.T) {
 	requests := []any{
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_NOSPACE},
@@ -397,19 +391,19 @@ func TestAuthUnderAlarms(t *testing.T) {
 	}
 }
 
-// TestUnwritable: a request that cannot be written down leaves nothing behind.
-func TestUnwritable(t *testing.T) {
-	spoiled := "\xff" // no gRPC request can have such a name, and no message of a user can hold it as a role
+// A request that cannot be encoded has no effect.
+func TestUnencodableRequest(t *testing.T) {
+	spoiled := "\xff" // invalid UTF-8: gRPC refuses this name, and a user's list of roles cannot encode it
 	b, results := Evaluate(NewIndex(), Env{}, []any{
 		&pb.AuthRoleAddRequest{Name: spoiled}, &pb.AuthUserAddRequest{Name: "u"},
 		&pb.AuthUserGrantRoleRequest{User: "u", Role: spoiled}, &pb.AuthUserAddRequest{Name: "v"},
 	})
 	if results[2].Err == nil || len(b.Entries()) != 3 || b.Index(drivers.End{}).AuthRev != 4 {
-		t.Errorf("%v, %d entries", results[2].Err, len(b.Entries()))
+		t.Errorf("got %v and %d entries, want an error and 3 entries", results[2].Err, len(b.Entries()))
 	}
 }
 
-// TestPasswordsStayInside: nothing but the user's entry has the hash.
+// The password hash appears only in the user's entry.
 func TestPasswordsStayInside(t *testing.T) {
 	hash := []byte("a hash that nobody sees")
 	b, results := Evaluate(NewIndex(), Env{}, []any{
@@ -423,12 +417,12 @@ func TestPasswordsStayInside(t *testing.T) {
 	}
 	for _, res := range results {
 		if text := fmt.Sprint(res.Response, res.Err); bytes.Contains([]byte(text), hash) {
-			t.Errorf("%s", text)
+			t.Errorf("the response contains the hash: %s", text)
 		}
 	}
 }
 
-// TestLongNames: a name that etcd's file format cannot carry is refused.
+// A name that etcd's file format cannot carry is refused.
 func TestLongNames(t *testing.T) {
 	fits, long := strings.Repeat("n", maxName), strings.Repeat("n", maxName+1)
 	b, results := Evaluate(NewIndex(), Env{}, []any{
@@ -441,6 +435,6 @@ func TestLongNames(t *testing.T) {
 		}
 	}
 	if len(b.Entries()) != 3 {
-		t.Errorf("%d entries", len(b.Entries()))
+		t.Errorf("got %d entries, want 3", len(b.Entries()))
 	}
 }

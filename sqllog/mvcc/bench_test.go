@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// creates gives n transactions as kube-apiserver sends them to create an object.
+// creates returns n transactions as kube-apiserver sends them to create an object.
 func creates(n int, key func(i int) string) []any {
 	requests := make([]any, n)
 	for i := range requests {

@@ -7,12 +7,10 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Builder makes the next index out of one, by entries that come from the log
-// or are about to go there: both take the same way (invariant I9), so what a writer
-// publishes after its append is what a reader of the log would build.
+// Builder derives the next index from an existing one. It applies new entries and loaded entries with the same code (invariant I9).
+// So a writer publishes the same index that a reader of the log would build.
 //
-// A Builder belongs to one goroutine. If what it built does not come about, it
-// is dropped and leaves no trace in the index it began with.
+// A Builder is not safe for concurrent use. It never changes the original index, so it can be dropped if the append fails.
 type Builder struct {
 	ix      Index
 	own     *owner
@@ -20,23 +18,23 @@ type Builder struct {
 	events  []*Event
 	leases  []int64 // granted, checkpointed or revoked
 	garbage []Freed // not in ix yet
-	record  Record  // of the entry being loaded
-	loading int64   // its position
-	collect bool    // events and compactions too
-	authAt  int64   // the current revision when users, roles or authentication changed for the first time; 0: they did not
+	record  Record  // the decoded entry being loaded
+	loading int64   // the position of that entry
+	collect bool    // whether to record events and compactions
+	authAt  int64   // see AuthChangedAt
 
 	compactions []Compaction
 }
 
-// Edit begins a builder on top of the index. With collect it keeps the events and compactions it makes.
+// Edit returns a builder that starts from ix. If collect is set, the builder records its events and compactions.
 func (ix *Index) Edit(collect bool) *Builder {
 	b := &Builder{ix: *ix, own: new(owner), collect: collect}
-	// Appending must not reach into memory that another builder may share.
+	// An append must not write to an array that another builder may share.
 	b.ix.marks = slices.Clip(ix.marks)
 	return b
 }
 
-// Index gives the index as built so far; the builder may go on.
+// Index returns the index as built so far. The builder stays usable.
 func (b *Builder) Index(end drivers.End) *Index {
 	b.ix.garbage, b.garbage = b.ix.garbage.grow(b.garbage), nil
 	ix := b.ix
@@ -46,34 +44,32 @@ func (b *Builder) Index(end drivers.End) *Index {
 	return &ix
 }
 
-// snapshot returns the state as built so far. Its end is not the one that it will have in the log.
+// snapshot returns the index as built so far. Its End does not include the new entries.
 func (b *Builder) snapshot() *Index {
 	ix := b.ix
 	b.own = new(owner)
 	return &ix
 }
 
-// End is the end of the log with which the builder began, or that Index was given last.
+// End returns the end last passed to Index, or else the end of the original index.
 func (b *Builder) End() drivers.End { return b.ix.End }
 
 // Keys is the number of live keys as built so far.
 func (b *Builder) Keys() int { return b.ix.keys.total() }
 
-// Events gives the changes made so far, in order.
+// Events returns the changes made so far, in order.
 func (b *Builder) Events() []*Event { return b.events }
 
-// AuthChangedAt returns the revision that was current when users, roles or authentication changed for the first time. It is 0 if they
-// did not.
+// AuthChangedAt returns the store's revision at the builder's first change of users, roles or authentication, or 0 if none.
 func (b *Builder) AuthChangedAt() int64 { return b.authAt }
 
-// Compactions returns those made so far, in order.
+// Compactions returns the compactions made so far, in order.
 func (b *Builder) Compactions() []Compaction { return b.compactions }
 
-// Leases gives the ids of the leases that were granted, checkpointed or revoked.
+// Leases returns the ids of the leases that were granted, checkpointed or revoked.
 func (b *Builder) Leases() []int64 { return b.leases }
 
-// Entries gives the entries made so far, to be appended right after the
-// index's end.
+// Entries returns the entries made so far. They must be appended directly after the index's end.
 func (b *Builder) Entries() []drivers.Entry { return b.entries }
 
 // next is the position that the next new entry will have.
@@ -85,7 +81,7 @@ func (b *Builder) emit(kind uint8, meta, value []byte) int64 {
 	return pos
 }
 
-// Load takes in entries as the log gives them, without their values being needed.
+// Load applies entries read from the log. It does not need their values.
 func (b *Builder) Load(entries []drivers.Entry) error {
 	for i := range entries {
 		if err := b.load(&entries[i]); err != nil {
@@ -127,7 +123,7 @@ func (b *Builder) load(e *drivers.Entry) error {
 	case KindMarker:
 		b.applyMarker(r.Marker, e.Position)
 	case KindBarrier:
-		if len(e.Meta) == 1 && e.Meta[0] == begun {
+		if len(e.Meta) == 1 && e.Meta[0] == restoredMeta {
 			b.ix.Begun = b.ix.Compact
 		}
 		b.discard(e.Position)
@@ -135,7 +131,7 @@ func (b *Builder) load(e *drivers.Entry) error {
 	return nil
 }
 
-// Settle ends the loading of a whole log.
+// Settle is called after a whole log is loaded. It drops the leases that are still provisional (see attach).
 func (b *Builder) Settle() {
 	var gone []int64
 	for l := range b.ix.Leases() {
@@ -160,8 +156,7 @@ func (b *Builder) applyPut(key string, v Version, value []byte) {
 }
 
 func (b *Builder) applyDelete(key string, v Version) {
-	// The put that it ends may have been scrubbed already, and the tombstone not yet: it
-	// is kept all the same, so that the next prune finds it.
+	// The key may be unknown because its put was already scrubbed. Keep the tombstone anyway, so that the next prune finds it.
 	old, known := b.ix.keys.get(key)
 	if known && old.Lease != 0 {
 		b.detach(old.Lease, key)
@@ -176,11 +171,11 @@ func (b *Builder) change(key string, old *record, v Version, value []byte) {
 		rec.older = push(old.Version, old.older)
 	}
 	b.ix.keys = b.ix.keys.set(b.own, key, rec)
-	b.reach(v.Main, v.Position)
+	b.advance(v.Main, v.Position)
 	if b.collect {
 		ev := &Event{Key: key, Value: value, Version: v}
 		if old != nil {
-			// What was there before the revision, not what the same one did to the key before, as in etcd.
+			// As in etcd, Prev is the version before this revision, even if the revision changed the key twice.
 			if prev := old.at(v.Main - 1); prev != nil && !prev.Tombstone() {
 				ev.Prev = *prev
 			}
@@ -189,8 +184,8 @@ func (b *Builder) change(key string, old *record, v Version, value []byte) {
 	}
 }
 
-// reach moves the current revision and remembers now and then where one begins.
-func (b *Builder) reach(main, pos int64) {
+// advance raises the current revision to main, and adds a mark every markEvery revisions.
+func (b *Builder) advance(main, pos int64) {
 	if main <= b.ix.Rev {
 		return
 	}
@@ -262,7 +257,7 @@ func (b *Builder) applyAlarm(a Alarm, on bool) {
 	b.ix.alarms = alarms
 }
 
-// discard takes note that the entry that is taken in, or was emitted last, has superseded another one.
+// discard marks the entry at pos as garbage. It is superseded by the entry being loaded, or by the last emitted entry.
 func (b *Builder) discard(pos int64) {
 	b.garbage = append(b.garbage, Freed{Position: pos, By: max(b.loading, b.next()-1)})
 }

@@ -9,8 +9,7 @@ import (
 type Caller struct {
 	// User is the name of the user.
 	User string
-	// Password is the stored hash of the password that the user has logged in with. The caller has no rights any more once
-	// the user has another password. It is nil if the user was recognized without a password.
+	// Password is the user's password hash at login, or nil if no password was used. A password change ends the caller's rights.
 	Password []byte
 	// LoginRev is the auth revision of the login. If it is above 0, the caller must log in again after each change of users or roles.
 	LoginRev int64
@@ -19,7 +18,7 @@ type Caller struct {
 	invalid bool
 }
 
-// ServerItself is the caller of requests that a server makes on its own account. It may do everything.
+// ServerItself is the caller of the server's internal requests. It may do everything.
 var ServerItself = &Caller{server: true}
 
 // InvalidCaller is a client with an invalid token. All its requests get ErrInvalidAuthToken.
@@ -45,7 +44,7 @@ func (ix *Index) TokenKey() []byte {
 	return ix.auth.Key
 }
 
-// CheckCaller returns an error if a caller is not known, or has to log in again. If authentication is off, everybody is known.
+// CheckCaller returns an error if a caller is unknown or must log in again. It returns nil if authentication is off.
 func (ix *Index) CheckCaller(c *Caller) error {
 	if !ix.AuthEnabled() {
 		return nil
@@ -54,7 +53,7 @@ func (ix *Index) CheckCaller(c *Caller) error {
 	return err
 }
 
-// user returns the user behind a caller: nil for the server itself, and for a certificate with the name of no user.
+// user returns the caller's user. It returns nil for the server itself, and for a certificate that names an unknown user.
 func (ix *Index) user(c *Caller) (*User, error) {
 	switch {
 	case c == nil:
@@ -81,7 +80,7 @@ func (ix *Index) CheckWrite(c *Caller, keys Range) error {
 	return ix.checkKeys(c, func(r *rights) bool { return r.write.cover(keys) })
 }
 
-// CheckReadLease returns an error if a caller may not read all keys of a lease. If it has none, every user may.
+// CheckReadLease returns an error unless the caller may read all keys of a lease. Every user may read a lease without keys.
 func (ix *Index) CheckReadLease(c *Caller, l *Lease) error {
 	if l.keys.total() == 0 {
 		return ix.CheckCaller(c)
@@ -89,7 +88,7 @@ func (ix *Index) CheckReadLease(c *Caller, l *Lease) error {
 	return ix.checkKeys(c, func(r *rights) bool { return r.read.coverLease(l) })
 }
 
-// CheckWriteLease returns an error if a caller may not write all keys of a lease. If it has none, every user may.
+// CheckWriteLease is like CheckReadLease, but checks the permission to write.
 func (ix *Index) CheckWriteLease(c *Caller, l *Lease) error {
 	if l.keys.total() == 0 {
 		return ix.CheckCaller(c)
@@ -105,7 +104,7 @@ func (ix *Index) checkKeys(c *Caller, permits func(*rights) bool) error {
 	switch {
 	case err != nil:
 		return err
-	case c.LoginRev > 0 && c.LoginRev != ix.AuthRev: // above it after a restore
+	case c.LoginRev > 0 && c.LoginRev != ix.AuthRev: // LoginRev can be higher after a restore
 		return ErrAuthOldRevision
 	case u == nil:
 		return ErrPermissionDenied
@@ -115,7 +114,8 @@ func (ix *Index) checkKeys(c *Caller, permits func(*rights) bool) error {
 	return ErrPermissionDenied
 }
 
-// Readable returns a function that reports whether a caller may read a key. It is nil if the caller may read all keys, and an error if there is none.
+// Readable returns a function that reports whether the caller may read a key. The function is nil if all keys are readable.
+// Readable returns an error if no key is readable.
 func (ix *Index) Readable(c *Caller) (func(key string) bool, error) {
 	var read ranges
 	switch err := ix.checkKeys(c, func(r *rights) bool { read = r.read; return r.read.cover(Everything) }); {

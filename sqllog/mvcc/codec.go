@@ -15,10 +15,10 @@ import (
 const (
 	// KindPut is one put: a version of a key, and its value.
 	KindPut uint8 = 1
-	// KindDelete holds tombstones of one revision, keys ascending, subs
-	// counting up from the first: deleting a million keys is a few hundred entries.
+	// KindDelete holds tombstones of one revision, with ascending keys and consecutive subs. So deleting a million keys takes only a
+	// few hundred entries.
 	KindDelete uint8 = 2
-	// KindLease is the whole state of a lease: granted, or checkpointed since.
+	// KindLease holds the whole state of a lease after a grant, a checkpoint or a renewal.
 	KindLease uint8 = 3
 	// KindLeaseRevoked ends a lease.
 	KindLeaseRevoked uint8 = 4
@@ -26,33 +26,32 @@ const (
 	KindCompaction uint8 = 5
 	// KindAlarm raises or disarms an alarm of a member.
 	KindAlarm uint8 = 6
-	// KindBarrier says nothing: whoever appends one has proven that appending works and what the end is. One whose meta is 1 says
-	// that the log was made of a snapshot: up to its compact revision there, it never had all changes.
+	// KindBarrier changes no data. Appending one proves that the log is writable, and where it ends. A barrier with meta 1 marks a
+	// log restored from a snapshot. Such a log lacks changes up to the snapshot's compact revision.
 	KindBarrier uint8 = 7
-	// KindMember is the whole state of the member for which the log was founded. Of a server that is alone the log has no other.
+	// KindMember holds the whole state of the founder, the log's first member. A single server's log has no other member.
 	KindMember uint8 = 8
-	// KindUser is the whole state of a user of the Auth API, or says that there is none of its name any more;
-	// either way it says which auth revision that is.
+	// KindUser holds the whole state of a user, or the user's removal. It also holds the auth revision of the change.
 	KindUser uint8 = 9
-	// KindRole is the same of a role.
+	// KindRole is like KindUser, for a role.
 	KindRole uint8 = 10
-	// KindJoined is the whole state of another member than the founder, or says that a member, be it the founder, was removed
-	// for good. Servers that take every member for themselves do not know this kind, and leave a log alone that has one.
+	// KindJoined holds the whole state of a member other than the founder, or the permanent removal of any member. Servers without
+	// cluster support would mistake any member for themselves. They do not know this kind, so they refuse the log.
 	KindJoined uint8 = 11
 	// KindMarker raises the revision and changes no key.
 	KindMarker uint8 = 12
-	// KindAuth turns authentication on or off. Servers that cannot ask for passwords do not know this kind, and refuse a log that has
-	// one: they would show everything to everybody.
+	// KindAuth turns authentication on or off. Servers without authentication would show all data to every client. They do not know
+	// this kind, so they refuse the log.
 	KindAuth uint8 = 13
 	// KindPutBy and KindDeleteBy are KindPut and KindDelete with the name of the user who made the change.
 	KindPutBy    uint8 = 14
 	KindDeleteBy uint8 = 15
 )
 
-// maxDeleteMeta bounds a KindDelete entry, so that no driver meets one too large to carry.
+// maxDeleteMeta limits the size of a KindDelete entry, so that every driver can store it.
 const maxDeleteMeta = 64 << 10
 
-// ErrBadEntry: an entry of the log cannot be read.
+// ErrBadEntry means that a log entry cannot be decoded.
 var ErrBadEntry = errors.New("mvcc: malformed log entry")
 
 func appendPut(buf []byte, key string, v *Version) []byte {
@@ -77,7 +76,7 @@ func decodePut(meta []byte) (key string, v Version, err error) {
 	return key, v, nil
 }
 
-// appendDelete encodes as many of the keys as fit into one entry and says how many those were.
+// appendDelete encodes as many keys as fit into one entry, and returns their number.
 func appendDelete(buf []byte, main int64, sub int32, keys []string) ([]byte, int) {
 	body, n, prev := make([]byte, 0, 256), 0, ""
 	for _, k := range keys {
@@ -171,7 +170,7 @@ func decodeInts(meta []byte, into ...*int64) error {
 	return nil
 }
 
-// encodeAuth writes down a change of a user or role. Of one that is removed the message has the name alone.
+// encodeAuth encodes a change of a user or role. For a removal, m holds only the name.
 func encodeAuth(c AuthChange, m proto.Message) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.MarshalAppend(appendInts(nil, c.AuthRev, flag(c.Removed)), m)
 }
@@ -216,7 +215,7 @@ func decodeAuthentication(e *drivers.Entry) (*Authentication, error) {
 	return &Authentication{Enabled: on == 1, Key: d.buf, AuthChange: AuthChange{rev, on == 0, e.Position}}, nil
 }
 
-// decoder reads varints off a buffer; bad stays set once something did not fit.
+// decoder reads varints from a buffer. bad stays set after the first failure.
 type decoder struct {
 	buf []byte
 	bad bool

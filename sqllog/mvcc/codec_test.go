@@ -54,7 +54,7 @@ func TestDeleteRoundTrip(t *testing.T) {
 	}
 }
 
-// TestKeyValueBytes holds the hand-written encoding against the generated type.
+// TestKeyValueBytes compares AppendKeyValue with protobuf's encoding.
 func TestKeyValueBytes(t *testing.T) {
 	for _, v := range []Version{{}, {Main: 1}, {Main: math.MaxInt64, Create: 127, Count: 128, Lease: -1}} {
 		for _, key := range []string{"", "k", strings.Repeat("k", 300)} {
@@ -76,7 +76,7 @@ func TestKeyValueBytes(t *testing.T) {
 	}
 }
 
-// FuzzLoad takes in entries that may be garbage: an error, never a panic.
+// Loading a malformed entry returns an error and never panics.
 func FuzzLoad(f *testing.F) {
 	huge := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01}
 	f.Add(KindPut, appendPut(nil, "k", &Version{Main: 2, Create: 2, Count: 1, Lease: 7}))
@@ -107,7 +107,7 @@ func FuzzLoad(f *testing.F) {
 		}
 		e := drivers.Entry{Position: 2, Kind: kind, Meta: meta}
 		if err := b.Load([]drivers.Entry{e}); err != nil && !errors.Is(err, ErrBadEntry) {
-			t.Errorf("kind %d, %x: %v is no ErrBadEntry", kind, meta, err)
+			t.Errorf("kind %d, %x: got %v, want ErrBadEntry", kind, meta, err)
 		}
 		b.Settle()
 		ix := b.Index(drivers.End{Position: 2})

@@ -6,9 +6,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Record is what one entry of the log says.
+// Record is a decoded log entry.
 type Record struct {
-	// Changes are the changes of keys, without what they replaced.
+	// Changes are the changes of keys, without their previous versions.
 	Changes []Event
 	// Lease is the state of a lease that was granted or checkpointed.
 	Lease *Lease
@@ -21,7 +21,7 @@ type Record struct {
 	// Alarm is an alarm that was raised, or disarmed if not Raised.
 	Alarm  *Alarm
 	Raised bool
-	// Member is a member as it is from then on, or one that was removed.
+	// Member is the new state of a member, or its removal.
 	Member *Member
 	// User or Role is a user or role that was changed or removed.
 	User *User
@@ -32,14 +32,14 @@ type Record struct {
 	By string
 }
 
-// Decode reads an entry. ErrBadEntry if it cannot be read.
+// Decode decodes an entry. It returns ErrBadEntry if the entry is malformed.
 func Decode(e *drivers.Entry) (Record, error) {
 	var r Record
 	err := r.decode(e)
 	return r, err
 }
 
-// decode is Decode into a record, whose room for changes is used again.
+// decode is like Decode, but reuses the memory of r.Changes.
 func (r *Record) decode(e *drivers.Entry) error {
 	*r = Record{Changes: r.Changes[:0]}
 	by, kind, meta, err := withoutUser(e)

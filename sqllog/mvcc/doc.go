@@ -1,17 +1,15 @@
-// Package mvcc holds etcd's data model: the index over the log, what requests mean, and how both are written down.
+// Package mvcc implements etcd's data model: the index over the log, the evaluation of requests, and the encoding of entries.
 //
-// Everything in it is pure. There is no I/O, no clock, no randomness, no
-// goroutine and no lock: what is nondeterministic comes in with a request, values
-// are read through a function that is passed in. It knows nothing of SQL or gRPC
-// (requests are etcd's protobuf messages, as data).
+// Evaluation is pure: it uses no I/O, clock, randomness or goroutine. Nondeterministic inputs are part of the request. Values
+// are read through a function that the caller supplies. The package knows nothing of SQL or gRPC; it uses etcd's protobuf messages
+// only as data.
 //
 // # Data
 //
-// An [Index] is a snapshot of the state at one end of the log: for each key its
-// versions since the last compaction, the leases, the alarms, the members, the users and roles. It
-// never changes; a [Builder] makes the next one and shares what did not change. [Evaluate] turns
-// requests into entries of the log and results; [Builder.Load] takes entries that come from the log.
-// Both change the index by the same functions.
+// An [Index] is an immutable snapshot of the state at one position of the log. It holds each key's versions since the last
+// compaction, and the leases, alarms, members, users and roles. A [Builder] makes the next index, which shares all unchanged parts.
+// [Evaluate] turns requests into log entries and results. [Builder.Load] applies entries read from the log. Both change the index
+// through the same functions.
 //
 // # Invariants
 //
@@ -22,15 +20,13 @@
 //	I6  A read at revision r sees exactly r, for compact revision <= r <= current.
 //	I7  Scrubbing, in the log and in the index, is invisible.
 //	I9  Evaluation is a function of its arguments.
-//	I11 The auth revision rises by 1 per request that changes users or roles, from 2
-//	    on. Every entry of a user or role carries it. The newest of them is never
-//	    garbage, not even a removal of what is gone: a log that is loaded, however
-//	    much of it was scrubbed, is at the auth revision of its newest such entry.
-//	I12 A member that was removed never comes back: the entry that says so stays. All
-//	    members are of one cluster, one of them votes, no two have a peer URL in common,
-//	    and the log was founded for one at most.
+//	I11 The auth revision rises by 1 per request that changes users or roles, from 2 on. Every entry of a
+//	    user or role carries it. The newest such entry is never garbage, even if it is a removal.
+//	    So a scrubbed log still loads with the right auth revision.
+//	I12 A removed member never comes back: the entry of its removal stays. All members belong to one cluster.
+//	    At least one member votes, no two share a peer URL, and at most one is the founder.
 //
 // # Concurrency
 //
-// An Index may be read by any number of goroutines. A Builder belongs to one.
+// An Index is safe for concurrent use. A Builder is not.
 package mvcc

@@ -6,7 +6,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Row is a row of etcd's key bucket: a revision, and a marshalled mvccpb.KeyValue. That of a tombstone has a key alone, and a row without any changes no key.
+// Row is a row of etcd's key bucket. KeyValue is a marshalled mvccpb.KeyValue: only the key for a tombstone, empty for a marker.
 type Row struct {
 	Main      int64
 	Sub       int32
@@ -14,22 +14,22 @@ type Row struct {
 	KeyValue  []byte
 }
 
-// Dump makes of the entries of a log what an etcd has in its database file in the same state, after its compactions have run to their
-// end (etcd's server/storage/mvcc/key_index.go, compact). The entries are those of one moment. What a compaction keeps is judged by an
-// index of that moment or a later one, so it does not matter what has been scrubbed.
+// Dump converts log entries to the rows that etcd's database would hold after finishing its compactions (etcd's
+// server/storage/mvcc/key_index.go, compact). The entries must be a consistent view of the log. An index at least as new as that
+// view decides which versions are kept. So scrubbing does not affect the result.
 type Dump struct {
-	judge *Index
+	index *Index
 	state *Builder
 	end   drivers.End
 	row   Row
 }
 
-// NewDump begins a dump that is judged by an index.
-func NewDump(judge *Index) *Dump {
-	return &Dump{judge: judge, state: NewIndex().Edit(false)}
+// NewDump starts a dump. The index decides which versions are kept.
+func NewDump(index *Index) *Dump {
+	return &Dump{index: index, state: NewIndex().Edit(false)}
 }
 
-// Add takes in the next entry, with its value, and gives the rows that it makes to fn, in the order of revisions. A row is valid during the call.
+// Add converts the next entry, which must include its value. It calls fn for each row, in order. fn must not retain the row.
 func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 	d.end.Position = e.Position
 	_, kind, meta, err := withoutUser(e)
@@ -59,8 +59,8 @@ func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 		if err := decodeInts(e.Meta, &main); err != nil {
 			return err
 		}
-		d.state.reach(main, 0)
-		if !d.judge.keptMarker(main, d.judge.Compact) {
+		d.state.advance(main, 0)
+		if !d.index.keptMarker(main, d.index.Compact) {
 			return nil
 		}
 		d.row.Main, d.row.Sub, d.row.Tombstone, d.row.KeyValue = main, 0, false, nil
@@ -70,8 +70,8 @@ func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 }
 
 func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error) error {
-	d.state.reach(v.Main, 0)
-	if !d.judge.left(key, v) {
+	d.state.advance(v.Main, 0)
+	if !d.index.dumped(key, v) {
 		return nil
 	}
 	d.row.Main, d.row.Sub, d.row.Tombstone = v.Main, v.Sub, v.Tombstone()
@@ -82,8 +82,8 @@ func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error)
 	return fn(&d.row)
 }
 
-// left tells whether a version is there after a compaction at the index's compact revision: also a tombstone of that very revision, at which a watch may begin.
-func (ix *Index) left(key string, v *Version) bool {
+// dumped is like Kept, but also accepts a tombstone at the compact revision, because a watch may start there.
+func (ix *Index) dumped(key string, v *Version) bool {
 	if v.Main > ix.Compact {
 		return true
 	}
@@ -95,15 +95,15 @@ func (ix *Index) left(key string, v *Version) bool {
 	return at != nil && at.Main == v.Main && at.Sub == v.Sub && (!at.Tombstone() || at.Main == ix.Compact)
 }
 
-// State gives what the entries say beside keys: the current revision, leases, members, alarms, users and roles; and the compact revision that the
-// rows were judged by. ok is false if the index that judged has compacted what was still to be read: then there is more missing than that compaction frees.
+// State returns an index without keys: the current revision, leases, members, alarms, users, roles and the dump's compact revision.
+// ok is false if the compact revision is above the entries' last revision. Then the dump is incomplete.
 func (d *Dump) State() (ix *Index, ok bool) {
 	ix = d.state.Index(d.end)
-	ix.Compact = d.judge.Compact
+	ix.Compact = d.index.Compact
 	return ix, ix.Compact <= ix.Rev
 }
 
-// AppendRevision appends a revision as etcd's key bucket has it for a key.
+// AppendRevision appends a revision in the key format of etcd's key bucket.
 func AppendRevision(buf []byte, main int64, sub int32, tombstone bool) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(main))
 	buf = append(buf, '_')

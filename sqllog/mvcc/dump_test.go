@@ -12,9 +12,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-func rowsOf(t *testing.T, judge *Index, entries []drivers.Entry) (rows []string, state *Index, ok bool) {
+func rowsOf(t *testing.T, index *Index, entries []drivers.Entry) (rows []string, state *Index, ok bool) {
 	t.Helper()
-	d := NewDump(judge)
+	d := NewDump(index)
 	for i := range entries {
 		err := d.Add(&entries[i], func(r *Row) error {
 			rows = append(rows, fmt.Sprintf("%x %x", AppendRevision(nil, r.Main, r.Sub, r.Tombstone), r.KeyValue))
@@ -28,16 +28,15 @@ func rowsOf(t *testing.T, judge *Index, entries []drivers.Entry) (rows []string,
 	return rows, state, ok
 }
 
-// TestDump holds the rows of a dump against etcd's rules, with what a compaction frees still there and not, judged by an index of the same
-// moment and by a later one.
+// TestDump checks a dump's rows against etcd's rules: before and after scrubbing, with the current index and with a later one.
 func TestDump(t *testing.T) {
 	for seed := range uint64(10) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 5))
 			m, l, ix := newModel(), newTestLog(), NewIndex()
-			check := func(judge *Index, entries []drivers.Entry) {
+			check := func(index *Index, entries []drivers.Entry) {
 				t.Helper()
-				got, state, ok := rowsOf(t, judge, entries)
+				got, state, ok := rowsOf(t, index, entries)
 				var want []string
 				for _, w := range modelRows(m) {
 					name, value := w.encode(t)
@@ -46,12 +45,12 @@ func TestDump(t *testing.T) {
 				if !ok || !slices.Equal(got, want) || state.Rev != m.rev || state.Compact != m.compact {
 					t.Fatalf("at [%d, %d], %v: %d rows, etcd's rules give %d", state.Compact, state.Rev, ok, len(got), len(want))
 				}
-				sameBesideKeys(t, state, ix)
+				sameNonKeyState(t, state, ix)
 			}
 			for range 20 {
 				ix = modelStep(t, r, m, l, ix)
 				check(ix, l.sorted())
-				// The judge knows of what came later, and has the same compact revision.
+				// Use an index that has later changes but the same compact revision.
 				before, later := l.sorted(), ix
 				for range 3 {
 					b, results := Evaluate(later, Env{Values: l.values}, []any{&pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, &pb.PutRequest{Key: []byte("later")}})
@@ -62,23 +61,21 @@ func TestDump(t *testing.T) {
 				}
 				check(later, before)
 				pruned, freed := pruneAll(ix, 30)
-				for _, p := range freed {
-					delete(l.entries, p)
-				}
+				l.scrub(freed)
 				ix = pruned
 				check(ix, l.sorted())
-				// A compaction of what the entries do not have.
+				// Compact beyond the entries' last revision.
 				b, _ := Evaluate(later, Env{Values: l.values}, []any{&pb.CompactionRequest{Revision: later.Rev}})
 				if _, state, ok := rowsOf(t, b.Index(later.End), l.sorted()); ok {
-					t.Fatalf("a dump of revision %d was judged at %d", state.Rev, later.Rev)
+					t.Fatalf("a dump of revision %d was accepted with compact revision %d", state.Rev, later.Rev)
 				}
 			}
 		})
 	}
 }
 
-// sameBesideKeys compares what a state has beside keys with an index.
-func sameBesideKeys(t *testing.T, state, ix *Index) {
+// sameNonKeyState compares the leases, alarms, members, users and roles of two indexes.
+func sameNonKeyState(t *testing.T, state, ix *Index) {
 	t.Helper()
 	show := func(ix *Index) (lines []string) {
 		for l := range ix.Leases() {

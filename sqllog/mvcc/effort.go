@@ -4,17 +4,17 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// A transaction of 1.5 MiB can ask for all keys 100,000 times. These limits refuse such a transaction before it changes anything. They do not count its largest
-// operation, so one operation may always look at the whole store.
+// A transaction of 1.5 MiB can ask for all keys 100,000 times. These limits refuse such a transaction before it changes anything.
+// Its largest operation is not counted, so one operation may always read the whole store.
 const (
-	// maxEffort is how many keys the compares and ranges of a transaction may look at, without the largest of them.
+	// maxEffort is how many keys the compares and ranges of a transaction may visit, not counting the largest operation.
 	maxEffort = 2_000_000
-	// A compared value must be read, so it counts as valueEffort keys, and as one more for every bytesEffort bytes. By default etcd allows 128 compares of
-	// values of 1.5 MiB: they stay below maxEffort.
+	// A compared value must be read, so it counts as valueEffort keys, plus one for every bytesEffort bytes. etcd's default maximum,
+	// 128 compares of 1.5 MiB values, stays below maxEffort.
 	valueEffort = 8
 	bytesEffort = 128
-	// maxKeptBytes limits the total size of the values that the puts of a transaction keep (ignore_value), since each is written again. By default etcd allows
-	// 128 puts: they stay below it.
+	// maxKeptBytes limits the total size of the values that a transaction rewrites for puts with ignore_value. etcd's default maximum
+	// of 128 puts stays below it.
 	maxKeptBytes = 256 << 20
 )
 
@@ -39,8 +39,8 @@ func (ix *Index) effort(r *pb.RangeRequest) int64 {
 	}
 	n := ix.Count(rng, ix.Rev)
 	switch {
-	case r.Revision > 0 && r.Revision < ix.Rev: // it visits every key, also for a count, and also keys that were deleted since
-		return n + laterEffort
+	case r.Revision > 0 && r.Revision < ix.Rev: // a read of the past visits every key, even for a count, including deleted keys
+		return n + deferEffort
 	case r.CountOnly:
 		return 1
 	case r.Limit > 0 && DefaultOrder(r) && !Filtered(r):
@@ -49,23 +49,23 @@ func (ix *Index) effort(r *pb.RangeRequest) int64 {
 	return n
 }
 
-// Read is a range of a transaction that Result.Finish answers, from the state that the transaction saw. So the writes of others do not wait for a range over
-// many keys.
+// Read is a transaction's range that is deferred to Result.Finish, so that a large range does not delay other writes. It is
+// answered from the state that the transaction saw.
 type Read struct {
 	ix   *Index
 	r    *pb.RangeRequest
 	resp *pb.RangeResponse
 }
 
-// laterEffort: a range that looks at more keys than this is left to Result.Finish, if Env.Later allows it. So is every range that is sorted by values.
-const laterEffort = 1000
+// deferEffort is the number of keys above which a range is deferred, if Env.Later is set. Sorting by value also defers it.
+const deferEffort = 1000
 
 // read answers a range of a transaction, or leaves it to Result.Finish.
 func (ev *evaluator) read(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if err := ev.env.ended(); err != nil {
 		return nil, err
 	}
-	if ev.env.Later && (ev.b.ix.effort(r) > laterEffort || r.SortTarget == pb.RangeRequest_VALUE) {
+	if ev.env.Later && (ev.b.ix.effort(r) > deferEffort || r.SortTarget == pb.RangeRequest_VALUE) {
 		resp := new(pb.RangeResponse)
 		ev.reads = append(ev.reads, Read{ev.b.snapshot(), r, resp})
 		return resp, nil
@@ -75,7 +75,7 @@ func (ev *evaluator) read(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return resp, err
 }
 
-// Finish completes the response: it answers the ranges in Reads, and fetches the values in Fills. It must be called after the batch was appended to the log.
+// Finish completes the response: it answers Reads and fetches Fills. Call it after the batch is appended to the log.
 func (res *Result) Finish(env Env) error {
 	for _, read := range res.Reads {
 		if err := env.ended(); err != nil {

@@ -44,8 +44,8 @@ func evaluateOne(ix *Index, l *testLog, r *pb.TxnRequest) error {
 	return results[0].Err
 }
 
-// TestDeletesBeforeKeptValues: a put that keeps its value is not held against every delete before it, which would take hours here. The
-// transaction fails at its end, so that only its check is done.
+// Checking each put with ignore_value against every earlier delete would take hours here. The last operation is invalid, so only
+// the check runs.
 func TestDeletesBeforeKeptValues(t *testing.T) {
 	ix, l := filled(t, 1, []byte("v"))
 	const n = 1_000_000
@@ -56,7 +56,7 @@ func TestDeletesBeforeKeptValues(t *testing.T) {
 	}
 }
 
-// TestDeleteFromKeyOnBeforeKeptValue: whichever of several such deletes takes the key.
+// A put with ignore_value is refused if any earlier delete without an end covers its key.
 func TestDeleteFromKeyOnBeforeKeptValue(t *testing.T) {
 	ix, l := filled(t, 3, []byte("v"))
 	for _, c := range []struct {
@@ -86,7 +86,7 @@ func TestDeleteFromKeyOnBeforeKeptValue(t *testing.T) {
 	}
 }
 
-// TestTooCostly: what looks at many times the store is refused, and all else is done.
+// A transaction that scans the store many times is refused. Cheaper transactions succeed.
 func TestTooCostly(t *testing.T) {
 	const keys = 3000
 	const often = maxEffort/keys + 2
@@ -131,10 +131,10 @@ func TestTooCostly(t *testing.T) {
 	}
 }
 
-// TestLargeValuesCost: comparing a large value costs more than a small one.
+// Comparing a large value costs more than a small one.
 func TestLargeValuesCost(t *testing.T) {
 	ix, l := filled(t, 1, make([]byte, 3<<19))
-	largest := 0 // at once
+	largest := 0 // the most values read in one call
 	env := Env{Values: func(positions []int64) ([][]byte, error) {
 		largest = max(largest, len(positions))
 		return l.values(positions)
@@ -151,7 +151,7 @@ func TestLargeValuesCost(t *testing.T) {
 	}
 }
 
-// TestKeptBytes: values that a transaction would write once more have a limit, and are not read before it is known.
+// The values that puts with ignore_value rewrite have a size limit. It is checked before any value is read.
 func TestKeptBytes(t *testing.T) {
 	ix, _ := filled(t, maxKeptBytes>>20+1, make([]byte, 1<<20))
 	var ops []*pb.RequestOp
@@ -171,7 +171,7 @@ func TestKeptBytes(t *testing.T) {
 	}
 }
 
-// TestValuesAreReadTogether: a transaction does not ask the log for each value that it compares or keeps.
+// A transaction reads the values that it compares or keeps in groups.
 func TestValuesAreReadTogether(t *testing.T) {
 	const keys = 1000
 	ix, l := filled(t, keys, []byte("v"))
@@ -196,9 +196,9 @@ func TestValuesAreReadTogether(t *testing.T) {
 	}
 }
 
-// TestLater: ranges that are answered after the commit see what the transaction had done by then, and nothing that came later.
-func TestLater(t *testing.T) {
-	ix, l := filled(t, 3*laterEffort, []byte("v"))
+// A deferred range sees the transaction's earlier operations, and no later change.
+func TestDeferredRanges(t *testing.T) {
+	ix, l := filled(t, 3*deferEffort, []byte("v"))
 	every := func(r *pb.RangeRequest) *pb.RequestOp {
 		r.Key, r.RangeEnd = []byte{0}, []byte{0}
 		return rangeOp(r)
@@ -233,11 +233,11 @@ func TestLater(t *testing.T) {
 	gone := errors.New("gone")
 	_, got = Evaluate(ix, Env{Values: l.values, Later: true}, requests[:1])
 	if err := got[0].Finish(Env{Values: l.values, Ended: func() error { return gone }}); !errors.Is(err, gone) {
-		t.Errorf("%v, though nobody waits for the answer", err)
+		t.Errorf("got %v, want the error from Env.Ended", err)
 	}
 }
 
-// TestAnswerTooLarge: what gRPC could not send is not read.
+// The values of an answer that is too large for gRPC are not read.
 func TestAnswerTooLarge(t *testing.T) {
 	ix, _ := filled(t, maxAnswer>>20+1, make([]byte, 1<<20))
 	read := 0
@@ -251,7 +251,7 @@ func TestAnswerTooLarge(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := sel.Fetch(values); !errors.Is(err, ErrAnswerTooLarge) {
-		t.Errorf("a range: %v", err)
+		t.Errorf("a range: got %v, want ErrAnswerTooLarge", err)
 	}
 	res := ReadTxn(ix, Env{Values: values}, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(all)}})
 	if err := res.Finish(Env{Values: values}); !errors.Is(err, ErrAnswerTooLarge) || read > 0 {

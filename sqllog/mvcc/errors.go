@@ -2,8 +2,7 @@ package mvcc
 
 import "errors"
 
-// The ways in which a request can be refused. Each has one etcd error; the
-// table of the gRPC server says which.
+// These errors refuse a request. A table in the gRPC server maps each to an etcd error.
 var (
 	ErrCompacted       = errors.New("mvcc: required revision has been compacted")
 	ErrFutureRev       = errors.New("mvcc: required revision is a future revision")

@@ -1,63 +1,56 @@
 package mvcc
 
 import (
-	"bytes"
-	"cmp"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// MaxLeaseTTL is the longest time to live in seconds, etcd's.
+// MaxLeaseTTL is the longest time to live in seconds, as in etcd.
 const MaxLeaseTTL = 9_000_000_000
 
-// Checkpoint is a request of the server's own: it records what is left of the
-// TTL of leases, so that their deadlines survive a restart. A Remaining of 0 means the whole TTL. It is passed over in another term than
-// Term (see Env.Term).
+// Checkpoint is an internal request that records the remaining TTL of leases, so that their deadlines survive a restart. A
+// Remaining of 0 means the whole TTL. The request is ignored if Term differs from Env.Term.
 type Checkpoint struct {
 	Leases []Remaining
 	Term   uint64
 }
 
-// Remaining is the time in seconds that a lease has left. It is passed over unless
-// Grant is that of the lease (see Lease.Grant) or 0, and Entry that of the lease (see Lease.Entry) or 0.
+// Remaining is the time in seconds that a lease has left. It is ignored if a nonzero Grant or Entry differs from the lease's.
 type Remaining struct{ ID, Remaining, Grant, Entry int64 }
 
-// Expire is a request of the server's own: it revokes a lease whose time is up. Entry is the newest one
-// of the lease that was seen: it is refused if the lease of this id is another one by now, or was renewed since, on whichever server. It is refused
-// in another term than Term, too (see Env.Term): where one server leads the others, renewals need no entry, and the leader of a later term may have acknowledged some.
+// Expire is an internal request that revokes an expired lease. Entry is the last Lease.Entry that the sender saw. The request is
+// refused if any server has renewed or replaced the lease since. It is also refused if Term differs from Env.Term: a leader renews
+// leases without log entries, so a later leader may have renewed this one.
 type Expire struct {
 	ID, Entry int64
 	Term      uint64
 }
 
-// Renew is a request of the server's own: it writes down that a lease has its whole TTL again, for all servers to read.
-// The response is the TTL in seconds, an int64.
+// Renew is an internal request that resets a lease to its whole TTL in the log, where all servers see it. The response is the TTL
+// in seconds, an int64.
 type Renew struct{ ID int64 }
 
-// Barrier is a request of the server's own that changes nothing but the log's
-// end: its success proves that the log can be appended to.
+// Barrier is an internal request that only moves the log's end. Its success proves that the log is writable.
 type Barrier struct {
-	// Room is the number of bytes that there has to be room for.
+	// Room is the number of bytes that the log must have room for.
 	Room int
 }
 
-// Env is what evaluation may know besides the index and the requests.
+// Env holds the inputs of an evaluation other than the index and the requests.
 type Env struct {
 	// Values reads values at positions up to the index's end.
 	Values Values
-	// Callers are the users who make the requests, in the same order. Nil stands for somebody who has not logged in, and so does
-	// a list that is too short.
+	// Callers has the caller of each request. A nil or missing element means that the client has not logged in.
 	Callers []*Caller
 	// MinLeaseTTL is the shortest TTL granted, in seconds.
 	MinLeaseTTL int64
-	// Term is the term in which this server leads the others, 0 where none does.
+	// Term is the term in which this server is the leader. It is 0 if the servers do not use a leader.
 	Term uint64
-	// Corrupt tells by the alarms of an index whether the data must not be changed here. Default: if any CORRUPT alarm is raised.
+	// Corrupt reports whether the index's alarms forbid writes on this server. By default, any CORRUPT alarm does.
 	Corrupt func(*Index) bool
-	// Later leaves ranges over many keys, which transactions have beside writes, to Result.Finish.
+	// Later defers the large ranges of writing transactions to Result.Finish.
 	Later bool
-	// Ended returns an error once nobody waits for the answer to a read any more. Optional.
+	// Ended returns an error once the client has stopped waiting for a read. Optional.
 	Ended func() error
 }
 
@@ -75,7 +68,7 @@ func (env *Env) ended() error {
 	return env.Ended()
 }
 
-// Result answers one request: Err, or a response that lacks the values named by Fills and, with Env.Later, what Reads are to answer. Finish completes it.
+// Result is the outcome of one request: Err, or a response. The response lacks Fills and Reads until Finish is called.
 type Result struct {
 	Response any
 	Fills    []Fill
@@ -83,13 +76,13 @@ type Result struct {
 	Err      error
 }
 
-// Evaluate decides a batch of requests on an index, one after the other, each seeing what the
-// earlier ones did, and gives one result for each. What they change
-// is in the builder. A request that is refused changes nothing and disturbs no other.
+// Evaluate runs a batch of requests on an index, in order. Each request sees the changes of the earlier ones. Evaluate returns a
+// builder with the changes, and a result for each request. A refused request has no effect.
 //
-// Requests are etcdserverpb's: PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest,
-// LeaseGrantRequest (with its id chosen), LeaseRevokeRequest, AlarmRequest, those of the Auth API that change users (with
-// passwords hashed) and roles; and *Checkpoint, *Expire, *Renew, *Barrier and those about members, from *Member to *PublishMember. They must have passed the checks of the API (see package etcdv3) and must not be changed any more.
+// The etcdserverpb requests are PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest (with its id
+// chosen), LeaseRevokeRequest, AlarmRequest, and the changes of users (with hashed passwords) and roles. The internal requests are
+// *Checkpoint, *Expire, *Renew, *Barrier, *EnableAuth, *DisableAuth and the membership requests. Requests must have passed the
+// checks of package etcdv3, and must not be modified afterwards.
 func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
 	results := make([]Result, len(requests))
 	var failed map[int]error
@@ -103,8 +96,7 @@ again:
 		ev, before := evaluator{b: b, env: env, begin: b.ix.Rev, caller: env.caller(i)}, len(b.entries)
 		resp, err := ev.evaluate(r)
 		if err != nil && len(b.entries) > before {
-			// A value could not be read, say, when changes had been made already: leave
-			// this request out and begin again.
+			// The request failed after making changes, for example on an unreadable value. Restart the batch without it.
 			if failed == nil {
 				failed = make(map[int]error)
 			}
@@ -116,7 +108,7 @@ again:
 	return b, results
 }
 
-// ReadTxn answers a transaction that can change nothing on an index.
+// ReadTxn evaluates a read-only transaction.
 func ReadTxn(ix *Index, env Env, r *pb.TxnRequest) Result {
 	b := &Builder{ix: *ix}
 	ev := evaluator{b: b, env: env, begin: ix.Rev, caller: env.caller(0)}
@@ -124,7 +116,7 @@ func ReadTxn(ix *Index, env Env, r *pb.TxnRequest) Result {
 	return Result{Response: resp, Fills: ev.fills, Reads: ev.reads, Err: err}
 }
 
-// evaluator decides one request.
+// evaluator evaluates one request.
 type evaluator struct {
 	b      *Builder
 	env    Env
@@ -133,10 +125,10 @@ type evaluator struct {
 	sub    int32 // changes made so far
 	fills  []Fill
 	reads  []Read
-	// effort is that of the transaction so far.
+	// effort counts the keys that the transaction has visited so far.
 	effort effort
-	// foreseen are values that are about to be asked for, by position.
-	foreseen map[int64][]byte
+	// prefetched holds values that were read ahead, by position.
+	prefetched map[int64][]byte
 }
 
 func (ev *evaluator) evaluate(request any) (any, error) {
@@ -199,7 +191,7 @@ func (ev *evaluator) header() *pb.ResponseHeader {
 	return &pb.ResponseHeader{Revision: ev.b.ix.Rev}
 }
 
-// values reads values also of entries that are not in the log yet.
+// values reads values by position, including values of this batch that are not in the log yet.
 func (ev *evaluator) values(positions []int64) ([][]byte, error) {
 	out := make([][]byte, len(positions))
 	var logged, index []int64
@@ -208,7 +200,7 @@ func (ev *evaluator) values(positions []int64) ([][]byte, error) {
 			out[i] = ev.b.entries[at].Value
 			continue
 		}
-		if v, ok := ev.foreseen[pos]; ok {
+		if v, ok := ev.prefetched[pos]; ok {
 			out[i] = v
 			continue
 		}
@@ -224,7 +216,7 @@ func (ev *evaluator) values(positions []int64) ([][]byte, error) {
 	return out, err
 }
 
-// fill notes which values are to come, and fills in those that only this batch has.
+// fill sets the values that this batch wrote, and leaves the others for Result.Finish.
 func (ev *evaluator) fill(fills []Fill) {
 	for _, f := range fills {
 		if at := f.Position - ev.b.ix.End.Position - 1; at >= 0 {
@@ -235,7 +227,6 @@ func (ev *evaluator) fill(fills []Fill) {
 	}
 }
 
-// prevKV gives a live version as a response's prev_kv.
 func (ev *evaluator) prevKV(key string, v *Version) *mvccpb.KeyValue {
 	kv := new(mvccpb.KeyValue)
 	fillKeyValue(kv, key, v)
@@ -268,7 +259,7 @@ func (ev *evaluator) checkPut(r *pb.PutRequest) error {
 	return nil
 }
 
-// put does a put that has been checked.
+// put applies a put that has passed checkPut.
 func (ev *evaluator) put(r *pb.PutRequest) (*pb.PutResponse, error) {
 	key := string(r.Key)
 	prev := ev.b.ix.Get(key, ev.b.ix.Rev)
@@ -436,32 +427,4 @@ func flag(on bool) int64 {
 		return 1
 	}
 	return 0
-}
-
-// compareVersion judges one version by a Compare. As in etcd, a target that is unknown compares equal and a result that is unknown holds.
-func compareVersion(c *pb.Compare, v *Version, value []byte) bool {
-	var result int
-	switch c.Target {
-	case pb.Compare_VALUE:
-		result = bytes.Compare(value, c.GetValue())
-	case pb.Compare_CREATE:
-		result = cmp.Compare(v.Create, c.GetCreateRevision())
-	case pb.Compare_MOD:
-		result = cmp.Compare(v.Main, c.GetModRevision())
-	case pb.Compare_VERSION:
-		result = cmp.Compare(v.Count, c.GetVersion())
-	case pb.Compare_LEASE:
-		result = cmp.Compare(v.Lease, c.GetLease())
-	}
-	switch c.Result {
-	case pb.Compare_EQUAL:
-		return result == 0
-	case pb.Compare_NOT_EQUAL:
-		return result != 0
-	case pb.Compare_GREATER:
-		return result > 0
-	case pb.Compare_LESS:
-		return result < 0
-	}
-	return true
 }

@@ -12,7 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// EnableAuth turns authentication on. If it is on without a key for tokens, it gets this one.
+// EnableAuth turns authentication on. If authentication is already on but has no token key, the request sets the key.
 type EnableAuth struct{ TokenKey []byte }
 
 // NewEnableAuth returns the request with a new key.
@@ -22,11 +22,10 @@ func NewEnableAuth() *EnableAuth {
 	return &EnableAuth{TokenKey: key}
 }
 
-// DisableAuth turns authentication off. All tokens end.
+// DisableAuth turns authentication off, which invalidates all tokens.
 type DisableAuth struct{}
 
-// auth decides a request that changes users or roles. Each that changes something, if only a password to what it
-// was, moves the auth revision by 1.
+// auth evaluates a change of users or roles. Each change raises the auth revision by 1, even setting the same password again.
 func (ev *evaluator) auth(request any) (resp any, err error) {
 	switch r := request.(type) {
 	case *EnableAuth:
@@ -73,7 +72,7 @@ func (ev *evaluator) enableAuth(r *EnableAuth) error {
 	case !root.Has(RootName):
 		return ErrNoRootRole
 	}
-	// Unlike all other changes this one leaves the auth revision as it is, as in etcd.
+	// As in etcd, this is the only change that does not raise the auth revision.
 	ev.writeAuthentication(&Authentication{Enabled: true, Key: r.TokenKey, AuthChange: AuthChange{AuthRev: ev.b.ix.AuthRev}})
 	return nil
 }
@@ -89,10 +88,9 @@ func (ev *evaluator) writeAuthentication(a *Authentication) {
 	ev.b.applyAuthentication(a)
 }
 
-// protected reports whether a name is root, and authentication is on: without root nobody could turn it off.
+// protected reports whether name is root while authentication is on. Only root can turn authentication off again.
 func (ev *evaluator) protected(name string) bool { return name == RootName && ev.b.ix.AuthEnabled() }
 
-// nextAuth is the change that the request makes.
 func (ev *evaluator) nextAuth() AuthChange { return AuthChange{AuthRev: ev.b.ix.AuthRev + 1} }
 
 func (ev *evaluator) writeUser(u *authpb.User, c AuthChange) error {
@@ -115,7 +113,7 @@ func (ev *evaluator) writeRole(r *authpb.Role, c AuthChange) error {
 	return nil
 }
 
-// passwordOf gives the hash that a user with these options gets.
+// passwordOf returns the hash that a user with these options gets.
 func passwordOf(options *authpb.UserAddOptions, hashed string) ([]byte, error) {
 	if options.GetNoPassword() {
 		return nil, nil
@@ -166,7 +164,6 @@ func (ev *evaluator) userChangePassword(r *pb.AuthUserChangePasswordRequest) err
 	return ev.writeUser(&authpb.User{Name: u.Name, Password: password, Roles: u.Roles, Options: u.Options}, ev.nextAuth())
 }
 
-// withRoles is the same user with other roles.
 func (u *User) withRoles(roles []string) *authpb.User {
 	return &authpb.User{Name: u.Name, Password: u.Password, Roles: roles, Options: u.Options}
 }
@@ -199,7 +196,6 @@ func (ev *evaluator) userRevokeRole(r *pb.AuthUserRevokeRoleRequest) error {
 	return ev.writeUser(u.without(r.Role), ev.nextAuth())
 }
 
-// without is the same user without a role.
 func (u *User) without(role string) *authpb.User {
 	return u.withRoles(slices.DeleteFunc(slices.Clone(u.Roles), func(r string) bool { return r == role }))
 }
@@ -216,7 +212,7 @@ func (ev *evaluator) roleAdd(r *pb.AuthRoleAddRequest) error {
 	return ev.writeRole(&authpb.Role{Name: []byte(r.Name)}, ev.nextAuth())
 }
 
-// roleDelete takes the role from all who have it, too, in one auth revision.
+// roleDelete also revokes the role from all users, in the same auth revision.
 func (ev *evaluator) roleDelete(r *pb.AuthRoleDeleteRequest) error {
 	if ev.protected(r.Role) {
 		return ErrInvalidAuthMgmt
@@ -242,9 +238,8 @@ func (ev *evaluator) roleDelete(r *pb.AuthRoleDeleteRequest) error {
 	return nil
 }
 
-// permits tells whether a permission can be for this range: a key, a range that is not
-// empty, or all from a key on.
-func permits(p *authpb.Permission) bool {
+// validRange reports whether p covers a single key, a non-empty range, or a range without an end.
+func validRange(p *authpb.Permission) bool {
 	switch {
 	case len(p.Key) == 0:
 		return false
@@ -254,21 +249,19 @@ func permits(p *authpb.Permission) bool {
 	return bytes.Compare(p.Key, p.RangeEnd) < 0
 }
 
-// byKey orders permissions.
 type byKey []*authpb.Permission
 
 func (ps byKey) Len() int           { return len(ps) }
 func (ps byKey) Less(i, j int) bool { return bytes.Compare(ps[i].Key, ps[j].Key) < 0 }
 func (ps byKey) Swap(i, j int)      { ps[i], ps[j] = ps[j], ps[i] }
 
-// roleGrantPermission finds a permission to be changed by its range only if it is the first that begins at its key; if
-// it is not, there are two of it afterwards. That, and the order in which those of one
-// key come to stand, by an unstable sort, is etcd's, and clients see it.
+// roleGrantPermission copies two quirks of etcd that clients can see. It replaces a permission with the same range only if that is
+// the first with its start key; otherwise it adds a duplicate. It also sorts permissions with an unstable sort.
 func (ev *evaluator) roleGrantPermission(r *pb.AuthRoleGrantPermissionRequest) error {
 	switch {
 	case r.Perm == nil:
 		return ErrPermissionNotGiven
-	case !permits(r.Perm):
+	case !validRange(r.Perm):
 		return ErrInvalidAuthMgmt
 	}
 	role := ev.b.ix.Role(r.Name)

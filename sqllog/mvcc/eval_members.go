@@ -7,20 +7,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The requests about members are the server's own. They are decided on the index, as etcd decides them when it applies a change of
-// its configuration, so that of two that do not agree the later one is refused. The checks come in this order, which is etcd's
-// (RaftCluster.ValidateConfigurationChange of 3.7.4); which answer clients get is said in package etcdv3.
+// Membership requests are internal. They are checked against the index, as etcd checks a configuration change when it applies it.
+// So if two requests conflict, the later one is refused. The checks run in etcd's order (RaftCluster.ValidateConfigurationChange in
+// 3.7.4). Package etcdv3 translates the errors for clients.
 //
 //	AddMember      Ready (if Strict)   ErrMemberRemoved, ErrMemberExists, ErrPeerURLExists, ErrTooManyLearners (a learner)
-//	RemoveMember   Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrNotEnoughStarted (the last that votes)
+//	RemoveMember   Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrNotEnoughStarted (the last voter)
 //	PromoteMember  Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrMemberNotLearner
 //	UpdateMember                       ErrMemberRemoved, ErrMemberNotFound, ErrPeerURLExists
 //	PublishMember                      ErrMemberRemoved, ErrMemberNotFound
 //
-// The response to each is the members afterwards, a []*Member.
+// Each response is the new list of members, a []*Member.
 
-// Founding is a request of the server's own: it records the member unless the log has one already, whose cluster it joins then.
-// The response is the member for which the log was founded, a *Member.
+// Founding is an internal request that records the founder. If the log already has a member, the server joins that member's cluster
+// instead. The response is the founder, a *Member.
 type Founding struct{ *Member }
 
 // Bootstrap founds a cluster of several members at once, unless the log has a member already. The first of them is the founder.
@@ -29,22 +29,22 @@ type Bootstrap struct {
 	Members   []*pb.Member
 }
 
-// AddMember adds a member, which has its id already, to a cluster that has some.
+// AddMember adds a member to an existing cluster. The member's id must be set.
 type AddMember struct {
 	*pb.Member
-	// MaxLearners is the most learners that there may be.
+	// MaxLearners limits the number of learners.
 	MaxLearners int
-	// Strict has Ready decide first.
+	// Strict runs the Ready check first.
 	Strict bool
 }
 
-// RemoveMember removes a member for good. Its peer URLs stay known (see Index.RemovedMembers).
+// RemoveMember removes a member permanently. Its peer URLs stay known (see Index.RemovedMembers).
 type RemoveMember struct {
 	ID     uint64
 	Strict bool
 }
 
-// PromoteMember lets a learner vote. Whether it has caught up is not for the log to know.
+// PromoteMember makes a learner a voter. It does not check whether the learner has caught up.
 type PromoteMember struct {
 	ID     uint64
 	Strict bool
@@ -56,14 +56,14 @@ type UpdateMember struct {
 	PeerURLs []string
 }
 
-// PublishMember tells a member's name and client URLs, as it does when it has started. Nothing is written if they are known.
+// PublishMember records a member's name and client URLs after it starts. Nothing is written if they are unchanged.
 type PublishMember struct {
 	ID         uint64
 	Name       string
 	ClientURLs []string
 }
 
-// voters counts the members that vote and those of them that have started, which is what having a name means.
+// voters counts all voting members, and those that have started. A member has started if it has a name.
 func voters(members []*pb.Member) (all, started int) {
 	for _, m := range members {
 		if !m.IsLearner {
@@ -76,25 +76,24 @@ func voters(members []*pb.Member) (all, started int) {
 	return all, started
 }
 
-// enough refuses what would leave a cluster in which fewer than a quorum have started.
-func enough(all, started int) error {
+// checkQuorum returns an error if fewer than a quorum of voters have started.
+func checkQuorum(all, started int) error {
 	if started < all/2+1 {
 		return ErrNotEnoughStarted
 	}
 	return nil
 }
 
-// Ready is etcd's strict check of a change as far as the members decide it: that enough of them have started. To one that is
-// alone another can always be added.
+// Ready checks, as etcd's strict mode does, that the started voters remain a quorum. A single member may always add a second.
 func (r *AddMember) Ready(members []*pb.Member) error {
 	all, started := voters(members)
 	if r.IsLearner || all == 1 && started == 1 {
 		return nil
 	}
-	return enough(all+1, started)
+	return checkQuorum(all+1, started)
 }
 
-// Ready is the same of a removal. A learner can always be removed.
+// Ready is like AddMember.Ready. A learner can always be removed.
 func (r *RemoveMember) Ready(members []*pb.Member) error {
 	for _, m := range members {
 		if m.ID == r.ID && m.IsLearner {
@@ -102,16 +101,16 @@ func (r *RemoveMember) Ready(members []*pb.Member) error {
 		}
 	}
 	left := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return m.ID == r.ID })
-	return enough(voters(left))
+	return checkQuorum(voters(left))
 }
 
-// Ready is the same of a promotion. The learner is taken to have started.
+// Ready is like AddMember.Ready. The learner counts as started.
 func (r *PromoteMember) Ready(members []*pb.Member) error {
 	all, started := voters(members)
-	return enough(all+1, started+1)
+	return checkQuorum(all+1, started+1)
 }
 
-// members decides a request about members, or has auth decide it.
+// members evaluates a membership request. It passes any other request to auth.
 func (ev *evaluator) members(request any) (any, error) {
 	var err error
 	switch r := request.(type) {
@@ -143,7 +142,7 @@ func (ev *evaluator) members(request any) (any, error) {
 	return ev.b.ix.Members(), nil
 }
 
-// member records the state of a member that is known, or that is the first.
+// member records the state of an existing member, or of the founder.
 func (ev *evaluator) member(r *Member) (*Member, error) {
 	m := *r
 	if m.founder = len(ev.b.ix.members) == 0; !m.founder {
@@ -169,7 +168,7 @@ func (ev *evaluator) writeMember(m *Member) error {
 	return nil
 }
 
-// changeMember records a member as change leaves it.
+// changeMember applies change to a copy of a member, and records the copy.
 func (ev *evaluator) changeMember(old *Member, change func(*pb.Member)) error {
 	m := &Member{ClusterID: old.ClusterID, Member: proto.CloneOf(old.Member), founder: old.founder}
 	change(m.Member)
@@ -187,8 +186,8 @@ func (ev *evaluator) knownMember(id uint64) (*Member, error) {
 	return m, nil
 }
 
-// newMember refuses one that cannot be a member beside those that are.
-func (ev *evaluator) newMember(m *pb.Member) error {
+// checkNewMember returns an error if the id of m was ever used, or if one of its peer URLs is in use.
+func (ev *evaluator) checkNewMember(m *pb.Member) error {
 	switch {
 	case ev.b.ix.Removed(m.ID):
 		return ErrMemberRemoved
@@ -198,7 +197,7 @@ func (ev *evaluator) newMember(m *pb.Member) error {
 	return ev.checkPeerURLs(m.ID, m.PeerURLs)
 }
 
-// checkPeerURLs refuses peer URLs for a member of this id that another one has.
+// checkPeerURLs returns an error if a member other than id has one of the URLs.
 func (ev *evaluator) checkPeerURLs(id uint64, urls []string) error {
 	for _, m := range ev.b.ix.members {
 		if m.ID != id && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) }) {
@@ -213,7 +212,7 @@ func (ev *evaluator) bootstrap(r *Bootstrap) error {
 		return nil
 	}
 	for i, m := range r.Members {
-		if err := ev.newMember(m); err != nil {
+		if err := ev.checkNewMember(m); err != nil {
 			return err
 		}
 		if err := ev.writeMember(&Member{ClusterID: r.ClusterID, Member: m, founder: i == 0}); err != nil {
@@ -230,7 +229,7 @@ func (ev *evaluator) addMember(r *AddMember) error {
 			return err
 		}
 	}
-	if err := ev.newMember(r.Member); err != nil {
+	if err := ev.checkNewMember(r.Member); err != nil {
 		return err
 	}
 	all, _ := voters(members)
@@ -254,7 +253,7 @@ func (ev *evaluator) removeMember(r *RemoveMember) error {
 	if err != nil {
 		return err
 	}
-	// etcd ends here when it is not strict.
+	// Without the strict check, etcd crashes in this case.
 	if all, _ := voters(members); all == 1 && !m.IsLearner {
 		return ErrNotEnoughStarted
 	}

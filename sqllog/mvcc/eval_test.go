@@ -5,13 +5,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
-// TestBatchIsOneByOne: a batch gives what its requests give one by one.
+// A batch has the same results as its requests evaluated one by one.
 func TestBatchIsOneByOne(t *testing.T) {
 	for seed := range uint64(10) {
 		r := rand.New(rand.NewPCG(seed, 4))
@@ -32,7 +33,7 @@ func TestBatchIsOneByOne(t *testing.T) {
 				}
 				b = builder.Index(single.append(builder.Entries()))
 				sameResult(t, req, together, results[i], single, one[0])
-				_ = m.request(req) // for the revisions of compactions
+				_ = m.request(req) // randomRequest needs the model's revision for compactions
 			}
 			if dump(a) != dump(b) {
 				t.Fatalf("seed %d: together\n%s\none by one\n%s", seed, dump(a), dump(b))
@@ -64,8 +65,7 @@ func putOp(key, value string) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key), Value: []byte(value)}}}
 }
 
-// TestUnreadableValue: when a value cannot be read in the middle of a
-// transaction, the transaction leaves nothing behind and its neighbours are as if it had never been.
+// A transaction that fails on an unreadable value has no effect on the index or on the rest of the batch.
 func TestUnreadableValue(t *testing.T) {
 	l := newTestLog()
 	b, _ := Evaluate(NewIndex(), Env{Values: l.values}, []any{
@@ -112,7 +112,7 @@ func TestUnreadableValue(t *testing.T) {
 	}
 }
 
-// TestCompareOnUnreadableValue: that is an error, never "compare failed".
+// A compare of an unreadable value is an error. It must not choose the failure branch.
 func TestCompareOnUnreadableValue(t *testing.T) {
 	l := newTestLog()
 	b, _ := Evaluate(NewIndex(), Env{Values: l.values}, []any{&pb.PutRequest{Key: []byte("k"), Value: []byte("x")}})
@@ -124,11 +124,11 @@ func TestCompareOnUnreadableValue(t *testing.T) {
 	}
 	b, results := Evaluate(ix, Env{Values: func([]int64) ([][]byte, error) { return nil, unreadable }}, []any{txn})
 	if !errors.Is(results[0].Err, unreadable) || len(b.Entries()) != 0 {
-		t.Errorf("%+v, %d entries", results[0], len(b.Entries()))
+		t.Errorf("got %+v and %d entries, want a read error and no entries", results[0], len(b.Entries()))
 	}
 }
 
-// TestManyDeletes: one request deletes many keys at one revision, in entries of bounded size.
+// One request deletes many keys at one revision, in entries of bounded size.
 func TestManyDeletes(t *testing.T) {
 	l, ix := newTestLog(), NewIndex()
 	var requests []any
@@ -155,9 +155,41 @@ func TestManyDeletes(t *testing.T) {
 	}
 	after := b.Index(l.append(entries))
 	if after.Keys() != 0 || dump(l.load(t)) != dump(after) {
-		t.Errorf("%d keys live; the loaded index is another", after.Keys())
+		t.Errorf("got %d live keys, want 0 and an equal loaded index", after.Keys())
 	}
 	if got := l.load(t).Count(Everything, n+1); got != n {
 		t.Errorf("%d keys before the deletion", got)
+	}
+}
+
+// A CORRUPT alarm blocks writes on its member, or on all members if the member id is 0. Alarm requests still work.
+func TestCorruptMember(t *testing.T) {
+	alarm := func(action pb.AlarmRequest_AlarmAction, member uint64) *pb.AlarmRequest {
+		return &pb.AlarmRequest{Action: action, MemberID: member, Alarm: pb.AlarmType_CORRUPT}
+	}
+	put := &pb.PutRequest{Key: []byte("k")}
+	ix := NewIndex()
+	for _, step := range []struct {
+		request *pb.AlarmRequest
+		refuse  []uint64
+	}{
+		{alarm(pb.AlarmRequest_ACTIVATE, 2), []uint64{2}},
+		{alarm(pb.AlarmRequest_ACTIVATE, 0), []uint64{1, 2}},
+		{alarm(pb.AlarmRequest_DEACTIVATE, 2), []uint64{1, 2}},
+		{alarm(pb.AlarmRequest_DEACTIVATE, 0), nil},
+		{&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}, nil},
+	} {
+		before := ix
+		ix, _ = sequence(t, ix, step.request)
+		if ix.SameAlarms(before) {
+			t.Errorf("%v: the alarms are the same", step.request)
+		}
+		for _, member := range []uint64{1, 2} {
+			env := Env{Corrupt: func(ix *Index) bool { return ix.Corrupt(member) }}
+			_, results := Evaluate(ix, env, []any{put, &pb.AlarmRequest{}})
+			if want := slices.Contains(step.refuse, member); errors.Is(results[0].Err, ErrCorrupt) != want || results[1].Err != nil {
+				t.Errorf("%v, member %d: a put: %v, alarms: %v", step.request, member, results[0].Err, results[1].Err)
+			}
+		}
 	}
 }

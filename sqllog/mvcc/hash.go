@@ -1,19 +1,17 @@
 package mvcc
 
 import (
-	"encoding/binary"
 	"hash/crc32"
 
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Hasher computes etcd's HashKV from the entries of the log: the CRC32
-// (Castagnoli) over the revisions and KeyValues that a settled etcd holds up to
-// a revision, after a compaction at the compact revision (etcd's server/storage/mvcc/hash.go). What the
-// compaction keeps is judged by the index, so it does not matter what has been scrubbed.
+// Hasher computes etcd's HashKV from log entries (etcd's server/storage/mvcc/hash.go). The hash is a CRC32 (Castagnoli) of the
+// revisions and KeyValues that etcd holds up to a revision, once its compaction has finished. The index decides which versions the
+// compaction keeps, so scrubbing does not affect the hash.
 //
-// Of the versions up to the compact revision etcd leaves out those that a
-// compaction at the hashed revision would free, unless it would free every key.
+// Up to the compact revision, etcd also skips the versions that a compaction at the hashed revision would free. It skips none if
+// that compaction would free every key.
 type Hasher struct {
 	ix    *Index
 	rev   int64
@@ -33,11 +31,11 @@ func (ix *Index) NewHasher(rev int64) *Hasher {
 	return h
 }
 
-// Compaction moved the compact revision, from Before.
+// Compaction records that the compact revision moved from Before to Revision.
 type Compaction struct{ Before, Revision int64 }
 
-// NewCompactionHasher begins the hash that etcd takes while it compacts: that at the compaction's revision, as it was before. Nothing that the compaction frees may be
-// missing in the index or the log.
+// NewCompactionHasher starts the hash that etcd computes during a compaction: the hash at c.Revision, in the state before c. The
+// index and the log must still have all versions that c frees.
 func (ix *Index) NewCompactionHasher(c Compaction) *Hasher {
 	before := *ix
 	before.Compact = c.Before
@@ -63,7 +61,7 @@ func (h *Hasher) write(p []byte) {
 
 func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 
-// Add takes in the next entry, with its value. Entries come in the order of the log.
+// Add hashes the next entry of the log. The entry must include its value.
 func (h *Hasher) Add(e *drivers.Entry) error {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {
@@ -102,7 +100,7 @@ func (h *Hasher) Add(e *drivers.Entry) error {
 	return nil
 }
 
-// counts tells whether etcd hashes a version that the compaction kept.
+// counts reports whether etcd hashes a version that the compaction kept.
 func (h *Hasher) counts(key string, v *Version) bool {
 	if v.Main > h.ix.Compact || h.empty {
 		return true
@@ -123,69 +121,5 @@ func (h *Hasher) change(key string, v *Version, value []byte) {
 	h.write(b)
 }
 
-// Sum gives the hash of what was added.
+// Sum returns the hash of the entries added so far.
 func (h *Hasher) Sum() uint32 { return h.sum }
-
-// Field tags of mvccpb.KeyValue and Event, wire types included.
-const (
-	tagKey    = 1<<3 | 2
-	tagCreate = 2<<3 | 0
-	tagMod    = 3<<3 | 0
-	tagCount  = 4<<3 | 0
-	tagValue  = 5<<3 | 2
-	tagLease  = 6<<3 | 0
-)
-
-// AppendKeyValue appends a KeyValue message as protobuf encodes it, fields in
-// the order of their numbers and zero ones left out.
-func AppendKeyValue(buf []byte, key string, v *Version, value []byte) []byte {
-	if key != "" {
-		buf = append(buf, tagKey)
-		buf = binary.AppendUvarint(buf, uint64(len(key)))
-		buf = append(buf, key...)
-	}
-	buf = appendField(buf, tagCreate, v.Create)
-	buf = appendField(buf, tagMod, v.Main)
-	buf = appendField(buf, tagCount, v.Count)
-	if len(value) > 0 {
-		buf = append(buf, tagValue)
-		buf = binary.AppendUvarint(buf, uint64(len(value)))
-		buf = append(buf, value...)
-	}
-	return appendField(buf, tagLease, v.Lease)
-}
-
-func appendField(buf []byte, tag byte, v int64) []byte {
-	if v == 0 {
-		return buf
-	}
-	return binary.AppendUvarint(append(buf, tag), uint64(v))
-}
-
-// KeyValueSize is the number of bytes that AppendKeyValue appends for a value of this size.
-func KeyValueSize(key string, v *Version, size int) int {
-	n := field(v.Create) + field(v.Main) + field(v.Count) + field(v.Lease)
-	if key != "" {
-		n += 1 + varintSize(uint64(len(key))) + len(key)
-	}
-	if size > 0 {
-		n += 1 + varintSize(uint64(size)) + size
-	}
-	return n
-}
-
-func field(v int64) int {
-	if v == 0 {
-		return 0
-	}
-	return 1 + varintSize(uint64(v))
-}
-
-func varintSize(u uint64) int {
-	n := 1
-	for u >= 0x80 {
-		u >>= 7
-		n++
-	}
-	return n
-}

@@ -19,7 +19,7 @@ type modelRow struct {
 	v   modelVersion
 }
 
-// modelRows are those that a compaction at the model's compact revision leaves, in the order of their revisions.
+// modelRows returns the rows that survive the model's compaction, in revision order.
 func modelRows(m *model) []modelRow {
 	var rows []modelRow
 	for k, vs := range m.keys {
@@ -58,9 +58,8 @@ func (w modelRow) encode(t *testing.T) (name, value []byte) {
 	return name, value
 }
 
-// modelHash is etcd's HashKV, done as etcd 3.7 does it on a store whose compaction has finished: the rows that
-// the compaction left, of those at or below the compact revision only what a compaction at
-// the asked revision would keep (all of them if it would keep nothing), and no tombstone of the compact revision.
+// modelHash computes HashKV as etcd 3.7 does after a compaction. Up to the compact revision, it skips tombstones. There it also
+// skips the rows that a compaction at rev would free, unless that compaction would free all keys.
 func modelHash(t *testing.T, m *model, rev int64) uint32 {
 	t.Helper()
 	keep := map[[2]int64]bool{}
@@ -97,7 +96,7 @@ func logHash(t *testing.T, ix *Index, l *testLog, rev int64) uint32 {
 	return h.Sum()
 }
 
-// TestHash holds HashKV against etcd's rules at every revision, before and after scrubbing.
+// TestHash checks HashKV against etcd's rules at every revision, before and after scrubbing.
 func TestHash(t *testing.T) {
 	for seed := range uint64(10) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -117,9 +116,7 @@ func TestHash(t *testing.T) {
 				}
 				check()
 				pruned, freed := pruneAll(ix, 30)
-				for _, p := range freed {
-					delete(l.entries, p)
-				}
+				l.scrub(freed)
 				ix = pruned
 				check()
 			}
@@ -128,14 +125,14 @@ func TestHash(t *testing.T) {
 			for _, req := range []any{&pb.CompactionRequest{Revision: m.rev - 3}, all} {
 				b, _ := Evaluate(ix, Env{Values: l.values}, []any{req})
 				ix = b.Index(l.append(b.Entries()))
-				_ = m.request(req) // a compaction may have been later already
+				_ = m.request(req) // the revision may be compacted already
 			}
 			check()
 		})
 	}
 }
 
-// TestHashOfEtcd has the figures that etcd 3.7.4 gives.
+// TestHashOfEtcd compares with hashes recorded from etcd 3.7.4.
 func TestHashOfEtcd(t *testing.T) {
 	l, ix := newTestLog(), NewIndex()
 	do := func(requests ...any) {

@@ -2,8 +2,7 @@ package mvcc
 
 import "github.com/keelson-io/keelson/drivers"
 
-// Events decodes the changes of revision from and later in an entry of the
-// log, with the versions they replaced as far as the index still knows them.
+// Events decodes an entry's changes if their revision is at least from. It adds the previous versions that the index still has.
 func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {

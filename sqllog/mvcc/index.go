@@ -10,35 +10,33 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Index is the state of the store at the end of the log, without the
-// values: a snapshot that never changes. Reads, counts and compares are decided
-// on it; values are fetched from the log by position. The zero Index is not ready: use [NewIndex].
+// Index is an immutable snapshot of the store, without the values. Reads, counts and compares use the index, and fetch values from
+// the log by position. The zero Index is not usable: call [NewIndex].
 type Index struct {
-	// End is the end of the log that the index speaks for.
+	// End is the end of the log at the time of this snapshot.
 	End drivers.End
 	// Rev is the current revision; an empty store is at 1.
 	Rev int64
 	// Compact is the compact revision: -1 if the store was never compacted.
 	// A read at a revision r is answered for Compact <= r <= Rev (invariant I6).
 	Compact int64
-	// Begun is the compact revision of the snapshot that the log was made of, as long as the entry that says so is there, and otherwise 0: of
-	// the changes up to it the log has only what a compaction keeps.
+	// Begun is the compact revision of the snapshot that the log was restored from. Up to Begun, the log has only the versions that a
+	// compaction keeps. Begun is 0 if the log has no entry that marks a restore.
 	Begun int64
-	// AuthRev is the auth revision: 1 in an empty store, +1 per request that changes users or
-	// roles. The newest entry of those kinds tells it, and is never garbage (invariant I11).
+	// AuthRev is the auth revision. It starts at 1, and rises by 1 per request that changes users or roles (invariant I11).
 	AuthRev int64
 
 	keys   tree[*record]
 	leases tree[*Lease]
 	users  tree[*User]
 	roles  tree[*Role]
-	auth   *Authentication // nil: it is off
+	auth   *Authentication // nil if authentication is off
 	rights *rightsCache
 	alarms []Alarm
 	// markers are ascending.
 	markers []marker
 
-	// members are those of the cluster, removed those that were members once (invariant I12), each by id.
+	// members and removed are the current and the former members (invariant I12), sorted by id.
 	members []*Member
 	removed []*Member
 	cluster uint64
@@ -48,9 +46,9 @@ type Index struct {
 
 	// compactPos is the position of the entry that set Compact.
 	compactPos int64
-	// garbage lists entries that are not key-value and that a later one superseded.
-	garbage *heap
-	// marks says where in the log some revisions begin, ascending.
+	// garbage lists the superseded entries other than puts and deletes.
+	garbage *freedList
+	// marks is a sparse map from revisions to log positions, in ascending order.
 	marks []mark
 }
 
@@ -61,34 +59,34 @@ type Alarm struct {
 	position int64
 }
 
-// heap is a list of entries that grows by slices. It shares what it has grown from.
-type heap struct {
+// freedList is an immutable linked list of slices. A longer list shares the nodes of the list that it extends.
+type freedList struct {
 	freed []Freed
-	below *heap
+	below *freedList
 	total int
 }
 
-func (h *heap) size() int {
+func (h *freedList) size() int {
 	if h == nil {
 		return 0
 	}
 	return h.total
 }
 
-func (h *heap) grow(freed []Freed) *heap {
+func (h *freedList) grow(freed []Freed) *freedList {
 	if len(freed) == 0 {
 		return h
 	}
-	return &heap{freed, h, h.size() + len(freed)}
+	return &freedList{freed, h, h.size() + len(freed)}
 }
 
-// mark: the first change of revision rev stands at position pos.
+// mark records that the first change of revision rev is at position pos.
 type mark struct{ rev, pos int64 }
 
 // markEvery is the distance between marks in revisions.
 const markEvery = 256
 
-// record is what the index knows of a key: its newest version and the older ones.
+// record holds the versions of a key.
 type record struct {
 	Version
 	older *past
@@ -101,9 +99,8 @@ func (r *record) weight() int {
 	return 1
 }
 
-// past is an older version. The versions of a key form a list, newest
-// first; jump skips ahead so that finding a revision takes logarithmic time also for a key
-// that was written a million times (Myers, "An applicative random-access stack", 1983).
+// past is an older version. The versions of a key form a list, newest first. jump skips ahead, so finding a revision takes
+// logarithmic time (Myers, "An applicative random-access stack", 1983).
 type past struct {
 	Version
 	prev, jump *past
@@ -123,7 +120,7 @@ func push(v Version, prev *past) *past {
 	return p
 }
 
-// at gives the newest version of the key at revision rev, which may be a tombstone, or nil.
+// at returns the key's version at revision rev, or nil. The version may be a tombstone.
 func (r *record) at(rev int64) *Version {
 	if r.Main <= rev {
 		return &r.Version
@@ -142,10 +139,10 @@ func (r *record) at(rev int64) *Version {
 	return &p.Version
 }
 
-// NewIndex gives the index of an empty log.
+// NewIndex returns the index of an empty log.
 func NewIndex() *Index { return &Index{Rev: 1, Compact: -1, AuthRev: 1, rights: new(rightsCache)} }
 
-// Get gives the live version of key at revision rev, or nil.
+// Get returns the live version of key at revision rev, or nil.
 func (ix *Index) Get(key string, rev int64) *Version {
 	r, ok := ix.keys.get(key)
 	if !ok {
@@ -182,8 +179,7 @@ func (ix *Index) Scan(r Range, rev int64) iter.Seq2[string, *Version] {
 	}
 }
 
-// Count gives the number of live keys of r at revision rev: two descents at the
-// current revision, a walk at an older one.
+// Count returns the number of live keys in r at rev. It costs two tree lookups at the current revision, and a scan otherwise.
 func (ix *Index) Count(r Range, rev int64) int64 {
 	if rev >= ix.Rev && !r.single() {
 		switch {
@@ -204,8 +200,7 @@ func (ix *Index) Count(r Range, rev int64) int64 {
 // Keys is the number of live keys.
 func (ix *Index) Keys() int64 { return int64(ix.keys.total()) }
 
-// PrevVersion gives the version of key that the change at revision main replaced:
-// the newest one below it, if that is live and not compacted away, or nil.
+// PrevVersion returns the live version of key just before revision main. It returns nil if there is none or it is compacted.
 func (ix *Index) PrevVersion(key string, main int64) *Version {
 	if main-1 < ix.Compact {
 		return nil
@@ -213,8 +208,7 @@ func (ix *Index) PrevVersion(key string, main int64) *Version {
 	return ix.Get(key, main-1)
 }
 
-// Before gives a position such that every change of revision rev and later stands
-// after it, and little else does.
+// Before returns a log position shortly before the first change of revision rev. All changes from rev on come after it.
 func (ix *Index) Before(rev int64) int64 {
 	i := sort.Search(len(ix.marks), func(i int) bool { return ix.marks[i].rev > rev })
 	if i == 0 {
@@ -223,8 +217,7 @@ func (ix *Index) Before(rev int64) int64 {
 	return ix.marks[i-1].pos - 1
 }
 
-// Kept tells whether the version that key had at revision main is one that a
-// compaction at the index's compact revision keeps.
+// Kept reports whether the version main.sub of key survives a compaction at ix.Compact.
 func (ix *Index) Kept(key string, main int64, sub int32) bool {
 	if main > ix.Compact {
 		return true
@@ -237,10 +230,10 @@ func (ix *Index) Kept(key string, main int64, sub int32) bool {
 	return v != nil && v.Main == main && v.Sub == sub && !v.Tombstone()
 }
 
-// Alarms gives the alarms raised. The slice is not to be changed.
+// Alarms returns the raised alarms. The caller must not modify the slice.
 func (ix *Index) Alarms() []Alarm { return ix.alarms }
 
-// Alarmed tells whether any member has raised an alarm of this type.
+// Alarmed reports whether any member has raised an alarm of this type.
 func (ix *Index) Alarmed(alarm int32) bool {
 	for _, a := range ix.alarms {
 		if a.Type == alarm {
@@ -250,12 +243,12 @@ func (ix *Index) Alarmed(alarm int32) bool {
 	return false
 }
 
-// Corrupt tells whether a CORRUPT alarm is raised for a member, or for all of them: for member 0.
+// Corrupt reports whether a CORRUPT alarm is raised for a member. An alarm for member 0 applies to all members.
 func (ix *Index) Corrupt(member uint64) bool {
 	return slices.ContainsFunc(ix.alarms, func(a Alarm) bool {
 		return a.Type == int32(pb.AlarmType_CORRUPT) && (a.Member == member || a.Member == 0)
 	})
 }
 
-// SameAlarms tells whether two indexes of one log have the same alarms raised.
+// SameAlarms reports whether two indexes of one log have the same alarms raised.
 func (ix *Index) SameAlarms(other *Index) bool { return slices.Equal(ix.alarms, other.alarms) }

@@ -5,16 +5,14 @@ import (
 	"iter"
 )
 
-// Lease is a granted lease as the log tells it. It never changes: a change makes a new one.
+// Lease is a granted lease. It is immutable.
 type Lease struct {
 	ID int64
 	// TTL is the granted time to live in seconds.
 	TTL int64
-	// Remaining is what was left of the TTL in seconds when it was last
-	// checkpointed, or 0 if the whole TTL counts from the grant or the last renewal.
+	// Remaining is the seconds left at the last checkpoint. 0 means the whole TTL, counted from the grant or the last renewal.
 	Remaining int64
-	// Grant tells a lease from an earlier one of the same id: it stays the same while the
-	// lease exists, and means nothing beyond this process.
+	// Grant distinguishes the lease from earlier leases with the same id. It never changes, and is valid only in this process.
 	Grant int64
 
 	position int64
@@ -24,12 +22,10 @@ type Lease struct {
 
 func (*Lease) weight() int { return 1 }
 
-// Entry is the position of the lease's newest entry in the log. Each grant, checkpoint and renewal that is written down has
-// another one, on every server that reads the log the same.
+// Entry returns the log position of the lease's latest grant, checkpoint or renewal. It is the same on every server.
 func (l *Lease) Entry() int64 { return l.position }
 
-// Renewal is the position of the entry that granted the lease or renewed it last: checkpoints leave it as it is. It is 0 if that
-// entry was gone when the log was loaded.
+// Renewal is like Entry, but ignores checkpoints. It returns 0 if the entry was scrubbed before the log was loaded.
 func (l *Lease) Renewal() int64 { return l.renewal }
 
 // attached marks a key as attached to a lease.
@@ -57,7 +53,7 @@ func leaseKey(id int64) string {
 	return string(b[:])
 }
 
-// Lease gives the lease with this id, or nil.
+// Lease returns the lease with this id, or nil.
 func (ix *Index) Lease(id int64) *Lease {
 	l, _ := ix.leases.get(leaseKey(id))
 	return l
@@ -76,9 +72,8 @@ func (ix *Index) Leases() iter.Seq[*Lease] {
 
 func (b *Builder) setLease(l *Lease) { b.ix.leases = b.ix.leases.set(b.own, leaseKey(l.ID), l) }
 
-// attach and detach keep a lease's set of keys in step with the lease ids of
-// the live versions. While a log is loaded, a key may come before the entry of its lease
-// (an older one of which was scrubbed): then the lease is provisional, without a position, until that entry comes.
+// attach adds a key to a lease. During a load, a key may come before its lease, because the lease's older entries were scrubbed.
+// The lease is then provisional, with position 0, until its entry is loaded.
 func (b *Builder) attach(id int64, key string) {
 	c := Lease{ID: id}
 	if l := b.ix.Lease(id); l != nil {

@@ -2,18 +2,18 @@ package mvcc
 
 import "slices"
 
-// A marker raises the current revision, by any number, and changes no key: that is how `etcdutl snapshot restore --bump-revision` keeps what clients have
-// seen below what comes. etcd keeps it as a row that has no bytes, a version of the key without a name, which nobody can read, and so it is in HashKV.
+// A marker raises the current revision by any amount, and changes no key. `etcdutl snapshot restore --bump-revision` writes one, so
+// that new revisions are above all that clients have seen. etcd stores it as an empty row: a version of the empty key. Clients
+// cannot read that row, but HashKV includes it. The index holds a marker until a compaction frees it.
 
-// marker is one that no compaction has freed.
 type marker struct{ rev, pos int64 }
 
 func (b *Builder) applyMarker(rev, pos int64) {
 	b.ix.markers = append(slices.Clip(b.ix.markers), marker{rev, pos})
-	b.reach(rev, pos)
+	b.advance(rev, pos)
 }
 
-// compactMarkers discards what a compaction frees: all markers up to it but the last one.
+// compactMarkers discards all markers up to rev, except the last of them.
 func (b *Builder) compactMarkers(rev int64) {
 	if last := lastMarker(b.ix.markers, rev); last > 0 {
 		for _, m := range b.ix.markers[:last] {
@@ -23,13 +23,13 @@ func (b *Builder) compactMarkers(rev int64) {
 	}
 }
 
-// lastMarker is the place of the last marker up to a revision, -1 if there is none.
+// lastMarker returns the index of the last marker up to rev, or -1.
 func lastMarker(markers []marker, rev int64) int {
 	n, _ := slices.BinarySearchFunc(markers, rev+1, func(m marker, rev int64) int { return int(m.rev - rev) })
 	return n - 1
 }
 
-// keptMarker tells whether the marker at revision main is one that a compaction at rev keeps.
+// keptMarker reports whether the marker at revision main survives a compaction at rev.
 func (ix *Index) keptMarker(main, rev int64) bool {
 	if main > rev {
 		return true

@@ -11,44 +11,41 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Member is a member of the cluster, as MemberList shows it, and the cluster it belongs to. The ids are kept with the
-// data: they stay when flags change. It never changes: a change makes a new one.
+// Member is a cluster member as MemberList shows it, with the cluster's id. It is immutable. The ids are stored with the data, so
+// changing flags does not change them.
 type Member struct {
 	ClusterID uint64
 	*pb.Member
-	// Removed says that there is no such member any more, and never again. Of one that is removed there are the id and, for who still needs its vote, the peer URLs.
+	// Removed marks a permanent removal. Only the id and the peer URLs remain; Raft may still need the member's vote.
 	Removed bool
 
 	founder  bool
 	position int64
 }
 
-// Founder tells whether the log was founded for this member.
+// Founder reports whether m is the log's first member.
 func (m *Member) Founder() bool { return m.founder }
 
-// Position is that of the entry that says so. Of two states of a member that of the later entry is the newer one, whoever has it.
+// Position returns the log position of this state of the member. A higher position means a newer state, on any server.
 func (m *Member) Position() int64 { return m.position }
 
-// Members gives the members, by id. The slice is not to be changed.
+// Members returns the members, sorted by id. The caller must not modify the slice.
 func (ix *Index) Members() []*Member { return ix.members }
 
-// MemberByID gives the member of this id, or nil.
+// MemberByID returns the member with this id, or nil.
 func (ix *Index) MemberByID(id uint64) *Member {
-	if i, known := ix.memberAt(id); known {
+	if i, known := searchMembers(ix.members, id); known {
 		return ix.members[i]
 	}
 	return nil
 }
 
-// memberAt is the place of the member of this id, or the one where it belongs.
-func (ix *Index) memberAt(id uint64) (int, bool) { return place(ix.members, id) }
-
-func place(members []*Member, id uint64) (int, bool) {
+func searchMembers(members []*Member, id uint64) (int, bool) {
 	return slices.BinarySearchFunc(members, id, func(m *Member, id uint64) int { return cmp.Compare(m.ID, id) })
 }
 
-// Member gives the member for which the log was founded: the only one, if the server is alone. Where that one was removed, it
-// is the one with the lowest id. It is nil if no member has been recorded.
+// Member returns the founder, which is the only member of a single server. If the founder was removed, it returns the member with
+// the lowest id. It returns nil if no member has been recorded.
 func (ix *Index) Member() *Member {
 	for _, m := range ix.members {
 		if m.founder {
@@ -61,24 +58,24 @@ func (ix *Index) Member() *Member {
 	return nil
 }
 
-// Cluster gives the id of the cluster, 0 if no member has been recorded.
+// Cluster returns the id of the cluster, 0 if no member has been recorded.
 func (ix *Index) Cluster() uint64 { return ix.cluster }
 
-// SameMembers tells whether two indexes of one log have the same members, and the same ones removed.
+// SameMembers reports whether two indexes of one log have the same current and removed members.
 func (ix *Index) SameMembers(other *Index) bool {
 	return slices.Equal(ix.members, other.members) && len(ix.removed) == len(other.removed)
 }
 
-// Removed tells whether the member of this id was removed.
+// Removed reports whether the member with this id was removed.
 func (ix *Index) Removed(id uint64) bool {
-	_, gone := place(ix.removed, id)
+	_, gone := searchMembers(ix.removed, id)
 	return gone
 }
 
-// RemovedMembers gives all that were removed, by id. The slice is not to be changed.
+// RemovedMembers returns the removed members, sorted by id. The caller must not modify the slice.
 func (ix *Index) RemovedMembers() []*Member { return ix.removed }
 
-// Messages gives members as the Cluster API has them. They are not to be changed.
+// Messages returns the members as messages of the Cluster API. The caller must not modify them.
 func Messages(members []*Member) []*pb.Member {
 	messages := make([]*pb.Member, len(members))
 	for i, m := range members {
@@ -87,7 +84,7 @@ func Messages(members []*Member) []*pb.Member {
 	return messages
 }
 
-// applyMember takes in the newest state of a member. What an entry says of one that was removed before has no effect.
+// applyMember records the newest state of a member. It ignores a member that was already removed.
 func (b *Builder) applyMember(m *Member) {
 	b.ix.cluster = m.ClusterID
 	if b.ix.Removed(m.ID) {
@@ -100,23 +97,22 @@ func (b *Builder) applyMember(m *Member) {
 	}
 	b.dropMember(m.ID)
 	if m.Removed {
-		i, _ := place(b.ix.removed, m.ID)
+		i, _ := searchMembers(b.ix.removed, m.ID)
 		b.ix.removed = slices.Insert(slices.Clone(b.ix.removed), i, m)
 		return
 	}
-	i, _ := b.ix.memberAt(m.ID)
+	i, _ := searchMembers(b.ix.members, m.ID)
 	b.ix.members = slices.Insert(b.ix.members, i, m)
 }
 
-// dropMember takes a member out of a list that is the builder's own.
+// dropMember deletes a member in place. The caller must have cloned b.ix.members.
 func (b *Builder) dropMember(id uint64) {
-	if i, known := b.ix.memberAt(id); known {
+	if i, known := searchMembers(b.ix.members, id); known {
 		b.discard(b.ix.members[i].position)
 		b.ix.members = slices.Delete(b.ix.members, i, i+1)
 	}
 }
 
-// encodeMember writes down a member, and gives the kind of its entry.
 func encodeMember(m *Member) (kind uint8, meta []byte, err error) {
 	kind, meta = KindMember, appendInts(nil, int64(m.ClusterID))
 	if !m.founder || m.Removed {

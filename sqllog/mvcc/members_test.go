@@ -33,8 +33,8 @@ func TestMemberRoundTrip(t *testing.T) {
 	}
 }
 
-// TestOldMember: the entry that a server writes of itself, in the bytes that it has always had.
-func TestOldMember(t *testing.T) {
+// The encoding of the founder's entry must never change.
+func TestFounderEncoding(t *testing.T) {
 	old := []byte{0xad, 0x02, 0x08, 0x07, 0x12, 0x01, 'n', 0x1a, 0x01, 'p', 0x22, 0x01, 'c'}
 	m := &Member{ClusterID: 301, Member: &pb.Member{ID: 7, Name: "n", PeerURLs: []string{"p"}, ClientURLs: []string{"c"}}}
 	b, results := Evaluate(NewIndex(), Env{}, []any{m, m})
@@ -54,11 +54,11 @@ func TestOldMember(t *testing.T) {
 		t.Errorf("%v of %d members, cluster %d", got, len(ix.Members()), ix.Cluster())
 	}
 	if g := Positions(loaded.TakeGarbage()); !slices.Equal(g, []int64{1}) {
-		t.Errorf("free: %v", g)
+		t.Errorf("got garbage %v, want [1]", g)
 	}
 }
 
-// three is a cluster of three members that vote, of which the first has not started.
+// three returns a cluster of three voters. The founder has not started.
 func three(t *testing.T) *Index {
 	ix, results := sequence(t, NewIndex(), &Bootstrap{ClusterID: 9, Members: []*pb.Member{
 		{ID: 20, PeerURLs: []string{"http://b"}},
@@ -82,7 +82,7 @@ func TestBootstrap(t *testing.T) {
 	ix := three(t)
 	again, results := sequence(t, ix, &Bootstrap{ClusterID: 1, Members: []*pb.Member{{ID: 1}}}, &Founding{&Member{ClusterID: 1, Member: &pb.Member{ID: 1}}})
 	if dump(again) != dump(ix) || !slices.Equal(ids(results[0].Response.([]*Member)), []uint64{10, 20, 30}) || results[1].Response.(*Member).ID != 20 {
-		t.Errorf("of a cluster that is there already: %v", results)
+		t.Errorf("bootstrap of an existing cluster: got %v, want no change", results)
 	}
 	if ix.Cluster() != 9 || ix.Member().ID != 20 || len(ix.RemovedMembers()) != 0 {
 		t.Error(dump(ix))
@@ -95,7 +95,7 @@ func TestBootstrap(t *testing.T) {
 	}
 }
 
-// TestMembersRefused: each check, and of two that would refuse the one that etcd makes first.
+// TestMembersRefused covers each check. If two checks fail, the error must come from the one that etcd runs first.
 func TestMembersRefused(t *testing.T) {
 	member := func(id uint64, urls ...string) *pb.Member { return &pb.Member{ID: id, PeerURLs: urls} }
 	learner := func(id uint64, urls ...string) *pb.Member {
@@ -167,13 +167,13 @@ func TestMembersRefused(t *testing.T) {
 				t.Errorf("%v, %d entries; want %v", results[0].Err, len(b.Entries()), c.want)
 			}
 			if dump(ix) != before {
-				t.Error("the index that it was decided on has changed")
+				t.Error("Evaluate changed the original index")
 			}
 		})
 	}
 }
 
-// TestMembersChange: what each request makes of a member, and that nothing is written for nothing.
+// TestMembersChange checks the effect of each request. Publishing unchanged values writes no entry.
 func TestMembersChange(t *testing.T) {
 	ix, results := sequence(t, three(t),
 		&AddMember{Member: &pb.Member{ID: 25, PeerURLs: []string{"http://d"}, IsLearner: true}, MaxLearners: 1},
@@ -192,14 +192,14 @@ func TestMembersChange(t *testing.T) {
 	if results[0].Err != nil || len(b.Entries()) != 0 || len(results[0].Response.([]*Member)) != 4 {
 		t.Errorf("published again: %v, %d entries", results[0], len(b.Entries()))
 	}
-	// The founder may go; then the log speaks of the others.
+	// After the founder is removed, Member returns the member with the lowest id.
 	ix, _ = sequence(t, ix, &RemoveMember{ID: 20, Strict: true})
 	if !slices.Equal(ids(ix.Members()), []uint64{10, 25, 30}) || !ix.Removed(20) || ix.MemberByID(20) != nil || ix.Member().ID != 10 || ix.Cluster() != 9 {
 		t.Error(dump(ix))
 	}
 }
 
-// membersModel keeps what there is to know of members in maps.
+// membersModel is a naive store of members.
 type membersModel struct {
 	members map[uint64]*pb.Member
 	removed map[uint64]*pb.Member // id and peer URLs
@@ -249,7 +249,7 @@ func randomMember(r *rand.Rand) any {
 	return &PublishMember{ID: id, Name: fmt.Sprint("m", id), ClientURLs: urls}
 }
 
-// TestMembersModel: after whatever requests the members are those of the model, some vote, and a log that is loaded says the same, scrubbed or not.
+// After random requests, the members match the model and include a voter. A loaded log agrees, even after scrubbing.
 func TestMembersModel(t *testing.T) {
 	for seed := range uint64(30) {
 		r := rand.New(rand.NewPCG(seed, 12))
@@ -278,7 +278,7 @@ func TestMembersModel(t *testing.T) {
 	}
 }
 
-// scrubSome frees some of what is free and holds what is loaded against the index. Loaded, it has the rest to free again.
+// scrubSome scrubs part of the garbage, and compares the reloaded index with ix. It returns the reloaded index.
 func scrubSome(t *testing.T, r *rand.Rand, log *testLog, ix *Index) *Index {
 	t.Helper()
 	b := ix.Edit(false)
@@ -321,5 +321,33 @@ func (m membersModel) compare(t *testing.T, ix *Index) {
 	}
 	if all, _ := voters(Messages(ix.Members())); all == 0 && len(m.members) > 0 || founders > 1 || (ix.Member() == nil) != (len(m.members) == 0) {
 		t.Fatalf("%d vote, %d founders, %v", all, founders, ix.Member())
+	}
+}
+
+// The first server founds the cluster. Other servers join it: in the same batch, in later batches, and after a reload.
+func TestFounding(t *testing.T) {
+	founder := func(n uint64) *Founding {
+		return &Founding{&Member{ClusterID: n, Member: &pb.Member{ID: n, Name: fmt.Sprint("server ", n), PeerURLs: []string{"http://a"}}}}
+	}
+	log := newTestLog()
+	b, results := Evaluate(NewIndex(), Env{}, []any{founder(1), founder(2)})
+	ix := b.Index(log.append(b.Entries()))
+	for range 3 {
+		for i, r := range results {
+			if m := r.Response.(*Member); r.Err != nil || m.ClusterID != 1 || m.ID != 1 || m.Name != "server 1" {
+				t.Errorf("%d: %v, %v", i, m, r.Err)
+			}
+		}
+		if len(log.entries) != 1 || ix.Member().ClusterID != 1 {
+			t.Errorf("%d entries, cluster %d", len(log.entries), ix.Member().ClusterID)
+		}
+		ix = log.load(t)
+		b, results = Evaluate(ix, Env{}, []any{founder(3)})
+		log.append(b.Entries())
+	}
+	// Founding also joins a cluster whose first member was recorded by a *Member request.
+	ix, _ = sequence(t, NewIndex(), founder(1).Member)
+	if _, results := sequence(t, ix, founder(2)); results[0].Response.(*Member).ClusterID != 1 {
+		t.Errorf("%v", results[0])
 	}
 }

@@ -15,8 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// model is the naive store that the index is compared with: every version of
-// every key, nothing ever freed.
+// model is a naive store that the index is compared with. It keeps every version of every key.
 type model struct {
 	rev, compact int64
 	keys         map[string][]modelVersion
@@ -57,7 +56,7 @@ func (m *model) live(r Range, rev int64) (keys []string) {
 	return keys
 }
 
-// request applies one and gives the number of changes.
+// request applies a request, or returns the expected error.
 func (m *model) request(request any) error {
 	changes := int32(0)
 	put := func(r *pb.PutRequest) {
@@ -146,7 +145,7 @@ func (m *model) request(request any) error {
 	return nil
 }
 
-// attached gives the keys of a lease.
+// attached returns the keys of a lease.
 func (m *model) attached(id int64) (keys []string) {
 	for _, k := range m.live(Everything, m.rev) {
 		if m.at(k, m.rev).lease == id {
@@ -173,6 +172,12 @@ func (l *testLog) append(entries []drivers.Entry) drivers.End {
 		l.entries[e.Position] = e
 	}
 	return l.end
+}
+
+func (l *testLog) scrub(positions []int64) {
+	for _, p := range positions {
+		delete(l.entries, p)
+	}
 }
 
 func (l *testLog) sorted() []drivers.Entry {
@@ -210,8 +215,7 @@ func (l *testLog) load(t *testing.T) *Index {
 	return b.Index(l.end)
 }
 
-// pruneAll takes everything out of the index that its compact revision frees,
-// in small chunks, and gives the freed positions in order.
+// pruneAll prunes the whole index in chunks. It returns the new index and the freed positions, in order.
 func pruneAll(ix *Index, chunk int) (*Index, []int64) {
 	var freed []int64
 	for from, more := "", ix.Compact > 0; more; {
@@ -229,7 +233,7 @@ func pruneAll(ix *Index, chunk int) (*Index, []int64) {
 	return ix, slices.DeleteFunc(freed, func(p int64) bool { return p >= ix.End.Position })
 }
 
-// dump writes down everything that is in an index but where in the log it stands for garbage.
+// dump returns the content of an index as text, without its garbage.
 func dump(ix *Index) string {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "rev %d compact %d end %d\n", ix.Rev, ix.Compact, ix.End.Position)
@@ -339,7 +343,7 @@ func randomRequest(r *rand.Rand, m *model) any {
 	return randomPut(r, key)
 }
 
-// compare checks all that can be asked of the index against the model.
+// compare checks the index's answers against the model.
 func compare(t *testing.T, r *rand.Rand, ix *Index, m *model, values Values) {
 	t.Helper()
 	if ix.Rev != m.rev || ix.Compact != m.compact {
@@ -429,7 +433,7 @@ func compareKey(t *testing.T, ix *Index, m *model, key string, rev int64) {
 	}
 }
 
-// checkPositions holds Before against where the changes stand in the log.
+// checkPositions checks Index.Before against the positions in the log.
 func checkPositions(t *testing.T, ix *Index, l *testLog) {
 	t.Helper()
 	for rev := max(ix.Compact, 1); rev <= ix.Rev+1; rev++ {
@@ -478,7 +482,7 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// modelStep evaluates one batch on both sides.
+// modelStep applies a random batch to the index and to the model.
 func modelStep(t *testing.T, r *rand.Rand, m *model, l *testLog, ix *Index) *Index {
 	t.Helper()
 	requests := make([]any, 1+r.IntN(12))
@@ -504,7 +508,7 @@ func modelStep(t *testing.T, r *rand.Rand, m *model, l *testLog, ix *Index) *Ind
 	return b.Index(l.append(b.Entries()))
 }
 
-// checkEvents holds a batch's events against the versions the model got.
+// checkEvents compares a batch's events with the model's new versions.
 func checkEvents(t *testing.T, b *Builder, after int64, m *model) {
 	t.Helper()
 	type change struct {
@@ -540,9 +544,8 @@ func checkEvents(t *testing.T, b *Builder, after int64, m *model) {
 	}
 }
 
-// crashAndPrune prunes the index, scrubs the log up to some point, restarts
-// there, and finishes. A server that crashed must end with the same log and
-// the same index as one that did not.
+// crashAndPrune simulates a crash during a scrub. After a restart and another scrub, the log and the index must be the same as
+// without the crash.
 func crashAndPrune(t *testing.T, r *rand.Rand, m *model, l *testLog, ix *Index) *Index {
 	t.Helper()
 	pruned, freed := pruneAll(ix, 1+r.IntN(40))
@@ -552,19 +555,13 @@ func crashAndPrune(t *testing.T, r *rand.Rand, m *model, l *testLog, ix *Index) 
 	for p, e := range l.entries {
 		crashed.entries[p] = e
 	}
-	for _, p := range freed[:r.IntN(len(freed)+1)] {
-		delete(crashed.entries, p)
-	}
-	for _, p := range freed {
-		delete(l.entries, p)
-	}
+	crashed.scrub(freed[:r.IntN(len(freed)+1)])
+	l.scrub(freed)
 	compare(t, r, pruned, m, l.values)
 	restarted := crashed.load(t)
 	compare(t, r, restarted, m, crashed.values)
 	restarted, more := pruneAll(restarted, 50)
-	for _, p := range more {
-		delete(crashed.entries, p)
-	}
+	crashed.scrub(more)
 	compare(t, r, restarted, m, crashed.values)
 	compare(t, r, l.load(t), m, l.values)
 	for p := range crashed.entries {

@@ -12,8 +12,8 @@ func (ev *evaluator) user() string {
 	return ev.caller.name()
 }
 
-// permit returns an error if the caller may not make a request. It judges by the state before the request, so a change of roles and
-// a write cannot overtake each other. Requests of the server's own types are always permitted.
+// permit returns an error if the caller may not make a request. It uses the state just before the request, so a write cannot race
+// with a change of roles. Internal requests are always permitted.
 func (ev *evaluator) permit(request any) error {
 	ix := &ev.b.ix
 	if !ix.AuthEnabled() {
@@ -25,7 +25,7 @@ func (ev *evaluator) permit(request any) error {
 	case *pb.DeleteRangeRequest:
 		return ev.permitDelete(r)
 	case *pb.TxnRequest:
-		// A transaction that has no keys needs no user. But if the client shows a token, it must be good.
+		// A transaction without keys needs no user. But if the client sends a token, the token must be valid.
 		if ev.caller != nil {
 			if err := ix.checkKeys(ev.caller, func(*rights) bool { return true }); err != nil {
 				return err
@@ -56,7 +56,7 @@ func (ev *evaluator) permitPut(r *pb.PutRequest) error {
 	if err := ev.b.ix.CheckWrite(ev.caller, key); err != nil {
 		return err
 	}
-	// Whoever attaches a key to a lease must be able to revoke that lease.
+	// To attach a key to a lease, the caller must be allowed to revoke that lease.
 	if err := ev.permitLease(r.Lease); err != nil || !r.PrevKv {
 		return err
 	}
@@ -79,7 +79,7 @@ func (ev *evaluator) permitDelete(r *pb.DeleteRangeRequest) error {
 	return ev.b.ix.CheckRead(ev.caller, keys)
 }
 
-// permitTxn asks for the rights of both branches, whichever the compares choose.
+// permitTxn checks the permissions for both branches, whichever one the compares choose.
 func (ev *evaluator) permitTxn(r *pb.TxnRequest) error {
 	for _, c := range r.Compare {
 		if err := ev.b.ix.CheckRead(ev.caller, NewRange(c.Key, c.RangeEnd)); err != nil {

@@ -6,8 +6,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Prunable lists keys from key on that have versions which a compaction at rev
-// frees, looking at no more than about limit keys. next is where to go on, "" at the end.
+// Prunable returns the keys with versions that a compaction at rev frees. It visits at most limit keys, starting at from. next is
+// the key to continue at, or "" at the end.
 func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, next string) {
 	seen := 0
 	for k, rec := range ix.keys.all(Range{Start: from}) {
@@ -22,9 +22,9 @@ func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, nex
 	return keys, ""
 }
 
-// keep gives the number of versions, newest first, that a compaction at rev keeps: those after rev,
-// those at rev itself (a watcher may start there, so tombstones too, as in
-// etcd), and if there is none at rev the newest one before it, unless that is a tombstone.
+// keep returns how many of the newest versions survive a compaction at rev. All versions at or after rev survive. As in etcd, that
+// includes tombstones, because a watch may start at rev. If there is no version at rev, the newest earlier version survives too,
+// unless it is a tombstone.
 func (r *record) keep(rev int64) (n int) {
 	v, older := &r.Version, r.older
 	for v.Main >= rev {
@@ -40,7 +40,6 @@ func (r *record) keep(rev int64) (n int) {
 	return n
 }
 
-// versions is the number of versions known of the key.
 func (r *record) versions() int {
 	if r.older == nil {
 		return 1
@@ -48,7 +47,7 @@ func (r *record) versions() int {
 	return int(r.older.depth) + 2
 }
 
-// VersionsOf returns how many versions are known of a key.
+// VersionsOf returns how many versions of a key the index holds.
 func (ix *Index) VersionsOf(key string) int {
 	if rec, ok := ix.keys.get(key); ok {
 		return rec.versions()
@@ -65,14 +64,14 @@ func (r *record) prunable(rev int64) bool {
 
 // Freed is an entry that is not needed any more.
 type Freed struct {
-	// Position is where it stands in the log, By the position of the entry that superseded it. Of a tombstone, which is superseded by
-	// nothing, both are the same. Of the versions of a key an older one has no higher By than a newer one.
+	// Position is the entry's position, and By is the position of the entry that superseded it. For a tombstone they are equal. By
+	// never decreases from an older version of a key to a newer one.
 	Position, By int64
-	// Size is that of the key and the value of a version, 0 of what is not key-value.
+	// Size is the length of the key plus the value. It is 0 for entries other than puts and deletes.
 	Size int64
 }
 
-// Positions gives those of freed entries, in the same order.
+// Positions returns the positions of the freed entries, in the same order.
 func Positions(freed []Freed) []int64 {
 	out := make([]int64, len(freed))
 	for i, f := range freed {
@@ -81,9 +80,8 @@ func Positions(freed []Freed) []int64 {
 	return out
 }
 
-// Prune takes out of the index what a compaction at rev, which must not be above the compact
-// revision, frees of these keys, and gives the entries that
-// are not needed any more, in no order and possibly repeated.
+// Prune removes the versions of keys that a compaction at rev frees. rev must not be above the compact revision. Prune returns the
+// freed entries, unordered and possibly with duplicates.
 func (b *Builder) Prune(keys []string, rev int64) (freed []Freed) {
 	for _, key := range keys {
 		rec, ok := b.ix.keys.get(key)
@@ -125,8 +123,7 @@ func chain(versions []Version) *record {
 	return &record{Version: versions[0], older: older}
 }
 
-// TakeGarbage gives, and forgets, the superseded entries that
-// are not key-value, and trims what is remembered of revisions long compacted.
+// TakeGarbage removes and returns the superseded entries other than puts and deletes. It also drops compacted marks.
 func (b *Builder) TakeGarbage() []Freed {
 	g := b.garbage
 	for h := b.ix.garbage; h != nil; h = h.below {
@@ -141,15 +138,16 @@ func (b *Builder) TakeGarbage() []Freed {
 	return g
 }
 
-// walked is how many keys are looked at before those are pruned that are to be.
-const walked = 20_000
+// pruneBatch is how many keys TakeSuperseded visits for each call of Prune.
+const pruneBatch = 20_000
 
-// TakeSuperseded gives all entries that are not needed, in no order and possibly repeated, and takes them out of what was built, up to a position. So a log that has much
-// more of them than fits into memory can be loaded: a superseded entry is needed for nothing that comes after it.
+// TakeSuperseded removes all unneeded entries from a builder that has loaded the log up to position. It returns them unordered,
+// possibly with duplicates. This allows loading a log whose superseded entries do not fit into memory. It is safe because no later
+// entry depends on a superseded one.
 func (b *Builder) TakeSuperseded(position int64) (freed []Freed) {
 	ix := b.Index(drivers.End{Position: position})
 	for from, more := "", ix.Compact > 0; more; {
-		keys, next := ix.Prunable(from, ix.Compact, walked)
+		keys, next := ix.Prunable(from, ix.Compact, pruneBatch)
 		freed = append(freed, b.Prune(keys, ix.Compact)...)
 		from, more = next, next != ""
 	}
@@ -171,5 +169,5 @@ func (ix *Index) Versions() (n, bytes int64) {
 	return n, bytes
 }
 
-// Garbage is the number of superseded entries that are not key-value.
+// Garbage returns the number of superseded entries other than puts and deletes.
 func (ix *Index) Garbage() int { return ix.garbage.size() }

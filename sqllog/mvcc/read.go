@@ -13,15 +13,14 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Fill says that the value at a position of the log belongs into a KeyValue of
-// a response. Deciding needs no values, so they are fetched afterwards.
+// Fill names a KeyValue of a response, and the log position of its missing value. Values are fetched after the evaluation.
 type Fill struct {
 	KV       *mvccpb.KeyValue
 	Position int64
 	size     int64
 }
 
-// maxAnswer is the size of the largest message that gRPC sends. The values of a larger answer are not read: the memory for them may not be there.
+// maxAnswer is the largest message that gRPC sends. The values of a larger answer are not read, as they could exhaust memory.
 const maxAnswer = math.MaxInt32
 
 // Values fetches values by position, in the order asked for.
@@ -50,7 +49,7 @@ func Fetch(fills []Fill, values Values) error {
 	return nil
 }
 
-// CheckRevision judges the revision of a read: 0 or below asks for the current one.
+// CheckRevision validates the revision of a read and returns it. A revision of 0 or below means the current one.
 func (ix *Index) CheckRevision(rev int64) (int64, error) {
 	switch {
 	case rev > ix.Rev:
@@ -64,24 +63,23 @@ func (ix *Index) CheckRevision(rev int64) (int64, error) {
 	return rev, nil
 }
 
-// KeysOnly tells whether a request is answered from the index alone. As in
-// etcd 3.7, such an answer does not tell the leases of its keys.
+// KeysOnly reports whether a request is answered from the index alone. As in etcd 3.7, such an answer omits the leases.
 func KeysOnly(r *pb.RangeRequest) bool {
 	return r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE
 }
 
-// DefaultOrder tells whether the order asked for is that of the index.
+// DefaultOrder reports whether a request accepts the keys in index order.
 func DefaultOrder(r *pb.RangeRequest) bool {
 	return r.SortOrder == pb.RangeRequest_NONE ||
 		r.SortTarget == pb.RangeRequest_KEY && r.SortOrder == pb.RangeRequest_ASCEND
 }
 
-// Filtered tells whether a request names bounds for mod or create revisions.
+// Filtered reports whether a request names bounds for mod or create revisions.
 func Filtered(r *pb.RangeRequest) bool {
 	return r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
 }
 
-// Selection is what a RangeRequest selects: all of the answer but the values.
+// Selection is the answer to a RangeRequest, without the values.
 type Selection struct {
 	// Rev is the current revision, for the header.
 	Rev   int64
@@ -91,15 +89,14 @@ type Selection struct {
 	r     *pb.RangeRequest
 }
 
-// Select decides a RangeRequest, which is not changed. Only sorting by value reads values here.
+// Select evaluates a RangeRequest without modifying it. It reads values only to sort by them.
 //
-// Quirks of etcd that clients can see are kept: a limit cuts before sorting
-// if the sort order is NONE, bounds on revisions do not change the count.
+// It copies two quirks of etcd. With sort order NONE, the limit applies before sorting. Revision filters do not change the count.
 func (ix *Index) Select(r *pb.RangeRequest, values Values) (*Selection, error) {
 	return ix.pick(r, values, true)
 }
 
-// pick is Select; without total the count of a cut selection is not made.
+// pick implements Select. If total is false, it stops counting keys after the limit.
 func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection, error) {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {
@@ -123,7 +120,7 @@ func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection
 		if passes(r, v) {
 			sel.items = append(sel.items, item{k, v})
 		}
-		if sel.Count > limit { // one more is looked at, and sorted with the others
+		if sel.Count > limit { // one key beyond the limit is sorted with the others
 			if total {
 				sel.Count = ix.Count(rng, rev)
 			}
@@ -139,7 +136,7 @@ func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection
 	return sel, nil
 }
 
-// Range answers a RangeRequest, but for the values named by the fills.
+// Range answers a RangeRequest. The response lacks the values that the returned fills name.
 func (ix *Index) Range(r *pb.RangeRequest, values Values) (*pb.RangeResponse, []Fill, error) {
 	sel, err := ix.Select(r, values)
 	if err != nil {
@@ -154,7 +151,7 @@ func (ix *Index) Range(r *pb.RangeRequest, values Values) (*pb.RangeResponse, []
 // Len is the number of keys selected.
 func (sel *Selection) Len() int { return len(sel.items) }
 
-// Fetch gives the values of the keys selected, or nil if none are asked for.
+// Fetch returns the values of the keys selected, or nil if none are asked for.
 func (sel *Selection) Fetch(values Values) ([][]byte, error) {
 	if sel.r.KeysOnly || len(sel.items) == 0 {
 		return nil, nil
@@ -187,9 +184,8 @@ func fetchItems(items []item, values Values) ([][]byte, error) {
 	return got, nil
 }
 
-// Append appends items from the i-th on, each as it stands in a RangeResponse,
-// as far as they fit into the buffer's capacity, with values as Fetch
-// gave them. It gives the index of the first that did not fit and what that one needs.
+// Append encodes items as fields of a RangeResponse, starting at item i, until buf is at its capacity. values must come from Fetch.
+// Append returns the index of the first item that did not fit, and the bytes which that item needs.
 func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, next, need int) {
 	keysOnly, noLease := sel.r.KeysOnly, KeysOnly(sel.r)
 	for ; i < len(sel.items); i++ {
@@ -215,7 +211,7 @@ func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, ne
 	return buf, i, 0
 }
 
-// Size is about the number of bytes that the items take in a response, if no more than limit.
+// Size estimates the encoded size of the items. It returns at most limit.
 func (sel *Selection) Size(limit int) (size int) {
 	for i := range sel.items {
 		it := &sel.items[i]
@@ -271,7 +267,7 @@ func fillKeyValue(kv *mvccpb.KeyValue, key string, v *Version) {
 	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = v.Create, v.Main, v.Count, v.Lease
 }
 
-// bytesOf gives the bytes of a string without copying: for messages, which are only ever read.
+// bytesOf returns the bytes of s without copying. They must not be modified.
 func bytesOf(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
 
 type byTarget struct {
@@ -304,8 +300,7 @@ func (s *byTarget) Less(i, j int) bool {
 	return a.key < b.key
 }
 
-// sortItems sorts with sort.Sort, which is not stable, because etcd does: then
-// equal items come in the same order too.
+// sortItems uses the unstable sort.Sort, as etcd does, so that equal items come in etcd's order.
 func sortItems(items []item, r *pb.RangeRequest, values Values) error {
 	if r.SortTarget == pb.RangeRequest_KEY && r.SortOrder != pb.RangeRequest_DESCEND {
 		return nil
@@ -326,12 +321,11 @@ func sortItems(items []item, r *pb.RangeRequest, values Values) error {
 	return nil
 }
 
-// firstChunk is the number of keys in the first piece of a stream, as in etcd.
+// firstChunk is the number of keys in the first chunk of a stream, as in etcd.
 const firstChunk = 10
 
-// Chunks answers a RangeRequest in pieces of about chunkBytes, as etcd's
-// RangeStream does: the last piece has the header, the count and whether there is more. Pieces hold the
-// numbers of keys that etcd's hold, since a sort target without a sort order sorts within each of them.
+// Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More.
+// Each chunk has as many keys as etcd's, because a sort target without a sort order sorts within each chunk.
 func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send func(*pb.RangeResponse, []Fill) error) error {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {
@@ -375,7 +369,7 @@ func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send 
 	}
 }
 
-// nextChunk adjusts the number of keys to a piece by the size that the last one came to.
+// nextChunk returns the number of keys for the next chunk, given the keys and the size of the last chunk.
 func nextChunk(keys int64, size, want int) int64 {
 	switch {
 	case size < want/2:

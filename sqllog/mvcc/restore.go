@@ -11,21 +11,21 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Restorer makes the entries of a new log of what an etcd has in its database file: the other way round than Dump. The same content gives the same entries.
-// Their positions are for who appends them to give.
+// Restorer converts the content of an etcd database to the entries of a new log. It is the inverse of Dump. Equal content results
+// in equal entries. The caller assigns their positions.
 type Restorer struct {
 	compact int64
 	emit    func(drivers.Entry) error
-	row     Row // the last one, without its KeyValue
+	row     Row // the last row, without its KeyValue
 }
 
-// NewRestorer begins a log that is compacted at a revision, or never was: 0 or below. Entries go to emit, which keeps them.
+// NewRestorer starts a log with a compact revision; 0 or below means never compacted. emit receives and owns the entries.
 func NewRestorer(compact int64, emit func(drivers.Entry) error) *Restorer {
 	return &Restorer{compact: compact, emit: emit}
 }
 
-// Add takes in the next row, in the order of revisions: of those up to the compact revision only what a compaction keeps. ErrBadEntry if
-// it is none that etcd writes.
+// Add converts the next row. Rows must be in revision order, and must not include rows that the compaction frees. Add returns
+// ErrBadEntry for a row that etcd would not write.
 func (r *Restorer) Add(row *Row) error {
 	if row.Main < r.row.Main || row.Main == r.row.Main && row.Sub <= r.row.Sub || row.Main < 2 || row.Sub < 0 {
 		return fmt.Errorf("%w: revision %d.%d after %d.%d", ErrBadEntry, row.Main, row.Sub, r.row.Main, r.row.Sub)
@@ -54,7 +54,7 @@ func (r *Restorer) Add(row *Row) error {
 	return r.emit(drivers.Entry{Kind: KindPut, Meta: appendPut(nil, string(kv.Key), &v), Value: kv.Value})
 }
 
-// Bump emits a marker at a revision above all before, and a compaction there, after the last row.
+// Bump emits a marker and a compaction at rev, which must be above all earlier revisions. Call it after the last row.
 func (r *Restorer) Bump(rev int64) error {
 	if err := r.compacted(); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (r *Restorer) Bump(rev int64) error {
 	return r.emit(drivers.Entry{Kind: KindCompaction, Meta: appendInts(nil, rev)})
 }
 
-// compacted emits the compaction, once: behind all that it concerns, and before what comes later.
+// compacted emits the compaction once, between the rows up to the compact revision and the later rows.
 func (r *Restorer) compacted() error {
 	if r.compact <= 0 {
 		return nil
@@ -75,13 +75,13 @@ func (r *Restorer) compacted() error {
 	if err := r.emit(drivers.Entry{Kind: KindCompaction, Meta: appendInts(nil, rev)}); err != nil {
 		return err
 	}
-	return r.emit(drivers.Entry{Kind: KindBarrier, Meta: []byte{begun}})
+	return r.emit(drivers.Entry{Kind: KindBarrier, Meta: []byte{restoredMeta}})
 }
 
-// begun is the meta of a barrier that says that the log was made of a snapshot.
-const begun = 1
+// restoredMeta is the meta of the barrier that marks a log as restored from a snapshot.
+const restoredMeta = 1
 
-// Beside is what a log has beside keys and members.
+// Beside is the state of a log other than keys and members.
 type Beside struct {
 	Leases  []Lease
 	Alarms  []Alarm
@@ -92,7 +92,7 @@ type Beside struct {
 	AuthEnabled bool
 }
 
-// Finish emits what is no key, after the last row.
+// Finish emits the leases, alarms, users and roles. Call it after the last row.
 func (r *Restorer) Finish(s *Beside) error {
 	if err := r.compacted(); err != nil {
 		return err
@@ -126,14 +126,14 @@ func (r *Restorer) auth(s *Beside) error {
 		}
 	}
 	if s.AuthEnabled {
-		// Each member of a new cluster restores a snapshot by itself, with the same result: the key for tokens comes later.
+		// Each member restores the snapshot separately, and all must get the same log. So the random token key is added later.
 		a := &Authentication{Enabled: true, AuthChange: c}
 		return r.emit(drivers.Entry{Kind: KindAuth, Meta: encodeAuthentication(a)})
 	}
 	if s.AuthRev < 2 || len(s.Users)+len(s.Roles) > 0 {
 		return nil
 	}
-	// The removal of one who is not there tells the auth revision (invariant I11).
+	// Record the auth revision by removing a user that does not exist (invariant I11).
 	return r.change(KindUser, c.removal(), &authpb.User{Name: []byte(RootName)})
 }
 
@@ -145,7 +145,7 @@ func (r *Restorer) change(kind uint8, c AuthChange, m proto.Message) error {
 	return r.emit(drivers.Entry{Kind: kind, Meta: meta})
 }
 
-// Beside gives what the index has beside keys and members.
+// Beside returns the index's state other than keys and members.
 func (ix *Index) Beside() *Beside {
 	s := &Beside{Alarms: slices.Clone(ix.alarms), AuthRev: ix.AuthRev, AuthEnabled: ix.AuthEnabled()}
 	for l := range ix.Leases() {

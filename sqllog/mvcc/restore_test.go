@@ -12,16 +12,16 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// restored makes a new log of another one's dump.
-func restored(t *testing.T, judge *Index, entries []drivers.Entry) *testLog {
+// restored dumps entries and restores them into a new log.
+func restored(t *testing.T, index *Index, entries []drivers.Entry) *testLog {
 	t.Helper()
 	l := newTestLog()
-	r := NewRestorer(judge.Compact, func(e drivers.Entry) error {
+	r := NewRestorer(index.Compact, func(e drivers.Entry) error {
 		e.Position = l.end.Position + 1
 		l.append([]drivers.Entry{e})
 		return nil
 	})
-	d := NewDump(judge)
+	d := NewDump(index)
 	for i := range entries {
 		if err := d.Add(&entries[i], r.Add); err != nil {
 			t.Fatal(err)
@@ -29,7 +29,7 @@ func restored(t *testing.T, judge *Index, entries []drivers.Entry) *testLog {
 	}
 	state, ok := d.State()
 	if !ok {
-		t.Fatal("no whole state")
+		t.Fatal("the dump is incomplete")
 	}
 	if err := r.Finish(state.Beside()); err != nil {
 		t.Fatal(err)
@@ -37,7 +37,7 @@ func restored(t *testing.T, judge *Index, entries []drivers.Entry) *testLog {
 	return l
 }
 
-// TestRestore: what is restored from a dump is what was dumped, at every revision that is kept, and goes on like it.
+// A restored store equals the dumped store at every retained revision, and accepts further writes.
 func TestRestore(t *testing.T) {
 	for seed := range uint64(10) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestRestore(t *testing.T) {
 			for range 20 {
 				ix = modelStep(t, r, m, l, ix)
 				if r.IntN(4) == 0 {
-					// As a restore that bumps the revision, and one that compacts there as well.
+					// Add a marker, as a restore with --bump-revision does.
 					b := ix.Edit(false)
 					e := drivers.Entry{Position: ix.End.Position + 1, Kind: KindMarker, Meta: appendInts(nil, ix.Rev+int64(1+r.IntN(100)))}
 					if err := b.Load([]drivers.Entry{e}); err != nil {
@@ -57,9 +57,7 @@ func TestRestore(t *testing.T) {
 				}
 				if r.IntN(2) == 0 {
 					pruned, freed := pruneAll(ix, 30)
-					for _, p := range freed {
-						delete(l.entries, p)
-					}
+					l.scrub(freed)
 					ix = pruned
 				}
 				before := l.sorted()
@@ -87,7 +85,7 @@ func TestRestore(t *testing.T) {
 						t.Fatalf("lease %d has %q restored, %q before", id.ID, a, b)
 					}
 				}
-				// And it goes on.
+				// The next write gets the next revision.
 				next, results := Evaluate(new, Env{Values: again.values}, []any{&pb.PutRequest{Key: []byte("next")}})
 				if results[0].Err != nil || next.Index(drivers.End{}).Rev != ix.Rev+1 {
 					t.Fatal(results[0].Err)
@@ -97,12 +95,12 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// sameRestored compares what is no key; members are not restored.
+// sameRestored compares the state other than keys. Members are not restored.
 func sameRestored(t *testing.T, new, ix *Index) {
 	t.Helper()
 	c := *ix
 	c.members, c.removed = nil, nil
-	sameBesideKeys(t, new, &c)
+	sameNonKeyState(t, new, &c)
 }
 
 func listed(ix *Index, rev int64) (lines []string) {
@@ -114,7 +112,7 @@ func listed(ix *Index, rev int64) (lines []string) {
 	return lines
 }
 
-// TestRestoreRefuses: rows that no etcd writes.
+// Add refuses rows that etcd would not write.
 func TestRestoreRefuses(t *testing.T) {
 	good := AppendKeyValue(nil, "k", &Version{Main: 5, Create: 5, Count: 1}, []byte("v"))
 	key := AppendKeyValue(nil, "k", &Version{}, nil)
@@ -138,12 +136,12 @@ func TestRestoreRefuses(t *testing.T) {
 			}
 		}
 		if !errors.Is(err, ErrBadEntry) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want ErrBadEntry", what, err)
 		}
 	}
 }
 
-// TestMarkers: a compaction keeps the last marker before it, as one of the versions of a key that never is deleted.
+// A compaction keeps the last marker up to its revision, as if the markers were versions of one key.
 func TestMarkers(t *testing.T) {
 	b := NewIndex().Edit(false)
 	for i, rev := range []int64{100, 200, 300} {
@@ -154,7 +152,7 @@ func TestMarkers(t *testing.T) {
 	c.applyCompaction(250, 4)
 	compacted := c.Index(drivers.End{Position: 4})
 	if got := Positions(compacted.Edit(false).TakeGarbage()); !slices.Equal(got, []int64{1}) {
-		t.Errorf("freed: %v", got)
+		t.Errorf("got garbage %v, want [1]", got)
 	}
 	for _, m := range []struct {
 		main, rev int64

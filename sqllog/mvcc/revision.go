@@ -5,8 +5,7 @@ type Range struct {
 	Start, End string
 }
 
-// NewRange reads etcd's key and range_end: no range_end means the key alone,
-// the byte 0 means every key from key on.
+// NewRange converts etcd's key and range_end. An empty range_end means only the key; a zero byte means no upper bound.
 func NewRange(key, rangeEnd []byte) Range {
 	switch {
 	case len(rangeEnd) == 0:
@@ -23,16 +22,15 @@ var Everything = Range{}
 
 func (r Range) beforeEnd(key string) bool { return r.End == "" || key < r.End }
 
-// Contains tells whether key is in the range.
+// Contains reports whether key is in the range.
 func (r Range) Contains(key string) bool { return key >= r.Start && r.beforeEnd(key) }
 
-// single tells whether the range can hold only one key.
+// single reports whether the range can hold only one key.
 func (r Range) single() bool {
 	return len(r.End) == len(r.Start)+1 && r.End[len(r.Start)] == 0 && r.End[:len(r.Start)] == r.Start
 }
 
-// Version is one version of a key: what etcd calls a revision of it, with what is
-// known without reading the value. It never changes.
+// Version describes one version of a key, without its value. etcd calls this a revision of the key. It is immutable.
 type Version struct {
 	// Main and Sub are the revision: etcd's mod_revision and the number of the change in it.
 	Main int64
@@ -45,20 +43,18 @@ type Version struct {
 	Count int64
 	// Lease is the id of the lease that the key is attached to, or 0.
 	Lease int64
-	// Position is where in the log the value stands.
+	// Position is the log position of the value.
 	Position int64
 }
 
-// Tombstone tells whether the key was deleted by this version.
+// Tombstone reports whether the key was deleted by this version.
 func (v *Version) Tombstone() bool { return v.Count == 0 }
 
-// Event is one change of a key as the log tells it, with the version it
-// replaced. It never changes after it has been published.
+// Event is one change of a key. It must not be modified after it is published.
 type Event struct {
 	Key   string
 	Value []byte
 	Version
-	// Prev is the version that this one replaced: the zero Version if
-	// the key did not live, or if that is not known any more.
+	// Prev is the previous version. It is zero if the key did not exist, or if that version is no longer known.
 	Prev Version
 }

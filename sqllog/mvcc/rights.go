@@ -59,12 +59,11 @@ func merged(rs ranges) ranges {
 	return slices.Clip(out)
 }
 
-// cover reports whether all keys of a range are in rs. Of a range that ends before it begins, and so has no keys, only the
-// start counts.
+// cover reports whether rs contains all keys of a range. If the range ends before it begins, only its start is checked.
 func (rs ranges) cover(keys Range) bool {
 	i, found := slices.BinarySearchFunc(rs, keys.Start, func(r Range, start string) int { return cmp.Compare(r.Start, start) })
 	if !found {
-		i-- // the last one that begins before
+		i-- // the last range that starts before keys.Start
 	}
 	if i < 0 || !rs[i].Contains(keys.Start) {
 		return false

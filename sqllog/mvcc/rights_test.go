@@ -51,7 +51,7 @@ func TestRightsAsInEtcd(t *testing.T) {
 			if r.IntN(3) > 0 {
 				p.RangeEnd = key()
 			}
-			if permits(p) {
+			if validRange(p) {
 				perms = append(perms, p)
 			}
 		}
@@ -62,8 +62,8 @@ func TestRightsAsInEtcd(t *testing.T) {
 		if r.IntN(3) > 0 {
 			end = key()
 		}
-		if p := (&authpb.Permission{Key: start, RangeEnd: end}); !permits(p) {
-			continue // it ends before it begins: etcd's answer depends on how its tree has grown
+		if p := (&authpb.Permission{Key: start, RangeEnd: end}); !validRange(p) {
+			continue // for an inverted range, etcd's answer depends on the shape of its tree
 		}
 		got := b.ix.rightsOf(b.ix.User("u")).read.cover(NewRange(start, end))
 		if want := etcdCovers(perms, start, end); got != want {
@@ -78,7 +78,7 @@ func TestRightsAsInEtcd(t *testing.T) {
 	}
 }
 
-// signedIn makes a store with authentication on and the user u, who may read and write what begins with u.
+// signedIn returns a store with authentication on. The user "u" may read and write keys with the prefix "u".
 func signedIn(t *testing.T) *Builder {
 	t.Helper()
 	own := &authpb.Permission{PermType: authpb.Permission_READWRITE, Key: []byte("u"), RangeEnd: []byte("v")}
@@ -117,7 +117,7 @@ func ops(requests ...any) []*pb.RequestOp {
 	return all
 }
 
-// TestPermit goes through the requests that need rights, each by whom they are refused to.
+// TestPermit checks which callers may make each request.
 func TestPermit(t *testing.T) {
 	l := newTestLog()
 	b := signedIn(t)
@@ -166,7 +166,7 @@ func TestPermit(t *testing.T) {
 	}
 }
 
-// TestPermitInOrder: a right that is taken away in a batch is missing from the next request of the same batch on.
+// A revoked permission takes effect with the next request of the same batch.
 func TestPermitInOrder(t *testing.T) {
 	l := newTestLog()
 	b := signedIn(t)
@@ -175,14 +175,14 @@ func TestPermitInOrder(t *testing.T) {
 	put := &pb.PutRequest{Key: []byte("u1")}
 	b, results := Evaluate(ix, Env{Callers: []*Caller{u, root, u}}, []any{put, &pb.AuthUserRevokeRoleRequest{Name: "u", Role: "r"}, put})
 	if results[0].Err != nil || results[1].Err != nil || !errors.Is(results[2].Err, ErrPermissionDenied) {
-		t.Errorf("%v, %v, %v", results[0].Err, results[1].Err, results[2].Err)
+		t.Errorf("got %v, %v, %v, want nil, nil, ErrPermissionDenied", results[0].Err, results[1].Err, results[2].Err)
 	}
 	if at := b.AuthChangedAt(); at != ix.Rev+1 {
 		t.Errorf("the rights changed at revision %d, want %d", at, ix.Rev+1)
 	}
 }
 
-// TestUserOfChange: the log says who has changed a key, and nothing else changes by that.
+// The log records the user who changed a key. The name does not affect the index.
 func TestUserOfChange(t *testing.T) {
 	l := newTestLog()
 	b := signedIn(t)
@@ -200,11 +200,11 @@ func TestUserOfChange(t *testing.T) {
 	}
 	after := b.Index(l.append(b.Entries()))
 	if dump(l.load(t)) != dump(after) {
-		t.Error("the loaded index is another one")
+		t.Error("the loaded index differs")
 	}
 }
 
-// TestAuthenticationStays: whether it is on is in the log, whatever is scrubbed, and so is the auth revision after it was turned off.
+// Scrubbing preserves the authentication setting and the auth revision, even after authentication is turned off.
 func TestAuthenticationStays(t *testing.T) {
 	l := newTestLog()
 	b := signedIn(t)
@@ -217,9 +217,7 @@ func TestAuthenticationStays(t *testing.T) {
 		b, _ = Evaluate(ix, Env{}, []any{&Barrier{}}) // the last entry is never scrubbed
 		ix = b.Index(l.append(b.Entries()))
 		pruned, freed := pruneAll(ix, 10)
-		for _, p := range freed {
-			delete(l.entries, p)
-		}
+		l.scrub(freed)
 		loaded := l.load(t)
 		if loaded.AuthEnabled() != on || loaded.AuthRev != ix.AuthRev || string(loaded.TokenKey()) != string(ix.TokenKey()) {
 			t.Errorf("loaded: on %t, auth revision %d, want %t and %d", loaded.AuthEnabled(), loaded.AuthRev, on, ix.AuthRev)

@@ -2,28 +2,23 @@ package mvcc
 
 import "iter"
 
-// maxItems is the capacity of a node. Wide nodes make lookups cheap and
-// copies dear; at 32 a write to a tree of a million keys copies about 5 KiB.
+// maxItems is the capacity of a node. Wide nodes make lookups cheap and copies expensive. At 32, a write to a tree of a million
+// keys copies about 5 KiB.
 const (
 	maxItems = 32
 	minItems = maxItems / 4
 )
 
-// weighted is what a tree stores. The sum of weights below a node is kept in it,
-// which is how ranks and counts cost one descent.
+// weighted is a value in a tree. Each node stores the total weight of its subtree, so a rank or a count costs one descent.
 type weighted interface{ weight() int }
 
-// tree is a copy-on-write B+tree from strings to V, ordered by bytes. A
-// tree value is a snapshot: it never changes, and any number of goroutines may
-// read it. Changing it through an [owner] gives a new snapshot that shares
-// what did not change. The zero tree is empty.
+// tree is a copy-on-write B+tree from strings to V, ordered by bytes. A tree value is a snapshot, safe for concurrent reads. A
+// change through an [owner] returns a new snapshot that shares the unchanged nodes. The zero tree is empty.
 type tree[V weighted] struct {
 	root *node[V]
 }
 
-// owner marks the nodes that were made since the last publication and that
-// may therefore be changed in place. Once a snapshot is handed out, its owner must be
-// given up for a new one.
+// owner marks unpublished nodes, which may be changed in place. After publishing a snapshot, the writer must use a new owner.
 type owner struct{ _ byte }
 
 type node[V weighted] struct {
@@ -109,7 +104,7 @@ func (t tree[V]) all(r Range) iter.Seq2[string, V] {
 	}
 }
 
-// live yields the items of r that weigh something, passing over subtrees of dead ones.
+// live yields the items of r with a nonzero weight. It skips subtrees of weight zero.
 func (t tree[V]) live(r Range) iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
 		if t.root != nil {
@@ -147,7 +142,7 @@ func (n *node[V]) walk(r Range, live bool, yield func(string, V) bool) bool {
 	return true
 }
 
-// mutable gives a node that o may change: n itself or a copy of it.
+// mutable returns a node that o may change: n itself or a copy of it.
 func (n *node[V]) mutable(o *owner) *node[V] {
 	if n.owner == o {
 		return n
@@ -161,7 +156,7 @@ func (n *node[V]) mutable(o *owner) *node[V] {
 	return c
 }
 
-// set puts v at key and gives the changed tree.
+// set stores v at key and returns the changed tree.
 func (t tree[V]) set(o *owner, key string, v V) tree[V] {
 	if t.root == nil {
 		n := &node[V]{owner: o, keys: make([]string, 0, maxItems), vals: make([]V, 0, maxItems)}
@@ -178,7 +173,7 @@ func (t tree[V]) set(o *owner, key string, v V) tree[V] {
 	return tree[V]{root}
 }
 
-// set gives the changed node, a second one if it had to be split, and the change of weight.
+// set returns the changed node, a second one if it had to be split, and the change of weight.
 func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta int) {
 	n = n.mutable(o)
 	if n.leaf() {
@@ -231,9 +226,8 @@ func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta in
 	return n, right, delta
 }
 
-// split moves the upper half of a full node into a new one. When the coming
-// item belongs at the very end nothing is moved: keys that arrive in ascending
-// order fill nodes instead of leaving them half empty.
+// split moves the upper half of a full node into a new node. It moves nothing if the new item belongs at the very end. So keys that
+// arrive in ascending order fill their nodes completely.
 func (n *node[V]) split(o *owner, at int) *node[V] {
 	cut := maxItems / 2
 	if at == maxItems {
@@ -265,7 +259,7 @@ func (n *node[V]) sum() {
 	}
 }
 
-// del takes key out and gives the changed tree.
+// del removes key and returns the changed tree.
 func (t tree[V]) del(o *owner, key string) tree[V] {
 	if _, ok := t.get(key); !ok {
 		return t
@@ -281,7 +275,7 @@ func (t tree[V]) del(o *owner, key string) tree[V] {
 	return tree[V]{root}
 }
 
-// del takes an existing key out of a mutable node and gives the change of weight.
+// del removes an existing key from a mutable node and returns the change of weight.
 func (n *node[V]) del(o *owner, key string) (delta int) {
 	if n.leaf() {
 		i := n.find(key)

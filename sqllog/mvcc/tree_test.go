@@ -12,7 +12,7 @@ type heavy int
 
 func (h heavy) weight() int { return int(h) }
 
-// checkTree holds a tree against a map, and its own structure.
+// checkTree compares a tree with a map, and checks the tree's structure.
 func checkTree(t *testing.T, r *rand.Rand, tr tree[heavy], want map[string]heavy) {
 	t.Helper()
 	keys := slices.Sorted(maps.Keys(want))
@@ -75,7 +75,7 @@ func collect(seq func(func(string, heavy) bool)) (keys []string) {
 	return keys
 }
 
-// checkNode checks order, bounds, sums and capacity, and gives the depth.
+// checkNode checks order, bounds, sums and capacity, and returns the depth.
 func checkNode(t *testing.T, n *node[heavy], low, high string) int {
 	t.Helper()
 	if len(n.keys) == 0 || len(n.keys) > maxItems || !slices.IsSorted(n.keys) {
@@ -90,7 +90,7 @@ func checkNode(t *testing.T, n *node[heavy], low, high string) int {
 			sum += int(v)
 		}
 		if sum != n.total || len(n.vals) != len(n.keys) {
-			t.Fatalf("a leaf of total %d says %d", sum, n.total)
+			t.Fatalf("leaf: weights sum to %d, but total is %d", sum, n.total)
 		}
 		return 1
 	}
@@ -108,13 +108,12 @@ func checkNode(t *testing.T, n *node[heavy], low, high string) int {
 		sum += kid.total
 	}
 	if sum != n.total || len(n.kids) != len(n.keys) {
-		t.Fatalf("a node of total %d says %d", sum, n.total)
+		t.Fatalf("node: weights sum to %d, but total is %d", sum, n.total)
 	}
 	return depth + 1
 }
 
-// TestTree sets and deletes at random, ascending and descending, keeping
-// snapshots, none of which may ever change.
+// TestTree sets and deletes keys in random, ascending and descending order. Earlier snapshots must not change.
 func TestTree(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

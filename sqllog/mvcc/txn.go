@@ -1,11 +1,13 @@
 package mvcc
 
 import (
+	"bytes"
+	"cmp"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// ReadOnly tells whether a transaction consists of ranges alone, in etcd's
-// sense: a nested transaction makes it a writing one, whatever is in it.
+// ReadOnly reports whether a transaction has only ranges. As in etcd, any nested transaction counts as a write.
 func ReadOnly(r *pb.TxnRequest) bool {
 	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		for _, op := range ops {
@@ -17,7 +19,7 @@ func ReadOnly(r *pb.TxnRequest) bool {
 	return true
 }
 
-// Serializable tells whether all that a transaction does is serializable ranges.
+// Serializable reports whether a transaction has only serializable ranges.
 func Serializable(r *pb.TxnRequest) bool {
 	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		for _, op := range ops {
@@ -40,17 +42,15 @@ func putsAnything(r *pb.TxnRequest) bool {
 	return false
 }
 
-// branch is the side of a transaction that its compares chose, with those of
-// the transactions nested in it, in order. All compares are judged
-// before anything is done.
+// branch is the side of a transaction that its compares chose. nested has the branches of its nested transactions, in order.
 type branch struct {
 	succeeded bool
 	ops       []*pb.RequestOp
 	nested    []*branch
 }
 
-// txn decides a transaction in etcd's three steps: choose the branches, check
-// every operation against the state before, then do them, each seeing the ones before it.
+// txn evaluates a transaction in etcd's three steps. First, the compares choose all branches. Second, every operation is checked
+// against the state before the transaction. Third, the operations run in order, and each sees the earlier changes.
 func (ev *evaluator) txn(r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if ev.full() && putsAnything(r) {
 		return nil, ErrNoSpace
@@ -66,7 +66,7 @@ func (ev *evaluator) txn(r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if err := ev.check(br, &c); err != nil {
 		return nil, err
 	}
-	if err := ev.foresee(c.kept); err != nil {
+	if err := ev.prefetch(c.kept); err != nil {
 		return nil, err
 	}
 	resp, err := ev.do(br)
@@ -81,7 +81,7 @@ func (ev *evaluator) choose(r *pb.TxnRequest) (*branch, error) {
 	br := &branch{succeeded: true, ops: r.Success}
 	for i, c := range r.Compare {
 		if i%groupValues == 0 {
-			if err := ev.foreseeCompares(r.Compare[i:min(i+groupValues, len(r.Compare))]); err != nil {
+			if err := ev.prefetchCompares(r.Compare[i:min(i+groupValues, len(r.Compare))]); err != nil {
 				return nil, err
 			}
 		}
@@ -106,8 +106,8 @@ func (ev *evaluator) choose(r *pb.TxnRequest) (*branch, error) {
 	return br, nil
 }
 
-// compare judges a Compare: it must hold for every key of its range. On an
-// empty range a key with zeros everywhere is compared, but a value never holds.
+// compare reports whether c holds for every key of its range. An empty range counts as one key whose fields are all zero, except
+// that a compare of its value always fails.
 func (ev *evaluator) compare(c *pb.Compare) (holds bool, err error) {
 	var effort int64
 	if c.Target == pb.Compare_VALUE {
@@ -121,7 +121,7 @@ func (ev *evaluator) compare(c *pb.Compare) (holds bool, err error) {
 	return holds, err
 }
 
-// compareVersions is compare for all but values. It also returns how many keys it has looked at.
+// compareVersions implements compare for targets other than the value. effort is the number of keys visited.
 func (ev *evaluator) compareVersions(c *pb.Compare) (holds bool, effort int64) {
 	for _, v := range ev.b.ix.Scan(NewRange(c.Key, c.RangeEnd), ev.b.ix.Rev) {
 		effort++
@@ -138,7 +138,7 @@ type group struct {
 	bytes     int64
 }
 
-// How many values are read together for compares, and about how many bytes.
+// Compares read values in groups of at most groupValues values and about groupBytes bytes.
 const (
 	groupValues = 256
 	groupBytes  = 4 << 20
@@ -177,8 +177,8 @@ func (ev *evaluator) compareValues(c *pb.Compare) (holds bool, effort int64, err
 	return ok && effort > 0, effort, err
 }
 
-// foreseeCompares reads the values of single keys that the next compares ask for, as many as make a group.
-func (ev *evaluator) foreseeCompares(compares []*pb.Compare) error {
+// prefetchCompares prefetches up to one group of values for the compares of single keys.
+func (ev *evaluator) prefetchCompares(compares []*pb.Compare) error {
 	var g group
 	for _, c := range compares {
 		if c.Target != pb.Compare_VALUE || len(c.RangeEnd) > 0 {
@@ -191,13 +191,12 @@ func (ev *evaluator) foreseeCompares(compares []*pb.Compare) error {
 			break
 		}
 	}
-	return ev.foresee(g.positions)
+	return ev.prefetch(g.positions)
 }
 
-// foresee reads values together that are asked for one by one afterwards: where the log is a database elsewhere, each read is a round trip. It
-// forgets those from before.
-func (ev *evaluator) foresee(positions []int64) error {
-	ev.foreseen = nil
+// prefetch reads values in one call, because each read of a remote log costs a round trip. It replaces the last prefetch.
+func (ev *evaluator) prefetch(positions []int64) error {
+	ev.prefetched = nil
 	if len(positions) < 2 {
 		return nil
 	}
@@ -205,33 +204,33 @@ func (ev *evaluator) foresee(positions []int64) error {
 	if err != nil {
 		return err
 	}
-	ev.foreseen = make(map[int64][]byte, len(got))
+	ev.prefetched = make(map[int64][]byte, len(got))
 	for i, pos := range positions {
-		ev.foreseen[pos] = got[i]
+		ev.prefetched[pos] = got[i]
 	}
 	return nil
 }
 
-// checked is what check learns about a transaction on its way.
+// checked is the state that check collects about a transaction.
 type checked struct {
-	// open is set once a delete from a key on was met, and from is the lowest such key.
+	// open is set after a delete of a range without an end. from is the lowest start of such a range.
 	open bool
 	from string
-	// kept are the positions of the values that puts keep, and bytes is their size.
+	// kept has the positions of the values that puts with ignore_value reuse. bytes is their total size.
 	kept  []int64
 	bytes int64
 }
 
-// delete takes note of a delete. The only ones that a later put of the same transaction can meet are those from a key on: the check of
-// collisions that a request has passed before (see Evaluate) takes them for empty, as etcd's does, and finds all others.
+// delete records a delete of a range without an end. Only such a delete can overlap a later put of the transaction. The earlier
+// check for duplicate keys (see Evaluate) finds all other overlaps, but treats this range as empty, as etcd does.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start
 	}
 }
 
-// check refuses what cannot be done. A put that keeps the value or lease of a key which the transaction has deleted by then would have nothing
-// to keep: etcd panics there.
+// check returns an error if an operation of the branch cannot run. For example, a put cannot keep the value or lease of a key that
+// the transaction has deleted. etcd panics in that case.
 func (ev *evaluator) check(br *branch, c *checked) error {
 	nested := br.nested
 	for _, op := range br.ops {
@@ -273,8 +272,8 @@ func (ev *evaluator) checkNestedPut(r *pb.PutRequest, c *checked) error {
 	return nil
 }
 
-// checkRange judges the revision of a range in a transaction: against the
-// state before it, and unlike a range of its own also if negative.
+// checkRange checks a range's revision against the state before the transaction. Unlike in CheckRevision, a negative revision can
+// count as compacted.
 func (ev *evaluator) checkRange(r *pb.RangeRequest) error {
 	switch {
 	case r.Revision > ev.b.ix.Rev:
@@ -317,4 +316,32 @@ func (ev *evaluator) do(br *branch) (*pb.TxnResponse, error) {
 		resp.Responses = append(resp.Responses, out)
 	}
 	return resp, nil
+}
+
+// compareVersion reports whether v satisfies c. As in etcd, an unknown target compares equal, and an unknown operator is true.
+func compareVersion(c *pb.Compare, v *Version, value []byte) bool {
+	var result int
+	switch c.Target {
+	case pb.Compare_VALUE:
+		result = bytes.Compare(value, c.GetValue())
+	case pb.Compare_CREATE:
+		result = cmp.Compare(v.Create, c.GetCreateRevision())
+	case pb.Compare_MOD:
+		result = cmp.Compare(v.Main, c.GetModRevision())
+	case pb.Compare_VERSION:
+		result = cmp.Compare(v.Count, c.GetVersion())
+	case pb.Compare_LEASE:
+		result = cmp.Compare(v.Lease, c.GetLease())
+	}
+	switch c.Result {
+	case pb.Compare_EQUAL:
+		return result == 0
+	case pb.Compare_NOT_EQUAL:
+		return result != 0
+	case pb.Compare_GREATER:
+		return result > 0
+	case pb.Compare_LESS:
+		return result < 0
+	}
+	return true
 }

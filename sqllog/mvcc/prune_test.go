@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A transaction may delete from a key on and put one of the keys again. The
-// tombstones share an entry, which a compaction at that very revision must not free.
+// A transaction deletes a range and puts one of its keys again. The tombstones share an entry, which a compaction at that revision
+// must keep.
 func TestPruneKeepsSharedTombstones(t *testing.T) {
 	put := func(k string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(k), Value: []byte("v")} }
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{

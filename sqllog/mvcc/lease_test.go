@@ -12,16 +12,15 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// leaseState is what the model knows of a lease.
 type leaseState struct {
 	ttl, remaining, entry, renewal int64
 	keys                           map[string]bool
 }
 
-// leaseModel is the naive store of leases: the position of each change is that of the log's last entry after it.
+// leaseModel is a naive store of leases.
 type leaseModel map[int64]*leaseState
 
-// request does what a request does, if it is not refused. position gives where the next entry of a lease would stand.
+// request applies a request, or returns the expected error. position is the log's end after the request.
 func (m leaseModel) request(request any, position int64) error {
 	switch r := request.(type) {
 	case *pb.LeaseGrantRequest:
@@ -67,7 +66,7 @@ func (m leaseModel) request(request any, position int64) error {
 	return nil
 }
 
-// compareLeases holds the leases of an index to the model. scrubbed says that older entries may be gone.
+// compareLeases compares the leases of an index with the model. scrubbed means that older entries may be gone.
 func compareLeases(t *testing.T, what string, ix *Index, m leaseModel, scrubbed bool) {
 	t.Helper()
 	n := 0
@@ -75,7 +74,7 @@ func compareLeases(t *testing.T, what string, ix *Index, m leaseModel, scrubbed 
 		n++
 		want := m[l.ID]
 		if want == nil {
-			t.Fatalf("%s: lease %d is there", what, l.ID)
+			t.Fatalf("%s: unexpected lease %d", what, l.ID)
 		}
 		keys := slices.Collect(l.Keys())
 		for _, k := range keys {
@@ -93,8 +92,7 @@ func compareLeases(t *testing.T, what string, ix *Index, m leaseModel, scrubbed 
 	}
 }
 
-// TestLeasesOnSeveralServers: who writes, who follows in steps of any size, and who loads what scrubbing has left see the same
-// leases, and the same entries of them.
+// A writer, a follower and a server that loads the scrubbed log all see the same leases, at the same positions.
 func TestLeasesOnSeveralServers(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -112,12 +110,12 @@ func TestLeasesOnSeveralServers(t *testing.T) {
 					t.Fatalf("%T %v: %v, the model says %v", request, request, results[0].Err, err)
 				}
 				if renew, ok := request.(*Renew); ok && results[0].Err == nil && results[0].Response != m[renew.ID].ttl {
-					t.Fatalf("a renewal is answered %v", results[0].Response)
+					t.Fatalf("renewal: got %v, want the TTL", results[0].Response)
 				}
 				compareLeases(t, "the writer", writer, m, false)
 				for l := range writer.Leases() {
 					if g, known := granted[l.ID]; known && g != l.Grant {
-						t.Fatalf("lease %d is another one", l.ID)
+						t.Fatalf("lease %d: Grant changed", l.ID)
 					}
 					granted[l.ID] = l.Grant
 				}
@@ -137,18 +135,16 @@ func TestLeasesOnSeveralServers(t *testing.T) {
 					freed = append(freed, more...)
 					slices.Sort(freed)
 					n := r.IntN(len(freed) + 1)
-					for _, p := range freed[:n] {
-						delete(log.entries, p)
-					}
+					log.scrub(freed[:n])
 					freed = freed[n:]
-					compareLeases(t, "who loads", log.load(t), m, true)
+					compareLeases(t, "after a reload", log.load(t), m, true)
 				}
 			}
 		})
 	}
 }
 
-// followLeases takes in what is new in the log, and checks that the leases told are those that changed.
+// followLeases loads the log's new entries, and checks that Builder.Leases lists every changed lease.
 func followLeases(t *testing.T, log *testLog, ix *Index) *Index {
 	t.Helper()
 	b := ix.Edit(true)
@@ -163,7 +159,7 @@ func followLeases(t *testing.T, log *testLog, ix *Index) *Index {
 	for id := range int64(6) {
 		old, l := ix.Lease(id), now.Lease(id)
 		if changed := (old == nil) != (l == nil) || l != nil && old.Entry() != l.Entry(); changed && !slices.Contains(b.Leases(), id) {
-			t.Fatalf("lease %d changed and is not told", id)
+			t.Fatalf("lease %d changed, but Builder.Leases omits it", id)
 		}
 	}
 	return now
@@ -192,7 +188,7 @@ func randomLease(r *rand.Rand, m leaseModel, ix *Index) any {
 	return &pb.PutRequest{Key: []byte{byte('a' + r.IntN(8))}, Lease: id * int64(r.IntN(2))}
 }
 
-// sequence evaluates requests one after the other and gives the index after all of them.
+// sequence evaluates requests one after the other and returns the index after all of them.
 func sequence(t *testing.T, ix *Index, requests ...any) (*Index, []Result) {
 	t.Helper()
 	var all []Result
@@ -206,7 +202,7 @@ func sequence(t *testing.T, ix *Index, requests ...any) (*Index, []Result) {
 	return ix, all
 }
 
-// TestExpireNamesTheEntry: in one batch too, an expiry is of the lease as it was seen.
+// Expire is refused if the lease has changed since the given entry, even within one batch.
 func TestExpireNamesTheEntry(t *testing.T) {
 	ix, _ := sequence(t, NewIndex(), &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.PutRequest{Key: []byte("k"), Lease: 7})
 	seen := ix.Lease(7).Entry()
@@ -220,25 +216,25 @@ func TestExpireNamesTheEntry(t *testing.T) {
 	} {
 		b, results := Evaluate(ix, Env{MinLeaseTTL: 1}, append(slices.Clone(before), expire))
 		if err := results[len(before)].Err; !errors.Is(err, ErrLeaseNotFound) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrLeaseNotFound", name, err)
 		}
 		if after := b.Index(drivers.End{}); name != "revoked" && name != "expired" && after.Lease(7) == nil {
 			t.Errorf("%s: the lease is gone", name)
 		}
 	}
-	// What is done to its keys is nothing that renews it.
+	// Changing a lease's keys does not renew the lease.
 	ix, _ = sequence(t, ix, &pb.PutRequest{Key: []byte("j"), Lease: 7}, &pb.DeleteRangeRequest{Key: []byte("k")})
 	after, results := sequence(t, ix, expire)
 	if results[0].Err != nil || after.Lease(7) != nil || after.Keys() != 0 || after.Rev != ix.Rev+1 {
 		t.Errorf("%v, revision %d after %d, %d keys", results[0].Err, after.Rev, ix.Rev, after.Keys())
 	}
 	if _, results := sequence(t, ix, &Expire{ID: 7}); results[0].Err == nil {
-		t.Error("an expiry that names no entry was done")
+		t.Error("Expire without an Entry succeeded, want an error")
 	}
 }
 
-// TestRenewBesideAlarms: a full disk and a broken store do not let leases end that are kept alive; a broken one expires none.
-func TestRenewBesideAlarms(t *testing.T) {
+// Leases can be renewed under NOSPACE and CORRUPT alarms. No lease expires under a CORRUPT alarm.
+func TestRenewUnderAlarms(t *testing.T) {
 	for _, alarm := range []pb.AlarmType{pb.AlarmType_NOSPACE, pb.AlarmType_CORRUPT} {
 		ix, results := sequence(t, NewIndex(), &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: alarm},
 			&Renew{ID: 7}, &Expire{ID: 7, Entry: 3}, &Renew{ID: 7})
@@ -251,40 +247,7 @@ func TestRenewBesideAlarms(t *testing.T) {
 	}
 }
 
-// TestCorruptMember: an alarm for one member keeps that one from changing the data, and one for member 0 keeps all; alarms are what a member
-// that must change nothing goes on with.
-func TestCorruptMember(t *testing.T) {
-	alarm := func(action pb.AlarmRequest_AlarmAction, member uint64) *pb.AlarmRequest {
-		return &pb.AlarmRequest{Action: action, MemberID: member, Alarm: pb.AlarmType_CORRUPT}
-	}
-	put := &pb.PutRequest{Key: []byte("k")}
-	ix := NewIndex()
-	for _, step := range []struct {
-		request *pb.AlarmRequest
-		refuse  []uint64
-	}{
-		{alarm(pb.AlarmRequest_ACTIVATE, 2), []uint64{2}},
-		{alarm(pb.AlarmRequest_ACTIVATE, 0), []uint64{1, 2}},
-		{alarm(pb.AlarmRequest_DEACTIVATE, 2), []uint64{1, 2}},
-		{alarm(pb.AlarmRequest_DEACTIVATE, 0), nil},
-		{&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}, nil},
-	} {
-		before := ix
-		ix, _ = sequence(t, ix, step.request)
-		if ix.SameAlarms(before) {
-			t.Errorf("%v: the alarms are the same", step.request)
-		}
-		for _, member := range []uint64{1, 2} {
-			env := Env{Corrupt: func(ix *Index) bool { return ix.Corrupt(member) }}
-			_, results := Evaluate(ix, env, []any{put, &pb.AlarmRequest{}})
-			if want := slices.Contains(step.refuse, member); errors.Is(results[0].Err, ErrCorrupt) != want || results[1].Err != nil {
-				t.Errorf("%v, member %d: a put: %v, alarms: %v", step.request, member, results[0].Err, results[1].Err)
-			}
-		}
-	}
-}
-
-// TestRenewFreesTheOldEntry: however often leases are renewed, one entry of each stays.
+// Only one entry per lease stays, however often the lease is renewed.
 func TestRenewFreesTheOldEntry(t *testing.T) {
 	ix, _ := sequence(t, NewIndex(), &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.LeaseGrantRequest{ID: 8, TTL: 60})
 	for range 100 {
@@ -292,37 +255,9 @@ func TestRenewFreesTheOldEntry(t *testing.T) {
 	}
 	garbage := Positions(ix.Edit(false).TakeGarbage())
 	if len(garbage) != 200 || slices.Contains(garbage, ix.Lease(7).Entry()) || slices.Contains(garbage, ix.Lease(8).Entry()) {
-		t.Errorf("%d entries are free", len(garbage))
+		t.Errorf("got %d garbage entries, want the 200 old ones", len(garbage))
 	}
 	if ix.Rev != 1 {
-		t.Errorf("revision %d", ix.Rev)
-	}
-}
-
-// TestFounding: the first of all servers founds the cluster, the others join it, in one batch and in later ones, and after loading.
-func TestFounding(t *testing.T) {
-	founder := func(n uint64) *Founding {
-		return &Founding{&Member{ClusterID: n, Member: &pb.Member{ID: n, Name: fmt.Sprint("server ", n), PeerURLs: []string{"http://a"}}}}
-	}
-	log := newTestLog()
-	b, results := Evaluate(NewIndex(), Env{}, []any{founder(1), founder(2)})
-	ix := b.Index(log.append(b.Entries()))
-	for range 3 {
-		for i, r := range results {
-			if m := r.Response.(*Member); r.Err != nil || m.ClusterID != 1 || m.ID != 1 || m.Name != "server 1" {
-				t.Errorf("%d: %v, %v", i, m, r.Err)
-			}
-		}
-		if len(log.entries) != 1 || ix.Member().ClusterID != 1 {
-			t.Errorf("%d entries, cluster %d", len(log.entries), ix.Member().ClusterID)
-		}
-		ix = log.load(t)
-		b, results = Evaluate(ix, Env{}, []any{founder(3)})
-		log.append(b.Entries())
-	}
-	// Who is a member by other means is no founder.
-	ix, _ = sequence(t, NewIndex(), founder(1).Member)
-	if _, results := sequence(t, ix, founder(2)); results[0].Response.(*Member).ClusterID != 1 {
-		t.Errorf("%v", results[0])
+		t.Errorf("got revision %d, want 1", ix.Rev)
 	}
 }

@@ -1,0 +1,66 @@
+package mvcc
+
+import "encoding/binary"
+
+// Field tags of mvccpb.KeyValue, wire types included.
+const (
+	tagKey    = 1<<3 | 2
+	tagCreate = 2<<3 | 0
+	tagMod    = 3<<3 | 0
+	tagCount  = 4<<3 | 0
+	tagValue  = 5<<3 | 2
+	tagLease  = 6<<3 | 0
+)
+
+// AppendKeyValue appends a KeyValue in protobuf encoding. Fields are in numeric order, and zero fields are omitted.
+func AppendKeyValue(buf []byte, key string, v *Version, value []byte) []byte {
+	if key != "" {
+		buf = append(buf, tagKey)
+		buf = binary.AppendUvarint(buf, uint64(len(key)))
+		buf = append(buf, key...)
+	}
+	buf = appendField(buf, tagCreate, v.Create)
+	buf = appendField(buf, tagMod, v.Main)
+	buf = appendField(buf, tagCount, v.Count)
+	if len(value) > 0 {
+		buf = append(buf, tagValue)
+		buf = binary.AppendUvarint(buf, uint64(len(value)))
+		buf = append(buf, value...)
+	}
+	return appendField(buf, tagLease, v.Lease)
+}
+
+func appendField(buf []byte, tag byte, v int64) []byte {
+	if v == 0 {
+		return buf
+	}
+	return binary.AppendUvarint(append(buf, tag), uint64(v))
+}
+
+// KeyValueSize is the number of bytes that AppendKeyValue appends for a value of this size.
+func KeyValueSize(key string, v *Version, size int) int {
+	n := field(v.Create) + field(v.Main) + field(v.Count) + field(v.Lease)
+	if key != "" {
+		n += 1 + varintSize(uint64(len(key))) + len(key)
+	}
+	if size > 0 {
+		n += 1 + varintSize(uint64(size)) + size
+	}
+	return n
+}
+
+func field(v int64) int {
+	if v == 0 {
+		return 0
+	}
+	return 1 + varintSize(uint64(v))
+}
+
+func varintSize(u uint64) int {
+	n := 1
+	for u >= 0x80 {
+		u >>= 7
+		n++
+	}
+	return n
+}
