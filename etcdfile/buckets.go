@@ -31,7 +31,7 @@ const (
 	clusterVersionKey = "clusterVersion"
 )
 
-// plainBuckets are all of etcd's but meta, which makes a file whole.
+// plainBuckets returns all of etcd's buckets except meta, which marks a file as complete.
 func plainBuckets() []string {
 	return []string{
 		keyBucket, leaseBucket, alarmBucket, clusterBucket, membersBucket, removedBucket,

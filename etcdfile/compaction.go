@@ -1,10 +1,9 @@
 package etcdfile
 
-// compaction finds what etcd's keeps of the rows up to a revision, as etcd 3.5.16 and later do it: of each key the last
-// one, unless that is a tombstone of before the revision. A tombstone at the revision is kept, and what follows it there is not. A
-// tombstone of what is deleted already is freed, since etcd's index does not take it in.
+// compaction finds the rows up to a revision that a compaction keeps in etcd 3.5.16 and later. It uses memory for each key.
 //
-// It has an entry for each key.
+// etcd keeps each key's last row, unless that row is a tombstone below the revision. It keeps a tombstone at the revision, but not
+// the key's later rows in that revision. It frees a tombstone of an already deleted key, because its index ignores that row.
 type compaction struct {
 	at   int64
 	keys map[string]candidate
@@ -20,7 +19,7 @@ func newCompaction(at int64) *compaction {
 	return &compaction{at, map[string]candidate{}}
 }
 
-// add takes in the next row, in ascending order. The key stays the caller's.
+// add records the next row. Rows must be in ascending order. add does not retain key.
 func (c *compaction) add(row Row, key []byte) {
 	if row.Main > c.at {
 		return
@@ -32,7 +31,7 @@ func (c *compaction) add(row Row, key []byte) {
 	c.keys[string(key)] = candidate{row.Revision, row.Tombstone}
 }
 
-// kept gives the revisions, not above the compaction's, whose rows stay.
+// kept returns the revisions, up to c.at, of the rows that the compaction keeps.
 func (c *compaction) kept() map[Revision]struct{} {
 	kept := map[Revision]struct{}{}
 	for _, last := range c.keys {

@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// TestCompaction: what is kept of a key's lives, as etcd's key_index.go explains it, and of tombstones.
+// TestCompaction checks which generations and tombstones of a key survive, following etcd's key_index.go.
 func TestCompaction(t *testing.T) {
 	rows := []Row{
 		put(t, 2, 0, "foo", nil), put(t, 3, 0, "foo", nil), del(t, 4, 0, "foo"), put(t, 5, 0, "foo", nil), del(t, 6, 0, "foo"),
@@ -14,7 +14,7 @@ func TestCompaction(t *testing.T) {
 	}
 	tests := []struct {
 		at   int64
-		kept []int // of rows
+		kept []int // indexes into rows
 	}{
 		{1, []int{0, 1, 2, 3, 4, 5, 6, 7, 8}},
 		{2, []int{0, 1, 2, 3, 4, 5, 6, 7, 8}},
@@ -35,7 +35,7 @@ func TestCompaction(t *testing.T) {
 	}
 }
 
-// compacted schedules a compaction in a file with these rows and compares what is read.
+// compacted writes rows, schedules a compaction at revision at, and checks that reading the file yields want.
 func compacted(t *testing.T, rows []Row, at int64, want []Row) {
 	t.Helper()
 	path := write(t, rows, &Meta{Compact: -1})
@@ -58,14 +58,14 @@ func schedule(t *testing.T, path string, at int64) {
 	})
 }
 
-// TestCompactionOfRemains: what an earlier compaction has left of a key is a tombstone, or another one freed in part.
+// An earlier compaction may have left only a tombstone of a key, or only part of a generation.
 func TestCompactionOfRemains(t *testing.T) {
 	alone := del(t, 5, 0, "a")
 	again := del(t, 6, 0, "a")
 	other := put(t, 9, 0, "b", nil)
 	compacted(t, []Row{alone, other}, 5, []Row{alone, other})
 	compacted(t, []Row{alone, other}, 6, []Row{other})
-	// A tombstone of what is deleted is not in etcd's index.
+	// etcd's index ignores a tombstone of an already deleted key.
 	compacted(t, []Row{alone, again, other}, 6, []Row{other})
 	compacted(t, []Row{alone, again, other}, 5, []Row{alone, again, other})
 	// A key that is deleted and put in one request.
@@ -74,7 +74,7 @@ func TestCompactionOfRemains(t *testing.T) {
 	compacted(t, []Row{alone, put5, other}, 6, []Row{put5, other})
 }
 
-// TestFinishedCompaction: nothing is left out for a compaction that is done, nor for one before it.
+// No row is omitted if the scheduled compaction is at or below the finished one.
 func TestFinishedCompaction(t *testing.T) {
 	rows := []Row{put(t, 2, 0, "a", nil), put(t, 3, 0, "a", nil), put(t, 4, 0, "a", nil)}
 	for _, scheduled := range []int64{3, 4} {
@@ -87,12 +87,12 @@ func TestFinishedCompaction(t *testing.T) {
 		}
 		sameRows(t, got, rows)
 		if f.Meta().Compact != 4 || f.Meta().Revision != 4 {
-			t.Errorf("%+v", f.Meta())
+			t.Errorf("got %+v, want Compact and Revision 4", f.Meta())
 		}
 	}
 }
 
-// TestBumped: etcdutl writes a row without bytes and schedules a compaction at it. Of several such rows one stays.
+// etcdutl writes a bump marker and schedules a compaction there. Only the last marker survives.
 func TestBumped(t *testing.T) {
 	rows := []Row{
 		put(t, 2, 0, "a", nil), del(t, 3, 0, "a"), put(t, 4, 0, "b", nil), marker(1000),
@@ -101,11 +101,11 @@ func TestBumped(t *testing.T) {
 	compacted(t, rows[:4], 1000, rows[2:4])
 	compacted(t, rows, 5000, []Row{rows[4], rows[7]})
 	if !rows[3].Marker() || rows[2].Marker() || rows[1].Marker() {
-		t.Error("a marker is a row without bytes")
+		t.Error("want Marker to be true only for the empty row")
 	}
 }
 
-// TestOldFile: 3.4 has no term, conf state, storage version nor cluster version, and an empty file has nothing but its buckets.
+// An empty file of etcd 3.4 can be read. It has no term, conf state, storage version or cluster version.
 func TestOldFile(t *testing.T) {
 	path := t.TempDir() + "/db"
 	alter(t, path, func(tx *bbolt.Tx) error {
@@ -119,9 +119,9 @@ func TestOldFile(t *testing.T) {
 	f := open(t, path)
 	sameMeta(t, f.Meta(), &Meta{Compact: -1, Revision: 1, Index: 12})
 	if rows, err := all(f); err != nil || len(rows) != 0 {
-		t.Errorf("%v, %v", rows, err)
+		t.Errorf("got rows %v, error %v, want neither", rows, err)
 	}
 	if s, err := f.Status(); err != nil || s.Revision != 0 || s.TotalKey != 0 || s.Version != "" {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("got %+v, %v, want an empty status", s, err)
 	}
 }

@@ -15,13 +15,12 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// content is all that can be read of a file.
 type content struct {
 	meta Meta
 	rows []Row
 }
 
-// contentOf reads all of a file made of these bytes. A panic would end the test.
+// contentOf reads b as a database file.
 func contentOf(tb testing.TB, b []byte) (content, error) {
 	tb.Helper()
 	f := &File{}
@@ -63,7 +62,7 @@ func sample(tb testing.TB, n int) (database []byte, c content) {
 	return database, c
 }
 
-// snapshot puts the hash behind a database.
+// snapshot appends the hash to a database.
 func snapshot(tb testing.TB, database []byte) []byte {
 	tb.Helper()
 	path := file(tb, database)
@@ -73,11 +72,11 @@ func snapshot(tb testing.TB, database []byte) []byte {
 	return read(tb, path)
 }
 
-// TestTruncated: what is left of a snapshot is refused, or is a database that lacks nothing but the hash.
+// A truncated snapshot is refused, unless the remainder is the complete database.
 func TestTruncated(t *testing.T) {
 	database, whole := sample(t, 1000)
 	last := used(t, database)
-	b := snapshot(t, database[:last+2*pageSize]) // two pages are reserved, and lack nobody
+	b := snapshot(t, database[:last+2*pageSize]) // two reserved pages, whose loss is harmless
 	sizes := map[int]bool{len(b) - 1: true, len(b) - HashSize: true, len(b) - HashSize - 1: true}
 	for n := 0; n < len(b); n += pageSize {
 		for _, d := range []int{0, 1, HashSize, HashSize + 1, sector, sector + HashSize, pageSize - 1} {
@@ -94,12 +93,12 @@ func TestTruncated(t *testing.T) {
 		case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrHash):
 			t.Errorf("%d bytes: %v", n, err)
 		case err == nil && (n%sector != 0 || n < last || !c.equal(whole)):
-			t.Errorf("%d bytes of %d are taken for a database", n, len(b))
+			t.Errorf("%d of %d bytes were accepted as a database", n, len(b))
 		}
 	}
 }
 
-// used is the size of the pages that a database has.
+// used returns the size of a database without its reserved space.
 func used(tb testing.TB, database []byte) int {
 	tb.Helper()
 	im, err := openImage(bytes.NewReader(database), int64(len(database)))
@@ -109,7 +108,7 @@ func used(tb testing.TB, database []byte) int {
 	return int(im.size())
 }
 
-// TestFlippedSnapshot: with a hash no altered bit gets by.
+// The hash detects every flipped bit.
 func TestFlippedSnapshot(t *testing.T) {
 	database, _ := sample(t, 1000)
 	b := snapshot(t, database[:used(t, database)])
@@ -121,7 +120,7 @@ func TestFlippedSnapshot(t *testing.T) {
 		}
 		b[bit/8] ^= 1 << (bit % 8)
 		if _, err := contentOf(t, b); !errors.Is(err, ErrHash) {
-			t.Errorf("bit %d: %v", bit, err)
+			t.Errorf("bit %d: got %v, want ErrHash", bit, err)
 		}
 		b[bit/8] ^= 1 << (bit % 8)
 	}
@@ -130,8 +129,8 @@ func TestFlippedSnapshot(t *testing.T) {
 	}
 }
 
-// TestFlippedDatabase: without a hash an altered bit of the structure is found or changes nothing; one in what rows and settings
-// say may change that, unseen. Nothing ever hangs or panics.
+// Without a hash, a flipped bit in the structure is detected or harmless. A flipped bit in the data may go unnoticed. Reading never
+// hangs or panics.
 func TestFlippedDatabase(t *testing.T) {
 	database, whole := sample(t, 300)
 	b := bytes.Clone(database[:used(t, database)])
@@ -157,7 +156,7 @@ func TestFlippedDatabase(t *testing.T) {
 		if id < 2 {
 			size = pageHeader + metaSize
 		} else if p.id() != uint64(id) {
-			continue // it belongs to the one before
+			continue // an overflow page
 		}
 		for bit := range size * 8 {
 			if id < 2 || rng.IntN(4) == 0 {
@@ -170,18 +169,18 @@ func TestFlippedDatabase(t *testing.T) {
 	}
 	t.Logf("found %d, no difference %d, another value %d", found, same, other)
 	if found < 1500 || same < 500 {
-		t.Error("the flips do not reach what they should")
+		t.Error("want at least 1500 detected and 500 harmless flips")
 	}
 }
 
-// TestGarbage: many bytes are altered at once.
+// TestGarbage alters many bytes at once.
 func TestGarbage(t *testing.T) {
 	database, _ := sample(t, 1000)
 	rng := rand.New(rand.NewPCG(10, 10))
 	for range 300 {
 		b := bytes.Clone(database)
 		for range 1 + rng.IntN(5) {
-			// Whole pages and numbers are what another page would not contradict.
+			// Use whole pages and valid page numbers, because such damage looks plausible.
 			from, to := rng.IntN(len(b)/pageSize)*pageSize, rng.IntN(len(b)/pageSize)*pageSize
 			switch rng.IntN(3) {
 			case 0:
@@ -198,12 +197,12 @@ func TestGarbage(t *testing.T) {
 	}
 	for _, b := range [][]byte{nil, make([]byte, 512), make([]byte, 1<<20), bytes.Repeat([]byte("etcd"), 1<<12)} {
 		if _, err := contentOf(t, b); !errors.Is(err, ErrDamaged) {
-			t.Error(err)
+			t.Errorf("got %v, want ErrDamaged", err)
 		}
 	}
 }
 
-// TestCycle: a branch that leads to itself or back, on which bbolt would recurse without end.
+// TestCycle points a branch at itself or at an earlier page. bbolt would recurse forever.
 func TestCycle(t *testing.T) {
 	database, _ := sample(t, 1000)
 	branches := 0
@@ -230,7 +229,7 @@ func TestCycle(t *testing.T) {
 	}
 }
 
-// TestForged: contents that have right checksums and that etcd would not have written.
+// Open refuses content that etcd would not write, even if the checksums are valid.
 func TestForged(t *testing.T) {
 	row := put(t, 5, 0, "a", nil)
 	in := func(bucket string, key, value []byte) func(*bbolt.Tx) error {
@@ -267,7 +266,7 @@ func TestForged(t *testing.T) {
 		path := write(t, []Row{put(t, 2, 0, "a", nil)}, full())
 		alter(t, path, change)
 		if _, err := Open(path, Options{}); !errors.Is(err, ErrDamaged) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrDamaged", name, err)
 		}
 	}
 }
@@ -281,7 +280,7 @@ func nested(tx *bbolt.Tx) error {
 	return err
 }
 
-// TestDeepTree: a chain of branches is refused before it is followed too far.
+// A chain of branches is refused before it is followed too far.
 func TestDeepTree(t *testing.T) {
 	const chain = 100
 	b := append(blank(3+chain), make([]byte, chain*pageSize)...)
@@ -300,7 +299,7 @@ func TestDeepTree(t *testing.T) {
 	}
 }
 
-// blank gives the meta pages of a database of so many pages, of which the root is the one behind them.
+// blank returns the first three pages of a database with the given page count: two meta pages and a zeroed root.
 func blank(pages uint64) []byte {
 	b := make([]byte, 3*pageSize)
 	for id := range uint64(2) {
@@ -333,7 +332,7 @@ func leafWith(b []byte, overflow, key, value uint32) {
 	}
 }
 
-// TestOverflow: a page does not make a reader take as much memory as it says it has, in a file with nothing in it.
+// A page that claims a huge overflow must not make Open allocate that much memory.
 func TestOverflow(t *testing.T) {
 	const pages = 1 << 19 // 2 GiB
 	for name, c := range map[string]struct {
@@ -357,12 +356,12 @@ func TestOverflow(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if n := after.TotalAlloc - before.TotalAlloc; n > 16<<20 {
-			t.Errorf("%s: it took %d bytes", name, n)
+			t.Errorf("%s: allocated %d bytes, want at most 16 MiB", name, n)
 		}
 	}
 }
 
-// TestReadLimit: what all levels have together is bounded, and values that are no greater are read, whether or not bbolt took a page too many.
+// The memory limit covers all levels together. A page within the limit is read, with or without bbolt's spare overflow page.
 func TestReadLimit(t *testing.T) {
 	im := func(b []byte, pages uint64) *image { return &image{bytes.NewReader(b), pageSize, 2, pages} }
 	for _, spare := range []uint32{0, 1} {
@@ -376,59 +375,52 @@ func TestReadLimit(t *testing.T) {
 		w = newWalk(im(b, 10))
 		w.limit = int64(4+spare)*pageSize - 1
 		if err := w.tree(2, func(element) error { return nil }); !errors.Is(err, ErrDamaged) {
-			t.Errorf("over the limit: %v", err)
+			t.Errorf("over the limit: got %v, want ErrDamaged", err)
 		}
 		w = newWalk(im(b, 10))
 		w.limit, w.levels = int64(4+spare)*pageSize, []page{make(page, pageSize), make(page, pageSize)}
 		if err := w.tree(2, func(element) error { return nil }); !errors.Is(err, ErrDamaged) {
-			t.Errorf("with another level: %v", err)
+			t.Errorf("with another level: got %v, want ErrDamaged", err)
 		}
 	}
 	b := blank(3)
 	binary.LittleEndian.PutUint32(b[pageHeader+8:], 128<<10)
-	if _, err := readHeader(bytes.NewReader(resum(b)), 0); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "pages of 131072 bytes") {
+	seal(b[pageHeader:])
+	if _, err := readHeader(bytes.NewReader(b), 0); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "pages of 131072 bytes") {
 		t.Error(err)
 	}
 }
 
-// resum makes the checksum of the first page right.
-func resum(b []byte) []byte {
-	sum := fnv.New64a()
-	sum.Write(b[pageHeader : pageHeader+metaSummed])
-	binary.LittleEndian.PutUint64(b[pageHeader+metaSummed:], sum.Sum64())
-	return b
-}
-
-// TestOneMetaPage: bbolt would go on with the other one, and with what was before the last transaction.
+// Open refuses a file with one damaged meta page. bbolt would use the other page, and could lose the last transaction.
 func TestOneMetaPage(t *testing.T) {
 	for id := range 2 {
 		b := read(t, write(t, []Row{put(t, 2, 0, "a", nil)}, full()))
 		b[id*pageSize+pageHeader+48]++
 		if _, err := contentOf(t, b); !errors.Is(err, ErrDamaged) {
-			t.Error(err)
+			t.Errorf("got %v, want ErrDamaged", err)
 		}
 	}
 }
 
-// TestInUse: a file that a server writes is not read.
+// Open refuses a file that is open for writing.
 func TestInUse(t *testing.T) {
 	path := write(t, nil, full())
 	alter(t, path, func(*bbolt.Tx) error {
 		if _, err := Open(path, Options{}); !errors.Is(err, ErrInUse) {
-			t.Error(err)
+			t.Errorf("got %v, want ErrInUse", err)
 		}
 		return nil
 	})
 	open(t, path)
 }
 
-// TestSkipHash: the hash is left alone on demand, and only the hash.
+// SkipHash disables only the check of the hash.
 func TestSkipHash(t *testing.T) {
 	b := snapshot(t, read(t, write(t, []Row{put(t, 2, 0, "a", nil)}, full())))
 	b[len(b)-1]++
 	path := file(t, b)
 	if _, err := Open(path, Options{}); !errors.Is(err, ErrHash) {
-		t.Error(err)
+		t.Errorf("got %v, want ErrHash", err)
 	}
 	f, err := Open(path, Options{SkipHash: true})
 	if err != nil || !f.Hashed() {
@@ -438,20 +430,20 @@ func TestSkipHash(t *testing.T) {
 		t.Error(err)
 	}
 	if err := AppendHash(path); !errors.Is(err, ErrHash) {
-		t.Errorf("a second hash: %v", err)
+		t.Errorf("a second hash: got %v, want ErrHash", err)
 	}
 	truncate(t, path, int64(len(b)-1))
 	if _, err := Open(path, Options{SkipHash: true}); !errors.Is(err, ErrDamaged) {
-		t.Error(err)
+		t.Errorf("got %v, want ErrDamaged", err)
 	}
 }
 
-// FuzzDatabase: whatever a file says, reading it ends, without a panic.
+// Reading any input ends without a panic.
 func FuzzDatabase(f *testing.F) {
 	database, _ := sample(f, 20)
 	f.Add(database[:used(f, database)])
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// Else nearly all would be refused for their checksums.
+		// Repair the checksums, or nearly every input would be refused early.
 		for id := range 2 {
 			if p := b[min(id*pageSize, len(b)):]; len(p) >= pageHeader+metaSize {
 				seal(p[pageHeader:])
@@ -463,7 +455,7 @@ func FuzzDatabase(f *testing.F) {
 	})
 }
 
-// seal gives a meta page's content the right checksum.
+// seal sets the checksum of a meta page's content.
 func seal(m []byte) {
 	sum := fnv.New64a()
 	sum.Write(m[:metaSummed])

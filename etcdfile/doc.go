@@ -1,42 +1,41 @@
-// Package etcdfile reads and writes etcd's database file: what a member keeps as member/snap/db, and what a snapshot is.
+// Package etcdfile reads and writes etcd's database file: a member's member/snap/db, or a snapshot.
 //
-// It knows that file and nothing of a server: no log, no index, no network. Rows go in and come out as etcd's key
-// bucket holds them, one for each change that a compaction has kept, and [Meta] is all the rest.
+// The package knows nothing of a server: no log, no index, no network. A [Row] is a change in etcd's key bucket that has survived
+// compaction. [Meta] holds everything else.
 //
 // # The file
 //
-// It is a bbolt database. Of its buckets key has the history, a row for each change:
+// The file is a bbolt database. The bucket "key" holds the history, with one row for each change:
 //
 //	main revision, 8 bytes | _ | sub, 8 bytes | t if it is a tombstone   →   mvccpb.KeyValue
 //
-// and the others have the leases, alarms, members, users and roles, and in meta what belongs to the whole. A snapshot
-// has a sha256 behind the database, which is a multiple of 512 bytes long; so the length of a file tells whether there is one.
+// Other buckets hold the leases, alarms, members, users and roles. The bucket "meta" describes the whole file. A snapshot is a
+// database followed by its sha256. A database is a multiple of 512 bytes long, so the file's length shows whether it has a hash.
 //
-// etcdutl snapshot restore --bump-revision raises the revision with a row that has no bytes, a bump marker, and schedules a
-// compaction at it. Such a row is the version of no key: etcd keeps it, by the rules for the empty key, and never shows it.
+// etcdutl snapshot restore --bump-revision raises the revision with an empty row, a bump marker, and schedules a compaction there.
+// etcd treats that row as a version of the empty key, and never shows it.
 //
 // # Writing
 //
-// A [Writer] uses bbolt. Rows come in ascending order and go into the file in batches, so memory is bounded whatever
-// the size. The bucket meta comes last and with a sync before it: what a process or a power failure has left unfinished
-// has no such bucket, and is refused by etcd and by [Open].
+// A [Writer] uses bbolt. It writes rows in ascending order and in batches, so its memory is bounded. It writes the bucket "meta"
+// last, after a sync. A file left unfinished by a crash or a power failure lacks that bucket, so etcd and [Open] refuse it.
 //
 // # Reading
 //
-// bbolt trusts its file: an altered one may make it panic, fault or recurse without end. So [Open] reads pages by itself,
-// through ReadAt, with every offset, length and reference checked, each page once, and takes no more memory than it says, whatever a page says of itself. It goes through the whole file before
-// it returns. Then what was opened is sound, and rows are as etcd would have them after a start: etcd finishes a
-// compaction that was scheduled before it serves, so [File.Rows] leaves out what that will free.
+// bbolt trusts its file: a damaged file can make it panic, fault or recurse forever. So [Open] reads the pages itself, through
+// ReadAt. It checks every offset, length and reference, and visits each page once. Its memory limit holds for any content. Open
+// checks the whole file before it returns. etcd finishes a scheduled compaction before it serves, so [File.Rows] omits the rows
+// that this compaction would free.
 //
-// People pack snapshots. Open unpacks a gzip file to a temporary one, and refuses other forms with their name and the command that unpacks them: see packed.go, which
-// alone knows them.
+// Open unpacks a gzip file to a temporary file. It refuses other packed formats, and its error names the format and the command
+// that unpacks it. Only packed.go knows these formats.
 //
-// What no sha256 covers can be altered unseen: bbolt has no checksums but those of its two meta pages. Both of these have to be
-// valid here. bbolt would go on with one, and be in a state that is one transaction older.
+// Without a sha256, damage can go unnoticed, because bbolt has checksums only for its two meta pages. Open requires both to be
+// valid. bbolt would accept just one, and could fall back by one transaction.
 //
-// The file is never written to. While an etcd has it open, Open refuses it.
+// Open never writes to the file. It refuses a file that an etcd has open.
 //
 // # Concurrency
 //
-// A Writer and a [Stream] belong to one goroutine. A File may be used by any number.
+// A File is safe for concurrent use. A Writer and a [Stream] are not.
 package etcdfile

@@ -12,7 +12,7 @@ const (
 	modField protowire.Number = 3
 )
 
-// scanKeyValue finds two fields of a marshalled mvccpb.KeyValue, without a copy: the key is a part of b.
+// scanKeyValue returns the key and the mod_revision of a marshalled mvccpb.KeyValue. The key points into b.
 func scanKeyValue(b []byte) (key []byte, mod int64, err error) {
 	err = fields(b, func(num protowire.Number, typ protowire.Type, value []byte) {
 		switch {
@@ -61,7 +61,7 @@ func parseLease(b []byte) (l Lease, err error) {
 	return l, err
 }
 
-// fields visits the fields of a message with what follows their tags. It takes just what can be unmarshalled.
+// fields calls visit for each field of a message, with the bytes after the field's tag. It fails on a malformed message.
 func fields(b []byte, visit func(num protowire.Number, typ protowire.Type, value []byte)) error {
 	for len(b) > 0 {
 		num, typ, n := protowire.ConsumeTag(b)

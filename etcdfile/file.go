@@ -11,13 +11,13 @@ import (
 
 // Options say how a file is opened.
 type Options struct {
-	// SkipHash leaves the sha256 unread, if there is one. The structure is checked all the same.
+	// SkipHash skips the check of the sha256. The structure is still checked.
 	SkipHash bool
-	// NeedHash refuses a file without a sha256: ErrNoHash.
+	// NeedHash makes Open return ErrNoHash for a file without a sha256.
 	NeedHash bool
 }
 
-// File is a database file, open for reading. It was found to be whole.
+// File is a checked database file, open for reading.
 type File struct {
 	file    *os.File
 	image   *image
@@ -25,16 +25,16 @@ type File struct {
 	buckets []bucket
 	meta    Meta
 
-	// What a compaction that was scheduled and not finished will have freed up to compacting is left out. kept is nil without one.
+	// compacting is the revision of an unfinished compaction, and kept has the rows that survive it. Both are zero if none.
 	compacting int64
 	kept       map[Revision]struct{}
 }
 
-// Open opens a snapshot or a database and goes through all of it: once for the hash, if there is one, once for the structure and the rows, and once more if a
-// compaction is to be finished. It uses memory for all that Meta has, for a page with its overflow on each
-// level of a tree (1 GiB at most, or the file is refused), for a bit per page and in the last case for the keys.
+// Open opens and checks a snapshot or a database. It reads the file up to three times: for the hash, for the structure and the
+// rows, and for an unfinished compaction. That last pass holds all keys in memory. Open also holds the Meta, a bit per page, and
+// one page with its overflow per tree level. It refuses the file if those pages exceed 1 GiB.
 //
-// A gzip file is unpacked first, to a temporary file (TMPDIR) that is gone after Close. ErrPacked says of others what they are.
+// A gzip file is first unpacked to a file in TMPDIR, which is gone after Close. For other packed formats Open returns ErrPacked.
 func Open(path string, opts Options) (*File, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -54,7 +54,7 @@ func Open(path string, opts Options) (*File, error) {
 	return f, nil
 }
 
-// Of is Open of a database that the caller has open to read, and keeps others from writing to. Close closes it; after an error it stays open.
+// Of is like Open, for a database that the caller has opened and locked. Close closes the file. If Of fails, the file stays open.
 func Of(file *os.File, opts Options) (*File, error) {
 	f, err := load(file, opts)
 	if err != nil {
@@ -72,7 +72,7 @@ func load(file *os.File, opts Options) (*File, error) {
 	return f, f.load(file, info.Size(), opts)
 }
 
-// lock keeps bbolt from writing to a file as long as that is open.
+// lock prevents bbolt from writing to the file until the file is closed.
 func lock(file *os.File) error {
 	err := syscall.Flock(int(file.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -84,13 +84,13 @@ func lock(file *os.File) error {
 // Close closes the file.
 func (f *File) Close() error { return f.file.Close() }
 
-// Hashed tells whether the file has a hash, as a snapshot does and a member's database does not.
+// Hashed reports whether the file ends with a hash. A snapshot does; a member's database does not.
 func (f *File) Hashed() bool { return f.hashed }
 
-// Meta is what the file has beside its rows. It is the File's own: the caller does not change it.
+// Meta returns the file's content other than rows. The caller must not modify it.
 func (f *File) Meta() *Meta { return &f.meta }
 
-// load finds out what a file of this size has.
+// load checks a file of the given size and reads its Meta.
 func (f *File) load(r io.ReaderAt, size int64, opts Options) (err error) {
 	if size == 0 {
 		return damaged("the file is empty")
@@ -119,7 +119,7 @@ func (f *File) load(r io.ReaderAt, size int64, opts Options) (err error) {
 	return f.settle(s)
 }
 
-// scan goes through all buckets.
+// scan reads and checks all buckets.
 func (f *File) scan() (*state, error) {
 	s, w := newState(), newWalk(f.image)
 	var err error
@@ -135,20 +135,20 @@ func (f *File) scan() (*state, error) {
 				return nil
 			})
 		} else {
-			err = w.elements(b, func(e element) error { return s.take(b.name, e) })
+			err = w.elements(b, func(e element) error { return s.decode(b.name, e) })
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
-	// etcd makes both at its first start.
+	// etcd creates both buckets at its first start.
 	if !names[keyBucket] || !names[metaBucket] {
 		return nil, damaged("a bbolt database, but not etcd's, or unfinished")
 	}
 	return s, nil
 }
 
-// settle brings the file to where etcd will be when it has started.
+// settle computes the state that etcd would have after starting on the file.
 func (f *File) settle(s *state) error {
 	f.meta = s.meta
 	m := &f.meta
@@ -166,8 +166,8 @@ func (f *File) settle(s *state) error {
 	return err
 }
 
-// Rows gives the rows in ascending order of their revisions. A row's bytes are valid until the next one. An error is the
-// last that comes: then the file cannot be read any more, or is no longer what was opened.
+// Rows yields the rows in revision order. A row's bytes are valid until the next row. An error ends the sequence; it means that the
+// file has become unreadable or has changed since Open.
 func (f *File) Rows() iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {
 		stopped := errors.New("stopped")
@@ -188,7 +188,7 @@ func (f *File) Rows() iter.Seq2[Row, error] {
 	}
 }
 
-// each visits all rows there are, with the keys that they change.
+// each visits every row with its key, including rows that an unfinished compaction would free.
 func (f *File) each(visit func(row Row, key []byte) error) error {
 	for _, b := range f.buckets {
 		if b.name == keyBucket {
@@ -206,7 +206,7 @@ func (w *walk) rows(b bucket, visit func(row Row, key []byte) error) error {
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
-		// Keys ascend, but a change and a tombstone may be of the same revision.
+		// The bucket's keys are unique, but a put and a tombstone could still share a revision.
 		if row.Compare(last) <= 0 {
 			return damaged("two rows of revision %v", row.Revision)
 		}

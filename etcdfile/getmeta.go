@@ -11,22 +11,22 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// state is what a file is found to have.
+// state collects the results of a scan.
 type state struct {
 	meta      Meta
-	scheduled int64 // of a compaction; 0 if there is none
+	scheduled int64 // revision of the scheduled compaction, or 0
 	last      int64 // main revision of the last row
 }
 
 func newState() *state { return &state{meta: Meta{Compact: -1}} }
 
-// take takes in an element of a bucket other than key. What this package does not know is passed over.
-func (s *state) take(bucket string, e element) error {
+// decode reads an element of a bucket other than "key". It ignores unknown buckets and keys.
+func (s *state) decode(bucket string, e element) error {
 	switch bucket {
 	case metaBucket:
-		return s.takeMeta(e)
+		return s.decodeMeta(e)
 	case leaseBucket:
-		return s.takeLease(e)
+		return s.decodeLease(e)
 	case alarmBucket:
 		a := &pb.AlarmMember{}
 		s.meta.Alarms = append(s.meta.Alarms, a)
@@ -36,18 +36,18 @@ func (s *state) take(bucket string, e element) error {
 			s.meta.ClusterVersion = string(e.value)
 		}
 	case membersBucket:
-		return s.takeMember(e)
+		return s.decodeMember(e)
 	case removedBucket:
 		id, err := parseMember(e.key)
 		s.meta.Removed = append(s.meta.Removed, id)
 		return err
 	case authBucket, usersBucket, rolesBucket:
-		return s.takeAuth(bucket, e)
+		return s.decodeAuth(bucket, e)
 	}
 	return nil
 }
 
-func (s *state) takeMeta(e element) (err error) {
+func (s *state) decodeMeta(e element) (err error) {
 	switch string(e.key) {
 	case scheduledKey, finishedKey:
 		r, err := parseRevision(e.value)
@@ -72,7 +72,7 @@ func (s *state) takeMeta(e element) (err error) {
 	return err
 }
 
-func (s *state) takeLease(e element) error {
+func (s *state) decodeLease(e element) error {
 	id, err := parseNumber(e.key)
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func (s *state) takeLease(e element) error {
 	return nil
 }
 
-func (s *state) takeMember(e element) error {
+func (s *state) decodeMember(e element) error {
 	id, err := parseMember(e.key)
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func parseMember(key []byte) (uint64, error) {
 	return id, nil
 }
 
-func (s *state) takeAuth(bucket string, e element) (err error) {
+func (s *state) decodeAuth(bucket string, e element) (err error) {
 	a := &s.meta.Auth
 	switch {
 	case bucket == usersBucket:

@@ -77,7 +77,7 @@ func full() *Meta {
 	}
 }
 
-// write makes a finished database and gives its path.
+// write makes a finished database and returns its path.
 func write(tb testing.TB, rows []Row, m *Meta) string {
 	tb.Helper()
 	path := filepath.Join(tb.TempDir(), "db")
@@ -143,7 +143,7 @@ func sameRow(a, b Row) bool {
 	return a.Revision == b.Revision && a.Tombstone == b.Tombstone && bytes.Equal(a.KeyValue, b.KeyValue)
 }
 
-// alter changes a database by bbolt, as another program would.
+// alter changes a database through bbolt, as another program would.
 func alter(tb testing.TB, path string, change func(*bbolt.Tx) error) {
 	tb.Helper()
 	db, err := bbolt.Open(path, 0o600, nil)

@@ -5,35 +5,34 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// StorageVersion is the storage version of a file whose reader is not known. etcd 3.6 does not take a newer one, and 3.7
-// takes it and moves it on when its whole cluster is of 3.7. Meta.ClusterVersion should be this one too, or empty: an
-// etcd does not start on the file of a newer cluster.
+// StorageVersion is the storage version to write if the reader's version is unknown. etcd 3.6 refuses a newer one. etcd 3.7 accepts
+// this one, and upgrades it once the whole cluster runs 3.7. Meta.ClusterVersion should be the same or empty, because etcd does not
+// start on the file of a newer cluster.
 const StorageVersion = "3.6.0"
 
-// Meta is what a file has beside its rows.
+// Meta is a file's content other than rows.
 type Meta struct {
-	// Compact is the compact revision, or -1 if there was no compaction. All that it freed has no row.
+	// Compact is the compact revision, or -1 if there was no compaction. The versions that it freed have no rows.
 	Compact int64
-	// Revision is the current revision, as etcd finds it at a start: that of the last row or Compact, whichever is greater, and 1
-	// of an empty store. A Writer takes it, or 0.
+	// Revision is the current revision as etcd computes it: the maximum of 1, Compact and the last row's revision. A Writer also
+	// accepts 0.
 	Revision int64
 
-	// Index is the consistent index: the index in Raft's log of the last entry that the file has.
-	// Zero means that none is known, as in an etcd that has done nothing yet.
+	// Index is the consistent index: the Raft index of the last entry applied to the file. It is 0 if unknown, as in a new etcd.
 	Index uint64
 	// Term is the term of that entry; 0 in a file of 3.4.
 	Term uint64
 	// ConfState is a raftpb.ConfState in JSON; nil in a file of 3.4.
 	ConfState []byte
-	// Version is the storage version, as 3.6.0; empty in a file of 3.5 and before.
+	// Version is the storage version, such as 3.6.0. It is empty in files of etcd 3.5 and earlier.
 	Version string
-	// ClusterVersion is the version that all members have; empty in a file of 3.4. That a downgrade goes on is not taken over.
+	// ClusterVersion is the version that all members have; empty in a file of 3.4. A downgrade in progress is not preserved.
 	ClusterVersion string
 
-	// Members are the cluster's, by their ids, and Removed the ids that may not come back. A restore drops them all.
+	// Members are sorted by id. Removed has the ids that must not rejoin. A restore drops both.
 	Members []Member
 	Removed []uint64
-	Leases  []Lease // by their ids
+	Leases  []Lease // sorted by id
 	Alarms  []*pb.AlarmMember
 	Auth    Auth
 }
@@ -47,20 +46,20 @@ type Member struct {
 	ClientURLs []string `json:"clientURLs,omitempty"`
 }
 
-// Lease is a lease. Which keys it has is in their rows.
+// Lease is a lease without its keys. Each row names its own lease.
 type Lease struct {
 	ID int64
-	// TTL is what was granted, in seconds.
+	// TTL is the granted time to live in seconds.
 	TTL int64
-	// Remaining is what the last checkpoint has left of it, in seconds, or 0 if there was no checkpoint.
+	// Remaining is the seconds left at the last checkpoint, or 0 if there was no checkpoint.
 	Remaining int64
 }
 
-// Auth is what etcd has of authentication.
+// Auth is etcd's authentication state.
 type Auth struct {
 	Enabled bool
 	// Revision rises with each change; etcd begins with 1, and 0 means that the file has none.
 	Revision uint64
-	Users    []*authpb.User // by their names
-	Roles    []*authpb.Role // by their names
+	Users    []*authpb.User // sorted by name
+	Roles    []*authpb.Role // sorted by name
 }

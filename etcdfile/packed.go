@@ -13,16 +13,16 @@ import (
 	"syscall"
 )
 
-// ErrPacked means that a file is no database, but something that may hold one or is taken for one. The error says what it is and how to get at the database.
+// ErrPacked means that a file has another known format. The error names the format, and says how to get the database.
 var ErrPacked = errors.New("etcdfile: not a snapshot")
 
 // UnpackLimit is how many bytes a gzip file may unpack to.
 const UnpackLimit = 256 << 30
 
-// form is what a file is instead of a database, told by how it begins.
+// form is a file format other than etcd's database. It is recognized by a signature near the start of the file.
 type form struct {
-	at     int    // where the mark is
-	mark   string // what is there
+	at     int    // offset of the signature
+	mark   string // the signature
 	name   string
 	advice string // what to do, with FILE for the file's path
 }
@@ -30,11 +30,11 @@ type form struct {
 var (
 	// gzipForm is the form that Open unpacks by itself.
 	gzipForm = form{0, "\x1f\x8b", "a gzip file", "gzip -dc < FILE > snapshot.db"}
-	// tarForm is often inside of others, and its program unpacks those as well.
+	// tarForm is often compressed. The tar command undoes the compression too.
 	tarForm = form{257, "ustar", "a tar archive", "tar -xf FILE"}
 )
 
-// forms are those in which people keep snapshots, or what they give in place of one. A database begins with eight zeros, and none of these does.
+// forms lists formats that contain snapshots or are mistaken for them. None begins with eight zero bytes, as a database does.
 var forms = []form{
 	gzipForm, tarForm,
 	{0, "BZh", "a bzip2 file", "bzip2 -dc < FILE > snapshot.db"},
@@ -52,10 +52,10 @@ var forms = []form{
 	{0, "<", "XML or HTML", "it may be the message of a server that refused a download: look at it, and download again"},
 }
 
-// headSize is what formOf needs to see. The first meta page of a database is within it.
+// headSize is how many bytes formOf needs. It also covers the header in a database's first meta page.
 const headSize = 512
 
-// formOf returns the form of a file that begins like this, or nil if it may be a database.
+// formOf returns the format of a file that begins with head, or nil if the file may be a database.
 func formOf(head []byte) *form {
 	for i, f := range forms {
 		if len(head) >= f.at && bytes.HasPrefix(head[f.at:], []byte(f.mark)) {
@@ -65,7 +65,7 @@ func formOf(head []byte) *form {
 	return nil
 }
 
-// adviceFor returns what to do with the file at a path.
+// adviceFor returns the advice for path, which it quotes for the shell.
 func (f *form) adviceFor(path string) string {
 	if strings.ContainsAny(path, " \t\n'\"\\$&;|<>()*?[]`!#~") {
 		path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
@@ -73,8 +73,8 @@ func (f *form) adviceFor(path string) string {
 	return strings.ReplaceAll(f.advice, "FILE", path)
 }
 
-// unpacked returns a file with the database that a file holds: the file itself, or a temporary one in its place, which has no name any more and so is gone when it is
-// closed. Memory is bounded whatever the size. After an error the file that was given stays open.
+// unpacked returns file itself or, for a gzip file, a temporary file with the unpacked database. The temporary file is unlinked, so
+// it disappears when closed. Memory use is bounded. After an error, file stays open.
 func unpacked(file *os.File) (*os.File, error) {
 	head, err := io.ReadAll(io.NewSectionReader(file, 0, headSize))
 	if err != nil {
@@ -100,16 +100,16 @@ func unpacked(file *os.File) (*os.File, error) {
 	return out, file.Close()
 }
 
-// gunzip begins to unpack a gzip file. What is no database it tells by the first bytes, before anything is written.
+// gunzip returns a reader of the unpacked content. It fails early if the first bytes do not look like a database.
 func gunzip(file *os.File) (io.Reader, error) {
 	z, err := gzip.NewReader(bufio.NewReaderSize(file, 1<<20))
 	if err != nil {
-		return nil, broken(err)
+		return nil, gzipError(err)
 	}
 	from := bufio.NewReaderSize(z, 1<<16)
 	head, err := from.Peek(headSize)
 	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, broken(err)
+		return nil, gzipError(err)
 	}
 	if inner := formOf(head); inner != nil {
 		advice := gzipForm.adviceFor(file.Name()) + ", and then take snapshot.db"
@@ -124,7 +124,7 @@ func gunzip(file *os.File) (io.Reader, error) {
 	return from, nil
 }
 
-// unpack writes all there is, up to a limit.
+// unpack copies the unpacked content to out. It fails if there are more than limit bytes.
 func unpack(out io.Writer, from io.Reader, limit int64) error {
 	n, err := io.Copy(out, io.LimitReader(from, limit+1))
 	disk := (*fs.PathError)(nil)
@@ -134,15 +134,15 @@ func unpack(out io.Writer, from io.Reader, limit int64) error {
 	case errors.As(err, &disk):
 		return err
 	case err != nil:
-		return broken(err)
+		return gzipError(err)
 	case n > limit:
 		return fmt.Errorf("%w: it is a gzip file that unpacks to more than %d bytes", ErrPacked, limit)
 	}
 	return nil
 }
 
-// broken says that a gzip file cannot be unpacked to its end.
-func broken(err error) error {
+// gzipError turns an error of the gzip reader into ErrDamaged.
+func gzipError(err error) error {
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		return damaged("it is a gzip file that was cut off: take another copy")
 	}

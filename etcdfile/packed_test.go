@@ -14,7 +14,6 @@ import (
 	"testing"
 )
 
-// gz packs bytes as gzip does.
 func gz(t *testing.T, b []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -46,7 +45,7 @@ func archived(t *testing.T, b []byte) (tarred, zipped []byte) {
 	return one.Bytes(), two.Bytes()
 }
 
-// TestOpenGzip: a gzip file is what is in it, whatever it is called, and leaves nothing behind.
+// Open unpacks a gzip file regardless of its name, and leaves no temporary file.
 func TestOpenGzip(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	plain := snapshotBytes(t)
@@ -67,18 +66,18 @@ func TestOpenGzip(t *testing.T) {
 		return s
 	}
 	want := status(plain)
-	// Two gzip files in a row are one, as pigz and cat make them.
+	// Concatenated gzip files, as from pigz or cat, count as one.
 	for _, packed := range [][]byte{gz(t, plain), append(gz(t, plain[:5000]), gz(t, plain[5000:])...)} {
 		if got := status(packed); got != want {
-			t.Errorf("%+v, and not %+v", got, want)
+			t.Errorf("got %+v, want %+v", got, want)
 		}
 	}
 	if left, err := os.ReadDir(os.TempDir()); err != nil || len(left) > 0 {
-		t.Errorf("it leaves %v, %v", left, err)
+		t.Errorf("temporary files are left: %v, %v", left, err)
 	}
 }
 
-// TestOpenPacked: what is no database is named, with the command that gets at the database; what is damaged is told as that.
+// The error for a packed file names its format and the command to unpack it. A damaged file is reported as damaged.
 func TestOpenPacked(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	plain := snapshotBytes(t)
@@ -121,11 +120,10 @@ func TestOpenPacked(t *testing.T) {
 		}
 	}
 	if left, err := os.ReadDir(os.TempDir()); err != nil || len(left) > 0 {
-		t.Errorf("it leaves %v, %v", left, err)
+		t.Errorf("temporary files are left: %v, %v", left, err)
 	}
 }
 
-// TestUnpackLimit: there is an end to what is written.
 func TestUnpackLimit(t *testing.T) {
 	for size, want := range map[int]error{1000: nil, 1001: ErrPacked} {
 		if err := unpack(io.Discard, bytes.NewReader(make([]byte, size)), 1000); !errors.Is(err, want) {

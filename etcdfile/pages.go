@@ -7,7 +7,7 @@ import (
 	"io"
 )
 
-// bbolt's format, version 2. Numbers are little-endian on all that etcd runs on.
+// bbolt's format, version 2. Numbers are little-endian on all platforms that etcd runs on.
 const (
 	pageHeader    = 16 // id 8, flags 2, count 2, overflow 4
 	elementHeader = 16 // leaf: flags 4, position 4, sizes of key and value 4 each; branch: position 4, size 4, page 8
@@ -16,17 +16,17 @@ const (
 	branchFlag = 0x01
 	leafFlag   = 0x02
 	metaFlag   = 0x04
-	bucketFlag = 0x01 // of a leaf's element
+	bucketFlag = 0x01 // flag of a leaf element
 
-	maxPageSize = 64 << 10 // the greatest of the systems that etcd runs on, whose it takes
+	maxPageSize = 64 << 10 // bbolt uses the system's page size; this is the largest on etcd's platforms
 
 	magic         = 0xED0CDAED
 	formatVersion = 2
-	metaSummed    = 56 // bytes of a meta under its checksum
+	metaSummed    = 56 // bytes of a meta page that its checksum covers
 	metaSize      = metaSummed + 8
 )
 
-// page is a page with those that overflow from it, or the page inside of an inline bucket.
+// page is a page with its overflow pages, or the page of an inline bucket.
 type page []byte
 
 func (p page) id() uint64       { return binary.LittleEndian.Uint64(p) }
@@ -34,7 +34,7 @@ func (p page) flags() uint16    { return binary.LittleEndian.Uint16(p[8:]) }
 func (p page) count() int       { return int(binary.LittleEndian.Uint16(p[10:])) }
 func (p page) overflow() uint64 { return uint64(binary.LittleEndian.Uint32(p[12:])) }
 
-// element is one of a leaf or a branch. Its bytes are the page's.
+// element is an item of a leaf or branch page. Its slices point into the page.
 type element struct {
 	key, value []byte
 	bucket     bool   // leaf: the value is a bucket
@@ -42,7 +42,7 @@ type element struct {
 	end        uint64 // where its bytes end in the page
 }
 
-// ends tells where the bytes of an element end, counted from its header.
+// ends returns the offset at which an element's bytes end, counted from its header.
 func (p page) ends(header []byte) uint64 {
 	n := uint64(binary.LittleEndian.Uint32(header)) + uint64(binary.LittleEndian.Uint32(header[4:])) // of a branch: position and key
 	if p.flags() == leafFlag {
@@ -51,7 +51,7 @@ func (p page) ends(header []byte) uint64 {
 	return n
 }
 
-// element gives the i-th of a page whose header was checked. Its bytes begin at from: bbolt leaves no gaps.
+// element returns element i of a checked page. Its bytes must begin at offset from, because bbolt leaves no gaps.
 func (p page) element(i int, from uint64) (e element, err error) {
 	at := pageHeader + i*elementHeader
 	var pos, key, value uint64
@@ -76,7 +76,7 @@ func (p page) element(i int, from uint64) (e element, err error) {
 // first is where the bytes of the first element begin.
 func (p page) first() uint64 { return uint64(pageHeader + p.count()*elementHeader) }
 
-// check says whether a leaf or branch with this many bytes can have as many elements as it says.
+// check returns an error unless p is a leaf or a branch whose element headers fit into size bytes.
 func (p page) check(size int64) error {
 	if f := p.flags(); f != leafFlag && f != branchFlag {
 		return damaged("page %d is of kind %x", p.id(), f)
@@ -87,15 +87,15 @@ func (p page) check(size int64) error {
 	return nil
 }
 
-// image is the state that a database file is in: what its newest transaction has left.
+// image is the state of a database file after its newest transaction.
 type image struct {
 	r        io.ReaderAt
 	pageSize int64
-	root     uint64 // page of the bucket that has all others
-	high     uint64 // pages there are
+	root     uint64 // root page of the tree of buckets
+	high     uint64 // number of pages
 }
 
-// header is what a meta page says.
+// header is a decoded meta page.
 type header struct {
 	pageSize         int64
 	root, high, txid uint64
@@ -125,7 +125,6 @@ func openImage(r io.ReaderAt, size int64) (*image, error) {
 	return im, nil
 }
 
-// size is the number of bytes that the pages have.
 func (im *image) size() int64 { return int64(im.high) * im.pageSize }
 
 func readHeader(r io.ReaderAt, at int64) (h header, err error) {
@@ -152,7 +151,7 @@ func readHeader(r io.ReaderAt, at int64) (h header, err error) {
 	return h, nil
 }
 
-// readAt fills b. A file that ends before is damaged.
+// readAt fills b. It returns ErrDamaged if the file is too short.
 func readAt(r io.ReaderAt, b []byte, at int64) error {
 	n, err := r.ReadAt(b, at)
 	switch {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// putMeta writes all but the bucket meta. m is not changed.
+// putMeta writes the parts of m that belong outside the bucket "meta". It does not modify m.
 func (w *Writer) putMeta(m *Meta) error {
 	if len(m.ConfState) > 0 && !json.Valid(m.ConfState) {
 		return w.fail(fmt.Errorf("%w: a conf state that is not JSON", ErrMeta))
@@ -51,7 +51,7 @@ func (w *Writer) putMembers(m *Meta) error {
 	return nil
 }
 
-// putAlarms: an alarm is a key, without a value.
+// putAlarms writes each alarm as a key without a value.
 func (w *Writer) putAlarms(m *Meta) error {
 	for _, a := range m.Alarms {
 		if err := w.putMessage(alarmBucket, a, func(b []byte) ([]byte, []byte) { return b, nil }); err != nil {
@@ -85,7 +85,7 @@ func (w *Writer) putAuth(m *Meta) error {
 	return nil
 }
 
-// putMessage writes a message as the key and value that place makes of its bytes.
+// putMessage marshals m and writes it. place turns the marshalled bytes into the key and the value.
 func (w *Writer) putMessage(bucket string, m proto.Message, place func([]byte) (key, value []byte)) error {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
@@ -98,7 +98,7 @@ func (w *Writer) putMessage(bucket string, m proto.Message, place func([]byte) (
 	return w.put(bucket, key, value)
 }
 
-// putState writes the bucket meta, in the batch that is to be committed next.
+// putState writes the bucket "meta" in the current batch.
 func (w *Writer) putState(m *Meta) error {
 	if err := w.begin(); err != nil {
 		return err
@@ -111,7 +111,7 @@ func (w *Writer) putState(m *Meta) error {
 		state[scheduledKey] = appendRevision(nil, Revision{Main: m.Compact})
 		state[finishedKey] = state[scheduledKey]
 	}
-	if m.Index > 0 { // etcd writes neither without an index
+	if m.Index > 0 { // without an index, etcd writes no term either
 		state[indexKey] = number(m.Index)
 		if m.Term > 0 {
 			state[termKey] = number(m.Term)
@@ -128,7 +128,7 @@ func (w *Writer) putState(m *Meta) error {
 	return nil
 }
 
-// number is how etcd writes ids and counters.
+// number encodes an id or a counter as etcd does.
 func number(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
 // memberKey is a member's id as etcd prints it.

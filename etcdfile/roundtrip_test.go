@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestRoundTrip: what was written is read, bbolt finds nothing wrong with it, and it is written the same again.
+// A written file reads back unchanged and passes bbolt's check. Writing its content again produces the same bytes.
 func TestRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for _, n := range []int{0, 1, 2, 100, batchRows, 3*batchRows + 7} {
@@ -32,7 +32,7 @@ func TestRoundTrip(t *testing.T) {
 		sameMeta(t, f.Meta(), m)
 		checked(t, path, rows)
 		if again := write(t, got, f.Meta()); !bytes.Equal(read(t, again), read(t, path)) {
-			t.Errorf("%d rows: the same content makes another file", n)
+			t.Errorf("%d rows: rewriting the content produced different bytes", n)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func sameMeta(t *testing.T, got, want *Meta) {
 		t.Fatalf("%v, want %v", a, b)
 	}
 	for i := range a {
-		// Users and roles come by their names.
+		// Users and roles are read in name order.
 		if !proto.Equal(a[i], b[i]) && !proto.Equal(a[i], b[len(b)-1]) && !proto.Equal(a[i], b[len(b)-2]) {
 			t.Errorf("%v, want %v", a[i], b[i])
 		}
@@ -71,7 +71,7 @@ func sameMeta(t *testing.T, got, want *Meta) {
 	}
 }
 
-// checked has bbolt check a file, and read the rows.
+// checked runs bbolt's check on a file, and compares the rows that bbolt reads.
 func checked(t *testing.T, path string, rows []Row) {
 	t.Helper()
 	db, err := bbolt.Open(path, 0o400, &bbolt.Options{ReadOnly: true})
@@ -103,7 +103,7 @@ func checked(t *testing.T, path string, rows []Row) {
 	}
 }
 
-// TestStatus compares with the sum over what bbolt reads.
+// TestStatus compares Status with a checksum computed through bbolt.
 func TestStatus(t *testing.T) {
 	rows := []Row{put(t, 2, 0, "a", []byte("1")), put(t, 3, 0, "b", nil), put(t, 3, 1, "c", nil), put(t, 4, 0, "a", nil), del(t, 5, 0, "b")}
 	path := write(t, rows, full())
@@ -139,7 +139,7 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// TestReadPart: a reader may stop, and several may read at once.
+// A reader may stop, and several may read at once.
 func TestReadPart(t *testing.T) {
 	rows := history(t, rand.New(rand.NewPCG(2, 2)), 500)
 	f := open(t, write(t, rows, full()))
@@ -163,7 +163,7 @@ func TestReadPart(t *testing.T) {
 	}
 }
 
-// TestKeyValueScan: what is found in a key-value, and what is refused, is what unmarshalling finds.
+// scanKeyValue agrees with proto.Unmarshal on valid and invalid input.
 func TestKeyValueScan(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 3))
 	seeds := []proto.Message{
@@ -189,11 +189,11 @@ func TestKeyValueScan(t *testing.T) {
 		}
 	}
 	if valid < 1000 {
-		t.Errorf("only %d valid ones", valid)
+		t.Errorf("got %d valid inputs, want at least 1000", valid)
 	}
 }
 
-// TestWriterKeepsNothing: the bytes of a row may be used again at once.
+// The caller may reuse a row's bytes as soon as Add returns.
 func TestWriterKeepsNothing(t *testing.T) {
 	rows := history(t, rand.New(rand.NewPCG(4, 4)), 2000)
 	rows = append(rows, put(t, rows[len(rows)-1].Main+1, 0, "great", bytes.Repeat([]byte("x"), batchBytes+1)))
@@ -224,7 +224,7 @@ func TestWriterKeepsNothing(t *testing.T) {
 	sameRows(t, got, rows)
 }
 
-// TestStream: the file and its hash come whatever the sizes of the reads, and a file that shrinks is an error.
+// A Stream returns the file and its hash for any read size. It fails if the file shrinks.
 func TestStream(t *testing.T) {
 	path := write(t, history(t, rand.New(rand.NewPCG(5, 5)), 300), full())
 	database := read(t, path)
@@ -241,7 +241,7 @@ func TestStream(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(got.Bytes()[:len(database)], database) || got.Len() != len(database)+HashSize {
-			t.Fatal("another file")
+			t.Fatal("the stream differs from the database plus a hash")
 		}
 		if f := open(t, file(t, got.Bytes())); !f.Hashed() {
 			t.Error("no hash")

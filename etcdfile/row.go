@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// Revision is where a change stands in the history.
+// Revision identifies a change in the history.
 type Revision struct {
 	// Main is the revision as clients know it. It rises by one per request that changes keys.
 	Main int64
@@ -14,7 +14,7 @@ type Revision struct {
 	Sub int64
 }
 
-// Compare orders revisions as they came to be.
+// Compare orders revisions from oldest to newest.
 func (r Revision) Compare(o Revision) int {
 	return cmp.Or(cmp.Compare(r.Main, o.Main), cmp.Compare(r.Sub, o.Sub))
 }
@@ -26,11 +26,11 @@ type Row struct {
 	Revision
 	// Tombstone is set if the change deleted the key.
 	Tombstone bool
-	// KeyValue is a marshalled mvccpb.KeyValue; of a tombstone it has just the key. It is empty in a bump marker.
+	// KeyValue is a marshalled mvccpb.KeyValue. It holds only the key for a tombstone, and is empty for a bump marker.
 	KeyValue []byte
 }
 
-// Marker tells whether the row is a bump marker: it has no key and only raises the revision.
+// Marker reports whether the row is a bump marker: it has no key and only raises the revision.
 func (r Row) Marker() bool { return len(r.KeyValue) == 0 && !r.Tombstone }
 
 const (
@@ -39,7 +39,7 @@ const (
 	tombstone    = 't'
 )
 
-// appendRevision appends a revision as the keys of rows begin, and as the bucket meta has compactions.
+// appendRevision appends r in the format that etcd uses for row keys and compact revisions.
 func appendRevision(b []byte, r Revision) []byte {
 	b = binary.BigEndian.AppendUint64(b, uint64(r.Main))
 	b = append(b, separator)
@@ -66,7 +66,7 @@ func (r Row) appendKey(b []byte) []byte {
 	return b
 }
 
-// parseRow takes a row out of the key bucket and checks it. The row keeps value.
+// parseRow decodes and checks an element of the key bucket. The row retains value.
 func parseRow(key, value []byte) (row Row, changed []byte, err error) {
 	if row.Tombstone = len(key) == revisionSize+1 && key[revisionSize] == tombstone; row.Tombstone {
 		key = key[:revisionSize]
@@ -79,7 +79,7 @@ func parseRow(key, value []byte) (row Row, changed []byte, err error) {
 	return row, changed, err
 }
 
-// check gives the key that the row changes, empty for a bump marker, or says what etcd would not have written.
+// check returns the key that the row changes, or nil for a bump marker. It returns ErrRow if etcd would not write the row.
 func (r Row) check() ([]byte, error) {
 	// etcd reads no row of revision 0.
 	if r.Main < 1 || r.Sub < 0 {

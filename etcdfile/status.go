@@ -2,25 +2,23 @@ package etcdfile
 
 import "hash/crc32"
 
-// Status is what etcdutl snapshot status says of a file, and in its JSON.
+// Status is the output of etcdutl snapshot status, with the same JSON names.
 type Status struct {
-	// Hash is the CRC-32 (Castagnoli) of the buckets' names, keys and values. Two files with the same content have the same.
+	// Hash is the CRC-32 (Castagnoli) of the buckets' names, keys and values. Files with equal content have equal hashes.
 	Hash uint32 `json:"hash"`
-	// Revision is that of the last row. A compaction may be above it, see Meta.Revision.
+	// Revision is the last row's revision. The compact revision may be higher; see Meta.Revision.
 	Revision int64 `json:"revision"`
-	// TotalKey counts the keys that are there at the last row. As etcdutl has it, a bump marker makes one more.
+	// TotalKey counts the live keys after the last row. As in etcdutl, a bump marker counts as one more key.
 	TotalKey int `json:"totalKey"`
-	// TotalSize is the number of bytes of the database, without a hash and without what is reserved behind its pages.
+	// TotalSize is the database's size in bytes, without the hash and the reserved space after the last page.
 	TotalSize int64 `json:"totalSize"`
 	// Version is the storage version.
 	Version string `json:"version"`
 }
 
-// Status reads the whole file. It counts all rows that are there, also those that a compaction is still to free, and
-// uses memory for their keys.
+// Status reads the whole file, and holds all keys in memory. It includes the rows that an unfinished compaction would free.
 func (f *File) Status() (Status, error) {
 	s := Status{TotalSize: f.image.size(), Version: f.meta.Version}
-	castagnoli := crc32.MakeTable(crc32.Castagnoli)
 	add := func(b []byte) { s.Hash = crc32.Update(s.Hash, castagnoli, b) }
 	keys := map[string]struct{}{}
 	w := newWalk(f.image)

@@ -10,13 +10,13 @@ import (
 	"os"
 )
 
-// HashSize is the length of the sha256 behind a snapshot's database.
+// HashSize is the length of the sha256 at the end of a snapshot.
 const HashSize = sha256.Size
 
-// sector is what a database is a multiple of, whatever the size of its pages; so etcd tells a hash by the file's length.
+// A database's length is a multiple of sector, for any page size. So etcd detects a hash from the file's length.
 const sector = 512
 
-// hashed tells whether a file of this size has a hash behind its database.
+// hashed reports whether a file of this size ends with a hash.
 func hashed(size int64) (bool, error) {
 	switch size % sector {
 	case 0:
@@ -27,16 +27,16 @@ func hashed(size int64) (bool, error) {
 	return false, damaged("its length cannot be %d bytes", size)
 }
 
-// Stream reads a database that has no hash, and behind it the sha256 of what it has read: together a snapshot.
+// Stream reads a database file as a snapshot: first the file's bytes, then their sha256.
 type Stream struct {
 	file *os.File
-	size int64 // of the database
-	left int64 // of it
+	size int64 // length of the database
+	left int64 // unread bytes of the database
 	hash hash.Hash
-	tail []byte // the hash, from the database's end on
+	tail []byte // unread bytes of the hash; set when the database has been read
 }
 
-// OpenStream begins to read a database, as Finish leaves it. The file may be unlinked from then on. Close ends it.
+// OpenStream opens a database without a hash, such as Finish writes. The caller may then unlink the file, and must call Close.
 func OpenStream(path string) (*Stream, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -55,10 +55,10 @@ func OpenStream(path string) (*Stream, error) {
 	return &Stream{file: file, size: info.Size(), left: info.Size(), hash: sha256.New()}, nil
 }
 
-// Size is the number of bytes to be read: the database's, and HashSize.
+// Size returns the length of the snapshot, including the hash.
 func (s *Stream) Size() int64 { return s.size + HashSize }
 
-// Read reads on. A file that has become shorter is an error and never a shorter snapshot.
+// Read implements io.Reader. It returns an error if the file has shrunk.
 func (s *Stream) Read(b []byte) (int, error) {
 	if s.left == 0 {
 		return s.readTail(b)
@@ -74,7 +74,7 @@ func (s *Stream) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Check goes through the whole database as Open does, and gives visit its rows in order, each valid during the call. It does not move what Read reads next.
+// Check checks the database as Open does, and visits its rows in order. visit must not retain a row. Read is not affected.
 func (s *Stream) Check(visit func(Row) error) (*Meta, error) {
 	f := &File{}
 	if err := f.load(s.file, s.size, Options{}); err != nil {
@@ -103,8 +103,7 @@ func (s *Stream) readTail(b []byte) (int, error) {
 // Close closes the file.
 func (s *Stream) Close() error { return s.file.Close() }
 
-// AppendHash makes a snapshot of a database in its place. The hash is durable on return; a file to which not all of it was appended is refused
-// by its length.
+// AppendHash turns a database file into a snapshot, and syncs it. Open detects a partly written hash from the file's length.
 func AppendHash(path string) (err error) {
 	s, err := OpenStream(path)
 	if err != nil {
@@ -141,7 +140,7 @@ func verify(r io.ReaderAt, size int64) error {
 	return nil
 }
 
-// VerifyHash reads a snapshot to its end: ErrHash if the sha256 at its end is not that of what is before it, or there is none.
+// VerifyHash reads a snapshot to its end. It returns ErrHash if the trailing sha256 is wrong or missing.
 func VerifyHash(r io.Reader) error {
 	sum, size := sha256.New(), int64(0)
 	buf, kept := make([]byte, 1<<16), 0 // the last HashSize bytes are held back

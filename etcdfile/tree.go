@@ -5,33 +5,33 @@ import (
 	"encoding/binary"
 )
 
-// maxDepth is far more levels than a tree of bbolt's has, whatever the size of its file.
+// maxDepth is far above the depth of any real bbolt tree.
 const maxDepth = 64
 
-// maxRead is how much of a tree is in memory at most: a page with its overflow on each level. bbolt divides a page as soon as it has more than four elements, so
-// those of an etcd that takes requests of 200 MiB have room; etcd warns of more than 10 MiB, and its default is 1.5 MiB.
+// maxRead limits the memory for one page, with its overflow, per tree level. bbolt splits a large page that has more than four
+// elements, so the limit allows requests of 200 MiB. etcd's default is 1.5 MiB, and it warns above 10 MiB.
 const maxRead = 1 << 30
 
-// walk goes through trees of an image and proves them while it goes: references lead to pages of the right kind, to each page
-// once, and keys ascend. So it ends whatever is in the file, and uses a page per level, but not more than limit, and a bit per page.
+// walk traverses and checks the trees of an image. References must lead to pages of the right kind, no page may appear twice, and
+// keys must ascend. So a walk ends on any input.
 type walk struct {
 	im     *image
 	seen   []uint64 // a bit for each page
 	levels []page   // a buffer for each level
-	limit  int64    // of their bytes
+	limit  int64    // maximum total size of levels
 }
 
 func newWalk(im *image) *walk {
 	return &walk{im: im, seen: make([]uint64, im.high/64+1), limit: maxRead}
 }
 
-// place is where a subtree is: its level, and that its keys are from lower on, and below upper unless that is nil.
+// place is the level and the key range [lower, upper) of a subtree. A nil upper means no upper bound.
 type place struct {
 	level        int
 	lower, upper []byte
 }
 
-// tree calls visit for each element of a tree in the order of keys. What it gets is valid until it returns.
+// tree calls visit for each element of a tree, in key order. An element is valid only during the call.
 func (w *walk) tree(root uint64, visit func(element) error) error {
 	return w.subtree(root, place{}, visit)
 }
@@ -70,7 +70,7 @@ func (w *walk) subtree(id uint64, at place, visit func(element) error) error {
 	return nil
 }
 
-// leaf visits the elements of a leaf. Only a root can have none, and then bbolt has left all behind its header zero.
+// leaf visits the elements of a leaf. Only a root may be empty, and then all bytes after its header must be zero.
 func (p page) leaf(at place, visit func(element) error) error {
 	if p.count() == 0 && (at.level > 0 || len(bytes.Trim(p[pageHeader:], "\x00")) > 0) {
 		return damaged("page %d is empty", p.id())
@@ -103,7 +103,7 @@ func (at place) check(key []byte, id uint64) error {
 	return nil
 }
 
-// read reads a page with its overflow into the level's buffer. It refuses one that it was asked for before.
+// read reads a page with its overflow into the level's buffer. It refuses to read a page twice.
 func (w *walk) read(id uint64, level int) (page, error) {
 	if level == maxDepth {
 		return nil, damaged("a tree of more than %d levels", maxDepth)
@@ -111,7 +111,7 @@ func (w *walk) read(id uint64, level int) (page, error) {
 	if level == len(w.levels) {
 		w.levels = append(w.levels, make(page, w.im.pageSize))
 	}
-	if err := w.take(id, 1); err != nil {
+	if err := w.markSeen(id, 1); err != nil {
 		return nil, err
 	}
 	p := w.levels[level][:w.im.pageSize]
@@ -126,10 +126,10 @@ func (w *walk) read(id uint64, level int) (page, error) {
 		return nil, err
 	}
 	if n := p.overflow(); n > 0 {
-		if err := w.take(id+1, n); err != nil {
+		if err := w.markSeen(id+1, n); err != nil {
 			return nil, err
 		}
-		if err := w.room(p, level, size); err != nil {
+		if err := w.checkOverflow(p, level, size); err != nil {
 			return nil, err
 		}
 		if int64(cap(p)) < size {
@@ -144,8 +144,8 @@ func (w *walk) read(id uint64, level int) (page, error) {
 	return p, nil
 }
 
-// room refuses to read a page that has more overflow than its elements need, or more than there is to be in memory.
-func (w *walk) room(p page, level int, size int64) error {
+// checkOverflow refuses a page that has more overflow than its elements need, or that exceeds the memory limit.
+func (w *walk) checkOverflow(p page, level int, size int64) error {
 	var end uint64
 	if n := p.count(); n > 0 {
 		last, header := int64(pageHeader+(n-1)*elementHeader), make([]byte, elementHeader)
@@ -154,7 +154,7 @@ func (w *walk) room(p page, level int, size int64) error {
 		}
 		end = uint64(last) + p.ends(header)
 	}
-	// Before its version 1.3.4 bbolt took one page more than it needed if that was filled.
+	// Before version 1.3.4, bbolt allocated an extra page if the last page was exactly full.
 	if end > uint64(size) || end < uint64(size-w.im.pageSize) {
 		return damaged("page %d has %d bytes, and its elements end at %d", p.id(), size, end)
 	}
@@ -169,8 +169,8 @@ func (w *walk) room(p page, level int, size int64) error {
 	return nil
 }
 
-// take marks pages as seen.
-func (w *walk) take(id, n uint64) error {
+// markSeen marks n pages, starting at id. It fails if a page is out of range or already marked.
+func (w *walk) markSeen(id, n uint64) error {
 	if id < 2 || id >= w.im.high || n > w.im.high-id {
 		return damaged("a reference to page %d of %d", id, w.im.high)
 	}
@@ -183,14 +183,14 @@ func (w *walk) take(id, n uint64) error {
 	return nil
 }
 
-// bucket is where a bucket's elements are: a tree, or one page in the bucket's own value.
+// bucket locates a bucket's elements. They are in a tree, or in one page inside the bucket's value.
 type bucket struct {
 	name   string
 	root   uint64
 	inline page // if root is 0
 }
 
-// parseBucket takes a bucket out of the root tree.
+// parseBucket decodes an element of the root tree.
 func parseBucket(e element) (bucket, error) {
 	b := bucket{name: string(e.key)}
 	if !e.bucket || len(e.value) < bucketHeader {
@@ -216,7 +216,7 @@ func (w *walk) buckets() (found []bucket, err error) {
 	return found, err
 }
 
-// elements visits what a bucket has. etcd's buckets have none in them.
+// elements visits the elements of a bucket. It refuses nested buckets, which etcd does not use.
 func (w *walk) elements(b bucket, visit func(element) error) error {
 	plain := func(e element) error {
 		if e.bucket {

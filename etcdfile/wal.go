@@ -16,22 +16,22 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// WAL is what an etcd's write-ahead log says of its member.
+// WAL summarizes the write-ahead log of an etcd member.
 //
-// An etcd's database lags behind that log: it is committed every 100 ms, and what is in between a restart finds in the log. An etcd that was
-// stopped has committed everything, so Meta.Index is Last; after a kill it is not, and the database
-// may lack what clients were told is done. The last entries may also be none that were agreed on: who has only this log cannot know.
+// etcd commits its database every 100 ms, and replays newer entries from the log at a restart. After a clean stop, Meta.Index
+// equals Last. After a kill, the database may lack acknowledged writes. The log alone does not show whether the cluster committed
+// its last entries.
 type WAL struct {
-	Member  uint64 // whose log it is
+	Member  uint64 // id of the member that wrote the log
 	Cluster uint64
 	Last    uint64 // the index of the last entry, or of the last snapshot if that is greater
 }
 
-// ErrWAL means that a write-ahead log is not whole: a file is missing or empty, or was altered.
+// ErrWAL means that a file of a write-ahead log is missing, empty or altered.
 var ErrWAL = errors.New("etcdfile: not a complete write-ahead log")
 
-// ReadWAL reads the directory of an etcd's write-ahead log: every record is checked as etcd does it (server/storage/wal). Where a crash has cut the last
-// record it ends. fs.ErrNotExist if there is no log, and ErrWAL if it is not whole.
+// ReadWAL reads the write-ahead log in dir, and checks every record as etcd does (server/storage/wal). It ignores a last record
+// that a crash has truncated. It returns fs.ErrNotExist if there is no log, and ErrWAL if the log is damaged.
 func ReadWAL(dir string) (WAL, error) {
 	names, err := os.ReadDir(dir)
 	if err != nil {
@@ -39,7 +39,7 @@ func ReadWAL(dir string) (WAL, error) {
 	}
 	var files []string
 	for _, n := range names {
-		// Names begin with a number in hexadecimal, of one length.
+		// Names begin with a fixed-width hexadecimal number, so they sort in log order.
 		if strings.HasSuffix(n.Name(), ".wal") {
 			files = append(files, n.Name())
 		}
@@ -59,12 +59,11 @@ func ReadWAL(dir string) (WAL, error) {
 	return r.wal, nil
 }
 
-// walReader is how far a log has been read.
 type walReader struct {
 	wal             WAL
 	first           uint64 // the number of the first file
 	last            bool   // no file follows
-	named           bool   // this file has said whose it is
+	named           bool   // the current file has named its member
 	crc             uint32 // of all records' data so far
 	entry, snapshot uint64
 }
@@ -103,7 +102,7 @@ func (r *walReader) read(dir, name string, n uint64) error {
 	r.named = false
 	err = r.records(bufio.NewReaderSize(f, 1<<16), info.Size())
 	if errors.Is(err, io.ErrUnexpectedEOF) && r.last {
-		err = nil // a record that was never whole
+		err = nil // the last record was only partly written
 	}
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("%w: the file is cut off", ErrWAL)
@@ -114,7 +113,7 @@ func (r *walReader) read(dir, name string, n uint64) error {
 	return err
 }
 
-// records reads those of a file up to its end, or to room that was reserved.
+// records reads a file's records, up to the end of the file or the start of its preallocated space.
 func (r *walReader) records(in io.Reader, left int64) error {
 	var data []byte
 	for {
@@ -147,7 +146,7 @@ func (r *walReader) records(in io.Reader, left int64) error {
 	}
 }
 
-// midRecord gives an end within a record as what it is.
+// midRecord turns io.EOF into io.ErrUnexpectedEOF.
 func midRecord(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
@@ -155,7 +154,7 @@ func midRecord(err error) error {
 	return err
 }
 
-// record takes in a walpb.Record: 1 type, 2 crc, 3 data.
+// record decodes a walpb.Record. Its fields are 1 type, 2 crc, 3 data.
 func (r *walReader) record(b []byte) error {
 	numbers, data, ok := numbersAndBytes(b, 3)
 	if !ok {
@@ -184,7 +183,7 @@ func (r *walReader) record(b []byte) error {
 		if !ok {
 			return fmt.Errorf("%w: an entry is invalid", ErrWAL)
 		}
-		r.entry = e[3] // it may stand in the place of one that was never agreed on
+		r.entry = e[3] // the index may decrease: an entry can replace an uncommitted one
 	case walSnapshot: // walpb.Snapshot: 1 index, 2 term
 		s, _, ok := numbersAndBytes(data, 3)
 		if !ok {
@@ -195,7 +194,7 @@ func (r *walReader) record(b []byte) error {
 	return nil
 }
 
-// numbersAndBytes gives the numbers of a message by their fields, up to 7, and the bytes of one field.
+// numbersAndBytes returns a message's varint fields 1 to 7, indexed by field number, and the content of one bytes field.
 func numbersAndBytes(b []byte, bytes protowire.Number) (numbers [8]uint64, value []byte, ok bool) {
 	for len(b) > 0 {
 		field, kind, n := protowire.ConsumeTag(b)

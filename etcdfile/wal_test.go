@@ -19,7 +19,7 @@ type walFile struct {
 	crc   uint32
 }
 
-// newWAL begins a file as etcd does, after another one that ended with a checksum.
+// newWAL starts a file as etcd does. crc is the last checksum of the previous file.
 func newWAL(crc uint32, member uint64) *walFile {
 	w := &walFile{crc: crc}
 	w.append(walCRC, crc, nil)
@@ -27,7 +27,7 @@ func newWAL(crc uint32, member uint64) *walFile {
 	return w
 }
 
-// numbers is a message of some numbers.
+// numbers encodes a message with varint fields 1, 2, and so on.
 func numbers(all ...uint64) (b []byte) {
 	for i, v := range all {
 		b = protowire.AppendVarint(protowire.AppendTag(b, protowire.Number(i+1), protowire.VarintType), v)
@@ -61,7 +61,7 @@ func (w *walFile) snapshot(index uint64) { w.record(walSnapshot, numbers(index, 
 
 const firstWAL, secondWAL = "0000000000000003-0000000000000000.wal", "0000000000000004-000000000000006a.wal"
 
-// TestReadWAL: the last entry is found over several files, and behind what a crash or a new leader has left; what lacks something is refused.
+// ReadWAL finds the last entry across files, even after a crash or a change of leader. It refuses an incomplete log.
 func TestReadWAL(t *testing.T) {
 	first := newWAL(0, 7)
 	first.snapshot(5)
@@ -72,9 +72,9 @@ func TestReadWAL(t *testing.T) {
 	second.record(walState, numbers(3, 0, 105))
 	second.entry(106, 10)
 	second.entry(107, 10)
-	second.entry(106, 20) // of another leader, in the place of two that were never agreed on
-	whole, sound := len(second.bytes), slices.Clip(second.bytes)
-	flipped := slices.Clone(sound)
+	second.entry(106, 20) // a new leader replaces two uncommitted entries
+	whole, intact := len(second.bytes), slices.Clip(second.bytes)
+	flipped := slices.Clone(intact)
 	flipped[whole-12] ^= 1
 	ahead := newWAL(first.crc, 7)
 	ahead.snapshot(900)
@@ -82,19 +82,19 @@ func TestReadWAL(t *testing.T) {
 		first, second []byte
 		want          uint64 // 0: ErrWAL
 	}{
-		"whole":                  {first.bytes, sound, 106},
-		"reserved behind":        {append(slices.Clip(first.bytes), make([]byte, 1000)...), append(sound, make([]byte, 1000)...), 106},
-		"cut":                    {first.bytes, sound[:whole-21], 107}, // which may be too much, and is never too little
+		"whole":                  {first.bytes, intact, 106},
+		"reserved behind":        {append(slices.Clip(first.bytes), make([]byte, 1000)...), append(intact, make([]byte, 1000)...), 106},
+		"cut":                    {first.bytes, intact[:whole-21], 107}, // Last may be too high, but never too low
 		"with a later snapshot":  {first.bytes, ahead.bytes, 900},
-		"cut in a length":        {first.bytes, sound[:3], 0},
+		"cut in a length":        {first.bytes, intact[:3], 0},
 		"cut to nothing":         {first.bytes, nil, 0},
-		"cut before it":          {first.bytes[:len(first.bytes)-100], sound, 0},
+		"cut before it":          {first.bytes[:len(first.bytes)-100], intact, 0},
 		"altered":                {first.bytes, flipped, 0},
-		"altered before it":      {append(slices.Clone(first.bytes[:500]), append([]byte{first.bytes[500] ^ 8}, first.bytes[501:]...)...), sound, 0},
+		"altered before it":      {append(slices.Clone(first.bytes[:500]), append([]byte{first.bytes[500] ^ 8}, first.bytes[501:]...)...), intact, 0},
 		"of another member":      {first.bytes, newWAL(first.crc, 8).bytes, 0},
 		"not of what is before":  {first.bytes, newWAL(first.crc+1, 7).bytes, 0},
 		"records that are none":  {first.bytes, []byte("                        "), 0},
-		"a length without bound": {first.bytes, append(slices.Clone(sound), 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0), 106},
+		"a length without bound": {first.bytes, append(slices.Clone(intact), 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0), 106},
 	} {
 		dir := t.TempDir()
 		for name, content := range map[string][]byte{firstWAL: c.first, secondWAL: c.second, "0.tmp": []byte("x")} {
@@ -104,11 +104,11 @@ func TestReadWAL(t *testing.T) {
 		}
 		got, err := ReadWAL(dir)
 		if c.want == 0 && !errors.Is(err, ErrWAL) || c.want > 0 && (err != nil || got != WAL{Member: 7, Cluster: 0xc1, Last: c.want}) {
-			t.Errorf("%s: %+v, %v, and not %d", name, got, err, c.want)
+			t.Errorf("%s: got %+v, %v, want last index %d", name, got, err, c.want)
 		}
 	}
 	dir := t.TempDir()
-	for name, content := range map[string][]byte{firstWAL: first.bytes, "0000000000000005-000000000000006a.wal": sound} {
+	for name, content := range map[string][]byte{firstWAL: first.bytes, "0000000000000005-000000000000006a.wal": intact} {
 		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -122,7 +122,7 @@ func TestNoWAL(t *testing.T) {
 	dir := t.TempDir()
 	for _, d := range []string{dir, filepath.Join(dir, "none")} {
 		if _, err := ReadWAL(d); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s: %v", d, err)
+			t.Errorf("%s: got %v, want fs.ErrNotExist", d, err)
 		}
 	}
 }

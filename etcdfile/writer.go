@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// A transaction ends with so many rows or bytes. What it has is in memory.
+	// A transaction is held in memory, so it is committed at this many rows or bytes.
 	batchRows  = 10_000
 	batchBytes = 4 << 20
-	// What was written is synced now and then, since a server that syncs its log to the same disk waits for all of it.
+	// The file is synced every few batches. A server that syncs its log to the same disk must wait for all unsynced data.
 	batchesUnsynced = 4
 
 	// pageSize is the same everywhere, so that the same content makes the same file.
@@ -26,40 +26,40 @@ const (
 )
 
 const (
-	// rowBytes is more than a row takes in a file beside its key and value: its place on the page, its revision, its other fields, and its part of the pages above.
+	// rowBytes is an upper bound on a row's overhead: its header, revision, other fields, and share of the branch pages.
 	rowBytes = 144
-	// emptyBytes is more than a file takes without rows.
+	// emptyBytes is an upper bound on the size of a file without rows.
 	emptyBytes = 64 << 10
 )
 
-// Needs gives about how large a file becomes that has so many rows, with so many bytes in their keys and values: rather too much, up to three times where rows are tiny. A page is left as it is
-// when the next row has no room on it: with each row no more is lost than it has itself, nor than half a page. Where a batch has few rows, its last page is written anew with the next one.
+// Needs estimates a file's size from the number of rows and the bytes of their keys and values. It overestimates, up to three times
+// for tiny rows. A row that does not fit starts a new page, which wastes at most the row's size or half a page, whichever is less.
+// Batches of few rows waste more, because each batch rewrites the last page of the previous one.
 func Needs(rows, bytes int64) int64 {
-	lost := min(bytes, rows*pageSize/2)
+	wasted := min(bytes, rows*pageSize/2)
 	if bytes > rows*(batchBytes/64) {
-		lost = bytes / 2
+		wasted = bytes / 2
 	}
-	return emptyBytes + bytes + rows*rowBytes + lost
+	return emptyBytes + bytes + rows*rowBytes + wasted
 }
 
 // Writer makes a database file. It uses memory for one batch of rows.
 type Writer struct {
 	path string
 	db   *bbolt.DB
-	err  error // why nothing can be done any more
+	err  error // set once the Writer has failed or is closed
 
-	tx    *bbolt.Tx // the batch, nil if it has nothing
-	rows  int       // of the batch
+	tx    *bbolt.Tx // the current batch, or nil
+	rows  int       // rows in the batch
 	arena []byte    // values of the batch: bbolt copies them when it commits
 	key   []byte    // scratch
 
-	unsynced int            // batches
-	syncing  errgroup.Group // the sync that runs beside the next batches
-	last     Revision       // of the rows
+	unsynced int            // batches since the last sync
+	syncing  errgroup.Group // the background sync
+	last     Revision       // revision of the last row
 }
 
-// Create makes a file that was not there, in a directory that is. Nothing of it counts before Finish has returned.
-// Close must be called, also after Finish.
+// Create creates a new file in an existing directory. The file is valid only after Finish. The caller must always call Close.
 func Create(path string) (*Writer, error) {
 	created := false
 	exclusive := func(name string, flag int, mode os.FileMode) (*os.File, error) {
@@ -70,10 +70,10 @@ func Create(path string) (*Writer, error) {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
 		OpenFile: exclusive,
 		PageSize: pageSize,
-		// Both until Finish: the file grows as it is written, and commits do not wait for it.
+		// Until Finish, neither a commit nor growing the file waits for the disk.
 		NoSync:     true,
 		NoGrowSync: true,
-		// etcd does without a freelist in the file, too, and finds what is free when it opens it.
+		// etcd does not store the freelist either. It finds the free pages when it opens the file.
 		NoFreelistSync: true,
 		NoStatistics:   true,
 	})
@@ -87,8 +87,8 @@ func Create(path string) (*Writer, error) {
 	return &Writer{path: path, db: db, arena: make([]byte, 0, batchBytes)}, nil
 }
 
-// Add writes the next row. Rows come in ascending order of their revisions, and only those that the compaction of Meta.Compact
-// keeps: etcd takes that for finished and frees no more. The row's bytes stay the caller's. After an error the file is lost.
+// Add writes a copy of the next row, in revision order. The caller must omit the rows that the compaction at Meta.Compact frees,
+// because etcd treats that compaction as finished. After an error the Writer is unusable.
 func (w *Writer) Add(row Row) error {
 	if w.err != nil {
 		return w.err
@@ -104,7 +104,7 @@ func (w *Writer) Add(row Row) error {
 	return w.put(keyBucket, w.key, row.KeyValue)
 }
 
-// put writes into a bucket. Both slices stay the caller's.
+// put writes into a bucket. It does not retain key or value.
 func (w *Writer) put(bucket string, key, value []byte) error {
 	if w.rows == batchRows || w.rows > 0 && len(w.arena)+len(value) > cap(w.arena) {
 		if err := w.commit(); err != nil {
@@ -121,9 +121,9 @@ func (w *Writer) put(bucket string, key, value []byte) error {
 			return w.fail(err)
 		}
 	}
-	// What there is much of comes in the order of its keys: no page is inserted into later.
+	// Large buckets are written in key order, so pages need no room for later inserts.
 	b.FillPercent = 1
-	// A value greater than the arena is in memory of its own.
+	// A value larger than the arena gets its own allocation.
 	at := len(w.arena)
 	held := append(w.arena, value...)
 	if cap(held) == cap(w.arena) {
@@ -168,7 +168,7 @@ func (w *Writer) commit() error {
 	return nil
 }
 
-// sync makes durable what was committed.
+// sync makes the committed batches durable.
 func (w *Writer) sync() error {
 	w.unsynced = 0
 	if err := cmp.Or(w.syncing.Wait(), w.db.Sync()); err != nil {
@@ -177,7 +177,7 @@ func (w *Writer) sync() error {
 	return nil
 }
 
-// rollback gives a transaction up, if its commit has not done so.
+// rollback rolls a transaction back, unless it is already closed.
 func rollback(tx *bbolt.Tx) error {
 	if err := tx.Rollback(); !errors.Is(err, bbolterrors.ErrTxClosed) {
 		return err
@@ -193,7 +193,7 @@ func (w *Writer) fail(err error) error {
 	return err
 }
 
-// Finish writes what is left. When it returns, the file is whole, and it and its name are durable; it has no hash yet.
+// Finish writes m and completes the file. On return, the file and its directory entry are durable. The file has no hash yet.
 func (w *Writer) Finish(m *Meta) error {
 	if w.err != nil {
 		return w.err
@@ -215,13 +215,13 @@ func (w *Writer) Finish(m *Meta) error {
 	if err := db.Close(); err != nil {
 		return w.abandon(err)
 	}
-	if err := cut(w.path, size); err != nil {
+	if err := trimFile(w.path, size); err != nil {
 		return w.abandon(err)
 	}
 	return nil
 }
 
-// seal commits the bucket that makes the file whole, with all else on disk before, and gives the size of what is used.
+// seal syncs all other buckets, then commits the bucket "meta", which marks the file as complete. It returns the bytes in use.
 func (w *Writer) seal(m *Meta) (size int64, err error) {
 	for _, name := range plainBuckets() {
 		if err := w.begin(); err != nil {
@@ -244,7 +244,7 @@ func (w *Writer) seal(m *Meta) (size int64, err error) {
 	if err := w.commit(); err != nil {
 		return 0, err
 	}
-	// A transaction that changes nothing: then the other meta page says the same.
+	// Commit an empty transaction, so that both meta pages describe the complete file.
 	if err := w.begin(); err != nil {
 		return 0, err
 	}
@@ -252,8 +252,8 @@ func (w *Writer) seal(m *Meta) (size int64, err error) {
 	return size, w.commit()
 }
 
-// cut takes away what bbolt has reserved behind the last page.
-func cut(path string, size int64) error {
+// trimFile removes the space that bbolt has reserved after the last page.
+func trimFile(path string, size int64) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -264,7 +264,7 @@ func cut(path string, size int64) error {
 	return syncdir.Sync(filepath.Dir(path))
 }
 
-// Close releases the Writer. Unless Finish has returned without an error, nothing is left of the file.
+// Close releases the Writer. It removes the file unless Finish has succeeded.
 func (w *Writer) Close() error {
 	if w.db == nil {
 		return nil

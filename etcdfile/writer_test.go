@@ -40,7 +40,7 @@ func create(tb testing.TB) (*Writer, string) {
 	return w, path
 }
 
-// TestRefusedRows: rows that etcd would not have, or could not start with. Nothing is left of the file.
+// Add refuses rows that etcd would not write or could not start with. Close then removes the file.
 func TestRefusedRows(t *testing.T) {
 	good := put(t, 5, 1, "a", nil)
 	other := put(t, 6, 0, "a", nil)
@@ -62,31 +62,31 @@ func TestRefusedRows(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := w.Add(row); !errors.Is(err, ErrRow) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrRow", name, err)
 		}
 		if err := w.Add(put(t, 100, 0, "z", nil)); !errors.Is(err, ErrClosed) {
-			t.Errorf("%s: a row after that: %v", name, err)
+			t.Errorf("%s: a row after that: got %v, want ErrClosed", name, err)
 		}
 		if err := w.Finish(full()); !errors.Is(err, ErrClosed) {
-			t.Errorf("%s: finish after that: %v", name, err)
+			t.Errorf("%s: finish after that: got %v, want ErrClosed", name, err)
 		}
 		gone(t, w, path)
 	}
 	w, path := create(t)
 	if err := w.Add(put(t, 0, 0, "a", nil)); !errors.Is(err, ErrRow) {
-		t.Errorf("revision 0: %v", err)
+		t.Errorf("revision 0: got %v, want ErrRow", err)
 	}
 	gone(t, w, path)
 }
 
-// gone closes a Writer and sees that its file is not there.
+// gone closes a Writer and checks that its file was removed.
 func gone(t *testing.T, w *Writer, path string) {
 	t.Helper()
 	if err := w.Close(); err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the file is left: %v", err)
+		t.Errorf("the file is left: got %v, want fs.ErrNotExist", err)
 	}
 }
 
@@ -105,25 +105,25 @@ func TestRefusedMeta(t *testing.T) {
 		m := full()
 		change(m)
 		if err := w.Finish(m); !errors.Is(err, ErrMeta) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrMeta", name, err)
 		}
 		gone(t, w, path)
 	}
 }
 
-// TestExisting: no file is overwritten, nor removed.
+// Create neither overwrites nor removes an existing file.
 func TestExisting(t *testing.T) {
 	path := write(t, nil, full())
 	if _, err := Create(path); !errors.Is(err, fs.ErrExist) {
-		t.Error(err)
+		t.Errorf("got %v, want fs.ErrExist", err)
 	}
 	open(t, path)
 	if _, err := Create(filepath.Join(t.TempDir(), "no", "db")); !errors.Is(err, fs.ErrNotExist) {
-		t.Error(err)
+		t.Errorf("got %v, want fs.ErrNotExist", err)
 	}
 }
 
-// TestUnfinished: a file is refused until Finish has made it whole, also if its process was killed.
+// Open refuses a file before Finish, even if the writing process was killed.
 func TestUnfinished(t *testing.T) {
 	w, path := create(t)
 	for i, row := range history(t, rand.New(rand.NewPCG(1, 2)), 3*batchRows) {
@@ -132,12 +132,12 @@ func TestUnfinished(t *testing.T) {
 		}
 		if i%(batchRows/2) == 0 {
 			if _, err := Open(file(t, read(t, path)), Options{}); !errors.Is(err, ErrDamaged) {
-				t.Errorf("after %d rows: %v", i, err)
+				t.Errorf("after %d rows: got %v, want ErrDamaged", i, err)
 			}
 		}
 	}
 	if _, err := Open(path, Options{}); !errors.Is(err, ErrInUse) {
-		t.Errorf("while it is written: %v", err)
+		t.Errorf("while it is written: got %v, want ErrInUse", err)
 	}
 	if err := w.Finish(full()); err != nil {
 		t.Fatal(err)
@@ -149,7 +149,7 @@ func TestUnfinished(t *testing.T) {
 	open(t, path)
 }
 
-// TestMemory: rows go through in memory for one batch, and come back in memory for a few pages.
+// Writing needs memory for only one batch, and reading for only a few pages.
 func TestMemory(t *testing.T) {
 	const rows, limit = 100_000, 48 << 20
 	row := put(t, 2, 0, "/registry/pods/default/a", make([]byte, 1000))
@@ -212,7 +212,6 @@ func fill(tb testing.TB, row Row, n int, each func()) (path string) {
 	return path
 }
 
-// BenchmarkWrite and BenchmarkRead are for a million rows.
 func BenchmarkWrite(b *testing.B) {
 	row := put(b, 2, 0, "/registry/pods/default/a", make([]byte, 1000))
 	for b.Loop() {
@@ -237,7 +236,7 @@ func BenchmarkRead(b *testing.B) {
 	}
 }
 
-// TestVerifyHash: a snapshot that is read as it comes is told from one that was cut or altered, in whatever pieces it comes.
+// VerifyHash detects a truncated or altered snapshot, for any read size.
 func TestVerifyHash(t *testing.T) {
 	whole := make([]byte, 3*sector, 3*sector+HashSize)
 	for i := range whole {
@@ -265,7 +264,7 @@ func TestVerifyHash(t *testing.T) {
 	}
 }
 
-// TestNeeds: files of every shape are no larger than was said, and not much smaller than that.
+// Needs never underestimates, and overestimates at most about three times.
 func TestNeeds(t *testing.T) {
 	always := func(size int) func(int, *rand.Rand) int { return func(int, *rand.Rand) int { return size } }
 	for _, c := range []struct {
@@ -311,9 +310,9 @@ func TestNeeds(t *testing.T) {
 				t.Fatal(err)
 			}
 			needs := Needs(int64(c.rows), bytes)
-			t.Logf("%d rows with %d bytes: %d, and %d were said", c.rows, bytes, info.Size(), needs)
+			t.Logf("%d rows with %d bytes: file size %d, estimate %d", c.rows, bytes, info.Size(), needs)
 			if info.Size() > needs || needs > 3*info.Size()+emptyBytes {
-				t.Errorf("%d rows with %d bytes make %d, and %d were said", c.rows, bytes, info.Size(), needs)
+				t.Errorf("%d rows with %d bytes: file size %d, estimate %d", c.rows, bytes, info.Size(), needs)
 			}
 		})
 	}
