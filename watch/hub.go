@@ -205,7 +205,6 @@ func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 		})
 	}
 	for i, w := range h.touched {
-		h.stats.Events += int64(len(w.batch))
 		if !w.stream.enqueue(w, w.batch, 0) {
 			h.lag(w, w.batch[0].Main)
 		}
@@ -322,7 +321,6 @@ func (h *Hub) sync(w *watcher, compact int64) {
 		}
 		events = append(events, e)
 	}
-	h.stats.Events += int64(len(events))
 	if len(events) > 0 && !w.stream.enqueue(w, events, h.rev.Load()) {
 		return // the stream is full: the watcher lags until there is room
 	}
@@ -383,7 +381,6 @@ func (h *Hub) deliver(group []*watcher, events []*Event) (rest []*watcher) {
 				wanted = append(wanted, e)
 			}
 		}
-		h.stats.Events += int64(len(wanted))
 		if len(wanted) > 0 && !w.stream.enqueue(w, wanted, h.rev.Load()) {
 			continue
 		}

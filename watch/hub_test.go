@@ -349,3 +349,23 @@ func TestResponses(t *testing.T) {
 		}
 	}
 }
+
+func TestNoEventsAfterGap(t *testing.T) {
+	store, h := newScriptedHub(Options{})
+	s := h.NewStream()
+	defer s.Close()
+	s.Watch(Request{Range: mvcc.Everything, PrevKV: true})
+	next(t, s)
+	store.do(t, h, put("a"), &pb.PutRequest{Key: []byte("a"), Value: make([]byte, responseBytes)}, put("b"))
+	got := next(t, s)
+	store.do(t, h, &pb.CompactionRequest{Revision: 4})
+	store.scrubbed = true
+	if _, err := s.Encode(t.Context(), &got[0]); !IsScrubbed(err) {
+		t.Fatal(err)
+	}
+	for _, r := range s.Compacted(&got[0], got[1:]) {
+		if _, err := s.Encode(t.Context(), &r); err == nil && len(r.Events) > 0 {
+			t.Errorf("revision %d is sent, although 2 and 3 were skipped", r.Events[0].Main)
+		}
+	}
+}

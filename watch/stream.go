@@ -164,7 +164,7 @@ func (s *Stream) register(r Request, rev int64) (*watcher, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		return nil, ErrEmptyRange
+		return nil, ErrClosed
 	}
 	if r.ID == 0 {
 		for s.watchers[s.nextID] != nil {
@@ -409,7 +409,7 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 
 // enqueue queues events for a watcher. If the stream is full, it queues none and returns false. One call may exceed the limit.
 // header is the revision for the response header. As in etcd, past events get the revision that was current at their lookup. For
-// new events header is 0, and they get their own revision.
+// new events header is 0, and they get their own revision. Hub.mu must be held.
 func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -423,6 +423,7 @@ func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	for _, e := range events {
 		s.bytes += e.cost()
 	}
+	s.hub.stats.Events += int64(len(events))
 	w.pending, w.header = append(w.pending, events...), max(w.header, header)
 	if !w.queued {
 		w.queued = true
@@ -489,8 +490,8 @@ func (s *Stream) compacted(w *watcher, compact int64) {
 }
 
 // Compacted ends the watcher of r, after Encode found that a previous value was scrubbed. rest holds the responses after r.
-// Compacted returns rest without its progress responses, which would claim that the events of r were sent. Progress is reported
-// again after the watcher's end.
+// Compacted returns rest without that watcher's events and without progress responses. Both would imply that r was sent.
+// Progress is reported again after the watcher's end.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()
@@ -500,7 +501,7 @@ func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	if known {
 		s.drop(w)
 	}
-	rest = slices.DeleteFunc(rest, s.retryProgress)
+	rest = slices.DeleteFunc(rest, func(later Response) bool { return later.w == w || s.retryProgress(later) })
 	s.mu.Unlock()
 	if known {
 		h.synced.remove(w)
