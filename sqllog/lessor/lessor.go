@@ -1,11 +1,15 @@
-// Package lessor counts down leases. That leases exist, and which keys they
-// hold, is in the log and the index; when they end is known here, in memory, by the
-// monotonic clock. An expired lease is revoked by a request through the log like any other.
+// Package lessor is the clock of leases. The log and the index hold the leases and their keys. The deadlines are only here, in
+// memory, by the monotonic clock. A lease goes through these steps:
 //
-// What is left of a lease is checkpointed into the log from time to time, so
-// that its deadline survives a restart: the time during which nothing served
-// does not count. A renewal of a lease with a checkpoint, or with one that may come to the log yet, takes that back, durably, before it is
-// acknowledged; one without writes nothing.
+//  1. Grant. The store calls Changed, which sets the deadline.
+//  2. Checkpoint. Run periodically writes the remaining time to the log, unless a client keeps the lease alive. A restarted
+//     server or a new leader continues from the checkpoint, or from the full TTL. Downtime does not count.
+//  3. Renewal. Renew moves the deadline, and usually writes nothing. If a checkpoint is in the log or may still reach it, Renew
+//     durably clears the checkpoint before it answers.
+//  4. Expiry. At the deadline, Run revokes the lease with an ordinary request through the log.
+//
+// With Raft, only the leader counts down. With a shared log, every server counts down, and every renewal goes through the log. An
+// expiry names its term and the lease's last entry, so the store refuses an expiry that is out of date.
 package lessor
 
 import (
@@ -22,58 +26,54 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is what the lessor needs of the store.
+// Store is the part of sqllog.Store that the lessor uses.
 type Store interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
-	// Linearizable asks the log where it ends.
 	Linearizable(ctx context.Context) (*mvcc.Index, error)
 }
 
 // Options configures a Lessor.
 type Options struct {
-	// Logger gets what operators should know. Required.
+	// Logger receives messages for operators. Required.
 	Logger *slog.Logger
-	// Keeper, set if several servers share the log, tells whether it is this one that comes first in what one does for
-	// all: it expires leases at once and records what is left of them; the others
-	// expire them a moment later, should they still be there.
+	// Keeper is set if the log is shared, and reports whether this server is the keeper. The keeper writes checkpoints and expires
+	// leases on time. The other servers expire a lease a moment later, if it still exists.
 	Keeper func() bool
-	// Lead, set if one server leads the others, gives the term and whether this server leads in it. Leases are counted by the leader alone, from Promote on for as
-	// long as it leads in that term. A server that is alone leads, in term 0.
+	// Lead is set if the servers have a leader. It returns the term, and whether this server is the leader. The lessor counts down
+	// from Promote until the leadership of that term ends. Without Lead, the server acts as the leader of term 0.
 	Lead func() (term uint64, leads bool)
-	// Halted gives a channel that is closed while this server stands still: another one may lead by then, which this one does not hear of. Nil if it never does.
+	// Halted returns a channel that is closed while this server is stalled, and so cannot learn of a new leader. Optional.
 	Halted func() <-chan struct{}
 }
 
-// Bounds of the lessor's work.
 const (
 	checkpointEvery = 5 * time.Second
-	retryAfter      = time.Second // an expired lease that could not be revoked
+	retryAfter      = time.Second // the wait after a failed revocation
 	revokesAtOnce   = 64
-	maxPerRound     = 1000 // leases checkpointed or revoked in one go
+	maxPerRound     = 1000 // leases checkpointed or revoked in one round
 
-	// Where the log is shared: how often it is asked whether it answers, how long it may have been silent without
-	// the time being given back to leases, and how much later those expire leases who are not the keeper.
-	hearEvery  = time.Second
-	silence    = 2 * time.Second
-	keeperLead = time.Second
+	// For a shared log:
+	pingEvery      = time.Second     // the interval of pings
+	minOutage      = 2 * time.Second // a longer time without an answer is an outage
+	nonKeeperDelay = time.Second     // how much later than the keeper the other servers expire a lease
 )
 
 // Lessor holds the deadlines of all leases.
 type Lessor struct {
-	opts  Options
-	store Store
-	wake  chan struct{} // the earliest deadline may have changed
-	heard time.Time     // when the log answered last; Run's alone
+	opts       Options
+	store      Store
+	wake       chan struct{} // the earliest deadline may have changed
+	lastAnswer time.Time     // when the log last answered; only Run uses it
 
 	mu     sync.Mutex
 	leases map[int64]*lease
 	queue  queue
-	// idle is set while another server counts, and term is the one in which this server does, or did.
+	// idle is set while another server counts down. term is the last term in which this server did.
 	idle bool
 	term uint64
-	// ceded is closed when this server counts no more, or in another term: who waits for a lease's end waits at another server then.
-	ceded chan struct{}
+	// termEnded is closed when this server stops counting down in term. Blocked renewals then fail, and go to the new leader.
+	termEnded chan struct{}
 }
 
 // lease is the deadline of one lease. Guarded by Lessor.mu.
@@ -84,30 +84,30 @@ type lease struct {
 	renewal  int64 // mvcc.Lease.Renewal
 	ttl      time.Duration
 	deadline time.Time
-	recorded time.Duration // what the log says is left: a restart would begin there
+	recorded time.Duration // the remaining time according to the log; a restart continues from it
 	renewed  bool
 	expiring bool // being revoked: it cannot be renewed any more
 	gone     chan struct{}
-	// recording is closed when the checkpoint in flight that has this lease is done; nil: none is.
+	// recording is closed when the running checkpoint of this lease is done. It is nil if none is running.
 	recording <-chan struct{}
-	// doubtful is the last checkpoint in flight that has this lease and was given up: it may come to the log yet, before what is asked for later. Nil: there is none, or it has
-	// been taken back.
+	// doubtful is the last failed checkpoint of this lease, until it is cleared. It may still reach the log, ahead of later
+	// requests.
 	doubtful *mvcc.Checkpoint
-	at       int // in the queue
+	at       int // the index in the queue
 }
 
-// New makes a lessor. Attach comes before anything else.
+// New returns a lessor. Call Attach before any other method.
 func New(opts Options) *Lessor {
-	return &Lessor{opts: opts, wake: make(chan struct{}, 1), leases: make(map[int64]*lease), ceded: make(chan struct{})}
+	return &Lessor{opts: opts, wake: make(chan struct{}, 1), leases: make(map[int64]*lease), termEnded: make(chan struct{})}
 }
 
-// Attach gives the lessor its store; leases that exist begin to count now.
+// Attach sets the store, and starts the countdown of the existing leases.
 func (l *Lessor) Attach(store Store) {
 	l.store = store
 	l.Reloaded(store.Index())
 }
 
-// Reloaded takes note of all leases there are.
+// Reloaded updates the lessor to match all leases in ix.
 func (l *Lessor) Reloaded(ix *mvcc.Index) {
 	var ids []int64
 	for le := range ix.Leases() {
@@ -123,51 +123,50 @@ func (l *Lessor) Reloaded(ix *mvcc.Index) {
 	l.Changed(ix, ids)
 }
 
-// Promote has this server count, which leads from now on, in this term: every lease has what the log says is left of it, or its whole TTL. It does nothing if
-// this server counts in this term already. In an earlier one it may have: others have led since, and have renewed leases.
+// Promote starts the countdown when this server becomes the leader. It does nothing if the countdown already runs in this term.
+// Each lease restarts from its checkpoint or its full TTL. Old deadlines are dropped, as other leaders may have renewed leases.
 func (l *Lessor) Promote(term uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.idle && l.term == term {
 		return
 	}
-	l.cede()
+	l.endTerm()
 	l.idle, l.term = false, term
 	now := time.Now()
 	for _, le := range l.leases {
-		// Checkpoints of earlier terms are passed over.
+		// The store ignores checkpoints of earlier terms, so none is in doubt.
 		le.deadline, le.renewed, le.expiring, le.doubtful = now.Add(le.recorded), false, false, nil
 	}
 	heap.Init(&l.queue)
 	l.signal()
 }
 
-// Demote has this server count no more.
+// Demote stops the countdown on this server.
 func (l *Lessor) Demote() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.idle {
 		l.idle = true
-		l.cede()
+		l.endTerm()
 	}
 }
 
-// cede sends away who waits for a lease's end. Called with mu held.
-func (l *Lessor) cede() {
-	close(l.ceded)
-	l.ceded = make(chan struct{})
+// endTerm wakes the renewals that wait for a revocation. The caller must hold mu.
+func (l *Lessor) endTerm() {
+	close(l.termEnded)
+	l.termEnded = make(chan struct{})
 }
 
-// Counting tells whether this server counts, now.
+// Counting reports whether this server is counting down leases.
 func (l *Lessor) Counting() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.counts()
+	return l.countingLocked()
 }
 
-// counts is Counting with mu held. That this server leads is asked for anew: Demote may come late, and the lead may have been lost and won
-// without one.
-func (l *Lessor) counts() bool {
+// countingLocked checks leadership each time. Demote may come late, or not at all if leadership was lost and won again.
+func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Lead == nil {
 		return !l.idle
 	}
@@ -177,7 +176,7 @@ func (l *Lessor) counts() bool {
 
 func (l *Lessor) shared() bool { return l.opts.Keeper != nil }
 
-// Changed takes note of leases granted, renewed, checkpointed or revoked.
+// Changed is called with the IDs of leases that were granted, renewed, checkpointed or revoked.
 func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -185,7 +184,7 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 		le, known := l.leases[id]
 		granted := ix.Lease(id)
 		if known && (granted == nil || granted.Grant != le.grant) {
-			// Revoked; the same commit may have granted another lease of this id.
+			// The lease was revoked. The same commit may have granted a new lease with this ID.
 			heap.Remove(&l.queue, le.at)
 			delete(l.leases, id)
 			close(le.gone)
@@ -195,9 +194,9 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 		case granted == nil:
 		case known:
 			renewed := granted.Renewal() != le.renewal
-			le.recorded, le.entry, le.renewal = left(granted), granted.Entry(), granted.Renewal()
+			le.recorded, le.entry, le.renewal = recordedTTL(granted), granted.Entry(), granted.Renewal()
 			if renewed {
-				// An expiry under way names an older entry, and is refused. What is left counts from a checkpoint, if one came since.
+				// A pending expiry names an older entry, so it will be refused. A checkpoint after the renewal sets the remaining time.
 				le.renewed, le.expiring = true, false
 				if deadline := time.Now().Add(le.recorded); deadline.After(le.deadline) {
 					le.deadline = deadline
@@ -205,7 +204,7 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 				}
 			}
 		default:
-			le = &lease{id: id, grant: granted.Grant, entry: granted.Entry(), renewal: granted.Renewal(), ttl: seconds(granted.TTL), recorded: left(granted), gone: make(chan struct{})}
+			le = &lease{id: id, grant: granted.Grant, entry: granted.Entry(), renewal: granted.Renewal(), ttl: seconds(granted.TTL), recorded: recordedTTL(granted), gone: make(chan struct{})}
 			le.deadline = time.Now().Add(le.recorded)
 			l.leases[id] = le
 			heap.Push(&l.queue, le)
@@ -214,15 +213,15 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 	l.signal()
 }
 
-// left is what the log says is left of a lease.
-func left(le *mvcc.Lease) time.Duration {
+// recordedTTL returns the remaining time of a lease according to the log.
+func recordedTTL(le *mvcc.Lease) time.Duration {
 	if le.Remaining > 0 {
 		return seconds(le.Remaining)
 	}
 	return seconds(le.TTL)
 }
 
-// seconds converts, for TTLs as long as etcd allows (285 years), without overflow.
+// seconds converts a TTL to a Duration without overflow. etcd allows TTLs of up to 285 years.
 func seconds(n int64) time.Duration {
 	return time.Duration(min(n, int64(1<<63-1)/int64(time.Second))) * time.Second
 }
@@ -234,8 +233,8 @@ func (l *Lessor) signal() {
 	}
 }
 
-// extend sets a deadline. Called with mu held.
-func (l *Lessor) extend(le *lease, deadline time.Time) {
+// setDeadline moves the deadline of a lease. The caller must hold mu.
+func (l *Lessor) setDeadline(le *lease, deadline time.Time) {
 	le.deadline = deadline
 	if l.leases[le.id] == le {
 		heap.Fix(&l.queue, le.at)
@@ -243,7 +242,7 @@ func (l *Lessor) extend(le *lease, deadline time.Time) {
 	}
 }
 
-// Remaining gives what is left of a lease; ok is false if there is none.
+// Remaining returns the remaining time of a lease. ok is false if the lease does not exist.
 func (l *Lessor) Remaining(id int64) (left time.Duration, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -254,7 +253,7 @@ func (l *Lessor) Remaining(id int64) (left time.Duration, ok bool) {
 	return time.Until(le.deadline), true
 }
 
-// ByDeadline gives the leases among ids that are counted down, the one that ends first first.
+// ByDeadline returns the known leases among ids, earliest deadline first.
 func (l *Lessor) ByDeadline(ids []int64) []int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -263,19 +262,18 @@ func (l *Lessor) ByDeadline(ids []int64) []int64 {
 	return ids
 }
 
-// Run revokes leases that expire and checkpoints the others until ctx ends;
-// then it checkpoints once more, with what time stop gives.
+// Run revokes expired leases and checkpoints the others, until ctx ends. Stop writes the last checkpoint.
 func (l *Lessor) Run(ctx context.Context) error {
 	tick := time.NewTicker(checkpointEvery)
 	defer tick.Stop()
-	hear := time.NewTicker(hearEvery)
-	defer hear.Stop()
+	ping := time.NewTicker(pingEvery)
+	defer ping.Stop()
 	if !l.shared() {
-		hear.Stop()
+		ping.Stop()
 	}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	l.heard = time.Now()
+	l.lastAnswer = time.Now()
 	for {
 		select {
 		case <-ctx.Done():
@@ -284,8 +282,8 @@ func (l *Lessor) Run(ctx context.Context) error {
 			if l.keeper() {
 				l.checkpoint(ctx, false)
 			}
-		case <-hear.C:
-			l.hear(ctx)
+		case <-ping.C:
+			l.ping(ctx)
 			continue
 		case <-l.wake:
 		case <-timer.C:
@@ -303,21 +301,20 @@ func (l *Lessor) Run(ctx context.Context) error {
 
 func (l *Lessor) keeper() bool { return l.Counting() && (!l.shared() || l.opts.Keeper()) }
 
-// hear asks the log whether it answers. If it has been silent, that time is given back to all leases: their
-// clients could not be heard either.
-func (l *Lessor) hear(ctx context.Context) error {
+// ping checks that the log answers. After an outage it extends all leases by that time, because clients could not renew them.
+func (l *Lessor) ping(ctx context.Context) error {
 	if l.count() == 0 {
-		l.heard = time.Now()
+		l.lastAnswer = time.Now()
 		return nil
 	}
 	if _, err := l.store.Linearizable(ctx); err != nil {
 		return err
 	}
 	now := time.Now()
-	if gap := now.Sub(l.heard); gap > silence {
+	if gap := now.Sub(l.lastAnswer); gap > minOutage {
 		l.postpone(gap)
 	}
-	l.heard = now
+	l.lastAnswer = now
 	return nil
 }
 
@@ -327,7 +324,7 @@ func (l *Lessor) count() int {
 	return len(l.leases)
 }
 
-// postpone puts off every deadline, which leaves their order as it is.
+// postpone delays all deadlines equally, so the heap stays valid.
 func (l *Lessor) postpone(by time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -336,59 +333,14 @@ func (l *Lessor) postpone(by time.Duration) {
 	}
 }
 
-// expire revokes the leases whose time is up. What it asks for may wait, and come to the log in a later term: then it is refused.
+// expire revokes the leases whose time is up. The store refuses a revocation that is delayed until a later term.
 func (l *Lessor) expire(ctx context.Context) error {
 	if l.shared() && l.due() {
-		if err := l.hear(ctx); err != nil {
+		if err := l.ping(ctx); err != nil {
 			return err
 		}
 	}
 	due, term := l.expired()
-	return l.revoke(ctx, due, term)
-}
-
-// lead is how much earlier than this server another one expires leases.
-func (l *Lessor) lead() time.Duration {
-	if l.keeper() {
-		return 0
-	}
-	return keeperLead
-}
-
-// next is when the earliest lease is to be expired.
-func (l *Lessor) next() (time.Time, bool) {
-	lead := l.lead()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.queue) == 0 || !l.counts() {
-		return time.Time{}, false
-	}
-	return l.queue[0].deadline.Add(lead), true
-}
-
-// due tells whether any lease is to be expired.
-func (l *Lessor) due() bool {
-	next, ok := l.next()
-	return ok && !next.After(time.Now())
-}
-
-// expired takes leases whose time is up, in the term in which this server counts.
-func (l *Lessor) expired() (due []*lease, term uint64) {
-	now := time.Now().Add(-l.lead())
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.counts() {
-		return nil, 0
-	}
-	l.queue.before(now, 0, func(le *lease) bool {
-		le.expiring = true
-		due = append(due, &lease{id: le.id, entry: le.entry})
-		return len(due) < maxPerRound
-	})
-	return due, l.term
-}
-
-func (l *Lessor) revoke(ctx context.Context, due []*lease, term uint64) error {
 	var g errgroup.Group
 	g.SetLimit(revokesAtOnce)
 	for _, le := range due {
@@ -403,24 +355,64 @@ func (l *Lessor) revoke(ctx context.Context, due []*lease, term uint64) error {
 	return g.Wait()
 }
 
-// Stop records what is left of every lease, before the store stops. Where others go on counting, the keeper's word is enough.
+// expiryDelay returns how long after a deadline this server revokes the lease.
+func (l *Lessor) expiryDelay() time.Duration {
+	if l.keeper() {
+		return 0
+	}
+	return nonKeeperDelay
+}
+
+// next returns the time of the next revocation.
+func (l *Lessor) next() (time.Time, bool) {
+	delay := l.expiryDelay()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.queue) == 0 || !l.countingLocked() {
+		return time.Time{}, false
+	}
+	return l.queue[0].deadline.Add(delay), true
+}
+
+func (l *Lessor) due() bool {
+	next, ok := l.next()
+	return ok && !next.After(time.Now())
+}
+
+// expired marks the overdue leases as expiring, and returns them with the term of the countdown.
+func (l *Lessor) expired() (due []*lease, term uint64) {
+	now := time.Now().Add(-l.expiryDelay())
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.countingLocked() {
+		return nil, 0
+	}
+	l.queue.before(now, 0, func(le *lease) bool {
+		le.expiring = true
+		due = append(due, &lease{id: le.id, entry: le.entry})
+		return len(due) < maxPerRound
+	})
+	return due, l.term
+}
+
+// Stop checkpoints every lease. Call it before the store stops. On a shared log only the keeper writes the checkpoint.
 func (l *Lessor) Stop(ctx context.Context) {
 	if l.keeper() {
 		l.checkpoint(ctx, true)
 	}
 }
 
-// checkpoint records what is left of the leases for which the log says much
-// more. A lease whose client keeps it alive needs none: it is not let down so far.
+// checkpoint records the remaining time of leases that have much less left than the log says. Unless all is set, it skips the
+// leases that clients keep alive.
 func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	for {
 		done := make(chan struct{})
-		c := l.overdue(all, done)
+		c := l.beginCheckpoint(all, done)
 		if len(c.Leases) == 0 {
 			return
 		}
 		_, err := l.store.Do(ctx, c, 0)
-		l.recorded(c, done, err)
+		l.finishCheckpoint(c, done, err)
 		if err != nil {
 			l.opts.Logger.Warn("the remaining time of leases could not be saved", "error", err)
 			return
@@ -428,8 +420,8 @@ func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	}
 }
 
-// recorded ends what overdue began, with what came of it. An error does not say that the checkpoint never comes to the log.
-func (l *Lessor) recorded(c *mvcc.Checkpoint, done chan struct{}, err error) {
+// finishCheckpoint records the result of a checkpoint. A checkpoint that returned an error may still reach the log.
+func (l *Lessor) finishCheckpoint(c *mvcc.Checkpoint, done chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	close(done)
@@ -445,8 +437,8 @@ func (l *Lessor) recorded(c *mvcc.Checkpoint, done chan struct{}, err error) {
 	}
 }
 
-// overdue makes the next checkpoint; its leases are marked as being recorded until done is closed.
-func (l *Lessor) overdue(all bool, done <-chan struct{}) *mvcc.Checkpoint {
+// beginCheckpoint builds the next checkpoint. Its leases are marked as recording until done is closed.
+func (l *Lessor) beginCheckpoint(all bool, done <-chan struct{}) *mvcc.Checkpoint {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
@@ -464,7 +456,7 @@ func (l *Lessor) overdue(all bool, done <-chan struct{}) *mvcc.Checkpoint {
 			continue
 		}
 		le.recording = done
-		// Rounded up: no lease ends before the time that was promised.
+		// Round up, so that no lease ends earlier than promised.
 		c.Leases = append(c.Leases, mvcc.Remaining{ID: le.id, Grant: le.grant, Entry: le.entry, Remaining: int64((left + time.Second - 1) / time.Second)})
 		if len(c.Leases) == maxPerRound {
 			break
@@ -499,7 +491,7 @@ func (q *queue) Pop() any {
 	return le
 }
 
-// before visits the leases of the heap below i whose deadline has come, until fn returns false.
+// before calls fn for each overdue lease in the subtree at i, until fn returns false.
 func (q queue) before(now time.Time, i int, fn func(*lease) bool) bool {
 	if i >= len(q) || q[i].deadline.After(now) {
 		return true

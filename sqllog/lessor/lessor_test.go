@@ -22,7 +22,7 @@ type fakeStore struct {
 	ix     *mvcc.Index
 	lessor *Lessor
 	before func(request any) error // may fail a request or hold it
-	term   atomic.Uint64           // in which it leads others; 0: there are none, or it does not
+	term   atomic.Uint64           // the term of its leadership; 0 for a follower or a single server
 }
 
 func (s *fakeStore) Index() *mvcc.Index {
@@ -69,12 +69,12 @@ func begin(ix *mvcc.Index) *fakeStore {
 	return s
 }
 
-// run runs the lessor for some time, and gives whether lease 1 is there then.
+// run runs the lessor for d, and reports whether lease 1 still exists.
 func (s *fakeStore) run(d time.Duration) bool {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- s.lessor.Run(ctx) }()
-	time.Sleep(d) // the bubble's clock
+	time.Sleep(d)
 	cancel()
 	<-done
 	return s.ix.Lease(1) != nil
@@ -85,15 +85,15 @@ func TestExpiryAndRestart(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
 		if !s.run(60 * time.Second) {
-			t.Fatal("it expired early")
+			t.Fatal("the lease expired early")
 		}
-		time.Sleep(time.Hour) // nobody serves
+		time.Sleep(time.Hour) // the server is down
 		s = begin(s.ix)
 		if left, _ := s.lessor.Remaining(1); left > 46*time.Second || left < 40*time.Second {
 			t.Errorf("%v left after the restart", left)
 		}
 		if !s.run(39*time.Second) || s.run(8*time.Second) {
-			t.Error("the deadline began anew, or came early")
+			t.Error("the lease did not expire at its checkpointed deadline")
 		}
 	})
 }
@@ -116,7 +116,7 @@ func TestRevokeIsTriedAgain(t *testing.T) {
 	})
 }
 
-// TestGrantedAgainInOneCommit: a lease that takes the id of one revoked in the same commit is a new one.
+// TestGrantedAgainInOneCommit: a lease gets its own deadline, even if it reuses an ID that the same commit revoked.
 func TestGrantedAgainInOneCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
@@ -132,8 +132,7 @@ func TestGrantedAgainInOneCommit(t *testing.T) {
 	})
 }
 
-// TestRenewalDuringCheckpoint: a renewal that is acknowledged is what the log
-// says, also if a checkpoint was on its way.
+// TestRenewalDuringCheckpoint: a running checkpoint does not overwrite an acknowledged renewal in the log.
 func TestRenewalDuringCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
@@ -154,7 +153,7 @@ func TestRenewalDuringCheckpoint(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-renewed:
-			t.Error("acknowledged while the checkpoint is on its way")
+			t.Error("Renew returned before the checkpoint finished")
 			close(hold)
 		default:
 			close(hold)
@@ -169,8 +168,7 @@ func TestRenewalDuringCheckpoint(t *testing.T) {
 	})
 }
 
-// TestGrantedAgainBeforeExpiry: what is on its way for an expired lease does not touch one that was
-// granted with its id meanwhile.
+// TestGrantedAgainBeforeExpiry: a pending checkpoint or expiry does not affect a new lease with the same ID.
 func TestGrantedAgainBeforeExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())

@@ -15,15 +15,15 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// expiry is a lease of which the revocation is under way, held, and a renewal that came meanwhile.
+// expiry is a lease with a blocked revocation, and a renewal that waits for it.
 type expiry struct {
 	*fakeStore
-	revoking chan error // ends the revocation, with an error before it is done
+	revoking chan error // send nil to let the revocation proceed, or an error to fail it
 	renewed  chan error
-	giveUp   context.CancelFunc // of the renewal
+	giveUp   context.CancelFunc // cancels the renewal
 }
 
-// expire begins it all. It runs in a synctest bubble; the returned stop must be called.
+// expire sets up an expiry. It must run in a synctest bubble, and the caller must call stop.
 func expire(t *testing.T) (e *expiry, stop func()) {
 	e = &expiry{fakeStore: begin(mvcc.NewIndex()), revoking: make(chan error), renewed: make(chan error, 1)}
 	e.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -54,8 +54,8 @@ func expire(t *testing.T) (e *expiry, stop func()) {
 	}
 }
 
-// waiting tells that the renewal has not been answered.
-func (e *expiry) waiting(t *testing.T) {
+// checkBlocked checks that the renewal has not returned.
+func (e *expiry) checkBlocked(t *testing.T) {
 	t.Helper()
 	synctest.Wait()
 	select {
@@ -66,13 +66,12 @@ func (e *expiry) waiting(t *testing.T) {
 	}
 }
 
-// TestRenewalDuringExpiry: a renewal that comes while its lease is being revoked is neither granted nor
-// refused until it is known what became of the revocation.
+// TestRenewalDuringExpiry: the renewal of a lease that is being revoked waits for the outcome of the revocation.
 func TestRenewalDuringExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
-		e.waiting(t)
+		e.checkBlocked(t)
 		e.revoking <- nil
 		if err := <-e.renewed; !errors.Is(err, mvcc.ErrLeaseNotFound) {
 			t.Errorf("the renewal of a revoked lease: %v", err)
@@ -86,17 +85,17 @@ func TestRenewalDuringExpiry(t *testing.T) {
 	})
 }
 
-// TestRenewalDuringFailedExpiry: a revocation that fails does not give the lease back: keys may have been read as gone.
+// TestRenewalDuringFailedExpiry: a failed revocation does not revive the lease, because clients may have seen its keys deleted.
 func TestRenewalDuringFailedExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
 		for range 3 {
 			e.revoking <- errors.New("storage fails")
-			e.waiting(t)
+			e.checkBlocked(t)
 		}
 		time.Sleep(retryAfter)
-		e.waiting(t)
+		e.checkBlocked(t)
 		e.revoking <- nil
 		if err := <-e.renewed; !errors.Is(err, mvcc.ErrLeaseNotFound) {
 			t.Errorf("the renewal of a revoked lease: %v", err)
@@ -104,15 +103,15 @@ func TestRenewalDuringFailedExpiry(t *testing.T) {
 	})
 }
 
-// TestRenewalGivenUpDuringExpiry: who does not want to wait need not.
+// TestRenewalGivenUpDuringExpiry: a waiting renewal returns when its context is cancelled.
 func TestRenewalGivenUpDuringExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
-		e.waiting(t)
+		e.checkBlocked(t)
 		e.giveUp()
 		if err := <-e.renewed; !errors.Is(err, context.Canceled) {
-			t.Errorf("the renewal that was given up: %v", err)
+			t.Errorf("cancelled renewal: got %v, want context.Canceled", err)
 		}
 		e.revoking <- nil
 		synctest.Wait()
@@ -122,13 +121,12 @@ func TestRenewalGivenUpDuringExpiry(t *testing.T) {
 	})
 }
 
-// TestGrantedAgainDuringExpiry: a lease granted with the id of the one that is being revoked is not the one
-// that a waiting renewal meant, and it can be renewed.
+// TestGrantedAgainDuringExpiry: a waiting renewal does not apply to a new lease with the same ID. The new lease can be renewed.
 func TestGrantedAgainDuringExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
-		e.waiting(t)
+		e.checkBlocked(t)
 		e.batch(&pb.LeaseRevokeRequest{ID: 1}, &pb.LeaseGrantRequest{ID: 1, TTL: 50})
 		if err := <-e.renewed; !errors.Is(err, mvcc.ErrLeaseNotFound) {
 			t.Errorf("the renewal of the old lease: %v", err)
@@ -144,8 +142,7 @@ func TestGrantedAgainDuringExpiry(t *testing.T) {
 	})
 }
 
-// checkpointed makes a lease of a hundred seconds of which the log knows that half is left, and a store that holds the
-// renewal of it.
+// checkpointed grants a lease of 100 s and checkpoints it at 50 s. Then it starts a renewal, which blocks on hold.
 func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan error) {
 	t.Helper()
 	s = begin(mvcc.NewIndex())
@@ -170,8 +167,7 @@ func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan err
 	return s, hold, renewed
 }
 
-// TestRenewalOutlastsDeadline: a lease does not expire while its renewal is being written, though the old deadline
-// comes, and does at once if the renewal fails after that.
+// TestRenewalOutlastsDeadline: a lease outlives its old deadline while a renewal is written. If the write fails, it expires.
 func TestRenewalOutlastsDeadline(t *testing.T) {
 	for _, failure := range []error{nil, errors.New("storage fails")} {
 		synctest.Test(t, func(t *testing.T) {
@@ -190,8 +186,7 @@ func TestRenewalOutlastsDeadline(t *testing.T) {
 	}
 }
 
-// TestRenewalOfEarlierLease: what is on its way for the renewal of a lease does not touch one that was granted with its id
-// meanwhile.
+// TestRenewalOfEarlierLease: a pending renewal does not affect a new lease with the same ID.
 func TestRenewalOfEarlierLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, hold, renewed := checkpointed(t)
@@ -205,8 +200,8 @@ func TestRenewalOfEarlierLease(t *testing.T) {
 	})
 }
 
-// TestRenewalAfterLateCheckpoint: a checkpoint takes too long and is given up, and comes to the log after all: before what is asked for later, so a renewal takes it back. The
-// next one has nothing to take back any more.
+// TestRenewalAfterLateCheckpoint: a checkpoint times out, but still reaches the log ahead of later requests. The first renewal
+// clears the checkpoint, and the second writes nothing.
 func TestRenewalAfterLateCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
@@ -241,19 +236,19 @@ func TestRenewalAfterLateCheckpoint(t *testing.T) {
 				t.Fatal(err)
 			}
 			land()
-			// A restart, or another leader, begins with what the log says.
+			// A restarted server or a new leader would continue from this value.
 			if left := s.Index().Lease(1).Remaining; left != 0 {
-				t.Errorf("the log says that %d s are left of 100 s that were acknowledged just now", left)
+				t.Errorf("Remaining = %d s after a renewal, want 0 (the full TTL)", left)
 			}
 		}
 		if asked != 1 {
-			t.Errorf("%d renewals took something back, want 1", asked)
+			t.Errorf("%d renewals cleared a checkpoint, want 1", asked)
 		}
 	})
 }
 
-// TestRenewals: at random moments, the deadline among them, with a slow store that fails at times: a renewal
-// that is acknowledged lasts, one that is refused is of a lease which is gone and whose time was up.
+// TestRenewals renews at random times, including the deadline, on a slow and unreliable store. An acknowledged renewal lasts for
+// the full TTL. A renewal is refused only if the lease has expired and is gone.
 func TestRenewals(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -271,7 +266,7 @@ func tryRenewals(t *testing.T, r *rand.Rand) {
 		mu.Lock()
 		delay, fails := time.Duration(faults.Int64N(int64(2*time.Second))), faults.IntN(6) == 0
 		mu.Unlock()
-		time.Sleep(delay) // the bubble's clock
+		time.Sleep(delay)
 		if fails {
 			return errors.New("storage fails")
 		}
@@ -280,7 +275,7 @@ func tryRenewals(t *testing.T, r *rand.Rand) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- s.lessor.Run(ctx) }()
-	var end time.Time // at which the lease may end, as its client knows it
+	var end time.Time // the earliest expiry that the client expects
 	grant := func() {
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 		end = time.Now().Add(ttl)
@@ -321,8 +316,7 @@ func tryRenewals(t *testing.T, r *rand.Rand) {
 	}
 }
 
-// TestRenewalAtDeadline: a lease whose time is up is not renewed, also if nobody has begun to revoke it; one that
-// has a nanosecond left is.
+// TestRenewalAtDeadline: a lease can be renewed 1 ns before its deadline. At the deadline it cannot, even if not yet revoked.
 func TestRenewalAtDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())

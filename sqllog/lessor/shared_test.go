@@ -18,29 +18,28 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// sharedLog is a log that several servers append to. A server learns of what others appended when it asks, and at once if
-// it listens.
+// sharedLog is a log that several servers append to. A server sees new entries at once, unless it is lagging.
 type sharedLog struct {
 	mu      sync.Mutex
 	entries []drivers.Entry
-	servers []*sharing
+	servers []*sharedServer
 	revokes int
 }
 
-// sharing is a server on a sharedLog.
-type sharing struct {
+// sharedServer is a server on a sharedLog.
+type sharedServer struct {
 	*Lessor
-	t      *testing.T
-	log    *sharedLog
-	ix     *mvcc.Index
-	keeper atomic.Bool
-	deaf   atomic.Bool // it learns of nothing until it asks
-	before atomic.Pointer[func(request any) error]
-	kill   func()
+	t       *testing.T
+	log     *sharedLog
+	ix      *mvcc.Index
+	keeper  atomic.Bool
+	lagging atomic.Bool // if set, the server sees new entries only in Do and Linearizable
+	before  atomic.Pointer[func(request any) error]
+	kill    func()
 }
 
-func (l *sharedLog) join(t *testing.T, keeper bool) *sharing {
-	s := &sharing{t: t, log: l, ix: mvcc.NewIndex()}
+func (l *sharedLog) join(t *testing.T, keeper bool) *sharedServer {
+	s := &sharedServer{t: t, log: l, ix: mvcc.NewIndex()}
 	s.keeper.Store(keeper)
 	s.Lessor = New(Options{Logger: slog.New(slog.DiscardHandler), Keeper: s.keeper.Load})
 	l.mu.Lock()
@@ -55,8 +54,7 @@ func (l *sharedLog) join(t *testing.T, keeper bool) *sharing {
 	return s
 }
 
-// start runs the lessor.
-func (s *sharing) start() *sharing {
+func (s *sharedServer) start() *sharedServer {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { _ = s.Run(ctx); close(done) }()
@@ -65,8 +63,8 @@ func (s *sharing) start() *sharing {
 	return s
 }
 
-// catchUp takes in the log, in one go. Called with the log's mu held.
-func (s *sharing) catchUp() {
+// catchUp applies all new entries in one step. The caller must hold the log's mu.
+func (s *sharedServer) catchUp() {
 	if s.ix.End.Position == int64(len(s.log.entries)) {
 		return
 	}
@@ -78,21 +76,21 @@ func (s *sharing) catchUp() {
 	s.Changed(s.ix, b.Leases())
 }
 
-func (s *sharing) Index() *mvcc.Index {
+func (s *sharedServer) Index() *mvcc.Index {
 	s.log.mu.Lock()
 	defer s.log.mu.Unlock()
 	return s.ix
 }
 
-func (s *sharing) allowed(request any) error {
+func (s *sharedServer) allowed(request any) error {
 	if fn := s.before.Load(); fn != nil {
 		return (*fn)(request)
 	}
 	return nil
 }
 
-// intercept has fn called before each request and, with nil, each question; nil: nothing any more.
-func (s *sharing) intercept(fn func(request any) error) {
+// intercept sets a hook that runs before each Do, and with a nil request before each Linearizable. A nil fn removes the hook.
+func (s *sharedServer) intercept(fn func(request any) error) {
 	if fn == nil {
 		s.before.Store(nil)
 		return
@@ -100,7 +98,7 @@ func (s *sharing) intercept(fn func(request any) error) {
 	s.before.Store(&fn)
 }
 
-func (s *sharing) Linearizable(context.Context) (*mvcc.Index, error) {
+func (s *sharedServer) Linearizable(context.Context) (*mvcc.Index, error) {
 	if err := s.allowed(nil); err != nil {
 		return nil, err
 	}
@@ -110,7 +108,7 @@ func (s *sharing) Linearizable(context.Context) (*mvcc.Index, error) {
 	return s.ix, nil
 }
 
-func (s *sharing) Do(_ context.Context, request any, _ int) (any, error) {
+func (s *sharedServer) Do(_ context.Context, request any, _ int) (any, error) {
 	if err := s.allowed(request); err != nil {
 		return nil, err
 	}
@@ -124,24 +122,24 @@ func (s *sharing) Do(_ context.Context, request any, _ int) (any, error) {
 		l.revokes++
 	}
 	for _, other := range l.servers {
-		if other == s || !other.deaf.Load() {
+		if other == s || !other.lagging.Load() {
 			other.catchUp()
 		}
 	}
 	return results[0].Response, results[0].Err
 }
 
-func (s *sharing) must(request any) {
+func (s *sharedServer) must(request any) {
 	s.t.Helper()
 	if _, err := s.Do(context.Background(), request, 0); err != nil {
 		s.t.Fatalf("%v: %v", request, err)
 	}
 }
 
-func (s *sharing) alive() bool { return s.Index().Lease(1) != nil }
+func (s *sharedServer) alive() bool { return s.Index().Lease(1) != nil }
 
-// lasts checks that lease 1 is there for so long, by the log, and not much longer.
-func (s *sharing) lasts(least, most time.Duration) {
+// lasts checks that lease 1 is revoked after a time between least and most.
+func (s *sharedServer) lasts(least, most time.Duration) {
 	s.t.Helper()
 	begun := time.Now()
 	for s.alive() && time.Since(begun) <= most {
@@ -152,7 +150,7 @@ func (s *sharing) lasts(least, most time.Duration) {
 	}
 }
 
-// TestRenewalCountsOnAll: a renewal by one server is one for all, and the lease expires once, by the keeper, at its time.
+// TestRenewalCountsOnAll: a renewal on one server applies on all servers. The keeper revokes the lease once, on time.
 func TestRenewalCountsOnAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
@@ -163,13 +161,13 @@ func TestRenewalCountsOnAll(t *testing.T) {
 			if ttl, err := b.Renew(t.Context(), 1); ttl != 10 || err != nil {
 				t.Fatalf("%d, %v", ttl, err)
 			}
-			for _, s := range []*sharing{keeper, b, c} {
+			for _, s := range []*sharedServer{keeper, b, c} {
 				if left, ok := s.Remaining(1); left != 10*time.Second || !ok {
 					t.Errorf("%v left, %v", left, ok)
 				}
 			}
 		}
-		c.lasts(10*time.Second, 10*time.Second+keeperLead/2)
+		c.lasts(10*time.Second, 10*time.Second+nonKeeperDelay/2)
 		time.Sleep(time.Minute)
 		if l.revokes != 1 {
 			t.Errorf("revoked %d times", l.revokes)
@@ -180,7 +178,7 @@ func TestRenewalCountsOnAll(t *testing.T) {
 	})
 }
 
-// TestGrantedElsewhere: a lease granted on one server is counted down on the others, by a new one too.
+// TestGrantedElsewhere: all servers count down a lease, including a server that starts after the grant.
 func TestGrantedElsewhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
@@ -192,14 +190,14 @@ func TestGrantedElsewhere(t *testing.T) {
 		}
 		c := l.join(t, false).start()
 		a.kill()
-		b.lasts(15*time.Second, 15*time.Second+keeperLead+time.Second/2)
+		b.lasts(15*time.Second, 15*time.Second+nonKeeperDelay+time.Second/2)
 		if c.alive() {
-			t.Error("it is there on another server")
+			t.Error("the lease still exists on the new server")
 		}
 	})
 }
 
-// TestKeeperDead: the others expire leases a moment later, and all of them together once.
+// TestKeeperDead: without a keeper, the other servers revoke each lease a moment later, and only once.
 func TestKeeperDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
@@ -210,7 +208,7 @@ func TestKeeperDead(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 		a.kill()
-		b.lasts(10*time.Second+keeperLead, 10*time.Second+keeperLead+time.Second/2)
+		b.lasts(10*time.Second+nonKeeperDelay, 10*time.Second+nonKeeperDelay+time.Second/2)
 		time.Sleep(time.Minute)
 		if l.revokes != 50 {
 			t.Errorf("revoked %d times", l.revokes)
@@ -218,15 +216,14 @@ func TestKeeperDead(t *testing.T) {
 	})
 }
 
-// TestRenewalAndExpiry: the log decides which of them comes first. A renewed lease is not expired by who has not seen the renewal, and
-// an expired one is not renewed.
+// TestRenewalAndExpiry: the log orders a renewal and an expiry from different servers. The second of them is refused.
 func TestRenewalAndExpiry(t *testing.T) {
 	for _, first := range []string{"renewal", "expiry"} {
 		synctest.Test(t, func(t *testing.T) {
 			l := new(sharedLog)
 			a, b := l.join(t, true), l.join(t, false)
 			a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
-			a.deaf.Store(true)
+			a.lagging.Store(true)
 			hold, held := make(chan struct{}), make(chan struct{})
 			a.intercept(func(request any) error {
 				if _, ok := request.(*mvcc.Expire); ok {
@@ -253,7 +250,7 @@ func TestRenewalAndExpiry(t *testing.T) {
 			if close(hold); err != nil {
 				t.Error(err)
 			}
-			b.lasts(10*time.Second, 10*time.Second+keeperLead)
+			b.lasts(10*time.Second, 10*time.Second+nonKeeperDelay)
 			if l.revokes != 1 {
 				t.Errorf("revoked %d times", l.revokes)
 			}
@@ -261,14 +258,14 @@ func TestRenewalAndExpiry(t *testing.T) {
 	}
 }
 
-// TestRegrantElsewhere: what is on its way for a lease does not touch another one of its id.
+// TestRegrantElsewhere: a pending expiry or checkpoint does not affect a new lease with the same ID.
 func TestRegrantElsewhere(t *testing.T) {
 	for _, way := range []string{"expiry", "checkpoint"} {
 		synctest.Test(t, func(t *testing.T) {
 			l := new(sharedLog)
 			a, b := l.join(t, true), l.join(t, false)
 			a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
-			a.deaf.Store(true)
+			a.lagging.Store(true)
 			var regranted atomic.Pointer[time.Time]
 			a.intercept(func(request any) error {
 				_, expiry := request.(*mvcc.Expire)
@@ -294,14 +291,14 @@ func TestRegrantElsewhere(t *testing.T) {
 	}
 }
 
-// TestRenewalAndCheckpoint: what the keeper knows to be left of a lease does not undo a renewal that it has not seen.
+// TestRenewalAndCheckpoint: the keeper's checkpoint does not undo a renewal that the keeper has not seen.
 func TestRenewalAndCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true), l.join(t, false)
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
 		time.Sleep(60 * time.Second)
-		a.deaf.Store(true)
+		a.lagging.Store(true)
 		if _, err := b.Renew(t.Context(), 1); err != nil {
 			t.Error(err)
 		}
@@ -316,8 +313,7 @@ func TestRenewalAndCheckpoint(t *testing.T) {
 	})
 }
 
-// TestRenewalBeforeCheckpoint: who takes in a renewal and, at once, what was left some time after it, does not go by
-// what was before both.
+// TestRenewalBeforeCheckpoint: a server that applies a renewal and a later checkpoint in one step drops its old deadline.
 func TestRenewalBeforeCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
@@ -325,7 +321,7 @@ func TestRenewalBeforeCheckpoint(t *testing.T) {
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 20})
 		time.Sleep(17 * time.Second)
 		// b is a little slow, and the keeper stops.
-		b.deaf.Store(true)
+		b.lagging.Store(true)
 		hold := make(chan struct{})
 		b.intercept(func(any) error { <-hold; return nil })
 		if _, err := a.Renew(t.Context(), 1); err != nil {
@@ -341,14 +337,14 @@ func TestRenewalBeforeCheckpoint(t *testing.T) {
 	})
 }
 
-// TestOnlyKeeperRecords: what is left is recorded by the keeper alone, and a restart of everybody goes on from there.
+// TestOnlyKeeperRecords: only the keeper writes checkpoints. After all servers restart, leases continue from the checkpoint.
 func TestOnlyKeeperRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true).start(), l.join(t, false).start()
 		b.intercept(func(request any) error {
 			if _, ok := request.(*mvcc.Checkpoint); ok {
-				t.Error("who is not the keeper records")
+				t.Error("a non-keeper wrote a checkpoint")
 			}
 			return nil
 		})
@@ -365,8 +361,8 @@ func TestOnlyKeeperRecords(t *testing.T) {
 	})
 }
 
-// silent has the log not answer for a while, from the point of view of one server.
-func (s *sharing) silent(d time.Duration) {
+// silent makes the log fail for this server during d.
+func (s *sharedServer) silent(d time.Duration) {
 	until := time.Now().Add(d)
 	s.intercept(func(any) error {
 		if time.Now().Before(until) {
@@ -376,8 +372,8 @@ func (s *sharing) silent(d time.Duration) {
 	})
 }
 
-// TestSilenceIsGivenBack: while the log does not answer clients cannot renew, and that time does not count; nor does less of it.
-func TestSilenceIsGivenBack(t *testing.T) {
+// TestOutageExtendsLeases: clients cannot renew during an outage of the log, so leases are extended by the whole outage.
+func TestOutageExtendsLeases(t *testing.T) {
 	for _, silence := range []time.Duration{5 * time.Second, 30 * time.Second, time.Hour} {
 		for _, begins := range []time.Duration{2 * time.Second, 9*time.Second + 990*time.Millisecond} {
 			synctest.Test(t, func(t *testing.T) {
@@ -387,40 +383,39 @@ func TestSilenceIsGivenBack(t *testing.T) {
 				time.Sleep(begins)
 				a.silent(silence)
 				b.silent(silence)
-				a.lasts(10*time.Second-begins+silence, 10*time.Second-begins+silence+2*hearEvery+keeperLead)
+				a.lasts(10*time.Second-begins+silence, 10*time.Second-begins+silence+2*pingEvery+nonKeeperDelay)
 			})
 		}
 	}
 }
 
-// TestHangingIsSilence: a question that hangs is no answer either.
-func TestHangingIsSilence(t *testing.T) {
+// TestHangingPingIsOutage: a ping that hangs counts as an outage.
+func TestHangingPingIsOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a := l.join(t, true).start()
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
-		time.Sleep(5*time.Second + hearEvery/2)
+		time.Sleep(5*time.Second + pingEvery/2)
 		until := time.Now().Add(30 * time.Second)
 		a.intercept(func(any) error { time.Sleep(time.Until(until)); return nil })
 		a.lasts(34*time.Second, 37*time.Second)
 	})
 }
 
-// TestOthersGoOn: for a server that cannot reach the log, time is given back on that server only. The others, which clients can use
-// meanwhile, expire leases in time, and what was renewed there is renewed.
-func TestOthersGoOn(t *testing.T) {
+// TestOutageOfOneServer: a server that cannot reach the log extends only its own deadlines. The others expire and renew leases as usual.
+func TestOutageOfOneServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true).start(), l.join(t, false).start()
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 		a.must(&pb.LeaseGrantRequest{ID: 2, TTL: 10})
 		time.Sleep(5 * time.Second)
-		a.deaf.Store(true)
+		a.lagging.Store(true)
 		a.silent(time.Minute)
 		if _, err := b.Renew(t.Context(), 2); err != nil {
 			t.Error(err)
 		}
-		b.lasts(5*time.Second, 5*time.Second+2*keeperLead)
+		b.lasts(5*time.Second, 5*time.Second+2*nonKeeperDelay)
 		for range 7 {
 			if _, err := b.Renew(t.Context(), 2); err != nil {
 				t.Errorf("the lease that is kept alive: %v", err)
@@ -430,16 +425,16 @@ func TestOthersGoOn(t *testing.T) {
 	})
 }
 
-// TestStoppedProcess: a process that stood still (SIGSTOP, a suspended machine) does not expire what was renewed on others meanwhile,
-// nor what nobody could renew.
+// TestStoppedProcess: a process resumes after SIGSTOP or a suspend. It must not expire leases that were renewed on other servers,
+// or that no client could renew.
 func TestStoppedProcess(t *testing.T) {
 	for _, renewed := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			l := new(sharedLog)
 			a, b := l.join(t, true), l.join(t, false)
 			a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
-			a.heard = time.Now()
-			a.deaf.Store(true) // and it does not run
+			a.lastAnswer = time.Now()
+			a.lagging.Store(true) // a.Run is not running either
 			for range 10 {
 				time.Sleep(9 * time.Second)
 				if renewed {
@@ -461,8 +456,8 @@ func TestStoppedProcess(t *testing.T) {
 	}
 }
 
-// TestSharedAtRandom: servers grant, renew, revoke, stand still, lose the log, are deaf and become keepers at random. No lease
-// ends before its time since the last renewal that was acknowledged, and each ends.
+// TestSharedAtRandom: servers grant, renew, revoke, pause, lose the log, lag and become the keeper at random. Every lease
+// expires, but never within its TTL after an acknowledged renewal.
 func TestSharedAtRandom(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -474,8 +469,8 @@ func TestSharedAtRandom(t *testing.T) {
 func trySharing(t *testing.T, r *rand.Rand) {
 	const ttl = 10 * time.Second
 	l := new(sharedLog)
-	servers := []*sharing{l.join(t, true).start(), l.join(t, false).start(), l.join(t, false).start()}
-	var end time.Time // at which the lease may end, as its client knows it
+	servers := []*sharedServer{l.join(t, true).start(), l.join(t, false).start(), l.join(t, false).start()}
+	var end time.Time // the earliest expiry that the client expects
 	grants, renewals := 0, 0
 	for range 400 {
 		s := servers[r.IntN(3)]
@@ -488,7 +483,7 @@ func trySharing(t *testing.T, r *rand.Rand) {
 				s.keeper.Store(i == keeper)
 			}
 		case n == 2:
-			s.deaf.Store(!s.deaf.Load())
+			s.lagging.Store(!s.lagging.Load())
 		case n == 3:
 			s.Lessor.Stop(t.Context())
 		default:

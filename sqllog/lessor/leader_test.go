@@ -16,23 +16,23 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// led is a server that leads in a term, or, with term 0, follows.
-type led struct {
+// member is a server that is the leader of its term. Term 0 makes it a follower.
+type member struct {
 	*fakeStore
-	intrude atomic.Pointer[func(request any) error]
+	hook atomic.Pointer[func(request any) error]
 }
 
-// intercept has fn called before each request and, with nil, each question.
-func (s *led) intercept(fn func(request any) error) { s.intrude.Store(&fn) }
+// intercept sets a hook that runs before each Do, and with a nil request before each Linearizable.
+func (s *member) intercept(fn func(request any) error) { s.hook.Store(&fn) }
 
-func beginLed(t *testing.T) *led {
-	s := &led{fakeStore: &fakeStore{ix: mvcc.NewIndex()}}
+func startMember(t *testing.T) *member {
+	s := &member{fakeStore: &fakeStore{ix: mvcc.NewIndex()}}
 	s.lessor = New(Options{Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), Lead: func() (uint64, bool) {
 		term := s.term.Load()
 		return term, term > 0
 	}})
 	s.before = func(request any) error {
-		if fn := s.intrude.Load(); fn != nil {
+		if fn := s.hook.Load(); fn != nil {
 			return (*fn)(request)
 		}
 		return nil
@@ -46,20 +46,19 @@ func beginLed(t *testing.T) *led {
 	return s
 }
 
-func (s *led) lead(term uint64) {
+func (s *member) becomeLeader(term uint64) {
 	s.term.Store(term)
 	s.lessor.Promote(term)
 }
 
-// TestLostAndWonAgain: a server that lost the lead and won it again without being told in between does not go on with its old deadlines: another
-// one may have renewed leases.
-func TestLostAndWonAgain(t *testing.T) {
+// TestReelectedLeader: a leader that is re-elected without a Demote drops its deadlines. Another leader may have renewed leases.
+func TestReelectedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := beginLed(t)
-		s.lead(5)
+		s := startMember(t)
+		s.becomeLeader(5)
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
-		time.Sleep(4 * time.Second) // nothing is recorded yet
-		s.term.Store(7)             // another one led in term 6, and renewed
+		time.Sleep(4 * time.Second) // no checkpoint yet
+		s.term.Store(7)             // the leader of term 6 renewed the lease
 		time.Sleep(7 * time.Second)
 		if s.Index().Lease(1) == nil {
 			t.Fatal("the lease ended by a deadline of an earlier term")
@@ -76,48 +75,48 @@ func TestLostAndWonAgain(t *testing.T) {
 	})
 }
 
-// TestRenewalOfADeposedLeader: a server that leads no more acknowledges no renewal, although nobody has told it so and its questions are answered, as a follower's are.
+// TestRenewalOfADeposedLeader: a deposed leader refuses renewals, even before Demote and although Linearizable succeeds.
 func TestRenewalOfADeposedLeader(t *testing.T) {
 	for _, then := range []uint64{0, 7} {
 		synctest.Test(t, func(t *testing.T) {
-			s := beginLed(t)
-			s.lead(5)
+			s := startMember(t)
+			s.becomeLeader(5)
 			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 			if ttl, err := s.lessor.Renew(t.Context(), 1); ttl != 10 || err != nil {
 				t.Fatalf("%d, %v", ttl, err)
 			}
 			s.intercept(func(request any) error {
 				if request == nil {
-					s.term.Store(then) // while it asks
+					s.term.Store(then) // leadership changes during Linearizable
 				}
 				return nil
 			})
 			if _, err := s.lessor.Renew(t.Context(), 1); !errors.Is(err, drivers.ErrNotLeader) {
-				t.Errorf("a renewal by a server that was deposed: %v", err)
+				t.Errorf("deposed leader: got %v, want ErrNotLeader", err)
 			}
 			if _, err := s.lessor.Renew(t.Context(), 2); !errors.Is(err, drivers.ErrNotLeader) {
-				t.Errorf("a renewal of no lease by a server that was deposed: %v", err)
+				t.Errorf("deposed leader, unknown lease: got %v, want ErrNotLeader", err)
 			}
 		})
 	}
 }
 
-// TestRenewalWaitsForNoDeposedLeader: who waits for an expired lease's end is sent to the next leader, which gives the lease its TTL again. Otherwise the other leases that are
-// kept alive by the same stream would end. A server that stands still does not hear of the next leader.
+// TestRenewalWaitsForNoDeposedLeader: a renewal stops waiting for a revocation when the leader is deposed or stalls. The client
+// can then go to the next leader, which restarts the TTL. Otherwise the other leases on the same stream would expire.
 func TestRenewalWaitsForNoDeposedLeader(t *testing.T) {
 	for what, c := range map[string]struct {
-		happens func(s *led, halted chan struct{})
+		happens func(s *member, stalled chan struct{})
 		want    error
 	}{
-		"it leads again":  {func(s *led, _ chan struct{}) { s.lead(7) }, drivers.ErrNotLeader},
-		"it follows":      {func(s *led, _ chan struct{}) { s.term.Store(0); s.lessor.Demote() }, drivers.ErrNotLeader},
-		"it stands still": {func(_ *led, halted chan struct{}) { close(halted) }, drivers.ErrNoLeader},
+		"it leads again":  {func(s *member, _ chan struct{}) { s.becomeLeader(7) }, drivers.ErrNotLeader},
+		"it follows":      {func(s *member, _ chan struct{}) { s.term.Store(0); s.lessor.Demote() }, drivers.ErrNotLeader},
+		"it stands still": {func(_ *member, stalled chan struct{}) { close(stalled) }, drivers.ErrNoLeader},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := beginLed(t)
-			halted := make(chan struct{})
-			s.lessor.opts.Halted = func() <-chan struct{} { return halted }
-			s.lead(5)
+			s := startMember(t)
+			stalled := make(chan struct{})
+			s.lessor.opts.Halted = func() <-chan struct{} { return stalled }
+			s.becomeLeader(5)
 			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 			s.intercept(func(request any) error {
 				if _, ok := request.(*mvcc.Expire); ok {
@@ -132,7 +131,7 @@ func TestRenewalWaitsForNoDeposedLeader(t *testing.T) {
 				renewed <- err
 			}()
 			synctest.Wait()
-			c.happens(s, halted)
+			c.happens(s, stalled)
 			synctest.Wait()
 			select {
 			case err := <-renewed:
@@ -146,12 +145,12 @@ func TestRenewalWaitsForNoDeposedLeader(t *testing.T) {
 	}
 }
 
-// TestLateWords: what a server has decided by its deadlines, and what comes to the log only after another one has led, harms no lease: the client may have renewed it there, or here
-// since, and no entry tells of that.
-func TestLateWords(t *testing.T) {
+// TestRequestsOfEarlierTerm: expiries and checkpoints of an earlier term have no effect. The client may have renewed the lease since, and
+// renewals leave no entry in the log.
+func TestRequestsOfEarlierTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := beginLed(t)
-		s.lead(5)
+		s := startMember(t)
+		s.becomeLeader(5)
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100}, &pb.LeaseGrantRequest{ID: 2, TTL: 4})
 		held, late := make(chan struct{}), atomic.Int32{}
 		s.intercept(func(request any) error {
@@ -167,9 +166,9 @@ func TestLateWords(t *testing.T) {
 		go s.lessor.Stop(t.Context()) // a checkpoint of the other lease
 		synctest.Wait()
 		if n := late.Load(); n != 2 {
-			t.Fatalf("%d requests wait", n)
+			t.Fatalf("got %d blocked requests, want 2", n)
 		}
-		s.lead(7) // another one led in term 6
+		s.becomeLeader(7) // another server was the leader of term 6
 		s.intercept(func(any) error { return nil })
 		if _, err := s.lessor.Renew(t.Context(), 2); err != nil {
 			t.Fatal(err)
@@ -177,7 +176,7 @@ func TestLateWords(t *testing.T) {
 		close(held)
 		synctest.Wait()
 		if l := s.Index().Lease(1); l.Remaining != 0 {
-			t.Errorf("of a lease that another leader may have renewed %d s are left, as an earlier one says", l.Remaining)
+			t.Errorf("Remaining = %d s from a checkpoint of an earlier term, want 0", l.Remaining)
 		}
 		if s.Index().Lease(2) == nil {
 			t.Fatal("an earlier leader's expiry ended a lease that was renewed")
