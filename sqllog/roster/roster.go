@@ -1,11 +1,11 @@
-// Package roster knows which servers share a log. Each announces itself in the database every few seconds, with how far it
-// has taken in the log; who has not done so for a while is not alive.
+// Package roster tracks the servers that share a log. Every few seconds each server announces itself in the database, with the
+// position that it has applied. A server that stops announcing itself counts as dead after a while.
 //
-// The one that has been there longest is the keeper: it does what one server does for all, as scrubbing. Nothing goes wrong if for a
-// moment two servers, or none, take themselves for it: all that a keeper does can be done twice.
+// The server that has run longest is the keeper. It does the shared work, such as scrubbing. That work is safe to repeat, so two
+// keepers, or none, for a moment do no harm.
 //
-// It knows neither SQL nor etcd; what a server tells of itself is bytes. Roster.Run is called once;
-// all other methods may be called by any number of goroutines.
+// The package knows neither SQL nor etcd: a server's description is opaque bytes. Roster.Run is called once. All other methods
+// are safe for concurrent use.
 package roster
 
 import (
@@ -20,14 +20,13 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// Times of announcing.
 const (
-	every     = 5 * time.Second
-	whileWait = 500 * time.Millisecond // while somebody waits for the others
-	leaveTime = 2 * time.Second        // that leaving may take
+	announceEvery = 5 * time.Second
+	pollEvery     = 500 * time.Millisecond // the interval of announcements while Reached waits
+	leaveTimeout  = 2 * time.Second        // the timeout of the last announcement
 )
 
-// Log is what the roster needs of a shared log.
+// Log is the part of a shared log that the roster uses.
 type Log interface {
 	Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error)
 }
@@ -36,9 +35,9 @@ type Log interface {
 type Options struct {
 	Log    Log
 	Logger *slog.Logger
-	// Position says how far this server has taken in the log.
+	// Position returns the last log position that this server has applied.
 	Position func() int64
-	// BecameKeeper is told when this server becomes the keeper. It must not block.
+	// BecameKeeper is called when this server becomes the keeper. It must not block.
 	BecameKeeper func()
 }
 
@@ -49,21 +48,20 @@ type Roster struct {
 	quit  chan struct{} // closed by Quit
 
 	mu      sync.Mutex
-	told    chan struct{} // closed, and replaced, after each announcement
+	updated chan struct{} // closed, and replaced, after each announcement
 	self    drivers.Server
 	servers []drivers.Server
-	at      time.Time // of the last announcement that succeeded
+	at      time.Time // the time of the last successful announcement
 	keeper  bool
-	gone    bool // by Quit
+	gone    bool // set by Quit
 }
 
-// New makes a roster without servers.
+// New returns an empty roster.
 func New(opts Options) *Roster {
-	return &Roster{opts: opts, hurry: make(chan struct{}, 1), quit: make(chan struct{}), told: make(chan struct{})}
+	return &Roster{opts: opts, hurry: make(chan struct{}, 1), quit: make(chan struct{}), updated: make(chan struct{})}
 }
 
-// Join announces this server, under its id and with what it tells of itself. It is called before Run, and again
-// when the server has something else to tell.
+// Join announces this server with its ID and description. Call it before Run, and again when the description changes.
 func (r *Roster) Join(ctx context.Context, id uint64, info []byte) error {
 	r.mu.Lock()
 	r.self.ID, r.self.Info = id, info
@@ -78,15 +76,15 @@ func (r *Roster) Join(ctx context.Context, id uint64, info []byte) error {
 	return r.announce(ctx)
 }
 
-// Self gives this server as it announces itself.
+// Self returns this server's own entry.
 func (r *Roster) Self() drivers.Server {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.self
 }
 
-// Quit has this server leave for good, though it goes on running: the log that it has seen is not the one that
-// the others share, and what it would tell of it is wrong. It does not wait.
+// Quit removes this server from the roster permanently, while the process keeps running. It does not block. It is called when the
+// log has diverged, because the server's position would then mislead the others.
 func (r *Roster) Quit() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,9 +94,9 @@ func (r *Roster) Quit() {
 	}
 }
 
-// Run announces this server until ctx ends or it quits, and then that it leaves. It returns when ctx ends.
+// Run announces this server until ctx ends or Quit is called. Then it announces that the server leaves. It returns when ctx ends.
 func (r *Roster) Run(ctx context.Context) error {
-	ticker := time.NewTicker(every)
+	ticker := time.NewTicker(announceEvery)
 	defer ticker.Stop()
 	var failing reminder.Reminder
 	for {
@@ -122,18 +120,16 @@ func (r *Roster) Run(ctx context.Context) error {
 	}
 }
 
-// leave tells the others that this server is gone. If it fails they will notice by themselves.
+// leave announces that this server is gone. If that fails, the others notice when its announcements stop.
 func (r *Roster) leave(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	r.mu.Lock()
-	self := r.self
-	r.mu.Unlock()
+	self := r.Self()
 	self.Leaving = true
 	_, _ = r.opts.Log.Announce(ctx, self)
 }
 
-// announce tells the others of this server, and takes in what they tell.
+// announce writes this server's entry, and reads the entries of the others.
 func (r *Roster) announce(ctx context.Context) error {
 	r.mu.Lock()
 	if r.gone {
@@ -160,26 +156,26 @@ func (r *Roster) announce(ctx context.Context) error {
 		}
 	}
 	if r.gone {
-		return nil // while this was under way
+		return nil // Quit was called during the announcement
 	}
 	was := r.keeperLocked()
 	r.servers, r.at = servers, time.Now()
 	if r.keeper = len(servers) > 0 && servers[0].Instance == self.Instance; r.keeper && !was {
 		r.opts.BecameKeeper()
 	}
-	close(r.told)
-	r.told = make(chan struct{})
+	close(r.updated)
+	r.updated = make(chan struct{})
 	return nil
 }
 
-// Servers gives the servers that are alive, the keeper first. The slice is not to be changed.
+// Servers returns the live servers, the keeper first. The caller must not modify the slice.
 func (r *Roster) Servers() []drivers.Server {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.servers
 }
 
-// Keeper tells whether this server is the keeper. Who has not been able to announce itself for long is not.
+// Keeper reports whether this server is the keeper. It returns false after drivers.PresenceTTL without an announcement.
 func (r *Roster) Keeper() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -190,20 +186,20 @@ func (r *Roster) keeperLocked() bool {
 	return r.keeper && !r.gone && time.Since(r.at) < drivers.PresenceTTL
 }
 
-// Reached waits until every server that is alive has taken in the log up to a position.
+// Reached waits until every live server has applied the log up to a position.
 func (r *Roster) Reached(ctx context.Context, position int64) error {
 	for {
 		r.mu.Lock()
-		told := r.told
+		updated := r.updated
 		behind := slices.ContainsFunc(r.servers, func(s drivers.Server) bool { return s.Instance != r.self.Instance && s.Position < position })
-		fresh := time.Since(r.at) < 2*every
+		fresh := time.Since(r.at) < 2*announceEvery
 		r.mu.Unlock()
 		if !behind && fresh {
 			return nil
 		}
-		timer := time.NewTimer(whileWait)
+		timer := time.NewTimer(pollEvery)
 		select {
-		case <-told:
+		case <-updated:
 		case <-timer.C:
 			select {
 			case r.hurry <- struct{}{}:

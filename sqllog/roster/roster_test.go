@@ -14,18 +14,17 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 )
 
-// server is one of those that share a log.
+// server is a roster on a shared log in memory.
 type server struct {
 	*Roster
-	t           *testing.T
-	log         *memory.Log
-	position    atomic.Int64
-	kept        atomic.Int64 // how often it became the keeper
-	leave, kill func()
-	announced   atomic.Int64
+	t            *testing.T
+	log          *memory.Log
+	position     atomic.Int64
+	becameKeeper atomic.Int64 // how often it became the keeper
+	leave, kill  func()
+	announced    atomic.Int64
 }
 
-// Announce counts, and passes on.
 func (s *server) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
 	s.announced.Add(1)
 	return s.log.Announce(ctx, self)
@@ -37,7 +36,7 @@ func join(t *testing.T, mem *memory.Store, id uint64) *server {
 	s := &server{t: t, log: mem.Open()}
 	s.Roster = New(Options{
 		Log: s, Logger: slog.New(slog.DiscardHandler),
-		Position: s.position.Load, BecameKeeper: func() { s.kept.Add(1) },
+		Position: s.position.Load, BecameKeeper: func() { s.becameKeeper.Add(1) },
 	})
 	if err := s.Join(t.Context(), id, fmt.Append(nil, "server ", id)); err != nil {
 		t.Fatal(err)
@@ -56,7 +55,7 @@ func join(t *testing.T, mem *memory.Store, id uint64) *server {
 	return s
 }
 
-// want checks who is there, the keeper first, as each of the servers sees it.
+// want checks that each server sees exactly these servers, in this order, and that the first is the keeper.
 func want(t *testing.T, servers ...*server) {
 	t.Helper()
 	for i, s := range servers {
@@ -75,7 +74,7 @@ func want(t *testing.T, servers ...*server) {
 	}
 }
 
-// TestKeeper: the one that has been there longest is the keeper, until it leaves or dies, whatever its id.
+// TestKeeper: the server that has run longest is the keeper until it leaves or dies. IDs do not matter.
 func TestKeeper(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -85,42 +84,42 @@ func TestKeeper(t *testing.T) {
 		b := join(t, mem, 10)
 		time.Sleep(time.Second)
 		c := join(t, mem, 20)
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		want(t, a, b, c)
 		a.leave()
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		want(t, b, c)
 		killed := time.Now()
 		b.kill()
 		for !c.Keeper() {
 			time.Sleep(time.Millisecond)
 		}
-		if took := time.Since(killed); took < drivers.PresenceTTL-every || took > drivers.PresenceTTL+every {
+		if took := time.Since(killed); took < drivers.PresenceTTL-announceEvery || took > drivers.PresenceTTL+announceEvery {
 			t.Errorf("the next keeper took over after %v", took)
 		}
 		want(t, c)
 		a = join(t, mem, 30)
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		want(t, c, a)
-		if a.kept.Load() != 0 || b.kept.Load() != 1 || c.kept.Load() != 1 {
-			t.Errorf("told to be the keeper: %d, %d, %d times", a.kept.Load(), b.kept.Load(), c.kept.Load())
+		if a.becameKeeper.Load() != 0 || b.becameKeeper.Load() != 1 || c.becameKeeper.Load() != 1 {
+			t.Errorf("BecameKeeper calls = %d, %d, %d, want 0, 1, 1", a.becameKeeper.Load(), b.becameKeeper.Load(), c.becameKeeper.Load())
 		}
 	})
 }
 
-// TestKeeperCannotAnnounce: who has not been able to announce itself is not the keeper any more when another one takes over. When it
-// can again it is not either, as long as the others say so.
+// TestKeeperCannotAnnounce: a keeper that cannot announce itself steps down before another takes over. After it reconnects, there
+// is still only one keeper.
 func TestKeeperCannotAnnounce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
 		b := join(t, mem, 2)
-		time.Sleep(every)
+		time.Sleep(announceEvery)
 		for range 8 {
 			a.log.Inject(memory.OpAnnounce, memory.Fault{Err: errors.New("no connection")})
 		}
-		for range 8 * every / time.Millisecond {
+		for range 8 * announceEvery / time.Millisecond {
 			if a.Keeper() && b.Keeper() {
 				t.Fatal("two keepers")
 			}
@@ -129,52 +128,51 @@ func TestKeeperCannotAnnounce(t *testing.T) {
 		if !b.Keeper() || a.Keeper() {
 			t.Errorf("after long silence a is the keeper: %v, b: %v", a.Keeper(), b.Keeper())
 		}
-		time.Sleep(2 * every)
+		time.Sleep(2 * announceEvery)
 		if a.Keeper() == b.Keeper() || len(a.Servers()) != 2 || len(b.Servers()) != 2 {
 			t.Errorf("a is the keeper: %v, b: %v", a.Keeper(), b.Keeper())
 		}
 	})
 }
 
-// TestKeeperAgain: who was the keeper, was silent, and is the keeper again is told so again: what was not done meanwhile is
-// still to be done.
+// TestKeeperAgain: BecameKeeper is called again after an outage, because the keeper has work to catch up on.
 func TestKeeperAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := join(t, memory.NewStore(), 1)
 		for range 10 {
 			a.log.Inject(memory.OpAnnounce, memory.Fault{Err: errors.New("no connection")})
 		}
-		time.Sleep(5 * every)
+		time.Sleep(5 * announceEvery)
 		if a.Keeper() {
 			t.Error("still the keeper")
 		}
-		time.Sleep(10 * every)
-		if !a.Keeper() || a.kept.Load() != 2 {
-			t.Errorf("the keeper again: %v, told %d times", a.Keeper(), a.kept.Load())
+		time.Sleep(10 * announceEvery)
+		if !a.Keeper() || a.becameKeeper.Load() != 2 {
+			t.Errorf("Keeper() = %v after %d BecameKeeper calls, want true and 2", a.Keeper(), a.becameKeeper.Load())
 		}
 	})
 }
 
-// reached waits for the others, and tells whether it has come to an end.
+// reached runs Reached in a goroutine, and returns a channel for its result.
 func (s *server) reached(ctx context.Context, position int64) chan error {
 	done := make(chan error, 1)
 	go func() { done <- s.Reached(ctx, position) }()
 	return done
 }
 
-// TestReached: it waits for the slowest of those that are alive, by asking for them soon, and for nobody who is dead or has left.
+// TestReached: Reached polls until the slowest live server is at the position. It ignores servers that died or left.
 func TestReached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a, b, c, d := join(t, mem, 1), join(t, mem, 2), join(t, mem, 3), join(t, mem, 4)
 		e := join(t, mem, 5)
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		done := a.reached(t.Context(), 10)
 		pending := func(why string) {
 			t.Helper()
-			time.Sleep(2 * every)
+			time.Sleep(2 * announceEvery)
 			if len(done) > 0 {
-				t.Fatalf("%s, and it ended with %v", why, <-done)
+				t.Fatalf("%s, but Reached returned %v", why, <-done)
 			}
 		}
 		pending("nobody is there")
@@ -201,43 +199,43 @@ func TestReached(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if err := a.Reached(ctx, 11); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("b is not there, but %v", err)
+			t.Errorf("b is behind: got %v, want DeadlineExceeded", err)
 		}
 	})
 }
 
-// TestReachedBlind: who does not hear of the others does not take them for being there.
-func TestReachedBlind(t *testing.T) {
+// TestReachedWithStaleRoster: Reached does not trust an outdated list of servers.
+func TestReachedWithStaleRoster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a, b := join(t, mem, 1), join(t, mem, 2)
 		b.position.Store(10)
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		for range 1000 {
 			a.log.Inject(memory.OpAnnounce, memory.Fault{Err: errors.New("no connection")})
 		}
-		time.Sleep(4 * every)
+		time.Sleep(4 * announceEvery)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if err := a.Reached(ctx, 10); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("it ended with %v", err)
+			t.Errorf("Reached = %v, want DeadlineExceeded", err)
 		}
 	})
 }
 
-// TestReachedJoining: one that joins is waited for, too, as soon as it has announced itself.
+// TestReachedJoining: Reached also waits for a new server, once that server has announced itself.
 func TestReachedJoining(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a, b := join(t, mem, 1), join(t, mem, 2)
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		done := a.reached(t.Context(), 5)
 		c := join(t, mem, 3)
-		time.Sleep(every)
+		time.Sleep(announceEvery)
 		b.position.Store(5)
-		time.Sleep(2 * every)
+		time.Sleep(2 * announceEvery)
 		if len(done) > 0 {
-			t.Error("the one that joined was not waited for")
+			t.Error("Reached did not wait for the new server")
 		}
 		c.position.Store(5)
 		if err := <-done; err != nil {
@@ -246,8 +244,7 @@ func TestReachedJoining(t *testing.T) {
 	})
 }
 
-// TestTwoInstances: two processes with one id are a mistake. They are noticed as others, and the one that leaves does not take the
-// other one along.
+// TestTwoInstances: two processes that have the same ID by mistake are told apart. When one leaves, the other stays listed.
 func TestTwoInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -260,10 +257,10 @@ func TestTwoInstances(t *testing.T) {
 			t.Error("two processes have one instance")
 		}
 		a.leave()
-		time.Sleep(2 * every)
+		time.Sleep(2 * announceEvery)
 		for _, s := range []*server{b, c} {
 			if len(s.Servers()) != 2 {
-				t.Errorf("%d servers", len(s.Servers()))
+				t.Errorf("got %d servers, want 2", len(s.Servers()))
 			}
 		}
 		if b.Keeper() == c.Keeper() {
@@ -272,7 +269,7 @@ func TestTwoInstances(t *testing.T) {
 	})
 }
 
-// TestRestart: a process that was killed and started again under its id is the youngest.
+// TestRestart: a server that is killed and restarted with the same ID counts as the newest.
 func TestRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -282,18 +279,18 @@ func TestRestart(t *testing.T) {
 		a.kill()
 		time.Sleep(time.Second)
 		a = join(t, mem, 1)
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		want(t, b, a)
 	})
 }
 
-// TestJoinFails: a server that cannot be announced is not there.
+// TestJoinFails: after a failed Join, the roster is empty and the server is not the keeper.
 func TestJoinFails(t *testing.T) {
 	log := memory.NewStore().Open()
 	log.Inject(memory.OpAnnounce, memory.Fault{Err: errors.New("no connection")})
 	r := New(Options{
 		Log: log, Logger: slog.New(slog.DiscardHandler), Position: func() int64 { return 0 },
-		BecameKeeper: func() { t.Error("the keeper") },
+		BecameKeeper: func() { t.Error("BecameKeeper was called") },
 	})
 	if err := r.Join(t.Context(), 1, nil); err == nil || r.Keeper() || len(r.Servers()) != 0 {
 		t.Errorf("%v, keeper %v, %v", err, r.Keeper(), r.Servers())
@@ -307,40 +304,39 @@ func TestLeavingIsBounded(t *testing.T) {
 		a.log.Inject(memory.OpAnnounce, memory.Fault{Hold: make(chan struct{})})
 		begun := time.Now()
 		a.leave()
-		if took := time.Since(begun); took > leaveTime {
+		if took := time.Since(begun); took > leaveTimeout {
 			t.Errorf("leaving took %v", took)
 		}
 	})
 }
 
-// TestQuit: who has quit is not there for the others and is not the keeper, at once, and tells nothing more; it may do so from anywhere
-// and more than once.
+// TestQuit: after Quit, a server is not the keeper, leaves the roster, and stops announcing itself. Quit may be called twice.
 func TestQuit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
 		b := join(t, mem, 2)
-		time.Sleep(every)
+		time.Sleep(announceEvery)
 		a.Quit()
 		a.Quit()
 		if a.Keeper() {
 			t.Error("still the keeper")
 		}
-		time.Sleep(every + 1)
+		time.Sleep(announceEvery + 1)
 		want(t, b)
 		announced := a.announced.Load()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if err := a.Reached(ctx, 5); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("who has quit hears that the others are there: %v", err)
+			t.Errorf("Reached after Quit = %v, want DeadlineExceeded", err)
 		}
-		if n := a.announced.Load() - announced; n != 0 || b.kept.Load() != 1 {
-			t.Errorf("it announced itself %d times; the other one was told %d times", n, b.kept.Load())
+		if n := a.announced.Load() - announced; n != 0 || b.becameKeeper.Load() != 1 {
+			t.Errorf("got %d announcements by a and %d BecameKeeper calls on b, want 0 and 1", n, b.becameKeeper.Load())
 		}
 		begun := time.Now()
 		if a.leave(); time.Since(begun) > 0 {
-			t.Error("it leaves once more")
+			t.Error("stopping after Quit took time, want no second leave")
 		}
 		want(t, b)
 	})

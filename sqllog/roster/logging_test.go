@@ -13,18 +13,18 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-type away struct{}
+type unreachableLog struct{}
 
-func (away) Announce(context.Context, drivers.Server) ([]drivers.Server, error) {
+func (unreachableLog) Announce(context.Context, drivers.Server) ([]drivers.Server, error) {
 	return nil, errors.New("away")
 }
 
-// TestFailuresAreLoggedAgain: as long as a server cannot be announced, the log says so once a minute.
+// TestFailuresAreLoggedAgain: while announcements fail, a warning is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
-		r := New(Options{Log: away{}, Logger: slog.New(slog.NewTextHandler(&log, nil)), Position: func() int64 { return 0 }})
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute+every/2)
+		r := New(Options{Log: unreachableLog{}, Logger: slog.New(slog.NewTextHandler(&log, nil)), Position: func() int64 { return 0 }})
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute+announceEvery/2)
 		defer cancel()
 		if err := r.Run(ctx); err != nil {
 			t.Fatal(err)
