@@ -7,34 +7,34 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// compare holds the index that a server loads to what the walk found (I6, I8).
+// compare compares the index that a server loads with the state that the walk found (rules I6 and I8).
 func (w *walk) compare() {
 	if rev := max(w.main, w.compact, 1); w.index.Rev != rev {
-		w.find("I6", 0, "the index is at revision %d, but the log is at %d", w.index.Rev, rev)
+		w.report("I6", 0, "the index is at revision %d, but the log is at %d", w.index.Rev, rev)
 	}
 	if compact := w.compact; w.index.Compact != compact && compact > 0 {
-		w.find("I6", 0, "the index is compacted at revision %d, but the log at %d", w.index.Compact, compact)
+		w.report("I6", 0, "the index is compacted at revision %d, but the log at %d", w.index.Compact, compact)
 	}
-	// Keys in order, so that two walks of a log say the same.
+	// Sort the keys, so that the order of the findings is deterministic.
 	for _, key := range slices.Sorted(maps.Keys(w.keys)) {
 		v := w.keys[key]
 		got := w.index.Get(key, w.index.Rev)
 		switch {
 		case got == nil:
-			w.find("I6", v.Position, "key %q is not in the index", key)
+			w.report("I6", v.Position, "key %q is not in the index", key)
 		case *got != v:
-			w.find("I6", v.Position, "the index has key %q at another position, %d, with revision %d", key, got.Position, got.Main)
+			w.report("I6", v.Position, "the index has key %q at another position, %d, with revision %d", key, got.Position, got.Main)
 		}
 		if v.Lease != 0 && w.index.Lease(v.Lease) == nil {
-			w.find("I8", v.Position, "key %q is attached to lease %x, which does not exist", key, v.Lease)
+			w.report("I8", v.Position, "key %q is attached to lease %x, which does not exist", key, v.Lease)
 		}
 	}
 	if n := w.index.Count(mvcc.Everything, w.index.Rev); n != w.index.Keys() {
-		w.find("I6", 0, "the index counts %d keys, but has %d", n, w.index.Keys())
+		w.report("I6", 0, "the index counts %d keys, but has %d", n, w.index.Keys())
 	}
 	for key, v := range w.index.Scan(mvcc.Everything, w.index.Rev) {
-		if _, lives := w.keys[key]; !lives {
-			w.find("I6", v.Position, "key %q is in the index, but does not exist in the log", key)
+		if _, exists := w.keys[key]; !exists {
+			w.report("I6", v.Position, "key %q is in the index, but does not exist in the log", key)
 		}
 	}
 	w.compareLeases()
@@ -42,7 +42,7 @@ func (w *walk) compare() {
 	w.compareMembers()
 }
 
-// compareLeases checks both ways that leases and keys agree (I8).
+// compareLeases checks that each lease lists exactly the keys that are attached to it (rule I8).
 func (w *walk) compareLeases() {
 	attached := map[int64]int{}
 	for _, v := range w.keys {
@@ -52,11 +52,11 @@ func (w *walk) compareLeases() {
 	}
 	for l := range w.index.Leases() {
 		if l.KeyCount() != attached[l.ID] {
-			w.find("I8", 0, "lease %x lists %d keys, but %d are attached to it", l.ID, l.KeyCount(), attached[l.ID])
+			w.report("I8", 0, "lease %x lists %d keys, but %d are attached to it", l.ID, l.KeyCount(), attached[l.ID])
 		}
 		for key := range l.Keys() {
 			if w.keys[key].Lease != l.ID {
-				w.find("I8", w.keys[key].Position, "lease %x lists key %q, which is not attached to it", l.ID, key)
+				w.report("I8", w.keys[key].Position, "lease %x lists key %q, which is not attached to it", l.ID, key)
 			}
 		}
 	}

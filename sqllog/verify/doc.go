@@ -1,25 +1,26 @@
-// Package verify walks a whole log for the invariants that a log can show, and says what it finds. An
-// operator runs it as keelson check; tests run it after whatever they did.
+// Package verify checks a whole log for consistency. Operators run it as keelson check, and tests run it on the logs they wrote.
 //
-// It reads the log twice: once as a server does that loads its index, once with the values and by
-// rules of its own, and compares what came of it.
+// It reads the log twice. The first pass loads the index as a server does. The second pass also reads the values, and rebuilds
+// the state with independent code. The two results are then compared.
 //
-// # What is checked
+// # Rules
 //
-//	storage  What the driver's own check finds: pages, rows, whole batches (I5).
-//	I1   Positions ascend, without a hole above the scrub mark; the end is where the bounds say.
-//	I2   Main revisions rise by 1, none skipped or reused; at or below the compact revision
-//	     they ascend, since what lay between was scrubbed.
-//	I3   Subs count from 0 in a revision; at or below the compact revision they ascend.
-//	I4   create_revision and version follow the key's generation; what is deleted lived.
-//	I6   The index that a server loads has the keys, versions and revisions that the log has.
-//	I7   Every live key's value is there, and as long as recorded; compact revisions rise.
-//	I8   Keys are attached to leases that exist, and leases hold the keys attached to them.
-//	I11  Auth revisions ascend; the index is at the newest one, and has the users and roles that the
-//	     log has. Users have roles that exist (but for root, which needs no role), each once, in order.
-//	I12  No entry is of a member that was removed before; the index has the members that the log has, all
-//	     of one cluster, one founder at most, one that votes at least, no two with a peer URL in common.
+// Each finding names one of these rules. Rules I1 to I4, I6 and I11 check the invariants of the same number in sqllog/DESIGN.md.
+// Rules I7 and I8 are not the invariants I7 and I8. The rule "storage" is the driver's check of pages, rows and whole batches
+// (I5).
 //
-// It knows only drivers.Log and what entries mean. Nothing is written. One Walk uses one
-// goroutine; several may run on one log, also while it is served, up to the end that was there at the beginning.
+//	I1  Positions ascend, without a gap above the scrub mark. The log ends where its bounds say.
+//	I2  Main revisions rise by 1. At or below the compact revision they only ascend, because scrubs leave gaps.
+//	I3  Subs count from 0 in a revision. At or below the compact revision they only ascend.
+//	I4  create_revision and version follow the key's generation. Only existing keys are deleted.
+//	I6  The index that a server loads has the same keys, versions and revisions as the log.
+//	I7  The value of every live key exists and has the recorded length. Compact revisions rise.
+//	I8  Keys are attached to leases that exist, and leases list the keys attached to them.
+//	I11 Auth revisions ascend. The index is at the newest one, and has the same users and roles as the log. A user's roles are
+//	    sorted and unique. They exist, except that the role root need not.
+//	I12 A removed member has no later entry. The index has the same members as the log, all of one cluster. There is at most one
+//	    founder and at least one voter. No two members share a peer URL.
+//
+// The package knows only drivers.Log and the meaning of entries, and never writes. A Walk uses one goroutine, and stops where the
+// log ended at its start. Several walks may run on one log, even while it is served.
 package verify

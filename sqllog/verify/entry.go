@@ -5,13 +5,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// entry examines the next entry of the log.
 func (w *walk) entry(e *drivers.Entry) {
 	w.sum.Entries++
-	w.place(e.Position)
+	w.checkPosition(e.Position)
 	r, err := mvcc.Decode(e)
 	if err != nil {
-		w.find("I1", e.Position, "the entry cannot be read: %v", err)
+		w.report("I1", e.Position, "the entry cannot be read: %v", err)
 		return
 	}
 	for i := range r.Changes {
@@ -19,7 +18,7 @@ func (w *walk) entry(e *drivers.Entry) {
 	}
 	switch {
 	case r.Lease != nil && (r.Lease.ID == 0 || r.Lease.TTL <= 0 || r.Lease.Remaining < 0 || r.Lease.Remaining > r.Lease.TTL):
-		w.find("I8", e.Position, "lease %x has an impossible TTL: %d s, with %d s left", r.Lease.ID, r.Lease.TTL, r.Lease.Remaining)
+		w.report("I8", e.Position, "lease %x has an impossible TTL: %d s, with %d s left", r.Lease.ID, r.Lease.TTL, r.Lease.Remaining)
 	case r.User != nil:
 		w.authChange(e.Position, r.User.AuthChange)
 		keep(w.users, r.User, string(r.User.Name), r.User.Removed)
@@ -38,35 +37,34 @@ func (w *walk) entry(e *drivers.Entry) {
 	}
 }
 
-// place checks that positions ascend without holes but for scrubbed ones (I1).
-func (w *walk) place(position int64) {
+// checkPosition checks that positions ascend, without gaps above the scrub mark (rule I1).
+func (w *walk) checkPosition(position int64) {
 	missing := max(w.position, w.bounds.Scrubbed) + 1
 	switch {
 	case position <= w.position:
-		w.find("I1", position, "the entry follows position %d", w.position)
+		w.report("I1", position, "the entry follows position %d", w.position)
 	case position > missing:
-		w.find("I1", position, "positions %d to %d are missing, but the log is scrubbed only up to %d", missing, position-1, w.bounds.Scrubbed)
+		w.report("I1", position, "positions %d to %d are missing, but the log is scrubbed only up to %d", missing, position-1, w.bounds.Scrubbed)
 	}
 	w.position = max(w.position, position)
 }
 
-// compaction checks that compact revisions rise (I7). That one is ahead of the log shows in the next change.
+// compaction checks that compact revisions rise (rule I7). A compaction of a future revision is detected at the next change.
 func (w *walk) compaction(position, rev int64) {
 	if rev <= w.compact {
-		w.find("I7", position, "a compaction at revision %d follows one at %d", rev, w.compact)
+		w.report("I7", position, "a compaction at revision %d follows one at %d", rev, w.compact)
 	}
 	w.compact = max(w.compact, rev)
 }
 
-// marker checks that a marker raises the revision (I2).
+// marker checks that a marker raises the revision (rule I2).
 func (w *walk) marker(position, rev int64) {
 	if before := max(w.main, w.compact, 1); rev <= before {
-		w.find("I2", position, "a marker of revision %d follows revision %d", rev, before)
+		w.report("I2", position, "a marker of revision %d follows revision %d", rev, before)
 	}
 	w.main, w.sub = max(w.main, rev), 0
 }
 
-// change examines one change of a key.
 func (w *walk) change(e *drivers.Entry, c *mvcc.Event) {
 	w.revision(c)
 	if c.Tombstone() {
@@ -74,27 +72,27 @@ func (w *walk) change(e *drivers.Entry, c *mvcc.Event) {
 		return
 	}
 	if len(e.Value) != int(c.Size) {
-		w.find("I7", c.Position, "the value of key %q has %d bytes, but its entry says %d", c.Key, len(e.Value), c.Size)
+		w.report("I7", c.Position, "the value of key %q has %d bytes, but its entry says %d", c.Key, len(e.Value), c.Size)
 	}
 	w.generation(c)
 	w.keys[c.Key] = c.Version
 }
 
-// revision checks the order of revisions and subs (I2, I3).
+// revision checks the order of revisions and subs (rules I2 and I3).
 func (w *walk) revision(c *mvcc.Event) {
-	whole := c.Main > w.index.Compact // nothing of the revision may have been scrubbed
+	whole := c.Main > w.index.Compact // the revision is not compacted, so it must be complete
 	switch {
 	case c.Main < 2:
-		w.find("I2", c.Position, "a change has revision %d, but the first possible one is 2", c.Main)
+		w.report("I2", c.Position, "a change has revision %d, but the first possible one is 2", c.Main)
 	case c.Main < w.main:
-		w.find("I2", c.Position, "revision %d follows revision %d", c.Main, w.main)
+		w.report("I2", c.Position, "revision %d follows revision %d", c.Main, w.main)
 		return
 	case c.Main <= w.compact:
-		w.find("I2", c.Position, "revision %d follows a compaction at revision %d", c.Main, w.compact)
+		w.report("I2", c.Position, "revision %d follows a compaction at revision %d", c.Main, w.compact)
 	case c.Main == w.main && c.Sub <= w.sub:
-		w.find("I3", c.Position, "revision %d: sub %d follows sub %d", c.Main, c.Sub, w.sub)
+		w.report("I3", c.Position, "revision %d: sub %d follows sub %d", c.Main, c.Sub, w.sub)
 	case c.Main == w.main && whole && c.Sub != w.sub+1:
-		w.find("I3", c.Position, "revision %d: sub %d follows sub %d", c.Main, c.Sub, w.sub)
+		w.report("I3", c.Position, "revision %d: sub %d follows sub %d", c.Main, c.Sub, w.sub)
 	case c.Main > w.main:
 		w.next(c, whole)
 	}
@@ -106,45 +104,45 @@ func (w *walk) revision(c *mvcc.Event) {
 
 // next checks the first change of a revision.
 func (w *walk) next(c *mvcc.Event, whole bool) {
-	// Below the compact revision any may be missing; an empty store is at revision 1.
+	// Revisions below the compact revision may be missing. An empty store is at revision 1.
 	if before := max(w.main, w.index.Compact, 1); whole && c.Main != before+1 {
-		w.find("I2", c.Position, "revision %d follows revision %d", c.Main, before)
+		w.report("I2", c.Position, "revision %d follows revision %d", c.Main, before)
 	}
 	if whole && c.Sub != 0 {
-		w.find("I3", c.Position, "revision %d begins with sub %d", c.Main, c.Sub)
+		w.report("I3", c.Position, "revision %d begins with sub %d", c.Main, c.Sub)
 	}
 }
 
-// tombstone checks that what is deleted lived (I4).
+// tombstone checks that the deleted key existed (rule I4).
 func (w *walk) tombstone(c *mvcc.Event) {
-	if _, lives := w.keys[c.Key]; !lives && c.Main > w.index.Compact {
-		w.find("I4", c.Position, "key %q is deleted at revision %d, but did not exist then", c.Key, c.Main)
+	if _, exists := w.keys[c.Key]; !exists && c.Main > w.index.Compact {
+		w.report("I4", c.Position, "key %q is deleted at revision %d, but did not exist then", c.Key, c.Main)
 	}
 	delete(w.keys, c.Key)
 }
 
-// generation checks create_revision and version against the version before (I4).
+// generation checks create_revision and version against the previous version (rule I4).
 func (w *walk) generation(c *mvcc.Event) {
-	prev, lives := w.keys[c.Key]
+	prev, exists := w.keys[c.Key]
 	ok := c.Create >= 2 && c.Create <= c.Main && c.Count >= 1 && (c.Count == 1) == (c.Create == c.Main)
 	switch {
 	case !ok:
-	case c.Main > w.index.Compact && lives:
+	case c.Main > w.index.Compact && exists:
 		ok = c.Create == prev.Create && c.Count == prev.Count+1
 	case c.Main > w.index.Compact:
 		ok = c.Count == 1
-	case lives && c.Create == prev.Create:
+	case exists && c.Create == prev.Create:
 		ok = c.Count > prev.Count
-	case lives:
+	case exists:
 		ok = c.Create > prev.Main // the tombstone between them was scrubbed
 	}
 	if ok {
 		return
 	}
-	if lives {
-		w.find("I4", c.Position, "key %q at revision %d has create_revision %d and version %d, after create_revision %d and version %d at revision %d",
+	if exists {
+		w.report("I4", c.Position, "key %q at revision %d has create_revision %d and version %d, after create_revision %d and version %d at revision %d",
 			c.Key, c.Main, c.Create, c.Count, prev.Create, prev.Count, prev.Main)
 		return
 	}
-	w.find("I4", c.Position, "key %q at revision %d has create_revision %d and version %d, but did not exist before", c.Key, c.Main, c.Create, c.Count)
+	w.report("I4", c.Position, "key %q at revision %d has create_revision %d and version %d, but did not exist before", c.Key, c.Main, c.Create, c.Count)
 }

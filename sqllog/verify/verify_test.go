@@ -34,7 +34,7 @@ func del(from, to string) *pb.DeleteRangeRequest {
 
 func compaction(rev int64) *pb.CompactionRequest { return &pb.CompactionRequest{Revision: rev} }
 
-// entries gives what requests, each a batch of its own, leave in a log.
+// entries returns the log entries of requests, with one batch per request.
 func entries(t *testing.T, requests ...any) []drivers.Entry {
 	ix := mvcc.NewIndex()
 	var all []drivers.Entry
@@ -49,8 +49,8 @@ func entries(t *testing.T, requests ...any) []drivers.Entry {
 	return all
 }
 
-// story is a log with something of everything: positions 1 to 18, revisions 2 to 9, auth revisions 2 to 4.
-func story(t *testing.T) []drivers.Entry {
+// sampleEntries returns a valid log with many kinds of entries: positions 1 to 18, revisions 2 to 9, auth revisions 2 to 4.
+func sampleEntries(t *testing.T) []drivers.Entry {
 	return entries(t,
 		&pb.LeaseGrantRequest{ID: 7, TTL: 60}, // position 1
 		put("a", "1"),                         // 2: revision 2
@@ -75,7 +75,7 @@ func story(t *testing.T) []drivers.Entry {
 	)
 }
 
-// altered is a log that gives other entries and bounds than it has.
+// altered is a log that returns modified entries and bounds.
 type altered struct {
 	*memory.Log
 	edit   func([]drivers.Entry) []drivers.Entry
@@ -93,7 +93,7 @@ func (l altered) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	return l.Log.ReadIndex(ctx)
 }
 
-// logOf makes a log of entries. Its positions are the places in the slice.
+// logOf returns a log that has the entries at positions 1, 2, and so on.
 func logOf(t *testing.T, entries []drivers.Entry) *memory.Log {
 	s := memory.NewStore()
 	if len(entries) > 0 {
@@ -104,8 +104,8 @@ func logOf(t *testing.T, entries []drivers.Entry) *memory.Log {
 	return s.Open()
 }
 
-// found walks a log and gives its findings and the summary.
-func found(t *testing.T, log drivers.Log) ([]Finding, Summary) {
+// walkLog walks a log, and returns the findings and the summary.
+func walkLog(t *testing.T, log drivers.Log) ([]Finding, Summary) {
 	t.Helper()
 	var all []Finding
 	last := int64(-1)
@@ -124,16 +124,16 @@ func found(t *testing.T, log drivers.Log) ([]Finding, Summary) {
 	if s.Findings != int64(len(all)) {
 		t.Errorf("%d findings were reported, and the summary says %d", len(all), s.Findings)
 	}
-	// It makes no difference what is taken out of the index on the way.
+	// Dropping superseded entries during the load must not change the result.
 	var again []Finding
 	s2, err := Walk(t.Context(), log, Options{Report: func(f Finding) { again = append(again, f) }, loadAtOnce: 1})
 	if err != nil || s2 != s || !slices.Equal(all, again) {
-		t.Errorf("findings %q, %+v; without what is superseded %q, %+v: %v", all, s, again, s2, err)
+		t.Errorf("findings %q, %+v; with loadAtOnce 1: %q, %+v: %v", all, s, again, s2, err)
 	}
 	return all, s
 }
 
-// TestMuchSuperseded: a log may have much more that is superseded than fits into memory.
+// TestMuchSuperseded: load drops superseded entries as it reads, because they may not fit in memory.
 func TestMuchSuperseded(t *testing.T) {
 	var requests []any
 	for i := range 1000 {
@@ -153,11 +153,11 @@ func TestMuchSuperseded(t *testing.T) {
 	if n, _ := w.index.Versions(); n < 7 || n > 7+50+20 {
 		t.Errorf("the index has %d versions of 7 keys", n)
 	}
-	found(t, log)
+	walkLog(t, log)
 }
 
-func TestSound(t *testing.T) {
-	all, s := found(t, logOf(t, story(t)))
+func TestValidLog(t *testing.T) {
+	all, s := walkLog(t, logOf(t, sampleEntries(t)))
 	if len(all) > 0 {
 		t.Errorf("found %v", all)
 	}
@@ -165,12 +165,12 @@ func TestSound(t *testing.T) {
 	if s != want {
 		t.Errorf("summary %+v, want %+v", s, want)
 	}
-	if all, s := found(t, logOf(t, nil)); len(all) > 0 || s != (Summary{Revision: 1, Compact: -1, AuthRevision: 1}) {
+	if all, s := walkLog(t, logOf(t, nil)); len(all) > 0 || s != (Summary{Revision: 1, Compact: -1, AuthRevision: 1}) {
 		t.Errorf("an empty log: %v, %+v", all, s)
 	}
 }
 
-// meta encodes a put as it stands in a log.
+// meta encodes the meta of a put entry.
 func meta(key string, main, sub, create, count, lease, size int64) []byte {
 	var b []byte
 	for _, n := range []int64{main, sub, main - create, count, lease, size} {
@@ -186,7 +186,7 @@ func ints(ns ...int64) (b []byte) {
 	return b
 }
 
-// user encodes a user "u" as it stands in a log.
+// user encodes the meta of an entry for the user "u".
 func user(authRev int64, roles ...string) []byte {
 	b := append(ints(authRev, 0), 10, 1, 'u')
 	for _, r := range roles {
@@ -195,7 +195,7 @@ func user(authRev int64, roles ...string) []byte {
 	return b
 }
 
-// TestBroken breaks a sound log in one way at a time.
+// TestBroken damages a valid log in one way at a time.
 func TestBroken(t *testing.T) {
 	type log = []drivers.Entry
 	for _, c := range []struct {
@@ -246,7 +246,7 @@ func TestBroken(t *testing.T) {
 		{"the root of all roles", func(l log) log { l[13].Meta = user(4, "r", "root"); return l }, nil, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			all, _ := found(t, logOf(t, c.edit(story(t))))
+			all, _ := walkLog(t, logOf(t, c.edit(sampleEntries(t))))
 			expectRules(t, all, c.want, c.text)
 		})
 	}
@@ -263,7 +263,7 @@ func expectRules(t *testing.T, all []Finding, want []string, text string) {
 	}
 }
 
-// TestPositions breaks what a driver promises of positions.
+// TestPositions violates the driver's guarantees about positions.
 func TestPositions(t *testing.T) {
 	keep := func(l []drivers.Entry) []drivers.Entry { return l }
 	for _, c := range []struct {
@@ -279,37 +279,37 @@ func TestPositions(t *testing.T) {
 		{"a scrubbed end", keep, &drivers.Bounds{End: drivers.End{Position: 11}, Scrubbed: 11}, []string{"I1"}, "scrubbed up to 11"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			all, _ := found(t, altered{Log: logOf(t, story(t)), edit: c.edit, bounds: c.bounds})
+			all, _ := walkLog(t, altered{Log: logOf(t, sampleEntries(t)), edit: c.edit, bounds: c.bounds})
 			expectRules(t, all, c.want, c.text)
 		})
 	}
 }
 
-// TestScrubbedTooMuch: what a compaction keeps must be there.
+// TestScrubbedTooMuch: Walk reports a scrubbed entry that the compaction did not free.
 func TestScrubbedTooMuch(t *testing.T) {
 	s := memory.NewStore()
-	if _, err := s.AppendForeign(&drivers.Batch{ID: drivers.BatchID{1}, Entries: append(story(t), drivers.Entry{Kind: mvcc.KindCompaction, Meta: ints(5)})}); err != nil {
+	if _, err := s.AppendForeign(&drivers.Batch{ID: drivers.BatchID{1}, Entries: append(sampleEntries(t), drivers.Entry{Kind: mvcc.KindCompaction, Meta: ints(5)})}); err != nil {
 		t.Fatal(err)
 	}
 	log := s.Open()
-	if err := log.Scrub(t.Context(), []int64{2}); err != nil { // a superseded version: rightly
+	if err := log.Scrub(t.Context(), []int64{2}); err != nil { // a superseded version, which may be scrubbed
 		t.Fatal(err)
 	}
-	all, _ := found(t, log)
+	all, _ := walkLog(t, log)
 	expectRules(t, all, nil, "")
 	if err := log.Scrub(t.Context(), []int64{3}); err != nil { // the version at the compact revision
 		t.Fatal(err)
 	}
-	all, _ = found(t, log)
+	all, _ = walkLog(t, log)
 	expectRules(t, all, []string{"I4"}, `key "a" at revision 9 has create_revision 2 and version 3, but did not exist before`)
-	if err := log.Scrub(t.Context(), []int64{8}); err != nil { // a revision above it
+	if err := log.Scrub(t.Context(), []int64{8}); err != nil { // a version above the compact revision
 		t.Fatal(err)
 	}
-	all, _ = found(t, log)
+	all, _ = walkLog(t, log)
 	expectRules(t, all, []string{"I2", "I4", "I4"}, "revision 8 follows revision 6")
 }
 
-// checked is a log whose driver finds something.
+// checked is a log whose driver reports damage.
 type checked struct {
 	*memory.Log
 	err error
@@ -321,7 +321,7 @@ func (c checked) Check(_ context.Context, report func(string)) error {
 }
 
 func TestDriversCheck(t *testing.T) {
-	all, _ := found(t, checked{Log: logOf(t, story(t))})
+	all, _ := walkLog(t, checked{Log: logOf(t, sampleEntries(t))})
 	expectRules(t, all, []string{"storage"}, "storage: a page is torn")
 	broken := errors.New("no such disk")
 	if _, err := Walk(t.Context(), checked{logOf(t, nil), broken}, Options{Report: func(Finding) {}}); !errors.Is(err, broken) {
@@ -329,11 +329,11 @@ func TestDriversCheck(t *testing.T) {
 	}
 }
 
-// TestErrors: what cannot be read is an error, and no finding.
+// TestErrors: a read failure is an error, not a finding.
 func TestErrors(t *testing.T) {
 	broken := errors.New("no such disk")
 	for _, op := range []memory.Op{memory.OpReadIndex, memory.OpScan} {
-		log := logOf(t, story(t))
+		log := logOf(t, sampleEntries(t))
 		log.Inject(op, memory.Fault{Err: broken})
 		s, err := Walk(t.Context(), log, Options{Report: func(f Finding) { t.Errorf("found %v", f) }})
 		if !errors.Is(err, broken) || s.Findings != 0 {
@@ -342,12 +342,12 @@ func TestErrors(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := Walk(ctx, logOf(t, story(t)), Options{Report: func(Finding) {}}); !errors.Is(err, context.Canceled) {
+	if _, err := Walk(ctx, logOf(t, sampleEntries(t)), Options{Report: func(Finding) {}}); !errors.Is(err, context.Canceled) {
 		t.Errorf("error %v after the context ended", err)
 	}
 }
 
-// TestStore: whatever a store does, its log is sound, in the middle of scrubbing too.
+// TestStore: a store's log is valid after random requests, even in the middle of a scrub.
 func TestStore(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { testStore(t, rand.New(rand.NewPCG(seed, 1))) })
@@ -365,7 +365,7 @@ func testStore(t *testing.T, r *rand.Rand) {
 	go func() { ended <- store.Run(ctx) }()
 	defer func() { cancel(); <-ended }()
 	for range 300 {
-		// Refused requests (no such lease, compacted already) are part of it.
+		// Some requests are refused (no such lease, already compacted). That is intended.
 		store.Do(ctx, request(r, store.Index()), 0)
 		if r.IntN(40) > 0 {
 			continue
@@ -378,7 +378,7 @@ func testStore(t *testing.T, r *rand.Rand) {
 			return nil
 		})
 	}
-	all, s := found(t, db.Open())
+	all, s := walkLog(t, db.Open())
 	if len(all) > 0 {
 		t.Errorf("found %q", all)
 	}

@@ -8,17 +8,17 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Finding is something in a log that must not be.
+// Finding is one violation of a rule.
 type Finding struct {
-	// Rule is the invariant that does not hold, or "storage".
+	// Rule is the name of the violated rule. The package comment lists the rules.
 	Rule string `json:"rule"`
-	// Position is where in the log it shows, 0 if nowhere in particular.
+	// Position is the log position of the violation, or 0 if it has none.
 	Position int64 `json:"position,omitempty"`
 	// Text says what is wrong. It may name keys, and never has values.
 	Text string `json:"text"`
 }
 
-// String gives the finding as a line.
+// String formats the finding as one line.
 func (f Finding) String() string {
 	if f.Position == 0 {
 		return f.Rule + ": " + f.Text
@@ -26,45 +26,43 @@ func (f Finding) String() string {
 	return fmt.Sprintf("%s: position %d: %s", f.Rule, f.Position, f.Text)
 }
 
-// Summary is what a log holds.
+// Summary describes the contents of a log.
 type Summary struct {
 	// Entries is the number of entries present, Position the log's last position, Scrubbed its scrub mark.
 	Entries  int64 `json:"entries"`
 	Position int64 `json:"position"`
 	Scrubbed int64 `json:"scrubbed"`
-	// Revision is the current revision, Compact the compact revision (-1 if never compacted), Revisions
-	// the number of revisions of which changes are present.
+	// Revision is the current revision, and Compact the compact revision (-1 if never compacted). Revisions counts the revisions
+	// that still have changes in the log.
 	Revision  int64 `json:"revision"`
 	Compact   int64 `json:"compact_revision"`
 	Revisions int64 `json:"revisions"`
-	// Keys is the number of live keys, Leases, Users and Roles that of those.
+	// Keys, Leases, Users and Roles count the objects that currently exist.
 	Keys   int64 `json:"keys"`
 	Leases int64 `json:"leases"`
 	Users  int64 `json:"users"`
 	Roles  int64 `json:"roles"`
-	// Members is the number of members, Removed that of those that were removed.
+	// Members counts the current members, and Removed the removed ones.
 	Members int64 `json:"members"`
 	Removed int64 `json:"removed_members"`
 	// AuthRevision is the auth revision, and AuthEnabled says whether users must log in.
 	AuthRevision int64 `json:"auth_revision"`
 	AuthEnabled  bool  `json:"auth_enabled"`
-	// Findings is the number of findings.
-	Findings int64 `json:"findings"`
+	Findings     int64 `json:"findings"`
 }
 
-// Options say who hears of a walk.
+// Options configures a Walk.
 type Options struct {
-	// Report is told every finding. Required.
+	// Report is called for every finding. Required.
 	Report func(Finding)
-	// Progress is told now and then how far the walk is, in steps of any size. Optional.
+	// Progress is called periodically. Only the ratio of done to total has a meaning. Optional.
 	Progress func(done, total int64)
 
-	// loadAtOnce is how many entries are loaded, at least, before what is superseded among them is taken out of the index.
+	// loadAtOnce is the minimum number of entries that load reads before it drops superseded entries from the index.
 	loadAtOnce int
 }
 
-// Walk examines a log. An error means that it could not be read to the end;
-// what is wrong with it is a finding and no error.
+// Walk checks a log, and reports inconsistencies as findings. It returns an error only if it cannot read the log to the end.
 func Walk(ctx context.Context, log drivers.Log, opts Options) (Summary, error) {
 	w := &walk{log: log, opts: opts, keys: make(map[string]mvcc.Version), authRev: 1,
 		users: make(map[string]*mvcc.User), roles: make(map[string]*mvcc.Role),
@@ -76,7 +74,7 @@ func Walk(ctx context.Context, log drivers.Log, opts Options) (Summary, error) {
 		w.opts.loadAtOnce = 1 << 18
 	}
 	if c, ok := log.(drivers.Checker); ok {
-		err := c.Check(ctx, func(text string) { w.find("storage", 0, "%s", text) })
+		err := c.Check(ctx, func(text string) { w.report("storage", 0, "%s", text) })
 		if err != nil {
 			return w.sum, err
 		}
@@ -105,7 +103,7 @@ func Walk(ctx context.Context, log drivers.Log, opts Options) (Summary, error) {
 	return w.sum, nil
 }
 
-// walk is one examination of a log.
+// walk is the state of one Walk.
 type walk struct {
 	log    drivers.Log
 	opts   Options
@@ -113,31 +111,31 @@ type walk struct {
 	index  *mvcc.Index // as a server loads it
 	sum    Summary
 
-	position    int64                   // the last one seen
+	position    int64                   // the last position seen
 	main        int64                   // the last revision seen
-	sub         int32                   // the last one seen in it
+	sub         int32                   // the last sub seen in that revision
 	compact     int64                   // the compact revision as of the position
-	keys        map[string]mvcc.Version // the newest version of every key that lives
+	keys        map[string]mvcc.Version // the newest version of every live key
 	authRev     int64                   // the last auth revision seen
 	authEnabled bool
 	users       map[string]*mvcc.User
 	roles       map[string]*mvcc.Role
 	members     map[uint64]*mvcc.Member
 	removed     map[uint64]bool
-	cluster     uint64 // of the first member seen
+	cluster     uint64 // the cluster ID of the first member seen
 }
 
-func (w *walk) find(rule string, position int64, format string, args ...any) {
+func (w *walk) report(rule string, position int64, format string, args ...any) {
 	w.sum.Findings++
 	w.opts.Report(Finding{Rule: rule, Position: position, Text: fmt.Sprintf(format, args...)})
 }
 
-// progress tells of another slice, which ends at a position.
+// progress reports that pass 0 or 1 has reached a position.
 func (w *walk) progress(pass, position int64) {
 	w.opts.Progress(pass*w.bounds.End.Position+position, 2*w.bounds.End.Position)
 }
 
-// load builds the index as a server does. What cannot be read is left out; scan tells of it.
+// load builds the index as a server does. It skips malformed entries, which scan reports later.
 func (w *walk) load(ctx context.Context) error {
 	b, loaded := mvcc.NewIndex().Edit(false), 0
 	err := w.each(ctx, false, func(entries []drivers.Entry) {
@@ -146,7 +144,7 @@ func (w *walk) load(ctx context.Context) error {
 				continue
 			}
 			if err := b.Load(entries[i : i+1]); err != nil {
-				w.find("I6", entries[i].Position, "the entry cannot be loaded: %v", err)
+				w.report("I6", entries[i].Position, "the entry cannot be loaded: %v", err)
 			}
 		}
 		last := entries[len(entries)-1].Position
@@ -181,13 +179,13 @@ func (w *walk) each(ctx context.Context, values bool, fn func([]drivers.Entry)) 
 	})
 }
 
-// checkEnd compares where the log ends with where it says it does (I1).
+// checkEnd compares the last entry's position with the bounds that the log reports (rule I1).
 func (w *walk) checkEnd() {
 	end := w.bounds.End.Position
 	if w.position != end {
-		w.find("I1", w.position, "the log's last entry is here, but the log says that it ends at %d", end)
+		w.report("I1", w.position, "the log's last entry is here, but the log says that it ends at %d", end)
 	}
 	if end > 0 && w.bounds.Scrubbed >= end {
-		w.find("I1", end, "the log is scrubbed up to %d, but its last position must not be scrubbed", w.bounds.Scrubbed)
+		w.report("I1", end, "the log is scrubbed up to %d, but its last position must not be scrubbed", w.bounds.Scrubbed)
 	}
 }
