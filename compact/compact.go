@@ -12,12 +12,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is what compaction needs of the store.
+// Store is the part of sqllog.Store that the compactor uses.
 type Store interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
-	// Prune frees what is unreachable, calling rest between slices, and gives the number of entries removed.
-	Prune(ctx context.Context, rest func(context.Context) error) (int, error)
+	// Prune frees unreachable entries, and returns how many it removed. It calls pause between slices.
+	Prune(ctx context.Context, pause func(context.Context) error) (int, error)
 }
 
 // Mode is etcd's --auto-compaction-mode.
@@ -33,38 +33,38 @@ const (
 type Options struct {
 	Store  Store
 	Logger *slog.Logger
-	// Mode and Retention are etcd's --auto-compaction-mode and -retention: how
-	// long (Periodic) or for how many revisions (Revision) history is kept. No retention: clients compact.
+	// Mode is etcd's --auto-compaction-mode. Depending on it, Period or Revisions is etcd's --auto-compaction-retention: the amount
+	// of history to keep. If that amount is zero, only clients compact.
 	Mode      Mode
 	Period    time.Duration
 	Revisions int64
-	// MinRevisions is how many of the newest revisions an automatic compaction keeps at least.
+	// MinRevisions is the minimum number of recent revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// Due tells whether something that the log has kept for a while is to be removed by now, and is asked every DueEvery, a minute at most. Optional.
+	// Due reports whether retained entries are ready to be scrubbed. It is called every DueEvery, at least once a minute. Optional.
 	Due      func(context.Context) bool
 	DueEvery time.Duration
 }
 
-// Times that rule the compactor; the first two are etcd's.
+// The compactor's intervals. The first two are the same as in etcd.
 const (
 	revisionEvery = 5 * time.Minute // between compactions by revision
-	periodicEvery = time.Hour       // between compactions by time, if the period is no shorter
-	samples       = 10              // of the revision per interval
-	garbageEvery  = time.Minute     // looks for superseded entries that no compaction freed
+	periodicEvery = time.Hour       // between compactions by time, unless the period is shorter
+	samples       = 10              // how often the revision is sampled per interval
+	garbageEvery  = time.Minute     // between checks for superseded entries that no compaction freed
 	retryEvery    = 30 * time.Second
 )
 
-// Compactor compacts, and scrubs after compactions whoever made them.
+// Compactor runs automatic compactions. It also scrubs after every compaction, including those of clients and other servers.
 type Compactor struct {
 	opts  Options
 	work  chan struct{}
-	hurry atomic.Int32 // callers of Finish
+	hurry atomic.Int32 // the number of running Finish calls
 }
 
-// New makes a compactor.
+// New returns a compactor.
 func New(opts Options) *Compactor {
 	c := &Compactor{opts: opts, work: make(chan struct{}, 1)}
-	c.Compacted() // what a crash left over
+	c.Compacted() // a crash may have interrupted a scrub
 	return c
 }
 
@@ -76,7 +76,7 @@ func (c *Compactor) Compacted() {
 	}
 }
 
-// Finish frees everything that is free now, without pauses: etcd's physical compaction.
+// Finish scrubs the freed entries now, without pauses. It implements etcd's physical compaction.
 func (c *Compactor) Finish(ctx context.Context) error {
 	c.hurry.Add(1)
 	defer c.hurry.Add(-1)
@@ -84,11 +84,11 @@ func (c *Compactor) Finish(ctx context.Context) error {
 	return err
 }
 
-// Run works until ctx ends.
+// Run compacts and scrubs until ctx ends.
 func (c *Compactor) Run(ctx context.Context) error {
 	interval := c.interval()
 	seen := history{period: c.opts.Period}
-	seen.add(time.Now(), c.opts.Store.Index().Rev) // history is kept from here on
+	seen.add(time.Now(), c.opts.Store.Index().Rev) // the first period starts now
 	ticker := time.NewTicker(max(interval/samples, time.Millisecond))
 	if interval == 0 {
 		ticker.Stop()
@@ -129,7 +129,7 @@ func (c *Compactor) garbageEvery() time.Duration {
 	return min(c.opts.DueEvery, garbageEvery)
 }
 
-// garbage tells whether there is something to free, by no compaction of late.
+// garbage reports whether Prune has work even without a new compaction.
 func (c *Compactor) garbage(ctx context.Context) bool {
 	due := c.opts.Due != nil && c.opts.Due(ctx)
 	return due || c.opts.Store.Index().Garbage() > 0
@@ -146,8 +146,8 @@ func (c *Compactor) interval() time.Duration {
 	return 0
 }
 
-// compact makes the automatic compaction that is due; false means that it is due still: by time
-// it is tried again at the next sample, as in etcd.
+// compact runs an automatic compaction. It returns false if one is still due. Periodic then retries at the next sample, as in
+// etcd.
 func (c *Compactor) compact(ctx context.Context, seen *history) bool {
 	rev := seen.before(time.Now())
 	if c.opts.Mode == Revision {
@@ -169,7 +169,7 @@ func (c *Compactor) compact(ctx context.Context, seen *history) bool {
 	return true
 }
 
-// scrub frees what is free, a quarter of the time at most; false means that it is to be tried again.
+// scrub runs Prune, with pauses so that it works at most a quarter of the time. It returns false if it must be retried.
 func (c *Compactor) scrub(ctx context.Context) bool {
 	start := time.Now()
 	last := start
@@ -196,24 +196,22 @@ func (c *Compactor) scrub(ctx context.Context) bool {
 	return true
 }
 
-// history remembers which revision was current when, for compactions by time.
+// history holds samples of the current revision, for compactions by time.
 type history struct {
 	period time.Duration
-	seen   []struct {
-		at  time.Time
-		rev int64
-	}
+	seen   []sample
+}
+
+type sample struct {
+	at  time.Time
+	rev int64
 }
 
 func (h *history) add(now time.Time, rev int64) {
-	h.seen = append(h.seen, struct {
-		at  time.Time
-		rev int64
-	}{now, rev})
+	h.seen = append(h.seen, sample{now, rev})
 }
 
-// before gives the revision that was current a period ago, or 0 if that is not
-// known yet, and forgets what came before.
+// before returns the revision that was current one period ago, or 0 if that is not known yet. It drops the older samples.
 func (h *history) before(now time.Time) int64 {
 	i := 0
 	for i < len(h.seen) && !h.seen[i].at.After(now.Add(-h.period)) {

@@ -18,18 +18,18 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// fakeStore compacts an index without a log, and scrubs by a script.
+// fakeStore compacts an index without a log, and simulates Prune.
 type fakeStore struct {
 	mu       sync.Mutex
 	ix       *mvcc.Index
 	start    time.Time
 	asked    []compaction
-	prunes   []time.Duration // when they began
-	refuse   error           // of compactions
-	slices   int             // of one Prune
-	work     time.Duration   // that a slice takes
+	prunes   []time.Duration // the start time of each Prune
+	refuse   error           // the error that compactions return
+	slices   int             // the number of slices per Prune
+	work     time.Duration   // the duration of a slice
 	pruneErr error
-	pruning  chan struct{} // one at a time: no Mutex, in which a bubble's clock stands still
+	pruning  chan struct{} // a lock; waiting on a Mutex would stop the synctest clock
 }
 
 type compaction struct {
@@ -63,7 +63,7 @@ func (s *fakeStore) Do(_ context.Context, request any, _ int) (any, error) {
 	return results[0].Response, results[0].Err
 }
 
-func (s *fakeStore) Prune(ctx context.Context, rest func(context.Context) error) (removed int, err error) {
+func (s *fakeStore) Prune(ctx context.Context, pause func(context.Context) error) (removed int, err error) {
 	s.pruning <- struct{}{}
 	defer func() { <-s.pruning }()
 	s.mu.Lock()
@@ -71,8 +71,8 @@ func (s *fakeStore) Prune(ctx context.Context, rest func(context.Context) error)
 	n, work, err := s.slices, s.work, s.pruneErr
 	s.mu.Unlock()
 	for ; err == nil && removed < n; removed++ {
-		time.Sleep(work) // the bubble's clock
-		err = rest(ctx)
+		time.Sleep(work)
+		err = pause(ctx)
 	}
 	return removed, err
 }
@@ -89,7 +89,7 @@ func (s *fakeStore) failPrunes(err error) {
 	s.pruneErr = err
 }
 
-// seen gives the compactions asked for so far.
+// seen returns the compactions requested so far.
 func (s *fakeStore) seen() []compaction {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,7 +102,6 @@ func (s *fakeStore) pruned() []time.Duration {
 	return slices.Clone(s.prunes)
 }
 
-// put makes one revision.
 func (s *fakeStore) put(t *testing.T) {
 	t.Helper()
 	if _, err := s.Do(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: []byte("v")}, 0); err != nil {
@@ -110,7 +109,7 @@ func (s *fakeStore) put(t *testing.T) {
 	}
 }
 
-// running runs a compactor while fn runs, in a bubble of its own.
+// running runs a compactor while fn runs, in a new synctest bubble.
 func running(t *testing.T, opts Options, fn func(*testing.T, *fakeStore, *Compactor)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -140,13 +139,13 @@ func writeEvery(t *testing.T, s *fakeStore, d time.Duration, n int) {
 	synctest.Wait()
 }
 
-// TestPeriodic: as in etcd, history is kept for the period: the first compaction comes when the
-// compactor has run for a period, to where it began, later ones once per period, or hour if that is shorter.
+// TestPeriodic: as in etcd, the first compaction comes after one period, and compacts to the revision at the start. Later
+// compactions come once per period, or once per hour if that is shorter.
 func TestPeriodic(t *testing.T) {
 	for _, period := range []time.Duration{5 * time.Second, 10 * time.Minute, time.Hour, 3 * time.Hour} {
 		t.Run(period.String(), func(t *testing.T) {
 			running(t, Options{Mode: Periodic, Period: period}, func(t *testing.T, s *fakeStore, _ *Compactor) {
-				s.put(t) // so that a compaction can be told from none
+				s.put(t) // gives the first compaction a visible effect
 				interval := min(period, time.Hour)
 				writeEvery(t, s, interval/10, 10*int(period/interval)+30)
 				var want []compaction
@@ -154,7 +153,7 @@ func TestPeriodic(t *testing.T) {
 					want = append(want, compaction{period + time.Duration(i)*interval, 2 + 10*i})
 				}
 				got := s.seen()
-				// What was current when it began is not more precise than the first sample.
+				// The first sample may be from before or after the first put.
 				if len(got) > 0 && got[0].rev <= 2 {
 					got[0].rev = 2
 				}
@@ -166,7 +165,7 @@ func TestPeriodic(t *testing.T) {
 	}
 }
 
-// TestPeriodicTriesAgain: as in etcd, a tenth of the interval later.
+// TestPeriodicTriesAgain: a failed compaction is retried after a tenth of the interval, as in etcd.
 func TestPeriodicTriesAgain(t *testing.T) {
 	running(t, Options{Mode: Periodic, Period: time.Hour}, func(t *testing.T, s *fakeStore, _ *Compactor) {
 		s.refuseWith(errors.New("storage fails"))
@@ -177,7 +176,7 @@ func TestPeriodicTriesAgain(t *testing.T) {
 		for _, c := range s.seen() {
 			failed = append(failed, c.at)
 		}
-		for i := range 14 { // 13 fail, as the first would compact nothing
+		for i := range 14 { // 13 failures and one success; the first attempt may be skipped
 			want = append(want, time.Hour+time.Duration(i)*6*time.Minute)
 		}
 		if len(failed) > 0 && failed[0] != time.Hour {
@@ -187,16 +186,16 @@ func TestPeriodicTriesAgain(t *testing.T) {
 			t.Errorf("tried at %v, want %v", failed, want)
 		}
 		if c := s.Index().Compact; c < 13 {
-			t.Errorf("compacted to %d", c)
+			t.Errorf("compacted to %d, want at least 13", c)
 		}
 	})
 }
 
-// TestRevisionMode: every five minutes, all but the last revisions.
+// TestRevisionMode: every five minutes, all but the newest revisions are compacted.
 func TestRevisionMode(t *testing.T) {
 	running(t, Options{Mode: Revision, Revisions: 100}, func(t *testing.T, s *fakeStore, _ *Compactor) {
-		writeEvery(t, s, 5*time.Minute/50, 50) // at 51: too few
-		writeEvery(t, s, 5*time.Minute/80, 80) // at 131
+		writeEvery(t, s, 5*time.Minute/50, 50) // revision 51: too few to compact
+		writeEvery(t, s, 5*time.Minute/80, 80) // revision 131
 		time.Sleep(20 * time.Minute)           // nothing new
 		want := []compaction{{10 * time.Minute, 31}}
 		if got := s.seen(); !slices.Equal(got, want) {
@@ -205,7 +204,7 @@ func TestRevisionMode(t *testing.T) {
 	})
 }
 
-// TestRevisionModeTriesAgain: after a failure, at the next interval at the latest.
+// TestRevisionModeTriesAgain: a failed compaction is retried within one interval.
 func TestRevisionModeTriesAgain(t *testing.T) {
 	running(t, Options{Mode: Revision, Revisions: 10}, func(t *testing.T, s *fakeStore, _ *Compactor) {
 		s.refuseWith(errors.New("storage fails"))
@@ -217,12 +216,12 @@ func TestRevisionModeTriesAgain(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		synctest.Wait()
 		if c := s.Index().Compact; c != 21 {
-			t.Errorf("compacted to %d", c)
+			t.Errorf("compacted to %d, want 21", c)
 		}
 	})
 }
 
-// TestNoRetention: without one, clients compact; what they free is scrubbed.
+// TestNoRetention: without a retention setting only clients compact. The compactor still scrubs after them.
 func TestNoRetention(t *testing.T) {
 	for _, mode := range []Mode{Periodic, Revision} {
 		running(t, Options{Mode: mode}, func(t *testing.T, s *fakeStore, c *Compactor) {
@@ -240,8 +239,8 @@ func TestNoRetention(t *testing.T) {
 	}
 }
 
-// TestScrubOfStart: what a crash left over is freed without a compaction.
-func TestScrubOfStart(t *testing.T) {
+// TestScrubAtStartup: the compactor scrubs at startup, to finish work that a crash interrupted.
+func TestScrubAtStartup(t *testing.T) {
 	running(t, Options{}, func(t *testing.T, s *fakeStore, _ *Compactor) {
 		if got := s.pruned(); !slices.Equal(got, []time.Duration{0}) {
 			t.Errorf("scrubbed at %v", got)
@@ -249,7 +248,7 @@ func TestScrubOfStart(t *testing.T) {
 	})
 }
 
-// TestScrubIsTriedAgain after a failure, until it succeeds, and then no more.
+// TestScrubIsTriedAgain: a failed scrub is retried until it succeeds.
 func TestScrubIsTriedAgain(t *testing.T) {
 	running(t, Options{}, func(t *testing.T, s *fakeStore, c *Compactor) {
 		s.failPrunes(errors.New("storage fails"))
@@ -258,7 +257,7 @@ func TestScrubIsTriedAgain(t *testing.T) {
 		n := len(s.pruned())
 		time.Sleep(3*retryEvery + time.Second)
 		if got := len(s.pruned()) - n; got != 3 {
-			t.Errorf("tried %d times again", got)
+			t.Errorf("got %d retries, want 3", got)
 		}
 		s.failPrunes(nil)
 		time.Sleep(retryEvery)
@@ -270,14 +269,14 @@ func TestScrubIsTriedAgain(t *testing.T) {
 	})
 }
 
-// TestScrubIsPaced: it works a quarter of the time at most.
+// TestScrubIsPaced: a scrub works at most a quarter of the time.
 func TestScrubIsPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore()
 		s.slices, s.work = 10, time.Second
 		c := New(Options{Store: s, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 		if !c.scrub(t.Context()) {
-			t.Error("it failed")
+			t.Error("scrub failed")
 		}
 		if took := time.Since(s.start); took != 40*time.Second {
 			t.Errorf("10 s of work took %v", took)
@@ -285,7 +284,7 @@ func TestScrubIsPaced(t *testing.T) {
 	})
 }
 
-// TestFinishHurries: a paced scrub that is under way rests no more once somebody waits for it.
+// TestFinishHurries: a running scrub stops pausing while Finish waits for it.
 func TestFinishHurries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore()
@@ -293,17 +292,17 @@ func TestFinishHurries(t *testing.T) {
 		c := New(Options{Store: s, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 		var scrub sync.WaitGroup
 		scrub.Go(func() { c.scrub(context.Background()) })
-		time.Sleep(40*time.Second + 500*time.Millisecond) // at work on the 11th slice
+		time.Sleep(40*time.Second + 500*time.Millisecond) // during the 11th slice
 		if err := c.Finish(t.Context()); err != nil {
 			t.Error(err)
 		}
-		// 40 s, the 90 slices left, and 100 of Finish's own.
+		// Expect the first 40 s, the scrub's other 90 slices, and the 100 slices of Finish.
 		if took := time.Since(s.start); took != (40+90+100)*time.Second {
 			t.Errorf("Finish was done after %v", took)
 		}
 		scrub.Wait()
 		if c.scrub(t.Context()); time.Since(s.start) != (40+90+100+400)*time.Second {
-			t.Errorf("scrubs are hurried still: %v", time.Since(s.start))
+			t.Errorf("the scrub after Finish ended at %v, want it paced again", time.Since(s.start))
 		}
 	})
 }
@@ -319,8 +318,8 @@ func TestFinishEndsWithContext(t *testing.T) {
 	}
 }
 
-// TestRunEndsWhileResting: the end of the server does not wait for a scrub's rest.
-func TestRunEndsWhileResting(t *testing.T) {
+// TestRunEndsDuringPause: Run returns at once if its context ends during a pause.
+func TestRunEndsDuringPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore()
 		s.slices, s.work = 1, time.Hour
@@ -333,7 +332,7 @@ func TestRunEndsWhileResting(t *testing.T) {
 	})
 }
 
-// TestHistory holds what is remembered against a search through all samples.
+// TestHistory compares history.before with a search through all samples.
 func TestHistory(t *testing.T) {
 	for _, every := range []time.Duration{time.Second, 7 * time.Second, time.Minute} {
 		t.Run(fmt.Sprint(every), func(t *testing.T) {
@@ -348,7 +347,7 @@ func TestHistory(t *testing.T) {
 						want = 100 + j
 					}
 				}
-				if i%3 == 0 { // what is not asked must not be forgotten
+				if i%3 == 0 { // skipping a call must not lose samples
 					continue
 				}
 				if got := h.before(now); got != want {
@@ -362,8 +361,8 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// TestScrubOfWhatIsDue: what the log has kept for a while is removed when it is due, and is asked for often enough.
-func TestScrubOfWhatIsDue(t *testing.T) {
+// TestScrubWhenDue: the compactor calls Due every DueEvery, and scrubs when it returns true.
+func TestScrubWhenDue(t *testing.T) {
 	var asked atomic.Int32
 	var due atomic.Bool
 	running(t, Options{DueEvery: 10 * time.Second, Due: func(context.Context) bool { asked.Add(1); return due.Load() }}, func(t *testing.T, s *fakeStore, _ *Compactor) {

@@ -1,7 +1,5 @@
-// Package compact decides when to compact, and paces the freeing of what compactions made
-// unreachable, so that no client notices it.
+// Package compact decides when to compact, and paces scrubbing so that clients do not notice it.
 //
-// Compaction is two things. To compact is to move the compact revision: an entry of
-// the log, from which all of etcd's semantics follow at once. To scrub is to remove what
-// that freed, from the index and the log: later, in slices, and found again after a crash.
+// A compaction is a log entry that moves the compact revision. Clients see its full effect at once, as in etcd. A scrub removes
+// the freed entries from the index and the log. It runs later, in slices, and resumes after a crash. See sqllog.Store.Prune.
 package compact
