@@ -7,13 +7,13 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 )
 
-// alone hides that a log can be shared.
+// alone makes the store treat its log as not shared.
 func alone(o *Options) { o.Log = struct{ drivers.Log }{o.Log} }
 
-// starter is start, or something like it.
+// starter is the type of start.
 type starter func(t *testing.T, mem *memory.Store, change ...func(*Options)) *server
 
-// bothWays runs a test on a log that can be shared and on one that cannot, as an SQLite file.
+// bothWays runs a test on a shared log, and on an unshared log like a SQLite file.
 func bothWays(t *testing.T, run func(*testing.T, starter)) {
 	t.Run("shared", func(t *testing.T) { run(t, start) })
 	t.Run("alone", func(t *testing.T) {
@@ -28,7 +28,7 @@ func bothWays(t *testing.T, run func(*testing.T, starter)) {
 	})
 }
 
-// TestFollowAlone: on a log that is not shared there is nothing to follow.
+// TestFollowAlone: Follow returns at once if the log is not shared.
 func TestFollowAlone(t *testing.T) {
 	s := start(t, memory.NewStore(), alone)
 	if err := s.Follow(t.Context()); err != nil {

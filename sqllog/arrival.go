@@ -6,30 +6,30 @@ import (
 	"sync"
 )
 
-// arrivals are those who wait until the index has come to a position.
+// arrivals holds the callers of Await.
 type arrivals struct {
 	mu      sync.Mutex
-	waiting []arrival
+	waiters []arrival
 }
 
 type arrival struct {
 	position int64
-	here     chan struct{}
+	reached  chan struct{}
 }
 
-// arrived is called in the commit loop.
+// arrived wakes the callers that wait for this position or an earlier one. The commit loop calls it.
 func (a *arrivals) arrived(position int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.waiting = slices.DeleteFunc(a.waiting, func(w arrival) bool {
+	a.waiters = slices.DeleteFunc(a.waiters, func(w arrival) bool {
 		if w.position <= position {
-			close(w.here)
+			close(w.reached)
 		}
 		return w.position <= position
 	})
 }
 
-// Await waits until the index has come to a position of the log, by itself: nobody is asked. ErrHalted if this server stands still.
+// Await waits until the index reaches a log position. It asks no other server. It returns ErrHalted if this server is stalled.
 func (s *Store) Await(ctx context.Context, position int64) error {
 	a := &s.arrivals
 	a.mu.Lock()
@@ -37,22 +37,22 @@ func (s *Store) Await(ctx context.Context, position int64) error {
 		a.mu.Unlock()
 		return nil
 	}
-	here := make(chan struct{})
-	a.waiting = append(a.waiting, arrival{position, here})
+	reached := make(chan struct{})
+	a.waiters = append(a.waiters, arrival{position, reached})
 	a.mu.Unlock()
 	var err error
 	select {
-	case <-here:
+	case <-reached:
 		return nil
 	case <-s.stopped:
 		return ErrStopped
-	case <-s.halted():
+	case <-s.stalled():
 		err = ErrHalted
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.waiting = slices.DeleteFunc(a.waiting, func(w arrival) bool { return w.here == here })
+	a.waiters = slices.DeleteFunc(a.waiters, func(w arrival) bool { return w.reached == reached })
 	return err
 }

@@ -5,17 +5,16 @@ import (
 	"sync/atomic"
 )
 
-// cache keeps recently used values by position, up to a number of bytes. It evicts by SIEVE
-// (Zhang and others, NSDI 2024): a hit sets a bit and moves nothing, so hits
-// share a read lock; a hand goes from the oldest to the newest and
-// evicts the first value whose bit is not set. One long scan does not sweep the cache.
+// cache keeps recently used values by position, up to a number of bytes. It evicts by SIEVE (Zhang and others, NSDI 2024). A hit
+// only sets a bit, so hits share a read lock. A hand moves from the oldest value to the newest, and evicts the first one whose
+// bit is not set. One long scan does not empty the cache.
 type cache struct {
 	shards [cacheShards]shard
 }
 
 const (
 	cacheShards   = 16
-	entryOverhead = 96 // what a value costs beside its bytes, roughly
+	entryOverhead = 96 // approximate bytes of bookkeeping per value
 )
 
 type shard struct {
@@ -55,7 +54,7 @@ func newCache(bytes int) *cache {
 
 func (c *cache) shard(position int64) *shard { return &c.shards[uint64(position)%cacheShards] }
 
-// get gives the value at a position, which is not to be changed.
+// get returns the value at a position. The caller must not modify it.
 func (c *cache) get(position int64) ([]byte, bool) {
 	s := c.shard(position)
 	s.mu.RLock()
@@ -70,8 +69,7 @@ func (c *cache) get(position int64) ([]byte, bool) {
 	return e.value, true
 }
 
-// put keeps the value; the cache owns it from here on. A value that would take more than
-// an eighth of its shard is not kept.
+// put stores the value and takes ownership of it. It skips a value that would fill more than an eighth of its shard.
 func (c *cache) put(position int64, value []byte) {
 	s := c.shard(position)
 	cost := len(value) + entryOverhead
@@ -97,7 +95,6 @@ func (c *cache) put(position int64, value []byte) {
 	s.used += cost
 }
 
-// drop forgets the value at a position.
 func (c *cache) drop(position int64) {
 	s := c.shard(position)
 	s.mu.Lock()
@@ -107,8 +104,8 @@ func (c *cache) drop(position int64) {
 	}
 }
 
-// retire notes that the value at a position was replaced. Watchers ask for it at once as prev_kv, and later hardly anybody does.
-// So only the newest of these values stay, in an eighth of the cache.
+// retire records that the value at a position was replaced. Watchers read such a value at once, as prev_kv, but later reads are
+// rare. So the cache keeps only the newest replaced values, in an eighth of its space.
 func (c *cache) retire(position int64) {
 	s := c.shard(position)
 	s.mu.Lock()

@@ -8,8 +8,8 @@ import (
 
 type callerKey struct{}
 
-// WithCaller returns a context for the requests of a caller. With authentication on, a request without a caller is refused. The store
-// judges a request by the rights at the moment when it evaluates the request.
+// WithCaller returns a context that carries the caller of a request. With authentication on, the store refuses a request without
+// a caller. It checks the rights that the caller has when the request is evaluated.
 func WithCaller(ctx context.Context, c *mvcc.Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
@@ -20,7 +20,7 @@ func CallerOf(ctx context.Context) *mvcc.Caller {
 	return c
 }
 
-// mayRead returns an error if the caller may not read a range of keys at the moment of an index.
+// mayRead returns an error if the roles in ix do not allow the caller to read the range.
 func mayRead(ctx context.Context, ix *mvcc.Index, key, rangeEnd []byte) error {
 	if !ix.AuthEnabled() {
 		return nil

@@ -12,32 +12,32 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Change is a change of a key as the log has it, whether compacted or not.
+// Change is one change of a key in the log. Its revision may be compacted.
 type Change struct {
 	Key string
 	mvcc.Version
 	Value []byte
-	// Gone is set if the value was scrubbed while it was to be read.
+	// Gone is set if the value was scrubbed before it could be read.
 	Gone bool
 	// User is the name of the user who made the change, "" if authentication was off or the server made it.
 	User string
-	// Written is the time of its batch, by the clock of the server that wrote it: in milliseconds since 1970. If the end of the batch has been scrubbed it is that of the
-	// next batch whose end has not been.
+	// Written is the time of the change's batch, in Unix milliseconds by the writing server's clock. If the batch's last entry was
+	// scrubbed, Written is the time of the next batch that still has its last entry.
 	Written int64
 }
 
-// Wanted says which changes are meant.
+// Wanted is a filter that selects changes.
 type Wanted struct {
 	Keys mvcc.Range
-	// Except are keys that are not meant.
+	// Except lists the key ranges to leave out.
 	Except []mvcc.Range
-	// Containing, if there is any, means only the keys that contain one of these.
+	// Containing, if not empty, selects only the keys that contain one of these strings.
 	Containing []string
 	// From and To are the first and the last revision; 0 is no bound.
 	From, To int64
-	// Newest gives the newest change first, otherwise the oldest.
+	// Newest puts the newest change first. By default the oldest is first.
 	Newest bool
-	// Limit is how many changes are given at most; 0 is no limit.
+	// Limit is the maximum number of changes; 0 is no limit.
 	Limit int64
 	// KeysOnly leaves out the values.
 	KeysOnly bool
@@ -51,20 +51,20 @@ func (w *Wanted) has(key string) bool {
 		(len(w.Containing) == 0 || slices.ContainsFunc(w.Containing, func(part string) bool { return strings.Contains(key, part) }))
 }
 
-// Extent says what the log has of history.
+// Extent describes how much history the log has.
 type Extent struct {
 	// Rev and Compact are the current and the compact revision.
 	Rev, Compact int64
-	// Complete is the first revision from which on every change is in the log. Of the changes before it some are.
+	// Complete is the first revision of the complete history. Changes of earlier revisions may be missing.
 	Complete int64
-	// end is where the log ended.
+	// end is the last position of the log when the Extent was made.
 	end int64
 }
 
-// ErrNotKept says that what was there at a revision is not in the log any more.
+// ErrNotKept means that the log no longer has the state at a revision.
 var ErrNotKept = errors.New("the log does not go back that far")
 
-// Has gives ErrNotKept if what was there at a revision is not to be had as a whole.
+// Has returns ErrNotKept unless the log has the complete state at rev.
 func (e *Extent) Has(rev int64) error {
 	if rev+1 < e.Complete {
 		return fmt.Errorf("revision %d: %w: it is complete only from revision %d on", rev, ErrNotKept, e.Complete)
@@ -72,16 +72,16 @@ func (e *Extent) Has(rev int64) error {
 	return nil
 }
 
-// Extent tells what the log has, as far as this server knows without a leader. What is scrubbed meanwhile may be less.
+// Extent returns how much history this server's log has. It needs no leader. A concurrent scrub may shorten the history.
 func (s *Store) Extent(ctx context.Context) (Extent, error) {
-	if err := s.refused(); err != nil {
+	if err := s.divergedErr(); err != nil {
 		return Extent{}, err
 	}
-	if err := s.current(ctx); err != nil {
+	if err := s.refresh(ctx); err != nil {
 		return Extent{}, err
 	}
 	ix := s.index.Load()
-	scrubbed, err := s.scrubbed(ctx)
+	scrubbed, err := s.scrubMark(ctx)
 	if err != nil {
 		return Extent{}, s.readFailed(ctx, err)
 	}
@@ -89,7 +89,7 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}
-	// Above the mark nothing is missing, but a revision may begin below it. Nor is anything missing that is not compacted.
+	// The log is complete above the scrub mark and above the compact revision. But a revision may start below the mark.
 	first, err := s.changeAfter(ctx, scrubbed, ix.End.Position)
 	from := first.Main
 	switch {
@@ -104,8 +104,8 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	return e, nil
 }
 
-// scrubbed gives the scrub mark, without asking for a leader.
-func (s *Store) scrubbed(ctx context.Context) (int64, error) {
+// scrubMark returns the scrub mark. It needs no leader.
+func (s *Store) scrubMark(ctx context.Context) (int64, error) {
 	if s.replica != nil {
 		return s.replica.Known().Scrubbed, nil
 	}
@@ -113,23 +113,34 @@ func (s *Store) scrubbed(ctx context.Context) (int64, error) {
 	return bounds.Scrubbed, err
 }
 
-// changeAfter gives the first change, or marker, behind a position and up to another one; the zero Version if there is none.
+// scanRecords calls fn with each entry that opts selects, and its decoded form.
+func (s *Store) scanRecords(ctx context.Context, opts drivers.ScanOptions, fn func(*drivers.Entry, mvcc.Record) error) error {
+	return s.log.Scan(ctx, opts, func(entries []drivers.Entry) error {
+		for i := range entries {
+			r, err := mvcc.Decode(&entries[i])
+			if err == nil {
+				err = fn(&entries[i], r)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// changeAfter returns the first change or marker in (position, upTo], or the zero Version if there is none.
 func (s *Store) changeAfter(ctx context.Context, position, upTo int64) (v mvcc.Version, err error) {
-	for n := int64(timesAtOnce); position < upTo && v.Main == 0 && err == nil; n *= 2 {
+	for n := int64(firstScanEntries); position < upTo && v.Main == 0 && err == nil; n *= 2 {
 		to := min(position+n, upTo)
-		err = s.log.Scan(ctx, drivers.ScanOptions{After: position, UpTo: to}, func(entries []drivers.Entry) error {
-			for i := range entries {
-				r, err := mvcc.Decode(&entries[i])
-				switch {
-				case err != nil:
-					return err
-				case len(r.Changes) > 0:
-					v = r.Changes[0].Version
-					return errEnough
-				case r.Marker > 0:
-					v = mvcc.Version{Main: r.Marker, Position: entries[i].Position}
-					return errEnough
-				}
+		err = s.scanRecords(ctx, drivers.ScanOptions{After: position, UpTo: to}, func(entry *drivers.Entry, r mvcc.Record) error {
+			switch {
+			case len(r.Changes) > 0:
+				v = r.Changes[0].Version
+				return errEnough
+			case r.Marker > 0:
+				v = mvcc.Version{Main: r.Marker, Position: entry.Position}
+				return errEnough
 			}
 			return nil
 		})
@@ -141,9 +152,9 @@ func (s *Store) changeAfter(ctx context.Context, position, upTo int64) (v mvcc.V
 	return v, err
 }
 
-// before gives a position up to which no change of revision rev or later stands, and after which, up to end, no earlier one does.
-func (s *Store) before(ctx context.Context, rev, end int64) (int64, error) {
-	lo, hi := int64(0), end // nothing up to lo is of rev or later, and all after hi are
+// positionBefore returns a position that splits the log up to end. Changes before rev are at or below it, all others above it.
+func (s *Store) positionBefore(ctx context.Context, rev, end int64) (int64, error) {
+	lo, hi := int64(0), end // changes up to lo are before rev; changes after hi are not
 	for lo < hi {
 		mid := lo + (hi-lo)/2
 		v, err := s.changeAfter(ctx, mid, hi)
@@ -159,28 +170,22 @@ func (s *Store) before(ctx context.Context, rev, end int64) (int64, error) {
 	return lo, nil
 }
 
-// RevisionAt gives the revision that was current when the last batch was written whose time is not after at, in milliseconds since 1970,
-// and the time of that batch. It is 0 if everything in the log is later. Times are those that the servers' clocks gave.
+// RevisionAt finds the last batch written at or before the given time, and returns the revision after that batch and its time. It
+// returns 0 if all batches are later. Times are in Unix milliseconds, by the clocks of the writing servers.
 func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, written int64, err error) {
-	if err := s.refused(); err != nil {
+	if err := s.divergedErr(); err != nil {
 		return 0, 0, err
 	}
 	for w := backward(0, e.end); w.next(0); {
 		var found, revision, main int64
-		err := s.log.Scan(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo, Times: true}, func(entries []drivers.Entry) error {
-			w.read += len(entries)
-			for i := range entries {
-				r, err := mvcc.Decode(&entries[i])
-				if err != nil {
-					return err
-				}
-				if len(r.Changes) > 0 {
-					main = r.Changes[0].Main
-				}
-				main = max(main, r.Marker)
-				if t := entries[i].Written; t != 0 && t <= at {
-					found, revision, written = entries[i].Position, main, t
-				}
+		err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo, Times: true}, func(entry *drivers.Entry, r mvcc.Record) error {
+			w.read++
+			if len(r.Changes) > 0 {
+				main = r.Changes[0].Main
+			}
+			main = max(main, r.Marker)
+			if t := entry.Written; t != 0 && t <= at {
+				found, revision, written = entry.Position, main, t
 			}
 			return nil
 		})
@@ -192,25 +197,19 @@ func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, writte
 		case revision > 0:
 			return revision, written, nil
 		}
-		// The revision is that of the last change before.
+		// This window has no change up to that batch. Search backward for the last change.
 		for w := backward(0, found); w.next(0); {
 			last := int64(0)
-			err := s.log.Scan(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(entries []drivers.Entry) error {
-				w.read += len(entries)
-				for i := range entries {
-					r, err := mvcc.Decode(&entries[i])
-					if err != nil {
-						return err
-					}
-					if len(r.Changes) > 0 {
-						last = r.Changes[0].Main
-					}
-					last = max(last, r.Marker)
+			err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
+				w.read++
+				if len(r.Changes) > 0 {
+					last = r.Changes[0].Main
 				}
+				last = max(last, r.Marker)
 				return nil
 			})
 			if err != nil || last > 0 {
-				return last, written, s.readFailedOr(ctx, err)
+				return last, written, s.readFailed(ctx, err)
 			}
 		}
 		return 1, written, nil
@@ -218,20 +217,13 @@ func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, writte
 	return 0, 0, nil
 }
 
-// readFailedOr is readFailed where there may be no error.
-func (s *Store) readFailedOr(ctx context.Context, err error) error {
-	if err == nil {
-		return nil
-	}
-	return s.readFailed(ctx, err)
-}
-
-// Hidden reports whether the caller may not read all keys of a range.
+// Hidden reports whether the caller lacks the right to read some part of a range.
 func (s *Store) Hidden(ctx context.Context, keys mvcc.Range) bool {
 	return s.Index().CheckRead(CallerOf(ctx), keys) != nil
 }
 
-// Changes gives the changes that are wanted and that the caller may read, of those which the log has, to fn, in slices that are fn's to keep. fn's error ends it and is returned.
+// Changes calls fn with the changes in the log that match w and that the caller may read. fn may keep the slices. If fn returns
+// an error, Changes stops and returns it.
 func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Change) error) error {
 	lo, hi := int64(0), e.end
 	var err error
@@ -239,12 +231,12 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 		return err
 	}
 	if w.From > 0 {
-		if lo, err = s.before(ctx, w.From, e.end); err != nil {
+		if lo, err = s.positionBefore(ctx, w.From, e.end); err != nil {
 			return err
 		}
 	}
 	if w.To > 0 && w.To < math.MaxInt64 {
-		if hi, err = s.before(ctx, w.To+1, e.end); err != nil {
+		if hi, err = s.positionBefore(ctx, w.To+1, e.end); err != nil {
 			return err
 		}
 	}
@@ -269,10 +261,10 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 			return nil
 		}
 	}
-	return s.refused()
+	return s.divergedErr()
 }
 
-// window reads the changes of one window that are wanted, oldest first, without their values. It narrows a window in which there is too much.
+// window returns the matching changes of the current window, oldest first, without values. It narrows a window with too many.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {
@@ -312,16 +304,16 @@ func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []
 			changes[untimed].Written = at
 		}
 	}
-	return changes, s.readFailedOr(ctx, err)
+	return changes, s.readFailed(ctx, err)
 }
 
-// Changes are given in slices of so many, or of so many bytes, unless a single one has more: small ones, since a client is to take each in some seconds.
+// Limits of one slice of changes; a single change may be larger. They are low so that a client receives a slice within seconds.
 const (
 	changesAtOnce = 500
 	changesBytes  = 128 << 10
 )
 
-// deliver fetches values and gives changes to fn, each slice in memory of its own: so the values are not all kept until the last one is given.
+// deliver fetches the values and passes the changes to fn. Each slice is a copy, so its values can be freed when fn is done.
 func (s *Store) deliver(ctx context.Context, changes []Change, keysOnly bool, fn func([]Change) error) error {
 	for len(changes) > 0 {
 		n, bytes := 0, 0
@@ -343,7 +335,7 @@ func (s *Store) deliver(ctx context.Context, changes []Change, keysOnly bool, fn
 	return nil
 }
 
-// fill fetches the values of changes, beside the cache.
+// fill fetches the values of changes. It bypasses the cache.
 func (s *Store) fill(ctx context.Context, changes []Change) error {
 	var positions []int64
 	var at []int
@@ -355,7 +347,7 @@ func (s *Store) fill(ctx context.Context, changes []Change) error {
 	values := make([][]byte, len(positions))
 	err := s.log.Values(ctx, positions, values)
 	if errors.Is(err, drivers.ErrScrubbed) {
-		// Some went meanwhile: which?
+		// Find out which values were scrubbed.
 		for i := range positions {
 			values[i] = nil
 			if err = s.log.Values(ctx, positions[i:i+1], values[i:i+1]); errors.Is(err, drivers.ErrScrubbed) {

@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// all gives every change that ever was, with its value.
-func (k *keeping) all() (changes []Change) {
+// all returns every change ever written, with its value.
+func (k *retainingServer) all() (changes []Change) {
 	k.t.Helper()
 	for i := range k.ever {
 		r, err := mvcc.Decode(&k.ever[i])
@@ -34,7 +34,7 @@ func (k *keeping) all() (changes []Change) {
 	return changes
 }
 
-func (k *keeping) extent() Extent {
+func (k *retainingServer) extent() Extent {
 	k.t.Helper()
 	e, err := k.Extent(context.Background())
 	if err != nil {
@@ -47,8 +47,8 @@ func same(a, b Change) bool {
 	return a.Key == b.Key && a.Version == b.Version && string(a.Value) == string(b.Value) && a.Gone == b.Gone && a.Written == b.Written
 }
 
-// checkChanges compares what is told of the past with what was.
-func (k *keeping) checkChanges(r *rand.Rand) {
+// checkChanges compares the result of Changes, for a random filter, with the recorded history.
+func (k *retainingServer) checkChanges(r *rand.Rand) {
 	k.t.Helper()
 	e := k.extent()
 	present := map[int64]bool{}
@@ -74,7 +74,7 @@ func (k *keeping) checkChanges(r *rand.Rand) {
 	var want []Change
 	for _, c := range k.all() {
 		if c.Main >= e.Complete && !present[c.Position] {
-			k.t.Errorf("the log has everything from revision %d on, and not revision %d.%d", e.Complete, c.Main, c.Sub)
+			k.t.Errorf("Complete = %d, but revision %d.%d is missing", e.Complete, c.Main, c.Sub)
 		}
 		if present[c.Position] && w.has(c.Key) && c.Main >= w.From && (w.To == 0 || c.Main <= w.To) {
 			if w.KeysOnly {
@@ -98,12 +98,12 @@ func (k *keeping) checkChanges(r *rand.Rand) {
 		k.t.Fatalf("%+v: %d changes, want %d: %v", w, len(got), len(want), err)
 	}
 	for i := range got {
-		// The end of its batch may be gone.
+		// The last entry of the batch may be scrubbed, so the time may be later.
 		if got[i].Written < want[i].Written {
-			k.t.Errorf("revision %d is of %d, want %d", got[i].Main, got[i].Written, want[i].Written)
+			k.t.Errorf("revision %d: Written = %d, want at least %d", got[i].Main, got[i].Written, want[i].Written)
 		}
 		if k.opts.Retain > 0 && want[i].Main >= e.Complete && got[i].Written != want[i].Written {
-			k.t.Errorf("revision %d is of %d, want %d", got[i].Main, got[i].Written, want[i].Written)
+			k.t.Errorf("revision %d: Written = %d, want %d", got[i].Main, got[i].Written, want[i].Written)
 		}
 		if got[i].Written = want[i].Written; !same(got[i], want[i]) {
 			k.t.Fatalf("%+v: change %d is %+v, want %+v", w, i, got[i], want[i])
@@ -111,8 +111,8 @@ func (k *keeping) checkChanges(r *rand.Rand) {
 	}
 }
 
-// checkRewound compares what is told of one revision with what was, and tells whether it was told.
-func (k *keeping) checkRewound(rev int64) bool {
+// checkRewound compares the result of Rewound with the recorded history. It returns false after ErrNotKept.
+func (k *retainingServer) checkRewound(rev int64) bool {
 	k.t.Helper()
 	w := Wanted{Keys: mvcc.Range{Start: "k1", End: "k5"}}
 	then, now := map[string]Change{}, map[string]Change{}
@@ -158,15 +158,15 @@ func (k *keeping) checkRewound(rev int64) bool {
 	return true
 }
 
-// TestChanges: whatever was scrubbed and is kept, what is told of the past is right.
+// TestChanges: Changes and Rewound return the true history, with any mix of scrubbed and retained entries.
 func TestChanges(t *testing.T) {
 	for _, keeps := range []time.Duration{0, retained} {
 		for seed := range uint64(4) {
 			synctest.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 7))
 				mem := memory.NewStore()
-				k := &keeping{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = keeps })}
-				told := 0
+				k := &retainingServer{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = keeps })}
+				succeeded := 0
 				for i := range 200 {
 					k.step(r)
 					time.Sleep(time.Duration(r.IntN(40)) * time.Minute)
@@ -177,13 +177,13 @@ func TestChanges(t *testing.T) {
 					k.checkChanges(r)
 					rev := 1 + r.Int64N(k.Index().Rev)
 					if k.checkRewound(rev) {
-						told++
+						succeeded++
 					} else if compact := k.Index().Compact; rev >= compact || keeps > 0 && time.Since(k.written(rev)) < retained {
-						t.Errorf("what was at revision %d, compacted at %d, is not told in step %d", rev, compact, i)
+						t.Errorf("Rewound(%d) = ErrNotKept with compact revision %d, in step %d", rev, compact, i)
 					}
 				}
-				if told == 0 {
-					t.Error("nothing was told")
+				if succeeded == 0 {
+					t.Error("Rewound never succeeded")
 				}
 				k.stop()
 			})
@@ -191,8 +191,8 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// written gives when the revision after the one given was made, or the future.
-func (k *keeping) written(rev int64) time.Time {
+// written returns the time of the first revision after rev, or now if there is none.
+func (k *retainingServer) written(rev int64) time.Time {
 	for _, c := range k.all() {
 		if c.Main > rev {
 			return time.UnixMilli(c.Written)
@@ -201,13 +201,13 @@ func (k *keeping) written(rev int64) time.Time {
 	return time.Now()
 }
 
-// TestRevisionAt: a time is the revision that was current then, whatever batches without changes there are.
+// TestRevisionAt: a time maps to the revision that was current then, even if some batches change no key.
 func TestRevisionAt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		begin := time.Now()
 		if rev, _, err := k.RevisionAt(t.Context(), k.extent(), begin.UnixMilli()); rev != 0 || err != nil {
-			t.Errorf("of an empty log: %d, %v", rev, err)
+			t.Errorf("empty log: got %d, %v, want 0, nil", rev, err)
 		}
 		current := map[int64]int64{} // by minute
 		for i := range int64(3000) {
@@ -222,20 +222,20 @@ func TestRevisionAt(t *testing.T) {
 			at := begin.Add(time.Duration(i+1) * time.Minute)
 			rev, written, err := k.RevisionAt(t.Context(), k.extent(), at.Add(time.Second).UnixMilli())
 			if err != nil || rev != current[i] || written > at.UnixMilli() || written < at.Add(-3*time.Minute).UnixMilli() {
-				t.Errorf("minute %d: revision %d of %d, want %d: %v", i, rev, written, current[i], err)
+				t.Errorf("minute %d: got revision %d written at %d, want %d: %v", i, rev, written, current[i], err)
 			}
 		}
 		if rev, _, err := k.RevisionAt(t.Context(), k.extent(), begin.Add(time.Second).UnixMilli()); rev != 0 || err != nil {
-			t.Errorf("before everything: %d, %v", rev, err)
+			t.Errorf("before the first batch: got %d, %v, want 0, nil", rev, err)
 		}
 		k.stop()
 	})
 }
 
-// TestChangesOfManyKeys: windows, slices and messages of every size make the same whole.
+// TestChangesOfManyKeys: the result does not depend on the sizes of windows, slices and messages.
 func TestChangesOfManyKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		big := strings.Repeat("x", 300<<10)
 		for i := range 60 {
 			txn := new(pb.TxnRequest)
@@ -251,25 +251,25 @@ func TestChangesOfManyKeys(t *testing.T) {
 		}
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 		k.prune()
-		k.note()
+		k.record()
 		r := rand.New(rand.NewPCG(1, 1))
 		for range 40 {
 			k.checkChanges(r)
 		}
 		for rev := int64(1); rev <= k.Index().Rev; rev += 5 {
 			if !k.checkRewound(rev) {
-				t.Errorf("revision %d is not told", rev)
+				t.Errorf("Rewound(%d) = ErrNotKept", rev)
 			}
 		}
 		k.stop()
 	})
 }
 
-// TestRevisionAtOfAClockSetBack: of several moments at which the clock showed a time the last one counts.
+// TestRevisionAtOfAClockSetBack: if the clock showed a time more than once, RevisionAt uses the last occurrence.
 func TestRevisionAtOfAClockSetBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var back time.Duration
-		k := keep(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(-back) } })
+		k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(-back) } })
 		begin := time.Now()
 		for i := range 10 {
 			if i == 5 {
@@ -281,17 +281,17 @@ func TestRevisionAtOfAClockSetBack(t *testing.T) {
 		for hour, want := range []int64{2, 3, 7, 8, 9, 10, 11, 11} {
 			rev, written, err := k.RevisionAt(t.Context(), k.extent(), begin.Add(time.Duration(hour)*time.Hour).UnixMilli())
 			if at := begin.Add(time.Duration(min(hour, 6)) * time.Hour).UnixMilli(); err != nil || rev != want || written != at {
-				t.Errorf("hour %d: revision %d of %d, want %d of %d: %v", hour, rev, written, want, at, err)
+				t.Errorf("hour %d: got revision %d at %d, want %d at %d: %v", hour, rev, written, want, at, err)
 			}
 		}
 		k.stop()
 	})
 }
 
-// TestChangesOfARestoredLog: of what its snapshot had compacted a log says that it does not have it.
+// TestChangesOfARestoredLog: the history of a restored log starts at the snapshot's compact revision.
 func TestChangesOfARestoredLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		for i := range 30 {
 			k.must(put(fmt.Sprint("k", 1+i%3), fmt.Sprint(i)))
 		}
@@ -315,15 +315,15 @@ func TestChangesOfARestoredLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again := &keeping{t: t, mem: mem, server: start(t, mem)}
+		again := &retainingServer{t: t, mem: mem, server: start(t, mem)}
 		again.must(put("k1", "x"))
 		for _, scrubbed := range []bool{false, true} {
 			if e := again.extent(); e.Rev != 32 || e.Compact != 20 || e.Complete != 21 {
-				t.Errorf("%+v", e)
+				t.Errorf("Extent = %+v, want Rev 32, Compact 20, Complete 21", e)
 			}
-			again.note()
+			again.record()
 			if again.checkRewound(19) || !again.checkRewound(20) || !again.checkRewound(25) {
-				t.Error("what is told does not begin with the compact revision")
+				t.Error("the history does not start at the compact revision")
 			}
 			if !scrubbed {
 				again.prune()
@@ -332,17 +332,17 @@ func TestChangesOfARestoredLog(t *testing.T) {
 		again.must(&pb.CompactionRequest{Revision: 32})
 		again.prune()
 		if e := again.extent(); e.Complete <= 21 || again.checkRewound(25) {
-			t.Errorf("%+v", e)
+			t.Errorf("Extent = %+v, want revision 25 to be scrubbed", e)
 		}
 		again.stop()
 		k.stop()
 	})
 }
 
-// TestWindowsAreBounded: where a few entries have very many changes a window ends before its time, and nothing is missing, whichever way it is read.
+// TestWindowsAreBounded: a window with too many changes is narrowed. No change is lost, in either direction.
 func TestWindowsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		const groups, each = 40, 500
 		long := strings.Repeat("x", 200)
 		for g := range groups {
@@ -353,11 +353,11 @@ func TestWindowsAreBounded(t *testing.T) {
 			}
 			k.must(txn)
 		}
-		k.note()
+		k.record()
 		for g := range groups {
 			time.Sleep(time.Minute)
 			k.must(&pb.DeleteRangeRequest{Key: fmt.Appendf(nil, "k%02d/", g), RangeEnd: fmt.Appendf(nil, "k%02d0", g)})
-			k.note()
+			k.record()
 		}
 		want := k.all()
 		for _, newest := range []bool{false, true} {
@@ -397,10 +397,10 @@ func TestWindowsAreBounded(t *testing.T) {
 	})
 }
 
-// TestWindowsOfHoles: where there are holes few windows are read, and where there is an entry at every position they are small again.
+// TestWindowsOfHoles: windows grow over scrubbed positions, and shrink again where the log is dense.
 func TestWindowsOfHoles(t *testing.T) {
 	for _, newest := range []bool{false, true} {
-		const holes, all = 1 << 30, 1<<30 + 1<<22 // holes up to here, entries from here on
+		const holes, all = 1 << 30, 1<<30 + 1<<22 // the entries start after position holes
 		sparse, large, most := 0, 0, 0
 		for win := (&windows{hi: all, newest: newest}); win.next(0); {
 			win.read = int(max(win.upTo, holes) - max(win.after, holes))
@@ -411,18 +411,18 @@ func TestWindowsOfHoles(t *testing.T) {
 				large++
 			}
 		}
-		// Those that were made large by holes may reach into the entries, until they are small again.
-		if sparse > holes/windowMost+32 || large > 6 || most > windowMost {
+		// A few windows that grew over the holes may reach into the dense part.
+		if sparse > holes/maxWindow+32 || large > 6 || most > maxWindow {
 			t.Errorf("newest first %v: %d windows of holes, %d of too many entries, %d at most", newest, sparse, large, most)
 		}
 	}
 }
 
-// TestSlicesAreSmall: what is given at once a slow client can take in some seconds, and once it is given, its values are kept by nobody else.
+// TestSlicesAreSmall: a slow client can receive each slice within seconds. The store does not keep delivered values.
 func TestSlicesAreSmall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const small = 128 << 10
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		for i := range 30 {
 			size := 10 << 10
 			if i%7 == 0 {
@@ -448,7 +448,7 @@ func TestSlicesAreSmall(t *testing.T) {
 				}
 			}
 			if parts++; bytes > small && len(sizes) > 1 {
-				t.Errorf("%d at once have %d bytes", len(sizes), bytes)
+				t.Errorf("a slice of %d changes has %d bytes, want at most 128 KiB", len(sizes), bytes)
 			}
 		}
 		err = k.deliver(t.Context(), changes, false, func(some []Change) error {
@@ -483,26 +483,26 @@ func TestSlicesAreSmall(t *testing.T) {
 	})
 }
 
-// TestLeasesThatAreKept: of the leases that have ended those are kept that keys had, and nothing of the others.
-func TestLeasesThatAreKept(t *testing.T) {
+// TestEndedInTracksOnlyGivenLeases: endedIn tracks only the leases that it is asked about.
+func TestEndedInTracksOnlyGivenLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		for id := int64(1); id <= 50; id++ {
 			k.must(&pb.LeaseGrantRequest{ID: id, TTL: 60})
 			k.must(&pb.LeaseRevokeRequest{ID: id})
 		}
 		leases := map[int64]bool{7: false, 60: false}
 		if err := k.endedIn(t.Context(), leases, 0, k.extent().end); err != nil || !maps.Equal(leases, map[int64]bool{7: true, 60: false}) {
-			t.Errorf("%v: %v", leases, err)
+			t.Errorf("got %v, %v, want 7 ended, 60 not ended, and no others", leases, err)
 		}
 		k.stop()
 	})
 }
 
-// TestRewoundLeases: a lease that has ended is told as that, though there is another one of its id; one that goes on is not.
+// TestRewoundLeases: LeaseEnded is set for a revoked lease, even if its ID was reused. It is not set for a renewed lease.
 func TestRewoundLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		for id := int64(1); id <= 2; id++ {
 			k.must(&pb.LeaseGrantRequest{ID: id, TTL: 60})
 			k.must(&pb.PutRequest{Key: fmt.Append(nil, "/a/ns/", id), Value: []byte("x"), Lease: id})
@@ -524,7 +524,7 @@ func TestRewoundLeases(t *testing.T) {
 			return nil
 		})
 		if ended, there := got["/a/ns/1"]; err != nil || len(got) != 2 || !there || !ended || got["/a/ns/2"] {
-			t.Errorf("%v: %v", got, err)
+			t.Errorf("LeaseEnded = %v, %v, want true for /a/ns/1 and false for /a/ns/2", got, err)
 		}
 		k.stop()
 	})

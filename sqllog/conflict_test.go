@@ -10,15 +10,14 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 )
 
-// A log that calls an append a conflict though its end has not moved fails the
-// request instead of holding the loop for good.
-func TestConflictWithNobody(t *testing.T) { bothWays(t, testConflictWithNobody) }
+// TestFalseConflict: if the log reports a conflict but its end has not moved, the request fails and is not retried.
+func TestFalseConflict(t *testing.T) { bothWays(t, testFalseConflict) }
 
-func testConflictWithNobody(t *testing.T, start starter) {
+func testFalseConflict(t *testing.T, start starter) {
 	s := start(t, memory.NewStore())
 	s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrConflict})
 	if _, err := s.do(&pb.PutRequest{Key: []byte("k")}); !errors.Is(err, ErrStorage) {
-		t.Errorf("a put that conflicts with nobody is answered %v, want ErrStorage", err)
+		t.Errorf("put with a false conflict: got %v, want ErrStorage", err)
 	}
 	s.must(&pb.PutRequest{Key: []byte("k"), Value: []byte("v")})
 	if got := s.get("k"); got != "v" {

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// refusesAll checks that nothing is answered any more.
+// refusesAll checks that every kind of request fails with ErrDiverged.
 func (s *server) refusesAll() {
 	s.t.Helper()
 	ctx := context.Background()
@@ -42,22 +42,22 @@ func (s *server) refusesAll() {
 		"linearizable": func() error { _, err := s.Linearizable(ctx); return err },
 		"hash":         func() error { _, err := s.HashKV(ctx, 0); return err },
 		"history": func() error {
-			return s.History(ctx, s.Index(), 2, func([]*mvcc.Event) bool { s.t.Error("events are told"); return false })
+			return s.History(ctx, s.Index(), 2, func([]*mvcc.Event) bool { s.t.Error("History delivered events"); return false })
 		},
 		"prune": func() error { _, err := s.Prune(ctx, func(context.Context) error { return nil }); return err },
 		"probe": func() error { return s.Probe(ctx) },
-		"edit":  func() error { return s.edit(ctx, edit{fn: func(*mvcc.Builder) {}}) },
+		"edit":  func() error { return s.syncLoop(ctx) },
 	} {
 		if err := ask(); !errors.Is(err, drivers.ErrDiverged) || !errors.Is(err, ErrStorage) {
 			s.t.Errorf("%s: %v", name, err)
 		}
 	}
 	if err := s.Failure(); !errors.Is(err, drivers.ErrDiverged) {
-		s.t.Errorf("the failure is %v", err)
+		s.t.Errorf("unexpected Failure() = %v", err)
 	}
 }
 
-// TestDiverged: however a server finds that the log has a different history, it tells so once and answers nothing from then on.
+// TestDiverged: every way of detecting divergence calls Options.Diverged once. The server then refuses all requests.
 func TestDiverged(t *testing.T) {
 	for name, find := range map[string]func(*server){
 		"write":     func(s *server) { _, _ = s.do(put("k", "v")) },
@@ -83,11 +83,11 @@ func TestDiverged(t *testing.T) {
 			wg.Wait()
 		},
 	} {
-		for _, others := range []int{0, 1, 2, 3, 9} { // what the log has in place of what it lost
+		for _, others := range []int{0, 1, 2, 3, 9} { // the number of entries that replace the lost ones
 			t.Run(fmt.Sprintf("%s, %d others", name, others), func(t *testing.T) {
 				mem := memory.NewStore()
-				var told atomic.Int64
-				s := start(t, mem, func(o *Options) { o.Diverged = func(error) { told.Add(1) } })
+				var divergedCalls atomic.Int64
+				s := start(t, mem, func(o *Options) { o.Diverged = func(error) { divergedCalls.Add(1) } })
 				for i := range 4 {
 					s.must(put("k", fmt.Sprint(i)))
 				}
@@ -100,23 +100,23 @@ func TestDiverged(t *testing.T) {
 				}
 				before := mem.Bounds()
 				find(s)
-				if told.Load() != 1 {
-					t.Errorf("told %d times", told.Load())
+				if divergedCalls.Load() != 1 {
+					t.Errorf("Diverged was called %d times, want 1", divergedCalls.Load())
 				}
 				s.refusesAll()
-				if told.Load() != 1 || mem.Bounds() != before {
-					t.Errorf("told %d times, the log is at %v and was at %v", told.Load(), mem.Bounds(), before)
+				if divergedCalls.Load() != 1 || mem.Bounds() != before {
+					t.Errorf("Diverged was called %d times, want 1; bounds = %v, want %v", divergedCalls.Load(), mem.Bounds(), before)
 				}
 			})
 		}
 	}
 }
 
-// TestReloadShowsLess: a log that is scrubbed beyond what was seen, and has less, is another one.
-func TestReloadShowsLess(t *testing.T) {
+// TestReloadDetectsDivergence: the log has diverged if a reload finds a lower revision than the server has served.
+func TestReloadDetectsDivergence(t *testing.T) {
 	mem := memory.NewStore()
-	var told atomic.Int64
-	s := start(t, mem, func(o *Options) { o.Diverged = func(error) { told.Add(1) } })
+	var divergedCalls atomic.Int64
+	s := start(t, mem, func(o *Options) { o.Diverged = func(error) { divergedCalls.Add(1) } })
 	for range 5 {
 		s.must(put("k", "v"))
 	}
@@ -135,25 +135,25 @@ func TestReloadShowsLess(t *testing.T) {
 		t.Error(err)
 	}
 	s.refusesAll()
-	if told.Load() != 1 {
-		t.Errorf("told %d times", told.Load())
+	if divergedCalls.Load() != 1 {
+		t.Errorf("Diverged was called %d times, want 1", divergedCalls.Load())
 	}
 }
 
-// TestDivergedForGood: also if the log shows what was seen again, nothing is answered: not to those either who were waiting.
-func TestDivergedForGood(t *testing.T) {
-	mem, r := memory.NewStore(), new(rigged)
-	s := start(t, mem, rig(r))
+// TestDivergenceIsPermanent: a diverged server refuses new and queued requests, even if the log looks correct again.
+func TestDivergenceIsPermanent(t *testing.T) {
+	mem, r := memory.NewStore(), new(hookedLog)
+	s := start(t, mem, hook(r))
 	s.must(put("k", "0"))
 	old := mem.Bounds()
 	s.must(put("k", "1"))
 	waiting := make(chan error, 3)
-	questions := 0
+	readIndexCalls := 0
 	r.readIndex = func(ctx context.Context) (drivers.Bounds, error) {
-		if questions++; questions == 2 { // in the loop
+		if readIndexCalls++; readIndexCalls == 2 { // the second call comes from the commit loop
 			go func() { _, err := s.do(put("k", "2")); waiting <- err }()
 			go func() { _, err := s.do(&pb.LeaseRevokeRequest{ID: 99}); waiting <- err }()
-			go func() { waiting <- s.edit(context.Background(), edit{fn: func(*mvcc.Builder) {}}) }()
+			go func() { waiting <- s.syncLoop(context.Background()) }()
 			for len(s.calls) < 2 {
 				runtime.Gosched()
 			}
@@ -166,14 +166,14 @@ func TestDivergedForGood(t *testing.T) {
 	}
 	for range cap(waiting) {
 		if err := <-waiting; !errors.Is(err, drivers.ErrDiverged) {
-			t.Errorf("who was waiting: %v", err)
+			t.Errorf("queued request: got %v, want ErrDiverged", err)
 		}
 	}
 	s.refusesAll()
 }
 
-// TestScrubsNoOtherHistory: what a server has found superseded in one history lives in another one.
-func TestScrubsNoOtherHistory(t *testing.T) {
+// TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log, because the positions in its backlog may be live there.
+func TestDivergedLogIsNotScrubbed(t *testing.T) {
 	mem := memory.NewStore()
 	p := &peers{keeper: true}
 	s := start(t, mem, func(o *Options) { o.Peers = p })
@@ -197,11 +197,11 @@ func TestScrubsNoOtherHistory(t *testing.T) {
 	}
 	checkLog(t, mem)
 	if n := start(t, mem).Index().Keys(); n != 21 {
-		t.Errorf("%d keys", n)
+		t.Errorf("got %d keys, want 21", n)
 	}
 }
 
-// peers is what a server hears of the others.
+// peers is a fake Peers.
 type peers struct {
 	mu      sync.Mutex
 	keeper  bool
@@ -221,7 +221,7 @@ func (p *peers) Reached(ctx context.Context, position int64) error {
 	return p.reached(ctx, position)
 }
 
-// checkLog walks the log for what must not be.
+// checkLog fails the test if verify.Walk has a finding.
 func checkLog(t *testing.T, mem *memory.Store) {
 	t.Helper()
 	_, err := verify.Walk(context.Background(), mem.Open(), verify.Options{Report: func(f verify.Finding) { t.Errorf("the log: %v", f) }})

@@ -6,10 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// fence lets housekeeping wait until all reads that may still need what it is
-// about to remove have ended, without a lock in the way of reads: readers
-// count themselves into one of two epochs; pass makes the other one current and
-// waits for the old one to drain.
+// fence lets Prune wait for the reads that may still need the entries it will scrub. Readers take no lock: each is counted in one
+// of two epochs. pass switches to the other epoch, and waits until the old one has no readers.
 type fence struct {
 	mu      sync.Mutex // one pass at a time
 	epoch   atomic.Uint32
@@ -51,7 +49,7 @@ func (f *fence) pass(ctx context.Context) error {
 	c := make(chan struct{}, 1)
 	f.drained.Store(&c)
 	defer f.drained.Store(nil)
-	// An earlier pass may have given up on the other epoch.
+	// An earlier pass may have been cancelled while the other epoch still had readers.
 	if err := f.drain(ctx, c, (f.epoch.Load()+1)&1); err != nil {
 		return err
 	}

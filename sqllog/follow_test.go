@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// follow has the server follow the log until stop is called.
+// follow runs Follow until stop is called.
 func (s *server) follow() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
@@ -29,7 +29,7 @@ func (s *server) follow() (stop func()) {
 	}
 }
 
-// TestFollow: what others append is published without any request, and within no time where the log signals it.
+// TestFollow: the entries of other servers are published as soon as the log signals them, without any request.
 func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -47,7 +47,7 @@ func TestFollow(t *testing.T) {
 			}
 			synctest.Wait()
 			if ix := s.Index(); ix.End != mem.Bounds().End || leases.Load() != int64(i+1) {
-				t.Fatalf("the index ends at %v, the log at %v; %d leases were told", ix.End, mem.Bounds().End, leases.Load())
+				t.Fatalf("the index ends at %v, the log at %v; %d leases were published", ix.End, mem.Bounds().End, leases.Load())
 			}
 			s.checkPublished()
 		}
@@ -55,11 +55,11 @@ func TestFollow(t *testing.T) {
 	})
 }
 
-// TestFollowFails: failures are tried again, and not without pause.
+// TestFollowFails: Follow retries after an error, with a pause.
 func TestFollowFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		mem, r := memory.NewStore(), new(rigged)
-		s := start(t, mem, rig(r))
+		mem, r := memory.NewStore(), new(hookedLog)
+		s := start(t, mem, hook(r))
 		defer s.follow()()
 		for range 60 {
 			s.log.Inject(memory.OpReadIndex, memory.Fault{Err: errors.New("no answer")})
@@ -72,28 +72,27 @@ func TestFollowFails(t *testing.T) {
 		}
 		time.Sleep(50 * time.Second)
 		if s.Index().Rev != 2 {
-			t.Errorf("revision %d", s.Index().Rev)
+			t.Errorf("got revision %d, want 2", s.Index().Rev)
 		}
-		if n := r.questions.Load(); n > 100 {
-			t.Errorf("%d questions in 80 seconds", n)
+		if n := r.readIndexCalls.Load(); n > 100 {
+			t.Errorf("%d ReadIndex calls in 80 seconds, want at most 100", n)
 		}
 		s.checkPublished()
-		// With another history there is nothing to follow any more.
+		// Follow must not spin after the log has diverged.
 		if err := mem.Rewind(0); err != nil {
 			t.Fatal(err)
 		}
 		foreign(t, mem, put("j", "w"))
-		before := r.moves.Load() + r.questions.Load()
+		before := r.moves.Load() + r.readIndexCalls.Load()
 		time.Sleep(time.Minute)
-		if n := r.moves.Load() + r.questions.Load() - before; n > 150 || !errors.Is(s.Failure(), drivers.ErrDiverged) {
+		if n := r.moves.Load() + r.readIndexCalls.Load() - before; n > 150 || !errors.Is(s.Failure(), drivers.ErrDiverged) {
 			t.Errorf("%d calls in a minute, failure %v", n, s.Failure())
 		}
 		s.stop()
 	})
 }
 
-// TestFollowDoubt: a batch that has landed, of which its author could not find out, is published as soon as the log
-// answers: its watchers do not wait for somebody else's request.
+// TestFollowDoubt: a batch in doubt that has landed is published as soon as the log answers. No further request is needed.
 func TestFollowDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -116,11 +115,11 @@ func TestFollowDoubt(t *testing.T) {
 	})
 }
 
-// TestOldAnswer: an answer from before own appends is no sign of another history, and is not what is served.
-func TestOldAnswer(t *testing.T) {
+// TestReadIndexOvertaken: the server's own appends may overtake a ReadIndex. That is not divergence, and the read sees the appends.
+func TestReadIndexOvertaken(t *testing.T) {
 	for _, n := range []int{1, 5} {
-		mem, r := memory.NewStore(), new(rigged)
-		s := start(t, mem, rig(r))
+		mem, r := memory.NewStore(), new(hookedLog)
+		s := start(t, mem, hook(r))
 		s.must(put("k", "0"))
 		r.readIndex = func(ctx context.Context) (drivers.Bounds, error) {
 			r.readIndex = nil
@@ -140,10 +139,10 @@ func TestOldAnswer(t *testing.T) {
 	}
 }
 
-// TestOneOldAnswer: the loop makes sure before it takes a log for another one.
-func TestOneOldAnswer(t *testing.T) {
-	mem, r := memory.NewStore(), new(rigged)
-	s := start(t, mem, rig(r))
+// TestStaleReadIndexIsRechecked: after one stale ReadIndex result, the loop checks again before it declares divergence.
+func TestStaleReadIndexIsRechecked(t *testing.T) {
+	mem, r := memory.NewStore(), new(hookedLog)
+	s := start(t, mem, hook(r))
 	s.must(put("k", "0"))
 	old := mem.Bounds()
 	s.must(put("k", "1"))
@@ -156,7 +155,7 @@ func TestOneOldAnswer(t *testing.T) {
 	}
 }
 
-// TestForeignWriteIsRead: what was acknowledged by another server before a read is read, by every kind of read that is linearizable.
+// TestForeignWriteIsRead: every kind of linearizable read sees the writes that another server has acknowledged.
 func TestForeignWriteIsRead(t *testing.T) {
 	mem := memory.NewStore()
 	a, b := start(t, mem), start(t, mem)
@@ -188,7 +187,7 @@ func TestForeignWriteIsRead(t *testing.T) {
 				t.Errorf("hashes %v and %v", sum, other)
 			}
 		case 4:
-			// A compare that fails says so of now.
+			// A failed compare must see the current state too.
 			resp := b.must(create("k", "again")).(*pb.TxnResponse)
 			got = string(resp.Responses[0].GetResponseRange().Kvs[0].Value)
 		}

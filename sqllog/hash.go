@@ -11,16 +11,16 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Hash is a HashKV with what it was computed for.
+// Hash is the result of HashKV.
 type Hash struct {
 	Sum      uint32
 	Revision int64 // the revision hashed
-	Compact  int64 // the compact revision it was judged by
-	Current  int64 // the current revision then
+	Compact  int64 // the compact revision that the hash is based on
+	Current  int64 // the current revision at the time of the call
 }
 
-// HashKV returns etcd's HashKV at a revision, 0 for the current one. It reads the whole log. For the revision of an earlier compaction it returns the hash that this
-// server took then, as etcd does, or mvcc.ErrCompacted if it took none.
+// HashKV returns etcd's HashKV at a revision, 0 for the current one. It reads the whole log. For the revision of an earlier
+// compaction it returns the hash stored at that compaction, as etcd does. Without a stored hash it returns mvcc.ErrCompacted.
 func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, false)
 	if err != nil {
@@ -33,8 +33,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	return s.hash(ctx, ix, rev)
 }
 
-// HashHere is HashKV of what this server has of the log, whether there is a leader or not. Members compare their data by it. Each member may have taken hashes of other
-// compactions, so HashHere uses one only where the hash can no longer be computed.
+// HashHere is like HashKV, but hashes this server's copy of the log and needs no leader. Members use it to compare their data.
+// Their stored hashes may be of different compactions, so HashHere uses one only if it can no longer compute the hash.
 func (s *Store) HashHere(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, true)
 	if err != nil {
@@ -63,42 +63,42 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 		if err != nil {
 			return Hash{}, fmt.Errorf("%w: %w", ErrStorage, err)
 		}
-		if err := s.current(ctx); err != nil {
+		if err := s.refresh(ctx); err != nil {
 			return Hash{}, err
 		}
 		now := s.index.Load()
 		if now.Compact == ix.Compact {
 			return Hash{Sum: sum, Revision: at, Compact: ix.Compact, Current: ix.Rev}, nil
 		}
-		// A compaction came in between, and may have freed what was still to be read.
+		// A concurrent compaction may have freed entries before they were read. Start again.
 		ix = now
 	}
 }
 
-// sum reads the log up to the end of an index into a hasher. It calls rest between slices.
-func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, rest func(context.Context) error) (uint32, error) {
+// sum feeds the log, up to the end of ix, to a hasher. It calls pause between slices.
+func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause func(context.Context) error) (uint32, error) {
 	err := s.scan(ctx, ix, 1, func(entries []drivers.Entry) error {
 		for i := range entries {
 			if err := h.Add(&entries[i]); err != nil {
 				return err
 			}
 		}
-		return rest(ctx)
+		return pause(ctx)
 	})
 	return h.Sum(), err
 }
 
 // hashes holds the hashes of the last compactions. Like etcd's they are lost at a restart.
 type hashes struct {
-	mu    sync.Mutex
-	taken []Hash            // in the order of their revisions
-	due   []mvcc.Compaction // not hashed yet, oldest first
+	mu     sync.Mutex
+	stored []Hash            // in the order of their revisions
+	due    []mvcc.Compaction // not hashed yet, oldest first
 }
 
 // rememberedHashes is how many hashes are kept, as in etcd.
 const rememberedHashes = 10
 
-// compacted adds compactions that are to be hashed.
+// compacted queues compactions for hashing.
 func (h *hashes) compacted(c []mvcc.Compaction) {
 	if len(c) == 0 {
 		return
@@ -109,14 +109,14 @@ func (h *hashes) compacted(c []mvcc.Compaction) {
 	h.due = h.due[max(len(h.due)-rememberedHashes, 0):]
 }
 
-// forget drops the compactions that are not hashed yet. It is called when something that they free may be gone from the log.
-func (h *hashes) forget() {
+// dropDue drops the compactions that are not hashed yet. It is called when entries that they free may be gone from the log.
+func (h *hashes) dropDue() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.due = nil
 }
 
-// next returns the oldest compaction that is to be hashed. ok is false if there is none up to the given compact revision.
+// next returns the oldest queued compaction. ok is false if there is none up to the given compact revision.
 func (h *hashes) next(compact int64) (c mvcc.Compaction, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -126,8 +126,8 @@ func (h *hashes) next(compact int64) (c mvcc.Compaction, ok bool) {
 	return h.due[0], true
 }
 
-// took stores the hash of the compaction that next returned, unless forget was called since. With an error there is no hash, and the compaction is not tried again.
-func (h *hashes) took(c mvcc.Compaction, sum uint32, err error) {
+// finish stores the hash of the compaction from next, unless dropDue was called since. After an error it drops the compaction.
+func (h *hashes) finish(c mvcc.Compaction, sum uint32, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.due) == 0 || h.due[0] != c {
@@ -136,43 +136,42 @@ func (h *hashes) took(c mvcc.Compaction, sum uint32, err error) {
 	if h.due = h.due[1:]; err != nil {
 		return
 	}
-	h.taken = append(h.taken, Hash{Sum: sum, Revision: c.Revision, Compact: c.Before})
-	slices.SortFunc(h.taken, func(a, b Hash) int { return cmp.Compare(a.Revision, b.Revision) })
-	h.taken = h.taken[max(len(h.taken)-rememberedHashes, 0):]
+	h.stored = append(h.stored, Hash{Sum: sum, Revision: c.Revision, Compact: c.Before})
+	slices.SortFunc(h.stored, func(a, b Hash) int { return cmp.Compare(a.Revision, b.Revision) })
+	h.stored = h.stored[max(len(h.stored)-rememberedHashes, 0):]
 }
 
-// at returns the hash of the compaction at a revision, if there is one.
 func (h *hashes) at(rev int64) (Hash, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	i := slices.IndexFunc(h.taken, func(sum Hash) bool { return sum.Revision == rev })
+	i := slices.IndexFunc(h.stored, func(sum Hash) bool { return sum.Revision == rev })
 	if i < 0 {
 		return Hash{}, false
 	}
-	return h.taken[i], true
+	return h.stored[i], true
 }
 
-// hashCompactions takes the hashes of the compactions up to that of an index. Prune calls it first, since nothing that these compactions free may be gone.
+// hashCompactions hashes the compactions up to ix.Compact. Prune calls it first, because it needs the entries that they free.
 //
-// It takes none where the log is too large, or shared: there another server may scrub at any time. HashKV at the compact revision is then computed when somebody
-// asks, as in an etcd that was restarted.
-func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, rest func(context.Context) error) error {
+// It skips a log that is too large. It also skips a shared log, which another server may scrub at any time. HashKV at the compact
+// revision is then computed on request, as in a restarted etcd.
+func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(context.Context) error) error {
 	if _, due := s.hashes.next(ix.Compact); !due {
 		return nil
 	}
 	if s.shared != nil || !s.hashable() {
-		s.hashes.forget()
+		s.hashes.dropDue()
 		return nil
 	}
 	for c, due := s.hashes.next(ix.Compact); due; c, due = s.hashes.next(ix.Compact) {
-		sum, err := s.sum(ctx, ix, ix.NewCompactionHasher(c), rest)
+		sum, err := s.sum(ctx, ix, ix.NewCompactionHasher(c), pause)
 		if err == nil {
-			err = s.current(ctx) // it calls forget if the log was replaced by another member's
+			err = s.refresh(ctx) // calls dropDue if the log was replaced by another member's
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		s.hashes.took(c, sum, err)
+		s.hashes.finish(c, sum, err)
 		if err != nil {
 			return fmt.Errorf("hash the compaction at %d: %w", c.Revision, err)
 		}
@@ -180,12 +179,12 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, rest func(c
 	return nil
 }
 
-// hashable reports whether the log is small enough to be read for each compaction. With Options.Retain it may be many times larger than the index, and how large
-// is not known before the backlog is whole.
+// hashable reports whether the log is small enough to be read at each compaction. With Options.Retain the log may be much larger
+// than the index, and its size is unknown until the backlog is complete.
 func (s *Store) hashable() bool {
-	if s.opts.Retain > 0 && !s.isWhole() {
+	if s.opts.Retain > 0 && !s.backlogComplete() {
 		return false
 	}
 	_, bytes := s.needed()
-	return bytes <= s.opts.hashedMost
+	return bytes <= s.opts.maxHashedBytes
 }

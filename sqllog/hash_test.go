@@ -20,14 +20,14 @@ func (s *server) hashKV(rev int64) Hash {
 	if err != nil {
 		s.t.Errorf("HashKV at %d: %v", rev, err)
 	}
-	h.Current = 0 // differs with the moment
+	h.Current = 0 // depends on the time of the call
 	return h
 }
 
 func compact(rev int64) *pb.CompactionRequest { return &pb.CompactionRequest{Revision: rev} }
 
-// TestHashOfCompaction: a revision that was compacted keeps the hash that it had right before, also when several compactions
-// came before anything was freed, or one while an earlier one was.
+// TestHashOfCompaction: a compacted revision keeps the hash that it had just before the compaction. This also holds for several
+// compactions before one Prune, and for a compaction during a Prune.
 func TestHashOfCompaction(t *testing.T) {
 	s := start(t, memory.NewStore(), alone)
 	write := func() {
@@ -62,9 +62,9 @@ func TestHashOfCompaction(t *testing.T) {
 		}
 	}
 	if _, err := s.HashKV(t.Context(), 9); !errors.Is(err, mvcc.ErrCompacted) {
-		t.Errorf("HashKV at a revision below the compact revision, at which no compaction was: %v", err)
+		t.Errorf("HashKV between two compactions: got %v, want ErrCompacted", err)
 	}
-	// Members compare what they can still compute.
+	// HashHere prefers a computed hash to a stored one.
 	here, err := s.HashHere(t.Context(), 10)
 	if err != nil || here.Compact != 10 {
 		t.Errorf("for another member: %+v, %v", here, err)
@@ -74,8 +74,8 @@ func TestHashOfCompaction(t *testing.T) {
 	}
 }
 
-// TestHashOfCompactionAfterAll: who gives up a Prune leaves the hash to the next one, and what has been taken is limited in number.
-func TestHashOfCompactionAfterAll(t *testing.T) {
+// TestHashAfterCancelledPrune: after a cancelled Prune, the next Prune computes the hash. Only the newest hashes are kept.
+func TestHashAfterCancelledPrune(t *testing.T) {
 	s := start(t, memory.NewStore(), alone)
 	s.must(put("k", "1"))
 	s.must(put("k", "2"))
@@ -83,7 +83,7 @@ func TestHashOfCompactionAfterAll(t *testing.T) {
 	s.must(compact(3))
 	ctx, cancel := context.WithCancel(t.Context())
 	if _, err := s.Prune(ctx, func(context.Context) error { cancel(); return ctx.Err() }); !errors.Is(err, context.Canceled) {
-		t.Fatalf("a Prune that is given up: %v", err)
+		t.Fatalf("cancelled Prune: got %v, want context.Canceled", err)
 	}
 	s.prune()
 	if got := s.hashKV(3); got != want {
@@ -99,7 +99,7 @@ func TestHashOfCompactionAfterAll(t *testing.T) {
 	}
 }
 
-// TestHashOfCompactionShared: servers on one log answer the same, whichever of them has freed what, and when.
+// TestHashOfCompactionShared: servers on one log return the same hash, no matter which of them has pruned.
 func TestHashOfCompactionShared(t *testing.T) {
 	mem := memory.NewStore()
 	a, b := start(t, mem), start(t, mem)
@@ -110,7 +110,7 @@ func TestHashOfCompactionShared(t *testing.T) {
 	same := func() {
 		t.Helper()
 		if x, y := a.hashKV(4), b.hashKV(4); x != y || x.Compact != 4 {
-			t.Errorf("%+v and %+v", x, y)
+			t.Errorf("got hashes %+v and %+v, want equal ones with Compact 4", x, y)
 		}
 	}
 	same()
@@ -120,14 +120,14 @@ func TestHashOfCompactionShared(t *testing.T) {
 	same()
 }
 
-// TestHashOfCompactionOfLargeLog: compactions are not hashed where the log is large, be it for the history that it keeps.
+// TestHashOfCompactionOfLargeLog: the compactions of a large log are not hashed. Retained history counts toward the size.
 func TestHashOfCompactionOfLargeLog(t *testing.T) {
 	for _, c := range []struct {
 		retain time.Duration
 		value  string
 		want   int
 	}{{0, "v", 2}, {0, strings.Repeat("v", 2000), 0}, {time.Hour, "v", 2}, {time.Hour, strings.Repeat("v", 100), 1}} {
-		s := start(t, memory.NewStore(), alone, func(o *Options) { o.Retain, o.hashedMost = c.retain, 1500 })
+		s := start(t, memory.NewStore(), alone, func(o *Options) { o.Retain, o.maxHashedBytes = c.retain, 1500 })
 		for range 2 {
 			for range 10 {
 				s.must(put("k", c.value))
@@ -135,7 +135,7 @@ func TestHashOfCompactionOfLargeLog(t *testing.T) {
 			s.must(compact(s.Index().Rev))
 			s.prune()
 		}
-		if got := len(s.hashes.taken); got != c.want {
+		if got := len(s.hashes.stored); got != c.want {
 			t.Errorf("with values of %d bytes, kept for %v, %d compactions were hashed, want %d", len(c.value), c.retain, got, c.want)
 		}
 	}

@@ -12,6 +12,24 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// The commit loop
+//
+// One goroutine, Run, makes all changes to the index. Do queues a request and waits. Each batch goes through these steps:
+//
+//  1. collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
+//     the requests that arrived during the last sync.
+//  2. tryOnce evaluates the batch on a copy of the index.
+//  3. append writes the entries, provided that the log still ends where the index does. If the batch has no entries, proveCurrent
+//     checks the end of the log instead (I10).
+//  4. publish replaces the index, and passes the events to the watch hub (I8).
+//  5. commit wakes the callers. Each caller fetches the values of its own response, protected by the fence.
+//
+// Step 3 fails if another server appended first. decide then applies the new entries and returns to step 2. On a shared log it
+// takes a turn (the sole right to append) first, so that it cannot lose again. If the outcome of an append is unknown, decide
+// looks for the batch in the log. It retries only if the batch is certainly missing.
+//
+// Between batches the loop runs edits. An edit prunes the index, or applies the entries of other servers (follow.go).
+
 // call is a request on its way through the loop.
 type call struct {
 	request any
@@ -24,35 +42,35 @@ type call struct {
 
 // edit is a change of the index that appends nothing.
 type edit struct {
-	// fn changes it, at the current end of the log: housekeeping.
+	// fn, if set, changes the index after the index has caught up with the log.
 	fn func(*mvcc.Builder)
-	// upTo, without fn, is the position up to which the log is to be taken in at least.
+	// upTo is used if fn is nil: the loop applies the log at least up to this position.
 	upTo int64
 	done chan error
 }
 
-// Do commits a request (see mvcc.Evaluate for which there are) and returns its response with
-// all values, after it is durable. The request must not be changed after; size is about what it
-// takes in the log.
+// Do commits a request, and returns the response with its values once the write is durable. mvcc.Evaluate lists the request
+// types. size is the request's approximate size in the log. The caller must not modify the request afterwards.
 //
-// If ctx ends first, the request may or may not take effect. Errors: those of mvcc;
-// drivers.ErrUncertain, when the request may or may not take effect; ErrTimeout and ErrHalted, likewise;
-// drivers.ErrNotLeader, when it certainly does not; ErrStorage; ErrStopped; the context's.
+// After drivers.ErrUncertain, ErrTimeout, ErrHalted or the context's error, the request may or may not take effect. After
+// drivers.ErrNotLeader it certainly does not. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
 func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
-	if err := s.refused(); err != nil {
+	if err := s.divergedErr(); err != nil {
 		return nil, err
 	}
-	stalled, halted := s.stalled.Load().c, s.halted()
-	if closed(halted) {
+	timedOut, stalled := s.timedOut.Load().c, s.stalled()
+	select {
+	case <-stalled:
 		return nil, drivers.ErrNotLeader
+	default:
 	}
-	c := s.unused.Get().(*call)
+	c := s.callPool.Get().(*call)
 	c.request, c.caller, c.size = request, CallerOf(ctx), size
 	select {
 	case s.calls <- c:
 	default:
-		if err := s.enqueue(ctx, c, stalled, halted); err != nil {
-			s.unused.Put(c)
+		if err := s.enqueue(ctx, c, timedOut, stalled); err != nil {
+			s.callPool.Put(c)
 			return nil, err
 		}
 	}
@@ -61,10 +79,10 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	case <-ctx.Done():
 		s.abandon(c)
 		return nil, ctx.Err()
-	case <-stalled:
+	case <-timedOut:
 		s.abandon(c)
 		return nil, ErrTimeout
-	case <-halted:
+	case <-stalled:
 		s.abandon(c)
 		return nil, ErrHalted
 	case <-s.stopped:
@@ -76,7 +94,7 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	}
 	r, t := c.result, c.fence
 	c.request, c.caller, c.result = nil, nil, mvcc.Result{}
-	s.unused.Put(c)
+	s.callPool.Put(c)
 	defer s.fence.leave(t)
 	if r.Err != nil {
 		return nil, r.Err
@@ -84,30 +102,30 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	if len(r.Fills) == 0 && len(r.Reads) == 0 {
 		return r.Response, nil
 	}
-	if err := r.Finish(s.reading(ctx)); err != nil {
-		// It is done and durable, but the answer cannot be given whole.
+	if err := r.Finish(s.readEnv(ctx)); err != nil {
+		// The write is durable, but the response is incomplete.
 		return nil, fmt.Errorf("%w: values of the response: %w", drivers.ErrUncertain, err)
 	}
 	return r.Response, nil
 }
 
-// enqueue waits for a place among the calls.
-func (s *Store) enqueue(ctx context.Context, c *call, stalled, halted <-chan struct{}) error {
+// enqueue waits for room in the queue.
+func (s *Store) enqueue(ctx context.Context, c *call, timedOut, stalled <-chan struct{}) error {
 	select {
 	case s.calls <- c:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-stalled:
+	case <-timedOut:
 		return ErrTimeout
-	case <-halted:
+	case <-stalled:
 		return drivers.ErrNotLeader
 	case <-s.stopped:
 		return ErrStopped
 	}
 }
 
-// abandon leaves a call to the loop, which still owns it.
+// abandon stops waiting for a call that the loop still owns. It leaves the fence when the call is done.
 func (s *Store) abandon(c *call) {
 	go func() {
 		select {
@@ -118,29 +136,27 @@ func (s *Store) abandon(c *call) {
 	}()
 }
 
-// stall is closed when a batch takes longer than Options.Timeout; whoever waits gives up then, rather
-// than each request with a timer of its own.
-type stall struct{ c chan struct{} }
+// batchTimeout is closed when a batch exceeds Options.Timeout. All callers share it, so no request needs its own timer.
+type batchTimeout struct{ c chan struct{} }
 
-// bounded runs fn and lets the waiting callers go if it takes too long. A log that hangs is no healthier than one
-// that fails.
-func (s *Store) bounded(fn func()) {
-	current := s.stalled.Load()
+// withTimeout runs fn. If fn takes too long, the waiting callers get ErrTimeout and the health checks fail.
+func (s *Store) withTimeout(fn func()) {
+	current := s.timedOut.Load()
 	timer := time.AfterFunc(s.opts.Timeout, func() {
 		s.notWritable(ErrTimeout)
 		close(current.c)
 	})
 	fn()
 	if !timer.Stop() {
-		s.stalled.Store(&stall{make(chan struct{})})
+		s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	}
 }
 
-// Run is the commit loop. It returns when ctx ends, after the batch in hand is answered.
+// Run is the commit loop. When ctx ends, it answers the current batch and returns.
 func (s *Store) Run(ctx context.Context) error {
 	defer close(s.stopped)
 	batch := make([]*call, 0, s.opts.MaxBatchRequests)
-	for ctx.Err() == nil { // or, of several cases, any is chosen
+	for ctx.Err() == nil { // select alone might pick another ready case after ctx has ended
 		select {
 		case <-ctx.Done():
 		case e := <-s.edits:
@@ -154,22 +170,23 @@ func (s *Store) Run(ctx context.Context) error {
 }
 
 const (
-	// turns is how often a batch lets everybody else run before it is closed.
-	turns = 4
-	// turnsTime ends that early: on a machine with much else to do a turn takes long.
-	turnsTime = 200 * time.Microsecond
-	// fewSingles is how many batches of one request end the turns.
+	// maxYields is how often collect yields to other goroutines before it closes a batch.
+	maxYields = 4
+	// maxYieldTime stops the yields early, because a yield takes long on a busy machine.
+	maxYieldTime = 200 * time.Microsecond
+	// fewSingles is the number of consecutive one-request batches after which collect stops yielding.
 	fewSingles = 8
 )
 
-// collect adds the waiting requests to a batch. An append costs nearly the same for a hundred requests as for one, so other goroutines
-// run first: they may have a request half decoded. That wakes idle threads, so it is left out while requests come one by one.
+// collect adds the queued requests to a batch. An append costs nearly the same for a hundred requests as for one. So collect
+// first yields to goroutines that may be decoding a request. Yielding wakes idle threads, so it is skipped while requests come
+// singly.
 func (s *Store) collect(batch []*call) []*call {
 	if len(s.calls) > 0 {
 		s.singles = 0
 	}
 	start := time.Now()
-	for i := 0; s.singles < fewSingles && i < turns && time.Since(start) < turnsTime; i++ {
+	for i := 0; s.singles < fewSingles && i < maxYields && time.Since(start) < maxYieldTime; i++ {
 		runtime.Gosched()
 	}
 	s.singles = min(s.singles+1, fewSingles)
@@ -187,15 +204,14 @@ func (s *Store) collect(batch []*call) []*call {
 	return batch
 }
 
-// commit collects a batch, evaluates, appends, publishes and answers it. Where other servers append too, it takes its turn
-// before it collects: what comes in while it waits goes along.
+// commit runs all steps for one batch. It takes its turn first, so requests that arrive during that wait join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	var results []mvcc.Result
 	var err error
-	s.bounded(func() {
+	s.withTimeout(func() {
 		var t drivers.Turn
 		if t, err = s.takeTurn(context.WithoutCancel(ctx)); err != nil {
-			err = s.failed(err)
+			err = s.writeFailed(err)
 		}
 		batch = s.collect(batch)
 		if err == nil {
@@ -224,28 +240,27 @@ func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	return batch
 }
 
-// decision is a batch on its way to an outcome.
+// decision is the state of a batch across its attempts.
 type decision struct {
 	requests []any
-	callers  []*mvcc.Caller // nil: none has one
-	turn     drivers.Turn   // nil: none is held
-	term     uint64         // as of the last evaluation
-	stale    int            // how often values were gone
-	applying time.Duration  // what evaluating and publishing took
+	callers  []*mvcc.Caller // nil if no request has a caller
+	turn     drivers.Turn   // nil if no turn is held
+	term     uint64         // the term of the last evaluation
+	stale    int            // the number of attempts that found a value scrubbed
+	applying time.Duration  // the time spent evaluating and publishing
 }
 
-// decide evaluates requests until their outcome stands. Every answer speaks for the end of the log, also one
-// that appends nothing (I10). It ends the turn, if there is one.
+// decide tries a batch until its outcome is final, and releases the turn. The results are valid at the end of the log (I10).
 //
-// What has begun to be appended is seen through, also when ctx ends, which it does when the server is stopping. But what became of an append that was
-// left in doubt is not found out then: in a cluster without a quorum that takes long, and leads to nothing.
+// ctx ends when the server stops. decide then still finishes a running append, but does not resolve an unknown outcome. In a
+// cluster without a quorum, resolving would take long and then fail.
 func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	serving := ctx
 	ctx = context.WithoutCancel(ctx)
 	for {
 		end := s.index.Load().End
 		var results []mvcc.Result
-		err := s.refused()
+		err := s.divergedErr()
 		if err == nil && s.doubt != nil {
 			err = s.catchUp(serving)
 		}
@@ -261,10 +276,14 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 			s.opts.Applied(d.requests, results, d.applying)
 			return results, nil
 		case errors.Is(err, drivers.ErrConflict):
-			d.turn, err = s.afterConflict(ctx, end, err)
+			if d.turn, err = s.afterConflict(ctx, end, err); err == nil {
+				continue
+			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
-			// Unresolved may be a scrub, of which this loop knows nothing.
-			err = s.catchUp(ctx)
+			// ErrUnresolved may be caused by a scrub, which runs outside this loop.
+			if err = s.catchUp(ctx); err == nil {
+				continue
+			}
 		case errors.Is(err, drivers.ErrUncertain):
 			switch landed, rerr := s.resolve(serving); {
 			case rerr != nil:
@@ -273,22 +292,21 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 				s.opts.Applied(d.requests, results, d.applying)
 				return results, nil
 			default:
-				err = nil // it is not in the log, and never will be: once more
+				continue // the batch is not in the log, and never will be
 			}
 		}
 		switch {
-		case err == nil:
 		case serving.Err() == nil, !errors.Is(err, serving.Err()):
-			return nil, s.failed(err)
+			return nil, s.writeFailed(err)
 		case errors.Is(err, drivers.ErrUncertain):
-			return nil, err // that the server stops is no failure of the log
+			return nil, err // a shutdown is not a failure of the log
 		default:
 			return nil, ErrStopped
 		}
 	}
 }
 
-// afterConflict takes in what another server has appended, in a turn where there are turns: whoever was first could be so again.
+// afterConflict applies the entries of the other server. On a shared log it takes a turn, or that server could win again.
 func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict error) (drivers.Turn, error) {
 	s.contended = contendedBatches
 	t, err := s.takeTurn(ctx)
@@ -296,7 +314,7 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 		err = s.catchUp(ctx)
 	}
 	if err == nil && s.index.Load().End == end {
-		// The log says that it has moved, and has not: trying again would not end.
+		// The log reports a conflict, but its end has not moved. Retrying would loop forever.
 		err = fmt.Errorf("%w: the log does not accept its own end: %v", ErrStorage, conflict)
 		if t != nil {
 			t.Release()
@@ -305,11 +323,11 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 	return t, err
 }
 
-// errStale: values needed to decide were scrubbed by another server, so the index is an old one.
+// errStale means that another server has scrubbed a value that the evaluation needs.
 var errStale = errors.New("the index is behind the log")
 
-// tryOnce evaluates requests on the current index and makes the outcome stand, in a turn if there is one. A value
-// that is gone again and again is missing, and the failure of the request that needs it.
+// tryOnce evaluates the batch on the current index and commits it. If a value is still gone after readAttempts retries, only the
+// request that needs the value fails.
 func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	var stale error
 	d.term = s.opts.Term()
@@ -334,11 +352,11 @@ func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error)
 	case len(b.Entries()) > 0:
 		return results, s.append(ctx, ix, b, d)
 	}
-	// Also in a turn: it may have ended by itself before the last of the requests came.
+	// The check is needed even during a turn: the turn may have expired before the last request arrived.
 	return results, s.proveCurrent(ctx, ix)
 }
 
-// proveCurrent succeeds if ix is still the end of the log, and otherwise gives ErrConflict.
+// proveCurrent returns ErrConflict unless ix is still at the end of the log.
 func (s *Store) proveCurrent(ctx context.Context, ix *mvcc.Index) error {
 	bounds, err := s.log.ReadIndex(ctx)
 	if err == nil && bounds.End != ix.End {
@@ -347,7 +365,7 @@ func (s *Store) proveCurrent(ctx context.Context, ix *mvcc.Index) error {
 	return err
 }
 
-// append makes the builder's entries durable and publishes what it built.
+// append makes the builder's entries durable, and publishes its index.
 func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *decision) error {
 	batch := drivers.Batch{Time: s.opts.Now(), Server: s.opts.Server(), Term: d.term, Entries: b.Entries()}
 	if _, err := rand.Read(batch.ID[:]); err != nil {
@@ -369,7 +387,7 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 	return nil
 }
 
-// publish shows what a builder made to readers, and then to the hub.
+// publish makes the builder's index visible to readers. Then it calls the hooks in Options, which notify the hub.
 func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	events := b.Events()
 	for _, ev := range events {
@@ -382,7 +400,7 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	}
 	old := s.index.Load()
 	ix := b.Index(end)
-	s.hashes.compacted(b.Compactions()) // before a Prune can see that there is something to free
+	s.hashes.compacted(b.Compactions()) // must happen before Prune can see the compaction
 	s.index.Store(ix)
 	s.arrivals.arrived(end.Position)
 	if ix.Compact != old.Compact {
@@ -406,23 +424,23 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	}
 }
 
-// notWritable remembers for the health checks why nothing is written.
+// notWritable records a write error for the health checks, and logs it.
 func (s *Store) notWritable(err error) {
 	if s.failure.Swap(&err) == nil {
-		s.writeReminder.Over() // what was logged last is over
+		s.writeReminder.Over() // the previous failure has ended
 	}
 	if s.writeReminder.Due(err.Error()) {
 		s.opts.Logger.Error("the log cannot be written to", "error", err)
 	}
 }
 
-// failed remembers a storage error for the health checks and makes it the requests' answer.
-func (s *Store) failed(err error) error {
-	if d := s.refused(); d != nil {
+// writeFailed records a storage error for the health checks, and returns the error that the requests get.
+func (s *Store) writeFailed(err error) error {
+	if d := s.divergedErr(); d != nil {
 		return d
 	}
-	if unled(err) {
-		return err // no failure of the storage
+	if isLeaderError(err) {
+		return err // not a storage failure
 	}
 	s.notWritable(err)
 	if errors.Is(err, drivers.ErrUncertain) {
@@ -431,7 +449,7 @@ func (s *Store) failed(err error) error {
 	return fmt.Errorf("%w: %w", ErrStorage, err)
 }
 
-// edit has the loop do an edit.
+// edit runs e in the commit loop, and waits for it.
 func (s *Store) edit(ctx context.Context, e edit) error {
 	e.done = make(chan error, 1)
 	select {
@@ -451,22 +469,28 @@ func (s *Store) edit(ctx context.Context, e edit) error {
 	}
 }
 
+// syncLoop is a barrier: it waits until the loop has finished its current batch or edit. The loop then catches up with the log,
+// which detects divergence. A replica catches up only if an append is in doubt.
+func (s *Store) syncLoop(ctx context.Context) error {
+	return s.edit(ctx, edit{fn: func(*mvcc.Builder) {}})
+}
+
 func (s *Store) runEdit(ctx context.Context, e edit) error {
-	if err := s.refused(); err != nil {
+	if err := s.divergedErr(); err != nil {
 		return err
 	}
-	// That the server stops is no failure of the log.
+	// A shutdown must not look like a failure of the log.
 	ctx = context.WithoutCancel(ctx)
 	if e.fn == nil {
-		if err := s.reach(ctx, e.upTo); err != nil {
-			return s.failed(err)
+		if err := s.applyUpTo(ctx, e.upTo); err != nil {
+			return s.writeFailed(err)
 		}
 		return nil
 	}
-	// A replica takes in the log as it comes, and housekeeping waits for nobody's answer.
+	// A replica applies entries as they arrive, and pruning must not wait for other members.
 	if s.replica == nil || s.doubt != nil {
 		if err := s.catchUp(ctx); err != nil {
-			return s.failed(err)
+			return s.writeFailed(err)
 		}
 	}
 	ix := s.index.Load()

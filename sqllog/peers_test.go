@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// fleet are servers on one log, one of which, or none, is the keeper.
+// fleet is a group of servers on one log, with at most one keeper.
 type fleet struct {
 	t       *testing.T
 	mem     *memory.Store
@@ -51,7 +51,7 @@ func (f *fleet) keeper(n int) {
 	}
 }
 
-// superseded gives the positions of the entries in the log that those up to a position have superseded.
+// superseded returns the positions of the entries that were superseded at or below upTo and are still in the log.
 func (f *fleet) superseded(upTo int64) []int64 {
 	f.t.Helper()
 	if upTo == 0 {
@@ -74,16 +74,16 @@ func (f *fleet) superseded(upTo int64) []int64 {
 	return slices.DeleteFunc(slices.Compact(freed), func(p int64) bool { return !present[p] })
 }
 
-// prune has a server prune that follows the log.
+// prune lets server n catch up with the log and then prune.
 func (f *fleet) prune(n int) error {
-	err := f.servers[n].current(context.Background())
+	err := f.servers[n].refresh(context.Background())
 	if err == nil {
 		_, err = f.servers[n].Prune(context.Background(), func(context.Context) error { return nil })
 	}
 	return err
 }
 
-// checkClean checks that nothing superseded is left, but at the very end, and that nothing is missing.
+// checkClean checks that the log is valid, and that all superseded entries are scrubbed. The last entry may stay.
 func (f *fleet) checkClean() {
 	f.t.Helper()
 	end := f.mem.Bounds().End.Position
@@ -111,25 +111,25 @@ func (f *fleet) fill(s *server, keys, times int) {
 	s.must(put("end", "x"))
 }
 
-// TestOnlyKeeperScrubs: the others free their index, and remember nothing of it. Whoever becomes the keeper finds what is left.
+// TestOnlyKeeperScrubs: the other servers prune their index and keep no backlog. A new keeper finds the remaining entries.
 func TestOnlyKeeperScrubs(t *testing.T) {
 	f := newFleet(t, 3)
 	f.fill(f.servers[1], 10, 5)
 	for _, s := range f.servers[1:] {
 		s.get("k")
 		if n := s.prune(); n != 0 || len(s.backlog.positions) != 0 || s.Index().Garbage() != 0 {
-			t.Errorf("who is not the keeper scrubbed %d entries, remembers %d", n, len(s.backlog.positions))
+			t.Errorf("a non-keeper scrubbed %d entries and has a backlog of %d, want 0 and 0", n, len(s.backlog.positions))
 		}
 	}
 	if left := f.superseded(f.mem.Bounds().End.Position); len(left) != 40 {
-		t.Fatalf("%d are superseded", len(left))
+		t.Fatalf("got %d superseded entries, want 40", len(left))
 	}
 	f.keeper(2)
 	if n := f.servers[2].prune(); n != 40 {
 		t.Errorf("the next keeper scrubbed %d entries", n)
 	}
 	f.checkClean()
-	// The one before has been by itself, and does it again: no harm.
+	// The first keeper does not know of that scrub. Repeating it does no harm.
 	f.keeper(0)
 	f.servers[0].prune()
 	f.checkClean()
@@ -138,7 +138,7 @@ func TestOnlyKeeperScrubs(t *testing.T) {
 	}
 }
 
-// TestFormerKeeper: who is not the keeper any more lets go of what it had found.
+// TestFormerKeeper: a server drops its backlog when it is no longer the keeper.
 func TestFormerKeeper(t *testing.T) {
 	f := newFleet(t, 2)
 	f.fill(f.servers[0], 10, 5)
@@ -148,7 +148,7 @@ func TestFormerKeeper(t *testing.T) {
 	}
 	f.keeper(1)
 	if err := f.prune(0); err != nil || len(f.servers[0].backlog.positions) != 0 {
-		t.Fatalf("%d are remembered, %v", len(f.servers[0].backlog.positions), err)
+		t.Fatalf("got a backlog of %d, %v, want 0, nil", len(f.servers[0].backlog.positions), err)
 	}
 	f.keeper(0)
 	if err := f.prune(0); err != nil {
@@ -166,7 +166,7 @@ func (f *fleet) loads(n int) (count func() int) {
 	return func() int { return before - f.servers[n].log.Pending(memory.OpScan) }
 }
 
-// TestSurveys: a survey is made by who becomes the keeper, and when the database may have lost scrubs, and not else.
+// TestSurveys: a server surveys only when it becomes the keeper, or when the database may have lost scrubs.
 func TestSurveys(t *testing.T) {
 	f := newFleet(t, 2)
 	counts := []func() int{f.loads(0), f.loads(1)}
@@ -174,7 +174,7 @@ func TestSurveys(t *testing.T) {
 		do   func()
 		want [2]int // loads so far
 	}{
-		{func() {}, [2]int{}}, // it has loaded the log itself
+		{func() {}, [2]int{}}, // the backlog is complete after Open
 		{func() { f.fill(f.servers[1], 3, 3) }, [2]int{}},
 		{func() { f.mem.Unscrub(0) }, [2]int{1, 0}},
 		{func() {}, [2]int{1, 0}},
@@ -196,8 +196,8 @@ func TestSurveys(t *testing.T) {
 	f.checkClean()
 }
 
-// buried has a key put twice, the first put scrubbed, and the scrub lost; then the key is deleted, and a lease revoked that was renewed.
-func buried(f *fleet) {
+// deleteAfterLostScrub overwrites a key, renews a lease, and loses the scrub of the old entries. Then it deletes key and lease.
+func deleteAfterLostScrub(f *fleet) {
 	s := f.servers[0]
 	s.must(&pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	s.must(put("k", "1"))
@@ -209,7 +209,7 @@ func buried(f *fleet) {
 	}
 	f.mem.Unscrub(1)
 	if left := f.superseded(f.mem.Bounds().End.Position); len(left) < 2 {
-		f.t.Fatalf("%v are there again", left)
+		f.t.Fatalf("the lost scrub restored %v, want at least 2 entries", left)
 	}
 	s.must(&pb.DeleteRangeRequest{Key: []byte("k")})
 	s.must(put("j", "1"))
@@ -218,38 +218,38 @@ func buried(f *fleet) {
 	s.must(put("j", "2"))
 }
 
-// checkBuried checks that a server which loads the log finds nothing of it.
-func (f *fleet) checkBuried(when string) {
+// checkStillDeleted checks that a new server sees neither the key nor the lease of deleteAfterLostScrub.
+func (f *fleet) checkStillDeleted(when string) {
 	f.t.Helper()
 	ix := f.join().Index()
 	if v := ix.Get("k", ix.Rev); v != nil || ix.Lease(7) != nil {
-		f.t.Errorf("%s: what was deleted is back: %+v, %+v", when, v, ix.Lease(7))
+		f.t.Errorf("%s: the deleted key or lease is back: %+v, %+v", when, v, ix.Lease(7))
 	}
 	f.servers[len(f.servers)-1].stop()
 	f.servers, f.peers = f.servers[:len(f.servers)-1], f.peers[:len(f.peers)-1]
 }
 
-// TestLostScrub: what a failover has brought back does not outlive what deletes it, whoever scrubs then, and wherever that one dies.
+// TestLostScrub: an entry restored by a failover never outlives its tombstone, even if the keeper changes or dies.
 func TestLostScrub(t *testing.T) {
 	for _, keeper := range []int{0, 1} {
 		f := newFleet(t, 2)
-		buried(f)
+		deleteAfterLostScrub(f)
 		f.keeper(keeper)
 		f.servers[keeper].log.Inject(memory.OpScrub, memory.Fault{Err: errors.New("killed")})
 		if err := f.prune(keeper); err == nil {
-			t.Error("the fault was not met")
+			t.Error("Prune succeeded, want the injected error")
 		}
-		f.checkBuried("the keeper dies")
+		f.checkStillDeleted("the keeper dies")
 		f.keeper(1 - keeper)
 		if err := f.prune(1 - keeper); err != nil {
 			t.Error(err)
 		}
-		f.checkBuried("the next one has scrubbed")
+		f.checkStillDeleted("the next one has scrubbed")
 		f.checkClean()
 	}
 }
 
-// TestLostWhileScrubbing: a failover at any moment of a round ends it, before anything is scrubbed on the strength of what is lost.
+// TestLostWhileScrubbing: a failover at any step stops Prune, before it scrubs entries that depend on a lost scrub.
 func TestLostWhileScrubbing(t *testing.T) {
 	for name, inject := range map[string]func(*fleet, func()){
 		"before the survey's end": func(f *fleet, lose func()) { f.servers[0].log.Inject(memory.OpScan, memory.Fault{Before: lose}) },
@@ -263,7 +263,7 @@ func TestLostWhileScrubbing(t *testing.T) {
 		},
 	} {
 		f := newFleet(t, 2)
-		buried(f)
+		deleteAfterLostScrub(f)
 		f.fill(f.servers[0], 700, 2)
 		once := sync.OnceFunc(func() { f.mem.Unscrub(1) })
 		inject(f, once)
@@ -274,16 +274,16 @@ func TestLostWhileScrubbing(t *testing.T) {
 		if now := f.mem.Bounds().Scrubbed; name == "just before a slice" && now > before {
 			t.Errorf("%s: scrubbed up to %d", name, now)
 		}
-		f.checkBuried(name)
+		f.checkStillDeleted(name)
 		if err := f.prune(0); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		f.checkBuried(name)
+		f.checkStillDeleted(name)
 		f.checkClean()
 	}
 }
 
-// TestSurveyFails: a survey that ends halfway is none. The next Prune surveys again, and nothing is scrubbed before.
+// TestSurveyFails: a Prune whose survey fails scrubs nothing. The next Prune surveys again.
 func TestSurveyFails(t *testing.T) {
 	f := newFleet(t, 2)
 	f.fill(f.servers[0], 10, 5)
@@ -291,7 +291,7 @@ func TestSurveyFails(t *testing.T) {
 	f.keeper(1)
 	for range 3 {
 		f.servers[1].log.Inject(memory.OpScan, memory.Fault{Apply: true, Err: errors.New("no answer")})
-		if err := f.prune(1); err == nil || f.mem.Bounds().Scrubbed > 0 || f.servers[1].backlog.whole {
+		if err := f.prune(1); err == nil || f.mem.Bounds().Scrubbed > 0 || f.servers[1].backlog.complete {
 			t.Errorf("scrubbed up to %d, %v", f.mem.Bounds().Scrubbed, err)
 		}
 	}
@@ -301,8 +301,8 @@ func TestSurveyFails(t *testing.T) {
 	f.checkClean()
 }
 
-// TestSurveyAnotherHistory: a log that does not continue what is served is not scrubbed, and nothing is served any more.
-func TestSurveyAnotherHistory(t *testing.T) {
+// TestSurveyDetectsDivergence: if a survey finds that the log has diverged, the server scrubs nothing and refuses all requests.
+func TestSurveyDetectsDivergence(t *testing.T) {
 	f := newFleet(t, 2)
 	f.servers[0].must(put("k", "1"))
 	f.servers[0].must(put("k", "2"))
@@ -320,7 +320,7 @@ func TestSurveyAnotherHistory(t *testing.T) {
 	f.servers[1].refusesAll()
 }
 
-// TestFreedWhileScrubbing: what becomes free while the keeper surveys, waits or scrubs is left neither behind nor out by the next one.
+// TestFreedWhileScrubbing: entries freed while the keeper surveys, waits or scrubs are gone after the next Prune.
 func TestFreedWhileScrubbing(t *testing.T) {
 	for _, when := range []string{"surveying", "waiting", "scrubbing"} {
 		f := newFleet(t, 3)
@@ -346,7 +346,7 @@ func TestFreedWhileScrubbing(t *testing.T) {
 		}); err != nil {
 			t.Error(err)
 		}
-		// The keeper goes on, or dies now.
+		// Prune on the same keeper, and then on its successor.
 		for _, next := range []int{1, 2} {
 			f.keeper(next)
 			if err := f.prune(next); err != nil {
@@ -357,7 +357,7 @@ func TestFreedWhileScrubbing(t *testing.T) {
 	}
 }
 
-// TestLosesKeepership: who is not the keeper any more in the middle of a round, which another one begins, does no harm.
+// TestLosesKeepership: an old keeper can safely finish its Prune while the new keeper prunes too.
 func TestLosesKeepership(t *testing.T) {
 	f := newFleet(t, 2)
 	f.fill(f.servers[0], 700, 4)
@@ -378,8 +378,8 @@ func TestLosesKeepership(t *testing.T) {
 	f.checkClean()
 }
 
-// TestKeeperDies: wherever the keeper ends while it scrubs, be its last slice gone or not, the next one leaves nothing behind, and
-// takes nothing that lives. So does one that was started since.
+// TestKeeperDies: the keeper dies at any slice of a scrub, before or after the slice is deleted. The next keeper, even a newly
+// started one, scrubs all superseded entries and no live ones.
 func TestKeeperDies(t *testing.T) {
 	for at := range 5 {
 		for name, fault := range map[string]memory.Fault{
@@ -427,8 +427,8 @@ func TestKeeperDies(t *testing.T) {
 	}
 }
 
-// TestPeersAtRandom: servers write, compact, prune, fail, die, come and become keepers in any order, and the database loses scrubs. Whoever
-// loads the log finds what is served, at any time, and in the end everything is scrubbed that can be, and all else is there.
+// TestPeersAtRandom: servers write, compact, prune, fail, join and become the keeper at random, and the database loses scrubs.
+// Loading the log always yields the served state. In the end, exactly the superseded entries are scrubbed.
 func TestPeersAtRandom(t *testing.T) {
 	for seed := range uint64(16) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -448,10 +448,10 @@ func TestPeersAtRandom(t *testing.T) {
 	}
 }
 
-// checkLive checks that a server which loads the log has the keys and leases that another one has which has seen everything.
+// checkLive checks that a freshly loaded index has the same keys and leases as an up-to-date server.
 func (f *fleet) checkLive() {
 	f.t.Helper()
-	if f.servers[0].refused() != nil || f.servers[0].current(context.Background()) != nil {
+	if f.servers[0].divergedErr() != nil || f.servers[0].refresh(context.Background()) != nil {
 		return
 	}
 	seen := f.servers[0].Index()
@@ -484,7 +484,7 @@ func (f *fleet) step(r *rand.Rand) {
 	case 5:
 		id := int64(1 + r.IntN(3))
 		for _, request := range []any{&pb.LeaseGrantRequest{ID: id, TTL: 60}, &mvcc.Renew{ID: id}, &pb.LeaseRevokeRequest{ID: id}}[r.IntN(3):] {
-			_, _ = s.do(request) // refused or not
+			_, _ = s.do(request) // the request may be refused
 		}
 	case 6:
 		if ix, err := s.Linearizable(f.t.Context()); err == nil && ix.Rev > max(ix.Compact, 0) {
@@ -509,14 +509,14 @@ func (f *fleet) step(r *rand.Rand) {
 			f.join()
 		}
 	case 13:
-		// Only what came after the last append can be lost, if that is not.
+		// No append is lost here, so only the scrubs after the last append can be lost.
 		f.mem.Unscrub(r.IntN(f.mem.Scrubs() + 1))
 	}
 }
 
-// TestPruneGivenUp: who gives up waiting for housekeeping does not make what was taken out of the index be forgotten: it would
-// never be scrubbed, and what comes after it would.
-func TestPruneGivenUp(t *testing.T) {
+// TestPruneCancelled: entries that a cancelled Prune took from the index stay in the backlog. Otherwise later entries would be
+// scrubbed without them.
+func TestPruneCancelled(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
 		for range 20 {
 			s := start(t, memory.NewStore())

@@ -8,61 +8,63 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Slices of housekeeping: how much is done at once while commits wait.
+// Limits of one slice of Prune's work. They bound how long commits wait.
 const (
-	prunedKeys    = 512    // keys pruned in the index between two batches
-	prunedAtOnce  = 20_000 // versions of them, but for a single key that has more
-	visitedKeys   = 20_000 // keys looked at on a snapshot, beside the loop
-	scrubbed      = 512    // positions removed from the log in one transaction
-	fencePatience = 30 * time.Second
+	prunedKeys     = 512    // keys pruned in the index between two batches
+	prunedAtOnce   = 20_000 // versions pruned between two batches; a single key may exceed this
+	visitedKeys    = 20_000 // keys examined on one snapshot of the index, outside the loop
+	scrubbedAtOnce = 512    // positions removed from the log in one transaction
+	fenceTimeout   = 30 * time.Second
 )
 
-// Prune frees what the compactions so far have made unreachable: first in the index,
-// then, when every read that may need it has ended, in the log, in ascending order, so that a
-// version never outlives the tombstone after it. What Options.Retain keeps stays in the log until it is due (retain.go). Between slices it calls rest. Whatever it does not get
-// to is found again by the next Prune, also after a crash. One Prune runs at a time.
+// Prune frees the entries that compactions have made unreachable, and returns how many it removed from the log. It works in
+// slices, and calls pause between them. One Prune runs at a time. The steps are:
 //
-// Of the servers on a shared log it is the keeper that scrubs; the others free their index and remember nothing. So who becomes the
-// keeper surveys the log first (survey.go).
+//  1. hashCompactions hashes the new compactions, while their entries still exist.
+//  2. survey rebuilds the backlog (the list of entries to scrub) from the log, if the backlog may be incomplete.
+//  3. pruneIndex moves superseded entries from the index to the backlog. They stay there until they are due (retain.go).
+//  4. waitForReaders waits until no read and no other server needs them.
+//  5. scrub deletes the due entries from the log. The order is ascending, so a version never outlives the tombstone after it.
 //
-// It gives the number of entries removed from the log.
-func (s *Store) Prune(ctx context.Context, rest func(context.Context) error) (int, error) {
+// The next Prune finds any unfinished work, even after a crash. On a shared log only the keeper scrubs. The other servers prune
+// their index and keep no backlog, so a new keeper starts with a survey.
+func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (int, error) {
 	select {
 	case s.pruning <- struct{}{}:
 		defer func() {
-			kept := s.backlog.waiting.all()
+			kept := s.backlog.queue.all()
 			s.kept.Store(&kept)
 			<-s.pruning
 		}()
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
-	if err := s.refused(); err != nil {
+	if err := s.divergedErr(); err != nil {
 		return 0, err
 	}
 	ix := s.index.Load()
-	if err := s.hashCompactions(ctx, ix, rest); err != nil {
+	if err := s.hashCompactions(ctx, ix, pause); err != nil {
 		return 0, err
 	}
-	s.freeing = ix.Compact // later compactions are the next Prune's: they are not hashed yet
+	s.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
 	if s.opts.Peers != nil && !s.opts.Peers.Keeper() {
-		// At first: an edit that this Prune gives up waiting for is made all the same.
-		s.backlog.whole = false
-		err := s.pruneIndex(ctx, rest, func([]mvcc.Freed) {})
+		// Clear the flag first: the loop runs an edit even if this Prune stops waiting for it.
+		s.backlog.complete = false
+		err := s.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
 		if err == nil {
-			s.backlog.positions, s.backlog.fresh, s.backlog.waiting = nil, nil, waiting{}
+			s.backlog.positions, s.backlog.fresh, s.backlog.queue = nil, nil, scrubQueue{}
 			if s.opts.Retain > 0 {
-				s.retention.note(s.index.Load().End.Position)
+				s.retention.record(s.index.Load().End.Position)
 			}
 		}
 		return 0, err
 	}
-	bound, early := s.due(ctx)
+	bound, early := s.scrubBound(ctx)
 	for total := 0; ; {
-		removed, err := s.pruneOnce(ctx, rest, bound)
+		removed, err := s.pruneOnce(ctx, pause, bound)
 		total += removed
-		// What was due and forgotten is found by another survey, as long as that leads anywhere.
-		if err == nil && removed > 0 && !s.backlog.whole {
+		// Due entries were evicted from the queue. Survey again, as long as each round removes something.
+		if err == nil && removed > 0 && !s.backlog.complete {
 			continue
 		}
 		if early && total > 0 {
@@ -72,38 +74,37 @@ func (s *Store) Prune(ctx context.Context, rest func(context.Context) error) (in
 	}
 }
 
-// pruneOnce is Prune, up to a bound, on the server that scrubs. If there was more that is due than it can keep in mind, the backlog is not whole after it.
-func (s *Store) pruneOnce(ctx context.Context, rest func(context.Context) error, bound int64) (int, error) {
-	if s.backlog.waiting.lacks(bound) {
-		s.backlog.whole = false
+// pruneOnce runs steps 2 to 5 of Prune up to a bound. It marks the backlog incomplete if the due entries did not fit in memory.
+func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
+	if s.backlog.queue.evictedDue(bound) {
+		s.backlog.complete = false
 	}
-	// Once more if the log was loaded anew meanwhile: then something may be missing that is to be scrubbed before what was taken out of the index after it (S3).
+	// Repeat after a concurrent reload: the backlog may then lack older entries that must be scrubbed first (S3).
 	for once := true; once || s.backlog.dropped != s.dropped.Load(); once = false {
-		if err := s.survey(ctx, rest); err != nil {
+		if err := s.survey(ctx, pause); err != nil {
 			return 0, err
 		}
-		if err := s.pruneIndex(ctx, rest, s.backlog.add); err != nil {
+		if err := s.pruneIndex(ctx, pause, s.backlog.add); err != nil {
 			return 0, err
 		}
 	}
-	s.backlog.sort(s.opts.waitingMost)
-	s.backlog.positions = append(s.backlog.positions, s.backlog.waiting.take(bound)...)
-	patience, cancel := context.WithTimeout(ctx, fencePatience)
+	s.backlog.enqueueFresh(s.opts.maxQueueBytes)
+	s.backlog.positions = append(s.backlog.positions, s.backlog.queue.popDue(bound)...)
+	waitCtx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	if err := s.passed(patience); err != nil && ctx.Err() != nil {
+	if err := s.waitForReaders(waitCtx); err != nil && ctx.Err() != nil {
 		return 0, err
 	}
-	// A read that outlasts the patience finds its values gone, and begins anew or is told so.
-	removed, err := s.scrub(ctx, rest)
-	if s.backlog.waiting.lacks(bound) {
-		s.backlog.whole = false
+	// A read that takes longer than fenceTimeout finds its values gone. It then retries or fails.
+	removed, err := s.scrub(ctx, pause)
+	if s.backlog.queue.evictedDue(bound) {
+		s.backlog.complete = false
 	}
 	return removed, err
 }
 
-// passed waits until nobody needs what was freed: the reads of this server that began before have ended, and
-// the others know that it is free.
-func (s *Store) passed(ctx context.Context) error {
+// waitForReaders waits until this server's earlier reads have ended, and the other servers know which entries are freed.
+func (s *Store) waitForReaders(ctx context.Context) error {
 	if err := s.fence.pass(ctx); err != nil {
 		return err
 	}
@@ -113,8 +114,8 @@ func (s *Store) passed(ctx context.Context) error {
 	return s.opts.Peers.Reached(ctx, s.index.Load().End.Position)
 }
 
-// pruneIndex takes what is free out of the index, and gives it to fn, in the commit loop.
-func (s *Store) pruneIndex(ctx context.Context, rest func(context.Context) error, fn func([]mvcc.Freed)) error {
+// pruneIndex removes the freed entries from the index and passes them to fn. fn runs in the commit loop.
+func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) error, fn func([]mvcc.Freed)) error {
 	rev := s.freeing
 	for from, more := "", rev > 0; more; {
 		keys, next := s.index.Load().Prunable(from, rev, visitedKeys)
@@ -131,11 +132,11 @@ func (s *Store) pruneIndex(ctx context.Context, rest func(context.Context) error
 				fn(freed)
 			}})
 			if err == nil {
-				// All edits so far are done.
+				// All edits have finished, so the loop is not using the backlog.
 				if len(s.backlog.fresh) > freshEntries {
-					s.backlog.sort(s.opts.waitingMost)
+					s.backlog.enqueueFresh(s.opts.maxQueueBytes)
 				}
-				err = rest(ctx)
+				err = pause(ctx)
 			}
 			if err != nil {
 				return err
@@ -149,7 +150,7 @@ func (s *Store) pruneIndex(ctx context.Context, rest func(context.Context) error
 	return s.edit(ctx, edit{fn: func(b *mvcc.Builder) { fn(b.TakeGarbage()) }})
 }
 
-// prunedTogether returns those of the first keys that are pruned between two batches.
+// prunedTogether returns the leading keys that one edit may prune.
 func prunedTogether(ix *mvcc.Index, keys []string) []string {
 	versions := 0
 	for i, key := range keys {
@@ -161,23 +162,23 @@ func prunedTogether(ix *mvcc.Index, keys []string) []string {
 }
 
 // scrub removes the backlog from the log.
-func (s *Store) scrub(ctx context.Context, rest func(context.Context) error) (removed int, err error) {
+func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (removed int, err error) {
 	all := s.backlog.positions
 	slices.Sort(all)
 	all = slices.Compact(all)
-	// The last position stays (it tells the end), and what is freed after it cannot be there yet.
+	// The last entry stays, because it marks the end of the log. No later entry can be freed yet.
 	last, _ := slices.BinarySearch(all, s.index.Load().End.Position)
 	for removed < last {
-		chunk := all[removed:min(removed+scrubbed, last)]
-		// In a log with another history something else stands there, which may be live.
-		if err = s.current(ctx); err != nil {
+		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
+		// Check for divergence: a diverged log may have live entries at these positions.
+		if err = s.refresh(ctx); err != nil {
 			break
 		}
 		if err = s.remove(ctx, chunk); err != nil {
 			break
 		}
 		removed += len(chunk)
-		if err = rest(ctx); err != nil {
+		if err = pause(ctx); err != nil {
 			break
 		}
 	}
@@ -185,7 +186,7 @@ func (s *Store) scrub(ctx context.Context, rest func(context.Context) error) (re
 	return removed, err
 }
 
-// remove scrubs a slice, where others may take over only if the slices before it are gone for certain.
+// remove scrubs one slice. On a log that others write too, it fails if earlier scrubs may have been lost (S2).
 func (s *Store) remove(ctx context.Context, positions []int64) error {
 	if s.followed == nil {
 		return s.log.Scrub(ctx, positions)

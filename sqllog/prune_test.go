@@ -9,8 +9,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 )
 
-// TestPruningInTurns: commits wait for a few thousand versions, not for all of a chunk of keys.
-func TestPruningInTurns(t *testing.T) {
+// TestPruningInSlices: one edit prunes a limited number of versions, so commits do not wait long.
+func TestPruningInSlices(t *testing.T) {
 	s := start(t, memory.NewStore())
 	for range 300 {
 		batch := &pb.TxnRequest{}

@@ -11,16 +11,15 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// snapshot gives the index that a read is answered from.
+// snapshot returns the index for a read.
 func (s *Store) snapshot(ctx context.Context, serializable bool) (*mvcc.Index, error) {
 	if serializable {
-		return s.index.Load(), s.refused()
+		return s.index.Load(), s.divergedErr()
 	}
 	return s.Linearizable(ctx)
 }
 
-// read runs a read under the fence. If values it needs were scrubbed all the
-// same, it runs once more on a newer index: what that index shows is kept.
+// read runs fn inside the fence. If a value was scrubbed anyway, it retries on a newer index, whose values still exist.
 func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index, mvcc.Values) error) error {
 	for attempt := 0; ; attempt++ {
 		err := s.readOnce(ctx, serializable, fn)
@@ -31,8 +30,8 @@ func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index
 			return fmt.Errorf("%w: %w", ErrStorage, err)
 		}
 		if serializable && s.followed != nil {
-			// Another server has freed what this one's index still shows.
-			if err := s.takeIn(ctx); err != nil {
+			// Another server has scrubbed a version that is still in this server's index.
+			if err := s.applyKnown(ctx); err != nil {
 				return err
 			}
 		}
@@ -41,8 +40,7 @@ func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index
 
 const readAttempts = 10
 
-// reading is what reads need beside an index.
-func (s *Store) reading(ctx context.Context) mvcc.Env {
+func (s *Store) readEnv(ctx context.Context) mvcc.Env {
 	return mvcc.Env{Values: func(positions []int64) ([][]byte, error) { return s.fetch(ctx, positions) }, Ended: ctx.Err}
 }
 
@@ -56,8 +54,8 @@ func (s *Store) readOnce(ctx context.Context, serializable bool, fn func(*mvcc.I
 	return fn(ix, func(positions []int64) ([][]byte, error) { return s.fetch(ctx, positions) })
 }
 
-// Range decides a RangeRequest, linearizable unless it asks otherwise, and
-// gives what it selects with the values, which are shared and not to be changed.
+// Range returns the keys that r selects, and their values. The values are shared and must not be modified. The read is
+// linearizable unless r.Serializable is set.
 func (s *Store) Range(ctx context.Context, r *pb.RangeRequest) (sel *mvcc.Selection, got [][]byte, err error) {
 	err = s.read(ctx, r.Serializable, func(ix *mvcc.Index, values mvcc.Values) error {
 		if err = mayRead(ctx, ix, r.Key, r.RangeEnd); err != nil {
@@ -88,12 +86,11 @@ func (s *Store) ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResp
 	return resp, err
 }
 
-// RangeStream answers a RangeRequest in chunks of about chunkBytes. All speak of the revision at which it began; only the last
-// one has a header, whether there is more, and the count. The request
-// must not ask for another order or for bounds on revisions.
+// RangeStream answers a RangeRequest in chunks of about chunkBytes, all at the same revision. Only the last chunk has Header,
+// More and Count. The request must not ask for another sort order or for bounds on revisions.
 //
-// It does not stand in the fence: what it needs is freed by a compaction above its revision only, which ends it
-// as it does in etcd. So nobody waits for a client that does not read.
+// The stream does not enter the fence, so a client that stops reading cannot delay Prune. Only a compaction above the stream's
+// revision frees its values. Such a compaction ends the stream, as in etcd.
 func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes int, send func(*pb.RangeResponse) error) error {
 	ix, err := s.snapshot(ctx, r.Serializable)
 	if err == nil {
@@ -120,19 +117,18 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 	})
 }
 
-// History gives the events of revision from and later, up to the current revision of ix, to fn, with values,
-// in slices that end with a revision's last event. fn ends it by
-// returning false. Events that a compaction freed meanwhile may be missing: the caller compares the compact
-// revision of the current index, which knows of every compaction then, whatever server made it.
+// History calls fn with the events in the revisions [from, ix.Rev], with values, until fn returns false. It never splits a
+// revision between calls. Events freed by a concurrent compaction may be missing. To detect that, the caller checks the compact
+// revision of the current index, which by then includes the compactions of all servers.
 func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) (err error) {
 	var herr error
 	h := history{ix: ix, from: from, fn: func(events []*mvcc.Event) bool {
-		if herr = s.current(ctx); herr != nil {
+		if herr = s.refresh(ctx); herr != nil {
 			return false
 		}
 		return fn(events)
 	}}
-	err = s.scan(ctx, ix, from, h.take)
+	err = s.scan(ctx, ix, from, h.add)
 	if err == nil {
 		err = h.flush()
 	}
@@ -144,23 +140,23 @@ func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func
 	case err != nil:
 		return err
 	}
-	return s.current(ctx)
+	return s.refresh(ctx)
 }
 
-// scan gives what an index is made of, from a revision on, with values: nothing if that is nothing, whatever others have appended since.
+// scan calls fn with the entries and values from a revision up to the end of ix.
 func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]drivers.Entry) error) error {
 	if ix.End.Position == 0 {
-		return nil // UpTo would mean all that there is now
+		return nil // UpTo: 0 would scan everything that other servers have appended since
 	}
 	return s.log.Scan(ctx, drivers.ScanOptions{After: ix.Before(from), UpTo: ix.End.Position, Values: true}, fn)
 }
 
-// current brings the index to the end of the log, if others may have appended to it: for a replica to the end of what this server has. What
-// was scrubbed there, also where it came from elsewhere, was compacted before that.
-func (s *Store) current(ctx context.Context) error {
+// refresh brings the index to the end of the log, if other servers may have appended. A replica uses the end of its own copy.
+// Afterwards the index has the compaction behind every scrub, even if the log was copied from another member.
+func (s *Store) refresh(ctx context.Context) error {
 	switch {
 	case s.replica != nil && s.replica.Known().End.Position > s.index.Load().End.Position:
-		return s.takeIn(ctx)
+		return s.applyKnown(ctx)
 	case s.shared == nil:
 		return nil
 	}
@@ -184,7 +180,7 @@ type history struct {
 	bytes   int
 }
 
-func (h *history) take(entries []drivers.Entry) error {
+func (h *history) add(entries []drivers.Entry) error {
 	for i := range entries {
 		events, err := h.ix.Events(&entries[i], h.from)
 		if err != nil {
@@ -214,4 +210,51 @@ func (h *history) flush() error {
 		return errEnough
 	}
 	return nil
+}
+
+// fetch returns values by position, using the cache.
+func (s *Store) fetch(ctx context.Context, positions []int64) ([][]byte, error) {
+	out := make([][]byte, len(positions))
+	var missing []int64
+	var index []int
+	for i, pos := range positions {
+		v, ok := s.cache.get(pos)
+		if ok {
+			out[i] = v
+			continue
+		}
+		missing, index = append(missing, pos), append(index, i)
+	}
+	if len(missing) == 0 {
+		return out, nil
+	}
+	got := make([][]byte, len(missing))
+	if err := s.log.Values(ctx, missing, got); err != nil {
+		return nil, s.readFailed(ctx, err)
+	}
+	if s.unreadable.Load() != nil {
+		s.unreadable.Store(nil)
+	}
+	for i, v := range got {
+		out[index[i]] = v
+		if len(missing) <= maxCachedFetch {
+			s.cache.put(missing[i], v)
+		}
+	}
+	return out, nil
+}
+
+// maxCachedFetch is the most values that one read may bring into the cache.
+const maxCachedFetch = 1000
+
+// Values returns values by position. They are shared and must not be modified. If a value is gone, it returns
+// drivers.ErrScrubbed, and the current index has the compaction that freed the value.
+func (s *Store) Values(ctx context.Context, positions []int64) ([][]byte, error) {
+	got, err := s.fetch(ctx, positions)
+	if errors.Is(err, drivers.ErrScrubbed) && s.followed != nil {
+		if terr := s.applyKnown(ctx); terr != nil {
+			return nil, terr
+		}
+	}
+	return got, err
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestReload: a server that has fallen behind what was scrubbed loads the log anew, whatever makes it notice, tells so once, before
-// anybody is answered, and goes on from there.
+// TestReload: a server behind the scrub mark reloads the log, no matter which operation detects it. It calls Options.Reloaded
+// once, before it answers, and then works normally.
 func TestReload(t *testing.T) {
 	for name, notice := range map[string]func(*server){
 		"write":     func(s *server) { s.must(put("own", "x")) },
@@ -25,7 +25,7 @@ func TestReload(t *testing.T) {
 		"in a turn": func(s *server) { s.contended = 5; s.must(put("own", "x")) },
 		"read":      func(s *server) { s.get("k") },
 		"edit": func(s *server) {
-			if err := s.edit(context.Background(), edit{fn: func(*mvcc.Builder) {}}); err != nil {
+			if err := s.syncLoop(context.Background()); err != nil {
 				s.t.Error(err)
 			}
 		},
@@ -54,13 +54,13 @@ func TestReload(t *testing.T) {
 				overtake(other)
 				notice(s)
 				if len(reloads) != 1 || reloads[0].Compact != other.Index().Compact || reloads[0].Lease(7) == nil || compacted.Load() == 0 {
-					t.Fatalf("%d reloads, told %d times that there is something to free", len(reloads), compacted.Load())
+					t.Fatalf("got %d reloads and %d Compacted calls, want 1 up-to-date reload and at least 1 call", len(reloads), compacted.Load())
 				}
 				if now := s.Index(); now.Rev <= rev || s.get("k") != "new" || s.Failure() != nil {
 					t.Errorf("revision %d after %d, failure %v", now.Rev, rev, s.Failure())
 				}
 				if _, _, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), Revision: rev}); !errors.Is(err, mvcc.ErrCompacted) {
-					t.Errorf("what was compacted reads with %v", err)
+					t.Errorf("read of a compacted revision: got %v, want ErrCompacted", err)
 				}
 				s.must(put("after", "x"))
 				if other.get("after") != "x" || len(reloads) != 1 {
@@ -74,7 +74,7 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// TestReloadFails: the log may not be there for that either. Until it is, nothing old is answered.
+// TestReloadFails: while the reload fails, requests fail too. They never return stale data.
 func TestReloadFails(t *testing.T) {
 	mem := memory.NewStore()
 	s, other := start(t, mem), start(t, mem)
@@ -99,7 +99,7 @@ func TestReloadFails(t *testing.T) {
 	s.checkSame(other)
 }
 
-// copied is a log that is a replica, in whose place a copy of another one may come at any time.
+// copied is a replica whose log may be replaced by another member's copy at any time.
 type copied struct {
 	drivers.Followed
 	mem *memory.Store
@@ -111,29 +111,28 @@ func (c copied) Known() drivers.Bounds { return c.mem.Bounds() }
 
 func (c copied) Halted() <-chan struct{} { return nil }
 
-// rigCopied is rig, of a replica.
-func rigCopied(r *rigged, mem *memory.Store) func(*Options) {
+// hookCopied is like hook, but makes the log a replica.
+func hookCopied(r *hookedLog, mem *memory.Store) func(*Options) {
 	return func(o *Options) {
-		rig(r)(o)
+		hook(r)(o)
 		o.Log = copied{r, mem}
 	}
 }
 
-// TestHistoryBesideCompaction: before events are given that a compaction on another server may have made holes in, the index knows
-// of that compaction.
-func TestHistoryBesideCompaction(t *testing.T) {
+// TestHistoryDuringCompaction: if another server's compaction leaves gaps in the events, the index has that compaction first.
+func TestHistoryDuringCompaction(t *testing.T) {
 	for _, how := range []string{"shared", "replica"} {
 		for _, when := range []string{"before the scan", "in the scan", "at its end"} {
-			t.Run(how+" "+when, func(t *testing.T) { historyBesideCompaction(t, how == "replica", when) })
+			t.Run(how+" "+when, func(t *testing.T) { historyDuringCompaction(t, how == "replica", when) })
 		}
 	}
 }
 
-func historyBesideCompaction(t *testing.T, replica bool, when string) {
-	mem, r := memory.NewStore(), new(rigged)
-	change := rig(r)
+func historyDuringCompaction(t *testing.T, replica bool, when string) {
+	mem, r := memory.NewStore(), new(hookedLog)
+	change := hook(r)
 	if replica {
-		change = rigCopied(r, mem)
+		change = hookCopied(r, mem)
 	}
 	s, other := start(t, mem, change), start(t, mem)
 	for i := range 700 {
@@ -174,14 +173,14 @@ func historyBesideCompaction(t *testing.T, replica bool, when string) {
 	}
 }
 
-// TestHistoryOfNothing: an index that is empty has no history, whatever others have appended since: it does not know what their changes replaced.
-func TestHistoryOfNothing(t *testing.T) {
+// TestHistoryOfEmptyIndex: an empty index has no history, even if others have appended since. It lacks the previous versions.
+func TestHistoryOfEmptyIndex(t *testing.T) {
 	for _, how := range []string{"shared", "replica"} {
 		t.Run(how, func(t *testing.T) {
-			mem, r := memory.NewStore(), new(rigged)
-			change := rig(r)
+			mem, r := memory.NewStore(), new(hookedLog)
+			change := hook(r)
 			if how == "replica" {
-				change = rigCopied(r, mem)
+				change = hookCopied(r, mem)
 			}
 			s, other := start(t, mem, change), start(t, mem)
 			ix := s.Index()
@@ -198,15 +197,15 @@ func TestHistoryOfNothing(t *testing.T) {
 	}
 }
 
-// TestHashBesideCompaction: a hash is one that all servers have, for the compact revision that it names.
-func TestHashBesideCompaction(t *testing.T) {
+// TestHashDuringCompaction: a hash equals the hash of every other server at the same compact revision.
+func TestHashDuringCompaction(t *testing.T) {
 	for _, rev := range []int64{0, 650} {
 		for slice := range 8 {
-			mem, r := memory.NewStore(), new(rigged)
-			change := rig(r)
+			mem, r := memory.NewStore(), new(hookedLog)
+			change := hook(r)
 			if slice >= 4 {
 				slice -= 4
-				change = rigCopied(r, mem)
+				change = hookCopied(r, mem)
 			}
 			s, other := start(t, mem, change), start(t, mem)
 			for i := range 700 {
@@ -233,8 +232,8 @@ func TestHashBesideCompaction(t *testing.T) {
 	}
 }
 
-// TestValuesBesideCompaction: when a value is gone, the index knows why.
-func TestValuesBesideCompaction(t *testing.T) {
+// TestValuesDuringCompaction: when Values returns ErrScrubbed, the index has the compaction that freed the value.
+func TestValuesDuringCompaction(t *testing.T) {
 	mem := memory.NewStore()
 	s, other := start(t, mem, func(o *Options) { o.CacheBytes = 1 }), start(t, mem)
 	s.must(put("k", "old"))
@@ -248,9 +247,9 @@ func TestValuesBesideCompaction(t *testing.T) {
 	}
 }
 
-// TestReadsBesideOthersPrune: reads are whole while another server frees what they need, without any regard for them: those of the
-// current revision give all keys, pinned ones that or ErrCompacted.
-func TestReadsBesideOthersPrune(t *testing.T) {
+// TestReadsDuringForeignPrune: another server scrubs without waiting for this server's reads. Reads of the current revision return
+// all keys. Reads of a fixed revision return all keys or ErrCompacted.
+func TestReadsDuringForeignPrune(t *testing.T) {
 	mem := memory.NewStore()
 	s, other := start(t, mem, func(o *Options) { o.CacheBytes = 1 }), start(t, mem)
 	const keys = 10
@@ -291,7 +290,7 @@ func TestReadsBesideOthersPrune(t *testing.T) {
 	cancel()
 	wg.Wait()
 	if err := s.Failure(); err != nil {
-		t.Errorf("the failure is %v", err)
+		t.Errorf("unexpected Failure() = %v", err)
 	}
 	s.get("k")
 	s.checkSame(other)

@@ -14,37 +14,41 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// With Options.Retain the log keeps what was superseded for a while after a compaction has freed it. Nothing else changes: the index is pruned
-// as ever, so what clients see, HashKV, snapshots and memory are the same. Only the scrub waits. What is kept is for Changes and Rewound (changes.go, rewound.go).
+// Retention
 //
-//	T1  An entry waits from the moment on at which it was superseded, not from that at which it was written: what a key held before a mistake may be
-//	    years old. So there is a position, the bound, and a scrub removes what entries up to the bound have superseded (mvcc.Freed): what a compaction
-//	    there would have freed. Above the bound the log is whole.
-//	T2  Of a key an older version is due no later than a newer one, and a put no later than the tombstone after it, and what is due is removed in ascending
-//	    order as ever. So a version never outlives the tombstone after it.
-//	T3  The bound is where the log ended a retention ago by this process's monotonic clock. For the time before it was started the times of batches count, made
-//	    monotonic: one that is later than a later one's is that one's, and a step from one to the next counts for a 24th of the retention at most. So no
-//	    clock that has jumped frees what is to be kept, and servers whose clocks differ do no harm. What is lost by it are pauses: in doubt the log keeps more.
-//	T4  What waits is kept in mind in some bytes for each entry, and no more of it than waitingBytes: what was superseded last is forgotten first, but for
-//	    how much it is, and found again by a survey of the log (survey.go) when it is due. So does a server find it that is started, or becomes the keeper.
-//	T5  Retention gives way to writing: while the NOSPACE alarm is raised everything is due that is free, and while Options.Pressed says so the oldest quarter
-//	    of what waits is, known or forgotten. An operator who is told to compact, defragment and disarm gets the room by that.
-//	T6  What is no change of a key waits, too, though Changes never shows it: leases, their renewals, compactions, barriers. The scrub mark is one position, and says
-//	    that nothing above it is missing: were anything newer removed, Extent could not tell from which revision on all is there. Loading lives by it also: it is by
-//	    the compactions on the way that what is superseded goes before everything is in memory (load), and by the revocations that Rewound knows which leases have ended.
+// With Options.Retain, entries freed by a compaction stay in the log for a while, for Changes and Rewound. Only the scrub is
+// delayed. The index is pruned as usual, so reads, HashKV, snapshots and the index's memory do not change.
 //
-// On a shared log the keeper scrubs, so its retention counts. Members of a cluster by Raft scrub for themselves. All servers should be told the same.
+// Freed entries wait in the scrubQueue. Each Prune calls scrubBound to turn the retention period into a log position, the bound.
+// It then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By).
+//
+//	T1  An entry's age counts from when it was superseded, because a value overwritten by mistake may have been written years ago.
+//	    A scrub removes the entries that a compaction at the bound would free. Above the bound the log is complete.
+//	T2  An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
+//	    So a version never outlives the tombstone after it.
+//	T3  The bound is where the log ended one period ago, by this process's monotonic clock. Before the process started, batch times
+//	    are used. Each is capped at the times of later batches, and one step counts as at most 1/24 of the period. So clocks that
+//	    jump or differ between servers do no harm. Long pauses count too little, and the log then retains more.
+//	T4  The queue takes a few bytes per entry, up to maxQueueBytes. When full, it evicts the entries superseded last, and keeps
+//	    only their totals. A survey finds them again when they are due. A restarted server or a new keeper finds them in the log
+//	    too.
+//	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
+//	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due, counting evicted entries.
+//	T6  Leases, renewals, compactions and barriers are retained too, although Changes never shows them. Scrubbing them would raise
+//	    the scrub mark, and Extent could not tell where the complete history starts. Also, load needs the compactions to drop
+//	    superseded entries as it reads, and Rewound needs the revocations to find ended leases.
+//
+// On a shared log the keeper scrubs, so its retention applies. Each Raft member scrubs its own log. Give all servers the same
+// value.
 
-// stampsMost bounds the questions asked for times when a log is opened, clockSteps is how many steps of time make up a retention (T3), and samplesKept about how
-// many ends of the log are remembered for one.
 const (
-	stampsFirst = 64
-	stampsMost  = 512
-	clockSteps  = 24
-	samplesKept = 64
+	initialStamps = 64  // batch times that loadTimes reads at equal distances
+	maxStamps     = 512 // batch times that loadTimes reads at most
+	clockSteps    = 24  // a step between batch times counts as at most period/clockSteps (T3)
+	samplesKept   = 64  // approximate number of samples per period
 )
 
-// retention knows where the log ended when.
+// retention maps times to log positions.
 type retention struct {
 	period time.Duration
 
@@ -52,14 +56,14 @@ type retention struct {
 	samples []sample // ascending
 }
 
-// sample says that what stands up to a position was there at a moment of this process's clock, which may lie before its start.
+// sample records that the log had reached a position at a time. The time is by this process's clock, and may precede its start.
 type sample struct {
 	position int64
 	at       time.Time
 }
 
-// note takes note of where the log ends now.
-func (r *retention) note(position int64) {
+// record adds a sample for the current end of the log.
+func (r *retention) record(position int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -69,7 +73,7 @@ func (r *retention) note(position int64) {
 	r.samples = append(r.samples, sample{position, now})
 }
 
-// bound gives the highest position that is known to have been there a retention ago, 0 if none is, and forgets what came before.
+// bound returns the highest position known to be at least one period old, or 0. It drops the older samples.
 func (r *retention) bound() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -84,10 +88,10 @@ func (r *retention) bound() int64 {
 	return r.samples[0].position
 }
 
-// stamp is the time that the log gives for what stands up to a position, in milliseconds.
+// stamp records that the entries up to a position were written by a batch time, in Unix milliseconds.
 type stamp struct{ position, at int64 }
 
-// begin takes the times of a log, ascending by position, that ends now (T3).
+// begin builds the samples from stamps in ascending order of position. The last stamp counts as now (T3).
 func (r *retention) begin(stamps []stamp) {
 	now, step := time.Now(), int64(r.period/clockSteps/time.Millisecond)
 	samples := make([]sample, 0, len(stamps))
@@ -106,8 +110,8 @@ func (r *retention) begin(stamps []stamp) {
 	r.samples = samples
 }
 
-// recall asks the log for times of its batches: some at equal distances, and more where those differ much.
-func (s *Store) recall(ctx context.Context) error {
+// loadTimes samples the batch times in the log: first at equal distances, then more densely where the times are far apart.
+func (s *Store) loadTimes(ctx context.Context) error {
 	bounds, err := s.log.ReadIndex(ctx)
 	if err != nil {
 		return err
@@ -116,10 +120,10 @@ func (s *Store) recall(ctx context.Context) error {
 	if end == 0 {
 		return nil
 	}
-	r := recall{s: s, ctx: ctx, step: int64(s.opts.Retain / clockSteps / time.Millisecond), left: stampsMost}
-	first := make([]stamp, 0, stampsFirst+1)
-	for i := range int64(stampsFirst) {
-		p := from + (end-1-from)*i/(stampsFirst-1)
+	r := timeSampler{s: s, ctx: ctx, step: int64(s.opts.Retain / clockSteps / time.Millisecond), left: maxStamps}
+	first := make([]stamp, 0, initialStamps+1)
+	for i := range int64(initialStamps) {
+		p := from + (end-1-from)*i/(initialStamps-1)
 		if n := len(first); p < 0 || n > 0 && first[n-1].position == p {
 			continue
 		}
@@ -138,7 +142,7 @@ func (s *Store) recall(ctx context.Context) error {
 	return nil
 }
 
-type recall struct {
+type timeSampler struct {
 	s      *Store
 	ctx    context.Context
 	step   int64
@@ -146,8 +150,8 @@ type recall struct {
 	stamps []stamp
 }
 
-// ask adds the stamp of a position: what stands up to it is no newer than the first batch that ends after it.
-func (r *recall) ask(to *[]stamp, position int64) error {
+// ask appends the stamp of a position. The entries up to the position are no newer than the first batch that ends after it.
+func (r *timeSampler) ask(to *[]stamp, position int64) error {
 	r.left--
 	at, err := r.s.writtenAfter(r.ctx, position)
 	if err == nil && at != 0 {
@@ -156,7 +160,7 @@ func (r *recall) ask(to *[]stamp, position int64) error {
 	return err
 }
 
-func (r *recall) refine(a, b stamp) error {
+func (r *timeSampler) refine(a, b stamp) error {
 	mid := a.position + (b.position-a.position)/2
 	if r.left <= 0 || mid == a.position || b.at-a.at <= r.step {
 		return nil
@@ -172,13 +176,13 @@ func (r *recall) refine(a, b stamp) error {
 	return r.refine(a, m)
 }
 
-// timesAtOnce is how many entries are read at once in search of the one that closes a batch.
-const timesAtOnce = 256
+// firstScanEntries is the size of the first scan of changeAfter and writtenAfter. Each further scan is twice as large.
+const firstScanEntries = 256
 
-// writtenAfter gives the time of the first batch whose end stands after a position, 0 if there is none.
+// writtenAfter returns the time of the first batch that ends after a position, or 0 if there is none.
 func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err error) {
 	end := s.index.Load().End.Position
-	for n := int64(timesAtOnce); position < end && at == 0 && err == nil; n *= 2 {
+	for n := int64(firstScanEntries); position < end && at == 0 && err == nil; n *= 2 {
 		upTo := min(position+n, end)
 		err = s.log.Scan(ctx, drivers.ScanOptions{After: position, UpTo: upTo, Times: true}, func(entries []drivers.Entry) error {
 			for i := range entries {
@@ -196,23 +200,22 @@ func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err
 	return at, err
 }
 
-// due gives the bound for a Prune of now: what entries up to it have superseded is to be removed. early is set where retention gives way to Options.Pressed.
-func (s *Store) due(ctx context.Context) (bound int64, early bool) {
+// scrubBound returns the current bound (T1). early is true if Options.Pressed has moved the bound forward (T5).
+func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	ix := s.index.Load()
 	if s.opts.Retain <= 0 || ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
 		return math.MaxInt64, false
 	}
-	s.retention.note(ix.End.Position)
+	s.retention.record(ix.End.Position)
 	bound = s.retention.bound()
-	// Asked only where there is something to give: asking may take a while.
-	if quarter := s.backlog.waiting.quarter(); quarter > bound && s.opts.Pressed != nil && s.opts.Pressed(ctx, s.needed) {
+	// Pressed may be slow, so call it only if it could free more entries.
+	if quarter := s.backlog.queue.quarter(); quarter > bound && s.opts.Pressed != nil && s.opts.Pressed(ctx, s.needed) {
 		return quarter, true
 	}
 	return bound, false
 }
 
-// Due tells whether something that was kept for Options.Retain is to be removed by now, which the next Prune does. It is to be
-// called now and then.
+// Due reports whether the next Prune would scrub retained entries. The caller must call it periodically.
 func (s *Store) Due(ctx context.Context) bool {
 	if s.opts.Retain <= 0 {
 		return false
@@ -223,27 +226,27 @@ func (s *Store) Due(ctx context.Context) bool {
 	default:
 		return false
 	}
-	bound, _ := s.due(ctx)
-	return s.backlog.waiting.due(bound) || s.backlog.waiting.lacks(bound)
+	bound, _ := s.scrubBound(ctx)
+	return s.backlog.queue.due(bound) || s.backlog.queue.evictedDue(bound)
 }
 
-// needed is what the log has that is not superseded, or is kept: entries, and the bytes of keys and values.
+// needed counts the entries that are in the index or retained, and the bytes of their keys and values.
 func (s *Store) needed() (entries, bytes int64) {
 	entries, bytes = s.index.Load().Versions()
-	k := s.backlog.waiting.all()
+	k := s.backlog.queue.all()
 	return entries + k.Entries, bytes + k.Bytes
 }
 
-// Kept is what the log has though a compaction has freed it, of what this server would scrub.
+// Kept counts retained entries: a compaction has freed them, and this server will scrub them later.
 type Kept struct {
 	Entries int64
-	// Bytes are those of keys and values.
+	// Bytes is the size of the keys and values.
 	Bytes int64
-	// Others are those of the entries that are no changes of keys (T6).
+	// Others is the number of entries that do not change a key (T6).
 	Others int64
 }
 
-// entryWeight is what an entry is taken to need beside its key and value, when it is said which part of what is kept is a quarter.
+// entryWeight is the assumed overhead of an entry in bytes. It is used to find the oldest quarter (T5).
 const entryWeight = 96
 
 func (k *Kept) count(f mvcc.Freed) {
@@ -262,7 +265,7 @@ func (k *Kept) add(other Kept) {
 
 func (k Kept) weight() int64 { return k.Bytes + entryWeight*k.Entries }
 
-// Kept tells what was kept when the last Prune had ended.
+// Kept returns the totals of the retained entries at the end of the last Prune.
 func (s *Store) Kept() Kept {
 	if k := s.kept.Load(); k != nil {
 		return *k

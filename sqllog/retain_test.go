@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// keeping is a server that keeps history, and everything that ever stood in its log.
-type keeping struct {
+// retainingServer is a server with retention, and a record of every entry that was ever in its log.
+type retainingServer struct {
 	*server
 	t      *testing.T
 	mem    *memory.Store
@@ -27,20 +27,19 @@ type keeping struct {
 
 const retained = 24 * time.Hour
 
-func keep(t *testing.T, mem *memory.Store, change ...func(*Options)) *keeping {
-	k := &keeping{t: t, mem: mem, change: append([]func(*Options){func(o *Options) { o.Retain = retained }}, change...)}
+func startRetaining(t *testing.T, mem *memory.Store, change ...func(*Options)) *retainingServer {
+	k := &retainingServer{t: t, mem: mem, change: append([]func(*Options){func(o *Options) { o.Retain = retained }}, change...)}
 	k.server = start(t, mem, k.change...)
 	return k
 }
 
-// restart stops the server and starts another one.
-func (k *keeping) restart() {
+func (k *retainingServer) restart() {
 	k.stop()
 	k.server = start(k.t, k.mem, k.change...)
 }
 
-// note takes note of what is new in the log.
-func (k *keeping) note() {
+// record copies the new entries of the log to k.ever.
+func (k *retainingServer) record() {
 	k.t.Helper()
 	err := k.mem.Open().Scan(context.Background(), drivers.ScanOptions{After: int64(len(k.ever)), Values: true}, func(entries []drivers.Entry) error {
 		for _, e := range entries {
@@ -53,11 +52,11 @@ func (k *keeping) note() {
 	}
 }
 
-// check checks, after a Prune, that what is not superseded is there, and what was superseded in the last retention, which may be wrong by early; and that what
-// was superseded longer ago is gone, if the retention is over by late.
-func (k *keeping) check(early, late time.Duration) {
+// check verifies the log after a Prune. Live entries must exist. A superseded entry must exist until the age retained-early, and
+// must be gone after the age retained+late.
+func (k *retainingServer) check(early, late time.Duration) {
 	k.t.Helper()
-	k.note()
+	k.record()
 	present := map[int64]bool{}
 	err := k.mem.Open().Scan(context.Background(), drivers.ScanOptions{}, func(entries []drivers.Entry) error {
 		for _, e := range entries {
@@ -95,8 +94,8 @@ func (k *keeping) check(early, late time.Duration) {
 	checkLog(k.t, k.mem)
 }
 
-// step does something at random.
-func (k *keeping) step(r *rand.Rand) {
+// step sends a random request.
+func (k *retainingServer) step(r *rand.Rand) {
 	key := fmt.Sprint("k", r.IntN(6))
 	switch r.IntN(8) {
 	case 0:
@@ -116,17 +115,17 @@ func (k *keeping) step(r *rand.Rand) {
 	if rev := k.Index().Rev; r.IntN(4) == 0 && rev-3 > k.Index().Compact {
 		k.must(&pb.CompactionRequest{Revision: rev - r.Int64N(3)})
 	}
-	k.note()
+	k.record()
 }
 
-// TestRetain: what was superseded within the retention is there, and the rest is not.
+// TestRetain: a superseded entry stays in the log for the retention period, and is then scrubbed.
 func TestRetain(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
 		for seed := range uint64(6) {
 			synctest.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 0))
 				mem := memory.NewStore()
-				k := &keeping{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = retained })}
+				k := &retainingServer{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = retained })}
 				for range 300 {
 					k.step(r)
 					time.Sleep(time.Duration(r.IntN(40)) * time.Minute)
@@ -151,14 +150,14 @@ func TestRetain(t *testing.T) {
 	})
 }
 
-// TestRetainRestarted: a server that is started knows by the times of batches how old the log is, also when the clock has been wrong.
+// TestRetainRestarted: a restarted server derives the age of entries from the batch times, even if the clock has jumped.
 func TestRetainRestarted(t *testing.T) {
 	for _, jumps := range []bool{false, true} {
 		for seed := range uint64(6) {
 			synctest.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 1))
 				var jump time.Duration
-				k := keep(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(jump) } })
+				k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(jump) } })
 				early := time.Duration(0)
 				for range 300 {
 					k.step(r)
@@ -174,7 +173,7 @@ func TestRetainRestarted(t *testing.T) {
 						k.prune()
 						late := 4 * time.Hour
 						if jumps {
-							late = 30 * 24 * time.Hour // no longer than the server goes on
+							late = 30 * 24 * time.Hour // longer than the test runs
 						}
 						k.check(early, late)
 					}
@@ -192,10 +191,10 @@ func TestRetainRestarted(t *testing.T) {
 	}
 }
 
-// TestRetainIsInvisible: clients see what was compacted as compacted, and the index has nothing of it.
+// TestRetainIsInvisible: retained entries are not in the index, and clients see their revisions as compacted.
 func TestRetainIsInvisible(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		plain := start(t, memory.NewStore())
 		for _, s := range []*server{k.server, plain} {
 			for i := range 20 {
@@ -208,7 +207,7 @@ func TestRetainIsInvisible(t *testing.T) {
 		same := func(s *server) {
 			ix := s.Index()
 			if keys, _ := ix.Prunable("", ix.Compact, 100); len(keys) > 0 || ix.Garbage() > 0 {
-				t.Errorf("the index has what is superseded: %q, and %d others", keys, ix.Garbage())
+				t.Errorf("the index has superseded versions of %q, and %d other superseded entries", keys, ix.Garbage())
 			}
 			if want := plain.Index(); ix.Rev != want.Rev || ix.Compact != want.Compact || ix.Keys() != want.Keys() {
 				t.Errorf("revision %d, compacted at %d, %d keys", ix.Rev, ix.Compact, ix.Keys())
@@ -230,12 +229,12 @@ func TestRetainIsInvisible(t *testing.T) {
 	})
 }
 
-// TestRetainGivesWay: with NOSPACE everything is due, and when the database is nearly as large as it may be, the oldest is.
-func TestRetainGivesWay(t *testing.T) {
+// TestRetainNearQuota: near the quota the oldest quarter is due. With NOSPACE all freed entries are due.
+func TestRetainNearQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pressed := false
 		var entries, bytes int64
-		k := keep(t, memory.NewStore(), func(o *Options) {
+		k := startRetaining(t, memory.NewStore(), func(o *Options) {
 			o.Pressed = func(_ context.Context, needed func() (int64, int64)) bool {
 				entries, bytes = needed()
 				return pressed
@@ -248,15 +247,15 @@ func TestRetainGivesWay(t *testing.T) {
 		if n := k.prune(); n != 0 || k.Due(t.Context()) {
 			t.Errorf("%d entries were scrubbed at once", n)
 		}
-		// The keys k, and the values 0 to 99.
+		// The bytes are 100 times the key k, and the values 0 to 99.
 		if got := k.Kept(); got != (Kept{Entries: 100, Bytes: 100 + 10 + 2*90}) {
-			t.Errorf("%+v are kept", got)
+			t.Errorf("unexpected Kept() = %+v", got)
 		}
 		pressed = true
 		if n := k.prune(); n != 26 {
 			t.Errorf("%d entries were scrubbed of 100, want a quarter", n)
 		}
-		// Those and the last one, with its value 100.
+		// needed also counts the live entry, whose value is 100.
 		if entries != 101 || bytes != 101+10+2*90+3 {
 			t.Errorf("%d entries of %d bytes are needed", entries, bytes)
 		}
@@ -272,19 +271,19 @@ func TestRetainGivesWay(t *testing.T) {
 			t.Errorf("%d entries were scrubbed, want the 74 left", n)
 		}
 		if got := k.Kept(); got != (Kept{}) {
-			t.Errorf("%+v are kept", got)
+			t.Errorf("unexpected Kept() = %+v", got)
 		}
 		if k.Due(t.Context()) {
-			t.Error("nothing waits, and something is due")
+			t.Error("Due() = true with an empty queue")
 		}
 		k.stop()
 	})
 }
 
-// TestRetainGivesWayForgotten: the oldest quarter gives way also of what there is no room for in memory, until nothing is left.
-func TestRetainGivesWayForgotten(t *testing.T) {
+// TestRetainNearQuotaEvicted: near the quota, evicted entries are scrubbed too, until none is left.
+func TestRetainNearQuotaEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore(), func(o *Options) { o.Pressed = func(context.Context, func() (int64, int64)) bool { return true } })
+		k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Pressed = func(context.Context, func() (int64, int64)) bool { return true } })
 		for i := range 400 {
 			k.must(put("k", fmt.Sprint(i)))
 		}
@@ -292,7 +291,7 @@ func TestRetainGivesWayForgotten(t *testing.T) {
 		k.prune()
 		left := k.Kept().Entries
 		for rounds := 0; left > 0; rounds++ {
-			k.backlog.waiting.shrink(0) // nothing is known any more, but that it is there
+			k.backlog.queue.shrink(0) // evict all entries
 			if !k.Due(t.Context()) || rounds == 400 {
 				t.Fatalf("%d entries are kept after %d rounds, and nothing is due", left, rounds)
 			}
@@ -310,27 +309,27 @@ func TestRetainGivesWayForgotten(t *testing.T) {
 	})
 }
 
-// TestRetainSurveyed: what a survey finds is not counted twice, though it was in the index, too.
+// TestRetainSurveyed: an entry that is in the index and is also found by a survey is counted once.
 func TestRetainSurveyed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		for i := range 100 {
 			k.must(put("k", fmt.Sprint(i)))
 		}
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
-		k.backlog.whole = false
+		k.backlog.complete = false
 		k.prune()
-		if got := k.Kept().Entries; got != 99 || !k.backlog.whole {
+		if got := k.Kept().Entries; got != 99 || !k.backlog.complete {
 			t.Errorf("%d entries are kept of 99", got)
 		}
 		k.stop()
 	})
 }
 
-// TestRetainCountsOthers: what is no change of a key waits, too, and is counted.
+// TestRetainCountsOthers: entries that do not change a key are retained and counted too (T6).
 func TestRetainCountsOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		k.must(&pb.LeaseGrantRequest{ID: 1, TTL: 60})
 		k.must(&mvcc.Barrier{})
 		k.must(&pb.LeaseRevokeRequest{ID: 1})
@@ -339,14 +338,14 @@ func TestRetainCountsOthers(t *testing.T) {
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 		k.prune()
 		if got := k.Kept(); got != (Kept{Entries: 4, Bytes: 2, Others: 3}) {
-			t.Errorf("%+v are kept", got)
+			t.Errorf("unexpected Kept() = %+v", got)
 		}
 		k.stop()
 	})
 }
 
-// many makes a log that has 20 live keys and a tombstone, and keeps 2000 entries that were superseded.
-func (k *keeping) many() {
+// many writes a log with 20 live keys, a tombstone, and about 2000 retained entries.
+func (k *retainingServer) many() {
 	k.t.Helper()
 	k.must(put("gone", "x"))
 	k.must(&pb.DeleteRangeRequest{Key: []byte("gone")})
@@ -359,19 +358,19 @@ func (k *keeping) many() {
 	k.prune()
 }
 
-// TestLoadMuchKept: a server that is to load a log which keeps much has not all of it in its index, whether it keeps history itself or not; and scrubs what is due.
+// TestLoadMuchKept: loading keeps most retained entries out of the index, with or without Retain. They are scrubbed when due.
 func TestLoadMuchKept(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
-			k := keep(t, memory.NewStore())
+			k := startRetaining(t, memory.NewStore())
 			k.many()
 			k.stop()
 			s := start(t, k.mem, func(o *Options) { o.Retain, o.loadAtOnce = retain, 50 })
 			if n, _ := s.Index().Versions(); n > 20+100 {
 				t.Errorf("retention %v: the index has %d versions", retain, n)
 			}
-			if waiting := s.backlog.waiting.all().Entries; waiting < 1900 || !s.backlog.whole {
-				t.Errorf("retention %v: of %d it is known that they are superseded", retain, waiting)
+			if waiting := s.backlog.queue.all().Entries; waiting < 1900 || !s.backlog.complete {
+				t.Errorf("retention %v: the queue has %d entries, want a complete backlog of at least 1900", retain, waiting)
 			}
 			if retain > 0 {
 				time.Sleep(2 * retained)
@@ -392,11 +391,11 @@ func TestLoadMuchKept(t *testing.T) {
 	}
 }
 
-// TestScrubMuchForgotten: who has forgotten an older version of a key does not scrub the newer ones and the tombstone, with retention or without.
-func TestScrubMuchForgotten(t *testing.T) {
+// TestScrubOrderAfterEviction: while an old version of a key is evicted, its newer versions and its tombstone are not scrubbed.
+func TestScrubOrderAfterEviction(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
-			k := keep(t, memory.NewStore())
+			k := startRetaining(t, memory.NewStore())
 			k.many()
 			k.must(put("victim", "1"))
 			k.must(put("victim", "2"))
@@ -408,17 +407,17 @@ func TestScrubMuchForgotten(t *testing.T) {
 			k.must(put("k0", "x"))
 			k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 			k.stop()
-			s := start(t, k.mem, func(o *Options) { o.Retain, o.loadAtOnce, o.waitingMost = retain, 300, 2000 })
-			ix, known := s.Index(), s.backlog.waiting.known.Entries
+			s := start(t, k.mem, func(o *Options) { o.Retain, o.loadAtOnce, o.maxQueueBytes = retain, 300, 2000 })
+			ix, known := s.Index(), s.backlog.queue.inMemory.Entries
 			free, _ := ix.Prunable("victim", ix.Compact, 1)
 			if known == 0 || known > 1000 || retain == 0 && len(free) != 1 {
-				t.Fatalf("retention %v: %d entries are known to be superseded, and of %q there is something in the index that is", retain, known, free)
+				t.Fatalf("retention %v: bad setup: %d queued entries in memory, prunable keys %q", retain, known, free)
 			}
 			if retain > 0 {
 				time.Sleep(2 * retained)
 				s.must(put("k0", "y"))
 			}
-			// A kill may come after any slice.
+			// The server may be killed after any slice, so the log must be valid each time.
 			_, err := s.Prune(t.Context(), func(context.Context) error {
 				checkLog(t, k.mem)
 				other := start(t, k.mem)
@@ -436,7 +435,7 @@ func TestScrubMuchForgotten(t *testing.T) {
 	}
 }
 
-// TestReloadMuchKept: nor has a server that loads the log anew. What it has not in mind then is found before anything that came later is scrubbed.
+// TestReloadMuchKept: a reload keeps most retained entries out of the index. A survey finds them before later ones are scrubbed.
 func TestReloadMuchKept(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		for _, during := range []bool{false, true} {
@@ -445,11 +444,11 @@ func TestReloadMuchKept(t *testing.T) {
 	}
 }
 
-// reloadMuchKept has a server load the log anew before a Prune, or during one, when that has looked at its backlog.
+// reloadMuchKept forces a reload, either before a Prune or after the Prune has checked its backlog.
 func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 	mem := memory.NewStore()
 	mine, others := &peers{keeper: true}, &peers{}
-	k := keep(t, mem, func(o *Options) { o.Peers = others })
+	k := startRetaining(t, mem, func(o *Options) { o.Peers = others })
 	reloads := 0
 	s := start(t, mem, func(o *Options) {
 		o.Retain, o.loadAtOnce, o.Peers = retain, 50, mine
@@ -458,7 +457,7 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 	s.must(put("a", "x"))
 	s.must(put("a", "y"))
 	s.must(&pb.CompactionRequest{Revision: s.Index().Rev})
-	// The other server scrubs what this one has not seen yet, and then writes what it keeps.
+	// The other server scrubs entries that s has not seen yet, and then writes entries that it retains.
 	behind := func() {
 		others.keeper = true
 		k.many()
@@ -471,19 +470,19 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 		k.must(&pb.LeaseGrantRequest{ID: 7, TTL: 60})
 		k.must(&mvcc.Renew{ID: 7})
 		k.many()
-		if err := s.current(t.Context()); err != nil {
+		if err := s.refresh(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if n, _ := s.Index().Versions(); n > 20+150 {
 			t.Errorf("retention %v, during %v: the index has %d versions", retain, during, n)
 		}
-		// Of these the index knows the last versions, and not those before them.
+		// The index has only the last versions of this lease and these keys.
 		s.must(&pb.LeaseRevokeRequest{ID: 7})
 		s.must(&pb.DeleteRangeRequest{Key: []byte("k3"), RangeEnd: []byte("k6")})
 		s.must(&pb.CompactionRequest{Revision: s.Index().Rev})
 	}
 	met := false
-	rest := func(context.Context) error {
+	pause := func(context.Context) error {
 		if during && !met {
 			met = true
 			behind()
@@ -494,7 +493,7 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 		behind()
 	}
 	for range 3 {
-		if _, err := s.Prune(t.Context(), rest); err != nil {
+		if _, err := s.Prune(t.Context(), pause); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * retained)
@@ -502,9 +501,9 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 		s.Due(t.Context())
 	}
 	if met != during || reloads != 1 {
-		t.Errorf("the log was loaded anew %d times", reloads)
+		t.Errorf("got %d reloads, want 1", reloads)
 	}
-	// Whoever loads the log finds nothing again that has ended.
+	// A new server must not see deleted keys or revoked leases.
 	fresh := start(t, mem)
 	if got := fresh.get("gone") + fresh.get("k3") + fresh.get("k4") + fresh.get("k5"); got != "" || fresh.Index().Lease(7) != nil {
 		t.Errorf("keys that were deleted are %q again, and the lease is %v", got, fresh.Index().Lease(7))
@@ -520,12 +519,12 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 	k.stop()
 }
 
-// TestRetainKeeperChanges: whoever becomes the keeper finds what waits, and what is due.
+// TestRetainKeeperChanges: a new keeper finds both the retained and the due entries.
 func TestRetainKeeperChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		all := []*peers{new(peers), new(peers)}
-		k := keep(t, mem, func(o *Options) { o.Peers = all[0] })
+		k := startRetaining(t, mem, func(o *Options) { o.Peers = all[0] })
 		other := start(t, mem, k.change[0], func(o *Options) { o.Peers = all[1] })
 		r := rand.New(rand.NewPCG(1, 2))
 		for i := range 400 {
@@ -533,7 +532,7 @@ func TestRetainKeeperChanges(t *testing.T) {
 			k.step(r)
 			time.Sleep(20 * time.Minute)
 			for _, s := range []*server{k.server, other} {
-				if err := s.current(t.Context()); err != nil {
+				if err := s.refresh(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 				if s.Due(t.Context()) || r.IntN(4) == 0 {
@@ -549,10 +548,10 @@ func TestRetainKeeperChanges(t *testing.T) {
 	})
 }
 
-// TestRetainManyWaiting: what there is no room for in memory is found again when it is due.
-func TestRetainManyWaiting(t *testing.T) {
+// TestRetainEvicted: evicted entries are found again when they are due.
+func TestRetainEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := keep(t, memory.NewStore())
+		k := startRetaining(t, memory.NewStore())
 		for i := range 300 {
 			k.must(put(fmt.Sprint("k", i%7), fmt.Sprint(i)))
 			time.Sleep(time.Minute)
@@ -561,11 +560,11 @@ func TestRetainManyWaiting(t *testing.T) {
 				k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 				k.prune()
 			}
-			k.note()
+			k.record()
 		}
-		k.backlog.waiting.shrink(100)
-		if n := k.backlog.waiting.known.Entries; n == 0 || n > 100 {
-			t.Fatalf("%d of 300 are kept in mind", n)
+		k.backlog.queue.shrink(100)
+		if n := k.backlog.queue.inMemory.Entries; n == 0 || n > 100 {
+			t.Fatalf("%d of 300 entries are in memory, want 1 to 100", n)
 		}
 		for range 40 {
 			time.Sleep(time.Hour)

@@ -13,25 +13,26 @@ import (
 // Rewound is a key that has changed since a revision.
 type Rewound struct {
 	Key string
-	// Then is what was there at the revision, and Now what is there: a tombstone, or the zero Version, if there was or is nothing.
+	// Then is the version at the revision, and Now the current one. A missing key has a tombstone or the zero Version.
 	Then, Now mvcc.Version
 	Value     []byte // at the revision
-	// Same is set if the value and the lease are what they were.
+	// Same is set if Then and Now have the same value and lease.
 	Same bool
-	// LeaseEnded is set if the lease that Then had is known to have ended since, whatever lease has its id by now.
+	// LeaseEnded is set if the lease of Then is known to have ended, even if a new lease has the same ID.
 	LeaseEnded bool
-	// Written is when Then was, as in Change.
+	// Written is the time of Then; see Change.Written.
 	Written int64
 }
 
-// MostRewound is how many keys may have changed for Rewound to tell of them.
+// MostRewound is the maximum number of changed keys that Store.Rewound handles.
 const MostRewound = 1 << 20
 
-// ErrTooMany says that more keys have changed than one Rewound tells of.
+// ErrTooMany means that more than MostRewound keys have changed.
 var ErrTooMany = fmt.Errorf("more than %d keys have changed since then", MostRewound)
 
-// Rewound gives what is wanted, and what the caller may read, of what was there at revision rev, for all keys that were changed since, in order, to fn, in slices that are
-// fn's to keep. Keys that came and went since are left out. ErrNotKept if any of it is not in the log any more.
+// Rewound calls fn with the state at rev of each key that has changed since, in key order. fn may keep the slices. Only keys that
+// match w and that the caller may read are included. Keys that were created and deleted after rev are left out. Rewound returns
+// ErrNotKept if the log no longer has a version that it needs.
 func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn func([]Rewound) error) error {
 	if err := e.Has(rev); err != nil {
 		return err
@@ -41,7 +42,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 		return err
 	}
 	w.readable = readable
-	start, err := s.before(ctx, rev+1, e.end)
+	start, err := s.positionBefore(ctx, rev+1, e.end)
 	if err != nil {
 		return err
 	}
@@ -61,7 +62,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 	if err := s.endedIn(ctx, leases, start, e.end); err != nil {
 		return err
 	}
-	// Something may have been scrubbed before it was read.
+	// A concurrent scrub may have removed entries before they were read.
 	now, err := s.Extent(ctx)
 	if err == nil {
 		err = now.Has(rev)
@@ -83,7 +84,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 	for len(keys) > 0 {
 		n, bytes := 0, 0
 		for ; n < len(keys) && n < changesAtOnce; n++ {
-			// The value of now is not given, but read.
+			// The current value counts too, because it is read for the comparison.
 			bytes += len(keys[n]) + int(changed[keys[n]].then.Size) + int(changed[keys[n]].now.Size)
 			if n > 0 && bytes > changesBytes {
 				break
@@ -101,73 +102,61 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 		}
 		keys = keys[n:]
 	}
-	return s.refused()
+	return s.divergedErr()
 }
 
-// changed is a key that has changed: by which change first and last, and what it was before.
+// changed holds a key's first and last change after a revision, and its version at that revision.
 type changed struct {
 	first, now, then mvcc.Version
 	written          int64
-	known            bool // then is known, and zero if there was nothing
+	known            bool // whether the field then is valid; it is zero if the key did not exist
 }
 
-// changedIn finds the keys that are wanted which have changed behind a position.
+// changedIn returns the keys that match w and that changed at a position in (after, upTo].
 func (s *Store) changedIn(ctx context.Context, w *Wanted, after, upTo int64) (keys map[string]*changed, err error) {
 	keys = map[string]*changed{}
 	if after >= upTo {
 		return keys, nil
 	}
-	err = s.log.Scan(ctx, drivers.ScanOptions{After: after, UpTo: upTo}, func(entries []drivers.Entry) error {
-		for i := range entries {
-			r, err := mvcc.Decode(&entries[i])
-			if err != nil {
-				return err
+	err = s.scanRecords(ctx, drivers.ScanOptions{After: after, UpTo: upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
+		for _, ev := range r.Changes {
+			if !w.has(ev.Key) {
+				continue
 			}
-			for _, ev := range r.Changes {
-				if !w.has(ev.Key) {
-					continue
+			c := keys[ev.Key]
+			if c == nil {
+				if len(keys) == MostRewound {
+					return ErrTooMany
 				}
-				c := keys[ev.Key]
-				if c == nil {
-					if len(keys) == MostRewound {
-						return ErrTooMany
-					}
-					// The first put of a generation says that there was nothing.
-					c = &changed{first: ev.Version, known: ev.Count == 1}
-					keys[ev.Key] = c
-				}
-				c.now = ev.Version
+				// The first put of a generation says that there was nothing.
+				c = &changed{first: ev.Version, known: ev.Count == 1}
+				keys[ev.Key] = c
 			}
+			c.now = ev.Version
 		}
 		return nil
 	})
 	if errors.Is(err, ErrTooMany) {
 		return nil, ErrTooMany
 	}
-	return keys, s.readFailedOr(ctx, err)
+	return keys, s.readFailed(ctx, err)
 }
 
-// endedIn sets those of some leases that have ended behind a position. Of others, of which there may be any number, it keeps nothing.
+// endedIn sets leases[id] for each lease revoked in (after, upTo]. It adds no IDs to the map, since there may be very many.
 func (s *Store) endedIn(ctx context.Context, leases map[int64]bool, after, upTo int64) error {
 	if len(leases) == 0 || after >= upTo {
 		return nil
 	}
-	err := s.log.Scan(ctx, drivers.ScanOptions{After: after, UpTo: upTo}, func(entries []drivers.Entry) error {
-		for i := range entries {
-			r, err := mvcc.Decode(&entries[i])
-			if err != nil {
-				return err
-			}
-			if _, ok := leases[r.Revoked]; ok {
-				leases[r.Revoked] = true
-			}
+	err := s.scanRecords(ctx, drivers.ScanOptions{After: after, UpTo: upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
+		if _, ok := leases[r.Revoked]; ok {
+			leases[r.Revoked] = true
 		}
 		return nil
 	})
-	return s.readFailedOr(ctx, err)
+	return s.readFailed(ctx, err)
 }
 
-// stateAt finds what keys were up to a position, going back from there.
+// stateAt finds the version of each key at a position, by reading the log backward from there.
 func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position int64, w *Wanted) error {
 	unknown := 0
 	for _, c := range keys {
@@ -187,7 +176,7 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 			if k == nil || k.known || k.then.Main > 0 {
 				continue
 			}
-			// A put says how many came before it, so none is missing between the two. Nor is before a tombstone: it is scrubbed after those.
+			// The Count of a put shows whether a version before it is missing. A tombstone is scrubbed after the versions before it.
 			k.then, k.written = c.Version, c.Written
 			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
 				unknown--
@@ -197,7 +186,7 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 	return nil
 }
 
-// rewound fetches what there is to tell of some keys.
+// rewound fetches the values of keys, and builds their results.
 func (s *Store) rewound(ctx context.Context, all map[string]*changed, keys []string) ([]Rewound, error) {
 	then, now := make([]Change, len(keys)), make([]Change, len(keys))
 	for i, k := range keys {

@@ -17,9 +17,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// company are servers on one log, and clients who use them all at once. What clients know of each other is
-// real time: who asks after another one was answered sees what that one did.
-type company struct {
+// workload runs concurrent clients against servers on one log. A request must see every write acknowledged before it started.
+type workload struct {
 	t       *testing.T
 	mem     *memory.Store
 	servers []*server
@@ -27,11 +26,11 @@ type company struct {
 	mu      sync.Mutex
 	acked   map[string]int64 // by key, the highest revision of a put that was acknowledged
 	created map[string]int   // how many creations of a key were acknowledged
-	refused map[string]bool  // values of which it was said that they are not written
-	failed  int              // requests that did not get their answer
+	refused map[string]bool  // the values of puts that certainly failed
+	failed  int              // the number of requests that failed
 }
 
-// TestServers: on one, two and three servers, with logs that fail now and then.
+// TestServers runs the workload on one, two and three servers, with random failures of the log.
 func TestServers(t *testing.T) {
 	for _, how := range []struct {
 		servers int
@@ -39,7 +38,7 @@ func TestServers(t *testing.T) {
 	}{{servers: 1, change: []func(*Options){alone}}, {servers: 1}, {servers: 2}, {servers: 3}} {
 		for seed := range uint64(4) {
 			t.Run(fmt.Sprintf("%d shared %v seed %d", how.servers, how.change == nil, seed), func(t *testing.T) {
-				c := &company{t: t, mem: memory.NewStore(), acked: map[string]int64{}, created: map[string]int{}, refused: map[string]bool{}}
+				c := &workload{t: t, mem: memory.NewStore(), acked: map[string]int64{}, created: map[string]int{}, refused: map[string]bool{}}
 				for range how.servers {
 					c.servers = append(c.servers, start(t, c.mem, how.change...))
 				}
@@ -49,7 +48,7 @@ func TestServers(t *testing.T) {
 	}
 }
 
-func (c *company) run(seed uint64) {
+func (c *workload) run(seed uint64) {
 	var wg sync.WaitGroup
 	var following []func()
 	for _, s := range c.servers {
@@ -71,11 +70,11 @@ func (c *company) run(seed uint64) {
 	c.finish()
 }
 
-// any gives one of the servers.
-func (c *company) any(r *rand.Rand) *server { return c.servers[r.IntN(len(c.servers))] }
+// any returns a random server.
+func (c *workload) any(r *rand.Rand) *server { return c.servers[r.IntN(len(c.servers))] }
 
-// fail has a log fail now and then.
-func (c *company) fail(r *rand.Rand) {
+// fail sometimes injects a fault into the log of a random server.
+func (c *workload) fail(r *rand.Rand) {
 	ops := []memory.Op{memory.OpAppend, memory.OpAppend, memory.OpAppend, memory.OpReadIndex, memory.OpFollow, memory.OpHold, memory.OpValues}
 	op, l := ops[r.IntN(len(ops))], c.any(r).log
 	if r.IntN(6) > 0 || l.Pending(op) > 0 {
@@ -88,8 +87,8 @@ func (c *company) fail(r *rand.Rand) {
 	l.Inject(op, f)
 }
 
-// answered tells whether a request got its answer, and not one of those that a log that fails explains.
-func (c *company) answered(err error) bool {
+// answered reports whether a request succeeded. It fails the test for an error that no injected fault explains.
+func (c *workload) answered(err error) bool {
 	switch {
 	case err == nil:
 		return true
@@ -98,13 +97,13 @@ func (c *company) answered(err error) bool {
 		defer c.mu.Unlock()
 		c.failed++
 	default:
-		c.t.Errorf("the answer is %v", err)
+		c.t.Errorf("unexpected result: %v", err)
 	}
 	return false
 }
 
-// step does something at random; id is nobody else's.
-func (c *company) step(r *rand.Rand, id int64) {
+// step sends a random request. id is unique.
+func (c *workload) step(r *rand.Rand, id int64) {
 	key, value := fmt.Sprint("k", r.IntN(5)), fmt.Sprint(id)
 	c.mu.Lock()
 	least := c.acked[key]
@@ -115,7 +114,7 @@ func (c *company) step(r *rand.Rand, id int64) {
 	case 4:
 		c.create(c.any(r), fmt.Sprint("c", id%100/3), value)
 	case 5:
-		// A transaction that changes nothing, through the loop.
+		// Send a read-only transaction through the commit loop.
 		resp, err := c.any(r).do(&pb.TxnRequest{Success: create(key, "").Failure})
 		if c.answered(err) {
 			c.fresh("a transaction", resp.(*pb.TxnResponse).Responses[0].GetResponseRange().Kvs, least)
@@ -130,14 +129,14 @@ func (c *company) step(r *rand.Rand, id int64) {
 	}
 }
 
-// fresh checks that what was read is not older than what was acknowledged before it was asked for.
-func (c *company) fresh(what string, kvs []*mvccpb.KeyValue, least int64) {
+// fresh checks that a read is at least as new as the last write acknowledged before it.
+func (c *workload) fresh(what string, kvs []*mvccpb.KeyValue, least int64) {
 	if len(kvs) == 0 && least > 0 || len(kvs) > 0 && kvs[0].ModRevision < least {
-		c.t.Errorf("%s gives %v, revision %d had been acknowledged before", what, kvs, least)
+		c.t.Errorf("%s returned %v, want at least the acknowledged revision %d", what, kvs, least)
 	}
 }
 
-func (c *company) put(s *server, key, value string) {
+func (c *workload) put(s *server, key, value string) {
 	resp, err := s.do(put(key, value))
 	if !c.answered(err) {
 		if !errors.Is(err, drivers.ErrUncertain) {
@@ -152,7 +151,7 @@ func (c *company) put(s *server, key, value string) {
 	c.acked[key] = max(c.acked[key], resp.(*pb.PutResponse).Header.Revision)
 }
 
-func (c *company) create(s *server, key, value string) {
+func (c *workload) create(s *server, key, value string) {
 	resp, err := s.do(create(key, value))
 	if c.answered(err) && resp.(*pb.TxnResponse).Succeeded {
 		c.mu.Lock()
@@ -161,8 +160,8 @@ func (c *company) create(s *server, key, value string) {
 	}
 }
 
-// lease does with a lease what is done with one, each on another server.
-func (c *company) lease(r *rand.Rand, id int64) {
+// lease grants, renews, uses and revokes a lease, each on a random server.
+func (c *workload) lease(r *rand.Rand, id int64) {
 	for _, request := range []any{&pb.LeaseGrantRequest{ID: id, TTL: 60}, &mvcc.Renew{ID: id}, &pb.PutRequest{Key: fmt.Append(nil, "l", id), Lease: id}, &pb.LeaseRevokeRequest{ID: id}} {
 		if _, err := c.any(r).do(request); !c.answered(err) {
 			return
@@ -174,8 +173,8 @@ func (c *company) lease(r *rand.Rand, id int64) {
 	}
 }
 
-// finish lets all servers come to the end, where they have told the same.
-func (c *company) finish() {
+// finish lets all servers catch up, and checks that they published the same events.
+func (c *workload) finish() {
 	for _, s := range c.servers {
 		for ok := false; !ok; {
 			_, err := s.do(&mvcc.Barrier{})
@@ -198,7 +197,7 @@ func (c *company) finish() {
 	puts := map[string]int{}
 	for _, ev := range c.servers[0].events {
 		if c.refused[string(ev.Value)] {
-			c.t.Errorf("%q of %q was said not to be written", ev.Value, ev.Key)
+			c.t.Errorf("value %q of key %q was written, but its put was refused", ev.Value, ev.Key)
 		}
 		if !ev.Tombstone() {
 			puts[ev.Key+" "+string(ev.Value)]++

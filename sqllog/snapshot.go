@@ -9,19 +9,21 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// snapshotAttempts is how often a snapshot begins anew when a compaction, or another file of the log, came in between.
+// snapshotAttempts limits how often a snapshot starts when the log is compacted or replaced during the read.
 const snapshotAttempts = 5
 
-// Snapshot gives everything that this server has, as of one moment after the call came, as an etcd has it in its database file: the rows of the
-// key bucket to the function that begin gives, in the order of their revisions, each valid during the call, and in the end all that is no key. Reads and writes
-// go on; what was compacted is scrubbed later. Memory is bounded. If the state is lost to a compaction on the way, begin is called once
-// more, and what came before counts for nothing. Like etcd's it needs no leader and no majority.
+// Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It passes the rows of
+// the key bucket, in revision order, to the function that begin returns. A row is valid only until that function returns. The
+// returned index has all state other than keys. If a compaction interferes, Snapshot calls begin again, and the caller must
+// discard the earlier rows.
+//
+// Reads and writes continue, but scrubs are delayed. Memory use is bounded. As in etcd, no leader or majority is needed.
 func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
-	if err := s.refused(); err != nil {
+	if err := s.divergedErr(); err != nil {
 		return nil, err
 	}
 	if s.followed == nil {
-		// What scrubs a log that has no Load of its own is this server.
+		// Only this server scrubs such a log, so blocking Prune is enough for a consistent read.
 		select {
 		case s.pruning <- struct{}{}:
 			defer func() { <-s.pruning }()
@@ -42,16 +44,16 @@ func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) erro
 	return nil, fmt.Errorf("%w: snapshot: %w", ErrStorage, errLostState)
 }
 
-// errLostState says that a snapshot must begin anew.
+// errLostState means that a snapshot must start again.
 var errLostState = errors.New("the log was compacted, or replaced, while it was read")
 
 func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Index, error) {
 	var d *mvcc.Dump
 	var ended error
 	begin := func() error {
-		// The entries are those of a moment before this one, so an index of now has taken in all of them.
+		// The scan has already started, so an index that is current now covers all its entries.
 		if d == nil {
-			if ended = s.current(ctx); ended == nil {
+			if ended = s.refresh(ctx); ended == nil {
 				d = mvcc.NewDump(s.index.Load())
 			}
 		}
@@ -76,7 +78,7 @@ func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Inde
 	case err != nil:
 		return nil, fmt.Errorf("%w: snapshot: %w", ErrStorage, err)
 	}
-	if err := begin(); err != nil { // of an empty log
+	if err := begin(); err != nil { // an empty log has not called begin yet
 		return nil, err
 	}
 	state, ok := d.State()

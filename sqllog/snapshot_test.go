@@ -15,17 +15,16 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// taken is a snapshot.
-type taken struct {
+type snapshotResult struct {
 	state   *mvcc.Index
 	rows    int
 	started int
-	live    map[string]string // at the end
+	live    map[string]string // the live keys after the last row
 	err     error
 }
 
-// take takes a snapshot and checks that its rows come in order, without a gap after the compact revision.
-func (s *server) take() (got taken) {
+// takeSnapshot takes a snapshot, and checks that its rows are in order, without a gap after the compact revision.
+func (s *server) takeSnapshot() (got snapshotResult) {
 	s.t.Helper()
 	var revs []int64
 	got.state, got.err = s.Snapshot(context.Background(), func() (func(*mvcc.Row) error, error) {
@@ -67,16 +66,16 @@ func (s *server) take() (got taken) {
 	return got
 }
 
-// TestSnapshot: what a snapshot has is of one moment, whatever is written, compacted and scrubbed meanwhile.
+// TestSnapshot: a snapshot is consistent despite concurrent writes, compactions and scrubs.
 func TestSnapshot(t *testing.T) { bothWays(t, testSnapshot) }
 
 func testSnapshot(t *testing.T, start starter) {
 	s := start(t, memory.NewStore())
-	if got := s.take(); got.err != nil || got.rows != 0 || got.state.Rev != 1 {
-		t.Fatalf("of an empty store: %+v", got)
+	if got := s.takeSnapshot(); got.err != nil || got.rows != 0 || got.state.Rev != 1 {
+		t.Fatalf("snapshot of an empty store = %+v, want no rows and revision 1", got)
 	}
 	step := func(i int) {
-		// Three keys say the same at every revision, and one comes and goes.
+		// Three keys always have equal values. A fourth key exists only after even steps.
 		var ops []*pb.RequestOp
 		for k := range 3 {
 			ops = append(ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: fmt.Append(nil, "k", k), Value: fmt.Append(nil, i)}}})
@@ -119,7 +118,7 @@ func testSnapshot(t *testing.T, start starter) {
 	}()
 	for range 50 {
 		<-running
-		got := s.take()
+		got := s.takeSnapshot()
 		if got.err != nil {
 			t.Fatal(got.err)
 		}
@@ -138,8 +137,8 @@ func testSnapshot(t *testing.T, start starter) {
 	<-stopped
 }
 
-// TestSnapshotBeginsAnew: a compaction of what a snapshot still has to read, before that is known to be so, has it begin again.
-func TestSnapshotBeginsAnew(t *testing.T) {
+// TestSnapshotRestarts: a snapshot starts again if a concurrent compaction passes the revision that it reads.
+func TestSnapshotRestarts(t *testing.T) {
 	s := start(t, memory.NewStore())
 	for range 10 {
 		s.must(&pb.PutRequest{Key: []byte("k")})
@@ -151,12 +150,12 @@ func TestSnapshotBeginsAnew(t *testing.T) {
 		}
 		s.must(&pb.CompactionRequest{Revision: 15})
 	}})
-	if got := s.take(); got.err != nil || got.started != 2 || got.state.Compact != 15 || got.state.Rev != 21 {
-		t.Errorf("%d begun, the last of [%d, %d]: %v", got.started, got.state.Compact, got.state.Rev, got.err)
+	if got := s.takeSnapshot(); got.err != nil || got.started != 2 || got.state.Compact != 15 || got.state.Rev != 21 {
+		t.Errorf("got %d attempts, revisions [%d, %d], %v, want 2, [15, 21], nil", got.started, got.state.Compact, got.state.Rev, got.err)
 	}
 }
 
-// TestSnapshotFails: errors come through, of the log and of who takes the rows.
+// TestSnapshotFails: Snapshot returns the errors of the log and of its callbacks.
 func TestSnapshotFails(t *testing.T) { bothWays(t, testSnapshotFails) }
 
 func testSnapshotFails(t *testing.T, start starter) {
@@ -171,14 +170,14 @@ func testSnapshotFails(t *testing.T, start starter) {
 		t.Error(err)
 	}
 	s.log.Inject(memory.OpScan, memory.Fault{Err: drivers.ErrCorrupt})
-	if got := s.take(); !errors.Is(got.err, ErrStorage) || !errors.Is(got.err, drivers.ErrCorrupt) {
+	if got := s.takeSnapshot(); !errors.Is(got.err, ErrStorage) || !errors.Is(got.err, drivers.ErrCorrupt) {
 		t.Error(got.err)
 	}
 	for range snapshotAttempts {
 		s.log.Inject(memory.OpScan, memory.Fault{Err: drivers.ErrEpoch})
 	}
 	if _, shared := s.Store.log.(drivers.Shared); shared {
-		if got := s.take(); !errors.Is(got.err, ErrStorage) || got.started != snapshotAttempts {
+		if got := s.takeSnapshot(); !errors.Is(got.err, ErrStorage) || got.started != snapshotAttempts {
 			t.Error(got.err, got.started)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 func TestStop(t *testing.T) { bothWays(t, testStop) }
@@ -30,7 +29,7 @@ func testStop(t *testing.T, start starter) {
 	close(hold)
 	<-stopped
 	if err := <-first; err != nil {
-		t.Errorf("the batch in hand when stopping: %v", err)
+		t.Errorf("the batch running at the stop: got %v, want nil", err)
 	}
 	acknowledged := 1
 	for range 20 {
@@ -50,7 +49,7 @@ func testStop(t *testing.T, start starter) {
 	}
 }
 
-// TestStopInDoubt: a store that stops does not wait for what a log without a quorum would say about an append.
+// TestStopInDoubt: a stopping store does not wait to resolve an append on a log without a quorum.
 func TestStopInDoubt(t *testing.T) { bothWays(t, testStopInDoubt) }
 
 func testStopInDoubt(t *testing.T, start starter) {
@@ -65,11 +64,11 @@ func testStopInDoubt(t *testing.T, start starter) {
 	<-asked
 	s.stop()
 	if err := <-wrote; !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, ErrStopped) {
-		t.Errorf("a write of which it is not known whether it was done: %v", err)
+		t.Errorf("write in doubt: got %v, want ErrUncertain or ErrStopped", err)
 	}
 }
 
-// TestStopIsNoFailure: what waits for the loop when the store stops does not make the log look broken.
+// TestStopIsNoFailure: edits that are queued when the store stops do not cause a storage failure.
 func TestStopIsNoFailure(t *testing.T) { bothWays(t, testStopIsNoFailure) }
 
 func testStopIsNoFailure(t *testing.T, start starter) {
@@ -82,7 +81,7 @@ func testStopIsNoFailure(t *testing.T, start starter) {
 		<-entered
 		edited := make(chan error, 4)
 		for range cap(edited) {
-			go func() { edited <- s.edit(t.Context(), edit{fn: func(*mvcc.Builder) {}}) }()
+			go func() { edited <- s.syncLoop(t.Context()) }()
 		}
 		stopped := make(chan struct{})
 		go func() { defer close(stopped); s.stop() }()
@@ -98,7 +97,7 @@ func testStopIsNoFailure(t *testing.T, start starter) {
 			}
 		}
 		if err := s.Failure(); err != nil {
-			t.Fatalf("the failure is %v", err)
+			t.Fatalf("unexpected Failure() = %v", err)
 		}
 	}
 }

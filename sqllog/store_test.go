@@ -25,7 +25,7 @@ type server struct {
 	mem  *memory.Store
 	log  *memory.Log
 	stop func()
-	// Guarded by mu: what was published.
+	// mu guards events, the events published so far.
 	mu     sync.Mutex
 	events []*mvcc.Event
 }
@@ -66,7 +66,7 @@ func (s *server) publish(ix *mvcc.Index, events []*mvcc.Event) {
 	}
 }
 
-// checkPublished: every revision once, in order, whole.
+// checkPublished checks that every revision was published once, whole, and in order (I8).
 func (s *server) checkPublished() {
 	s.t.Helper()
 	s.mu.Lock()
@@ -89,7 +89,7 @@ func (s *server) checkPublished() {
 
 func put(k, v string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(k), Value: []byte(v)} }
 
-// create is the transaction that makes a key unless it is there.
+// create returns a transaction that puts a key if it is missing, and reads it otherwise.
 func create(k, v string) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{{Key: []byte(k), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{}}},
@@ -121,7 +121,7 @@ func (s *server) get(k string) string {
 	return string(resp[0])
 }
 
-// foreign appends what another server would for these requests.
+// foreign commits requests as another server would.
 func foreign(t *testing.T, mem *memory.Store, requests ...any) {
 	log := mem.Open()
 	ix, err := (&Store{log: log, opts: Options{Logger: slog.New(slog.DiscardHandler)}}).loadFreed(context.Background(), func([]mvcc.Freed) {})
@@ -147,13 +147,12 @@ func testConflictIsDecidedAgain(t *testing.T, start starter) {
 		t.Errorf("the other server was first, but: %v", resp)
 	}
 	if got := s.get("k"); got != "theirs" {
-		t.Errorf("k is %q", got)
+		t.Errorf("k = %q, want %q", got, "theirs")
 	}
 	s.checkPublished()
 }
 
-// TestAnswerWithoutAppendIsProven: a failed compare, a refused lease and a
-// read-only transaction speak for the log's end, not for what this server last saw.
+// TestAnswerWithoutAppendIsProven: a failed compare, a refused revocation and a read-only transaction all see the end of the log.
 func TestAnswerWithoutAppendIsProven(t *testing.T) {
 	mem := memory.NewStore()
 	s := start(t, mem)
@@ -172,22 +171,22 @@ func TestAnswerWithoutAppendIsProven(t *testing.T) {
 	if err != nil || string(resp.Responses[0].GetResponseRange().Kvs[0].Value) != "newest" {
 		t.Errorf("a read-only transaction: %v, %v", resp, err)
 	}
-	// By a turn, while others have been met of late, and by a question otherwise.
+	// The store checks the end of the log with Hold after a recent conflict, and otherwise with ReadIndex.
 	s.log.Inject(memory.OpHold, memory.Fault{Err: errors.New("no answer")})
 	if _, err := s.do(&pb.LeaseRevokeRequest{ID: 7}); !errors.Is(err, ErrStorage) {
-		t.Errorf("an answer that could not be proven: %v", err)
+		t.Errorf("Hold fails: got %v, want ErrStorage", err)
 	}
 	for range contendedBatches {
 		s.must(put("k", "newest"))
 	}
 	s.log.Inject(memory.OpReadIndex, memory.Fault{Err: errors.New("no answer")})
 	if _, err := s.do(&pb.LeaseRevokeRequest{ID: 7}); !errors.Is(err, ErrStorage) {
-		t.Errorf("an answer that could not be proven: %v", err)
+		t.Errorf("ReadIndex fails: got %v, want ErrStorage", err)
 	}
 	s.checkPublished()
 }
 
-// TestUncertain: the log is asked what became of an append, and the answer is the truth.
+// TestUncertain: the store resolves an uncertain append from the log, and the client gets the true result.
 func TestUncertain(t *testing.T) { bothWays(t, testUncertain) }
 
 func testUncertain(t *testing.T, start starter) {
@@ -203,27 +202,26 @@ func testUncertain(t *testing.T, start starter) {
 			p := put("k", "new")
 			p.PrevKv = true
 			if resp := s.must(p).(*pb.PutResponse); string(resp.PrevKv.GetValue()) != "old" || resp.Header.Revision != 3 {
-				t.Errorf("the answer is %v", resp)
+				t.Errorf("unexpected result: %v", resp)
 			}
 			if s.Failure() != nil {
-				t.Errorf("the failure %v shows still", s.Failure())
+				t.Errorf("Failure() = %v, want nil", s.Failure())
 			}
-			// Once, also if it was sent twice.
+			// The put is applied once, even if it was sent twice.
 			ix := s.Index()
 			if v := ix.Get("k", ix.Rev); s.get("k") != "new" || v.Count != 2 || ix.Rev != 3 {
 				t.Errorf("k is %q, version %v, revision %d", s.get("k"), v, ix.Rev)
 			}
 			s.must(put("k", "last"))
 			if got := s.get("k"); got != "last" {
-				t.Errorf("k is %q", got)
+				t.Errorf("k = %q, want %q", got, "last")
 			}
 			s.checkPublished()
 		})
 	}
 }
 
-// TestUncertainAndUnreachable: after an unknown outcome, failing to find out must
-// not keep the store from finding out later.
+// TestUncertainAndUnreachable: if the store cannot resolve an uncertain append at once, it does so later.
 func TestUncertainAndUnreachable(t *testing.T) { bothWays(t, testUncertainAndUnreachable) }
 
 func testUncertainAndUnreachable(t *testing.T, start starter) {
@@ -259,15 +257,15 @@ func testNoSpace(t *testing.T, start starter) {
 	if _, err := s.do(put("k", "2")); !errors.Is(err, drivers.ErrNoSpace) {
 		t.Fatal(err)
 	}
-	// Reads and housekeeping go on, and do not hide that writing fails.
+	// Reads and edits still work, and do not clear the write failure.
 	if got := s.get("k"); got != "1" {
-		t.Errorf("k is %q", got)
+		t.Errorf("k = %q, want %q", got, "1")
 	}
-	if err := s.edit(t.Context(), edit{fn: func(*mvcc.Builder) {}}); err != nil {
+	if err := s.syncLoop(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if !errors.Is(s.Failure(), drivers.ErrNoSpace) {
-		t.Errorf("the failure is %v", s.Failure())
+		t.Errorf("unexpected Failure() = %v", s.Failure())
 	}
 	s.must(put("k", "3"))
 	if s.Failure() != nil || s.Index().Rev != 3 {
@@ -276,7 +274,7 @@ func testNoSpace(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestRewoundLog: a log with another history is not taken for a continuation.
+// TestRewoundLog: a log that has lost or replaced entries is detected as diverged.
 func TestRewoundLog(t *testing.T) { bothWays(t, testRewoundLog) }
 
 func testRewoundLog(t *testing.T, start starter) {
@@ -326,10 +324,10 @@ func testCancelledWhileWaiting(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestReadsBesidePrune: reads at pinned revisions and prev_kvs are whole while versions are freed under them.
-func TestReadsBesidePrune(t *testing.T) { bothWays(t, testReadsBesidePrune) }
+// TestReadsDuringPrune: reads of fixed revisions and prev_kvs have all their values while Prune runs.
+func TestReadsDuringPrune(t *testing.T) { bothWays(t, testReadsDuringPrune) }
 
-func testReadsBesidePrune(t *testing.T, start starter) {
+func testReadsDuringPrune(t *testing.T, start starter) {
 	s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = 1 })
 	const keys = 40
 	for i := range keys {
@@ -379,7 +377,7 @@ func testReadsBesidePrune(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestHistory: slices end where a revision ends, and together they are everything.
+// TestHistory: History delivers all events, and never splits a revision between slices.
 func TestHistory(t *testing.T) { bothWays(t, testHistory) }
 
 func testHistory(t *testing.T, start starter) {
@@ -425,7 +423,7 @@ func testHistory(t *testing.T, start starter) {
 	}
 }
 
-// TestManyWriters: all acknowledged writes are there, in the order of their headers, also after a restart.
+// TestManyWriters: every acknowledged write has the revision in its response header, even after a restart.
 func TestManyWriters(t *testing.T) { bothWays(t, testManyWriters) }
 
 func testManyWriters(t *testing.T, start starter) {
@@ -472,8 +470,7 @@ func testManyWriters(t *testing.T, start starter) {
 	}
 }
 
-// TestWriteAfterUncertainScrub: housekeeping whose outcome is unknown does not
-// make writes fail until somebody reads.
+// TestWriteAfterUncertainScrub: writes succeed after a scrub with an unknown outcome, without a read in between.
 func TestWriteAfterUncertainScrub(t *testing.T) { bothWays(t, testWriteAfterUncertainScrub) }
 
 func testWriteAfterUncertainScrub(t *testing.T, start starter) {
@@ -495,8 +492,7 @@ func testWriteAfterUncertainScrub(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestFailureEnds: a log that could not be read and can be again is healthy, also if nobody reads what is
-// not cached.
+// TestFailureEnds: Probe clears a read failure once the log is readable, even if clients read only cached values.
 func TestFailureEnds(t *testing.T) { bothWays(t, testFailureEnds) }
 
 func testFailureEnds(t *testing.T, start starter) {
@@ -508,7 +504,7 @@ func testFailureEnds(t *testing.T, start starter) {
 	}
 	s.log.Inject(memory.OpValues, memory.Fault{Err: errors.New("the disk is still away")})
 	if err := s.Probe(t.Context()); err == nil {
-		t.Error("healthy, and cannot be read")
+		t.Error("Probe() = nil while the log is unreadable")
 	}
 	if err := s.Probe(t.Context()); err != nil {
 		t.Error(err)

@@ -14,9 +14,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestStreamKeepsNobodyWaiting: a RangeStream whose client does not read does not
-// hold up what a compaction frees, and is ended by it.
-func TestStreamKeepsNobodyWaiting(t *testing.T) {
+// TestStreamDoesNotBlockPrune: a blocked RangeStream does not delay Prune. The compaction ends the stream.
+func TestStreamDoesNotBlockPrune(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore())
 		for i := range 100 {
@@ -31,10 +30,10 @@ func TestStreamKeepsNobodyWaiting(t *testing.T) {
 				s.must(put(fmt.Sprintf("k%02d", i), "new"))
 			}
 			s.must(&pb.CompactionRequest{Revision: s.Index().Rev})
-			begun := time.Now() // of the bubble's clock, which moves only when everybody waits
+			begun := time.Now() // the synctest clock advances only when all goroutines are blocked
 			removed, err := s.Prune(t.Context(), func(ctx context.Context) error { return ctx.Err() })
 			if err != nil || removed < 100 {
-				t.Errorf("pruning beside a stream that is not read removes %d entries, %v, want 100", removed, err)
+				t.Errorf("Prune during a blocked stream = %d, %v, want 100, nil", removed, err)
 			}
 			if waited := time.Since(begun); waited > 0 {
 				t.Errorf("pruning waits %s for a stream that is not read", waited)

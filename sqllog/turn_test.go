@@ -15,18 +15,17 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// contend has a server meet another one, so that its next batches begin with a turn.
+// contend causes a conflict, so that the server's next batches start with a turn.
 func contend(s *server) {
 	s.t.Helper()
 	foreign(s.t, s.mem, put("contended", "theirs"))
 	s.must(put("contended", "ours"))
 }
 
-// TestTurnsEnd: after a conflict a number of batches begin with a turn, those that append nothing too, and then none does until
-// another server is met again.
+// TestTurnsEnd: after a conflict, contendedBatches batches start with a turn, even if they append nothing. Later ones do not.
 func TestTurnsEnd(t *testing.T) {
-	mem, r := memory.NewStore(), new(rigged)
-	s := start(t, mem, rig(r))
+	mem, r := memory.NewStore(), new(hookedLog)
+	s := start(t, mem, hook(r))
 	requests := []any{put("k", "v"), &pb.LeaseRevokeRequest{ID: 77}}
 	some := func(n int) {
 		for i := range n {
@@ -37,15 +36,15 @@ func TestTurnsEnd(t *testing.T) {
 	}
 	some(10)
 	if n := r.holds.Load(); n != 0 {
-		t.Errorf("%d turns were taken when nobody was there", n)
+		t.Errorf("got %d turns without a conflict, want 0", n)
 	}
 	for _, meet := range []func(){
 		func() { contend(s) },
-		func() { // by an answer that appends nothing
+		func() { // a request that appends nothing detects the conflict
 			foreign(t, mem, put("j", "theirs"))
 			some(2)
 		},
-		func() { // in a turn
+		func() { // a turn detects the conflict
 			contend(s)
 			some(contendedBatches / 2)
 			foreign(t, mem, put("j", "theirs"))
@@ -61,14 +60,14 @@ func TestTurnsEnd(t *testing.T) {
 		before = r.holds.Load()
 		some(10)
 		if n := r.holds.Load() - before; n != 0 {
-			t.Errorf("%d turns were taken when nobody had been there for long", n)
+			t.Errorf("got %d turns long after the conflict, want 0", n)
 		}
 	}
 	s.checkPublished()
 }
 
-// TestTurnEndsByItself: a turn that has ended unnoticed proves nothing. What came in since is not answered from before it ended.
-func TestTurnEndsByItself(t *testing.T) {
+// TestTurnExpires: a turn may expire unnoticed. Requests that arrive afterwards must not be answered from the old index.
+func TestTurnExpires(t *testing.T) {
 	for name, ask := range map[string]func(*server) error{
 		"a lease granted since": func(s *server) error {
 			_, err := s.do(&pb.LeaseRevokeRequest{ID: 7})
@@ -86,8 +85,8 @@ func TestTurnEndsByItself(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			mem, r := memory.NewStore(), new(rigged)
-			s := start(t, mem, rig(r))
+			mem, r := memory.NewStore(), new(hookedLog)
+			s := start(t, mem, hook(r))
 			contend(s)
 			asked := make(chan error, 1)
 			r.hold = func(ctx context.Context) (drivers.Turn, error) {
@@ -96,7 +95,7 @@ func TestTurnEndsByItself(t *testing.T) {
 				if err != nil {
 					return nil, err
 				}
-				// The server stands still, the database takes the turn away, and another server is acknowledged.
+				// The server pauses, the database ends the turn, and another server commits.
 				turn.Release()
 				foreign(t, mem, &pb.LeaseGrantRequest{ID: 7, TTL: 60}, put("k", "theirs"))
 				go func() { asked <- ask(s) }()
@@ -109,28 +108,28 @@ func TestTurnEndsByItself(t *testing.T) {
 				t.Error(err)
 			}
 			if err := <-asked; err != nil {
-				t.Errorf("asked after it was acknowledged: %v", err)
+				t.Errorf("the request missed an acknowledged write: %v", err)
 			}
 		})
 	}
 }
 
-// TestTurnFails: a turn that cannot be had fails the batch, and is tried again by the next one.
+// TestTurnFails: a batch fails if it cannot get its turn. The next batch tries again.
 func TestTurnFails(t *testing.T) {
-	mem, r := memory.NewStore(), new(rigged)
-	s := start(t, mem, rig(r))
+	mem, r := memory.NewStore(), new(hookedLog)
+	s := start(t, mem, hook(r))
 	contend(s)
 	for _, err := range []error{errors.New("no connection"), drivers.ErrNoSpace, drivers.ErrReadOnly} {
 		s.log.Inject(memory.OpHold, memory.Fault{Err: err})
 		if _, got := s.do(put("k", "v")); !errors.Is(got, err) || !errors.Is(got, ErrStorage) || s.Failure() == nil {
-			t.Errorf("%v instead of %v", got, err)
+			t.Errorf("got %v, want %v", got, err)
 		}
 		s.must(put("k", "v"))
 		if s.Failure() != nil {
-			t.Errorf("the failure %v shows still", s.Failure())
+			t.Errorf("Failure() = %v, want nil", s.Failure())
 		}
 	}
-	// What stands before the turn cannot be read: the turn is given back.
+	// The server must release the turn if it cannot read the new entries.
 	foreign(t, mem, put("j", "theirs"))
 	s.log.Inject(memory.OpFollow, memory.Fault{Err: errors.New("no connection")})
 	if _, err := s.do(put("k", "v")); !errors.Is(err, ErrStorage) {
@@ -141,7 +140,7 @@ func TestTurnFails(t *testing.T) {
 	s.checkPublished()
 }
 
-// TestNobodyStarves: of two servers that write as fast as they can, none meets a conflict for ever.
+// TestNobodyStarves: all servers make progress when they write as fast as they can.
 func TestNobodyStarves(t *testing.T) {
 	mem := memory.NewStore()
 	servers := []*server{start(t, mem), start(t, mem), start(t, mem)}

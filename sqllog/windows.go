@@ -1,37 +1,35 @@
 package sqllog
 
-// windows are parts of the log that are read one after the other, in either direction. Their size is such that what is found in one is not much.
+// windows iterates over ranges of the log, forward or backward. It adapts their size so that each range has few results.
 type windows struct {
-	lo, hi      int64 // what is still to be read
+	lo, hi      int64 // the positions in (lo, hi] are not read yet
 	size        int64
 	newest      bool
 	begun       bool
-	after, upTo int64 // the current one
-	read        int   // how many entries were read of it
+	after, upTo int64 // the current window
+	read        int   // the number of entries read from the current window
 }
 
-// Windows have at least so many positions and at most so many, since behind holes all may be dense, and grow as long as there are less than so many changes in one, and until there are so many entries. One in which the changes
-// would take more than so many bytes, by their keys and so much for each, ends before its time.
 const (
-	windowLeast   = 1 << 10
-	windowMost    = 1 << 20
-	windowEntries = 1 << 15
-	windowChanges = 1000
-	windowBytes   = 4 << 20
-	changeBytes   = 128
+	minWindow     = 1 << 10 // minimum positions in a window
+	maxWindow     = 1 << 20 // maximum positions; a dense part of the log may follow a scrubbed one
+	windowEntries = 1 << 15 // windows grow until they have about this many entries
+	windowChanges = 1000    // windows shrink when they have this many results
+	windowBytes   = 4 << 20 // a window ends early when its results take this much memory
+	changeBytes   = 128     // assumed size of a result, without its key
 )
 
 func backward(lo, hi int64) *windows { return &windows{lo: lo, hi: hi, newest: true} }
 
-// next goes on to the next window. found is how much was found in the last one.
+// next moves to the next window, and reports whether there is one. found is the number of results in the previous window.
 func (w *windows) next(found int) bool {
 	switch {
 	case !w.begun:
-		w.begun, w.size = true, windowLeast
+		w.begun, w.size = true, minWindow
 	case found >= windowChanges || w.read > windowEntries:
-		w.size = max(w.size/2, windowLeast)
+		w.size = max(w.size/2, minWindow)
 	case 2*w.read <= windowEntries:
-		w.size = min(2*w.size, windowMost)
+		w.size = min(2*w.size, maxWindow)
 	}
 	w.read = 0
 	if w.lo >= w.hi {
@@ -47,7 +45,7 @@ func (w *windows) next(found int) bool {
 	return true
 }
 
-// narrow ends the current window at a position: what is at the other side of it comes in the next one.
+// narrow ends the current window at a position. The rest goes into the next window.
 func (w *windows) narrow(position int64) {
 	if w.newest {
 		w.after, w.hi = position, position

@@ -13,19 +13,18 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// rigged is a shared log with some methods replaced, and calls counted.
-type rigged struct {
+// hookedLog is a shared log that counts calls, and lets a test replace some methods.
+type hookedLog struct {
 	drivers.Shared
-	hold      func(context.Context) (drivers.Turn, error)
-	readIndex func(context.Context) (drivers.Bounds, error)
-	scrub     func(context.Context, []int64) error
-	between   func() // called after each slice of a scan
-	holds     atomic.Int64
-	questions atomic.Int64
-	moves     atomic.Int64
+	hold           func(context.Context) (drivers.Turn, error)
+	readIndex      func(context.Context) (drivers.Bounds, error)
+	between        func() // called after each slice of a scan
+	holds          atomic.Int64
+	readIndexCalls atomic.Int64
+	moves          atomic.Int64
 }
 
-func (r *rigged) Hold(ctx context.Context) (drivers.Turn, error) {
+func (r *hookedLog) Hold(ctx context.Context) (drivers.Turn, error) {
 	r.holds.Add(1)
 	if r.hold != nil {
 		return r.hold(ctx)
@@ -33,34 +32,20 @@ func (r *rigged) Hold(ctx context.Context) (drivers.Turn, error) {
 	return r.Shared.Hold(ctx)
 }
 
-func (r *rigged) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
-	r.questions.Add(1)
+func (r *hookedLog) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
+	r.readIndexCalls.Add(1)
 	if r.readIndex != nil {
 		return r.readIndex(ctx)
 	}
 	return r.Shared.ReadIndex(ctx)
 }
 
-func (r *rigged) Moved(ctx context.Context, than drivers.End) error {
+func (r *hookedLog) Moved(ctx context.Context, than drivers.End) error {
 	r.moves.Add(1)
 	return r.Shared.Moved(ctx, than)
 }
 
-func (r *rigged) Scrub(ctx context.Context, positions []int64) error {
-	if r.scrub != nil {
-		return r.scrub(ctx, positions)
-	}
-	return r.Shared.Scrub(ctx, positions)
-}
-
-func (r *rigged) ScrubIn(ctx context.Context, epoch uint64, positions []int64) error {
-	if r.scrub != nil {
-		return r.scrub(ctx, positions)
-	}
-	return r.Shared.ScrubIn(ctx, epoch, positions)
-}
-
-func (r *rigged) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
+func (r *hookedLog) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
 	return r.Shared.Scan(ctx, opts, func(entries []drivers.Entry) error {
 		err := fn(entries)
 		if r.between != nil {
@@ -70,16 +55,15 @@ func (r *rigged) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]d
 	})
 }
 
-// rig has a server use a rigged log.
-func rig(r *rigged) func(*Options) {
+// hook returns an option that wraps the server's log in r.
+func hook(r *hookedLog) func(*Options) {
 	return func(o *Options) {
 		r.Shared = o.Log.(drivers.Shared)
 		o.Log = r
 	}
 }
 
-// overtake has another server write, compact and scrub so much that nobody finds its place in the log any more who was
-// there before.
+// overtake writes, compacts and scrubs on one server, so that all other servers fall behind the scrub mark.
 func overtake(other *server) {
 	for range 5 {
 		other.must(put("overtaken", "x"))
@@ -98,11 +82,11 @@ func (s *server) prune() int {
 	return removed
 }
 
-// TestUncertainAndOthers: whatever others append after a batch in doubt, or instead of it, the answer is the truth.
+// TestUncertainAndOthers: the client gets the true result when other servers append before or after a batch in doubt.
 func TestUncertainAndOthers(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault     memory.Fault
-		before    bool // others append before the batch would have been, otherwise after it
+		before    bool // whether the others append before the batch or after it
 		succeeded bool
 	}{
 		"landed, others after it":    {fault: memory.Fault{Apply: true}, succeeded: true},
@@ -136,7 +120,7 @@ func TestUncertainAndOthers(t *testing.T) {
 				t.Errorf("k is %q, the answer %v, %+v", s.get("k"), resp, v)
 			}
 			if s.Failure() != nil {
-				t.Errorf("the failure %v shows still", s.Failure())
+				t.Errorf("Failure() = %v, want nil", s.Failure())
 			}
 			s.checkPublished()
 			start(t, mem).checkSame(s)
@@ -144,7 +128,7 @@ func TestUncertainAndOthers(t *testing.T) {
 	}
 }
 
-// checkSame compares what two servers on one log show.
+// checkSame checks that two servers on one log have the same state.
 func (s *server) checkSame(other *server) {
 	s.t.Helper()
 	all := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}}}
@@ -163,8 +147,7 @@ func (s *server) checkSame(other *server) {
 	}
 }
 
-// TestUncertainAndScrubbed: where the batch in doubt would stand, all has been scrubbed. Nobody knows what became of it, the
-// client is told so, and all goes on.
+// TestUncertainAndScrubbed: if the position of a batch in doubt is scrubbed, the client gets ErrUncertain. The server recovers.
 func TestUncertainAndScrubbed(t *testing.T) {
 	for name, fault := range map[string]memory.Fault{
 		"landed":     {Apply: true, Err: drivers.ErrUncertain},
@@ -179,7 +162,7 @@ func TestUncertainAndScrubbed(t *testing.T) {
 			s.log.Inject(memory.OpAppend, fault)
 			s.log.Inject(memory.OpReadIndex, memory.Fault{Before: func() { overtake(other) }})
 			if _, err := s.do(put("overtaken", "new")); !errors.Is(err, drivers.ErrUncertain) {
-				t.Errorf("the answer is %v", err)
+				t.Errorf("unexpected result: %v", err)
 			}
 			if ix := reloaded.Load(); ix == nil || ix != s.Index() {
 				t.Errorf("reloaded to %p, the index is %p", ix, s.Index())
@@ -194,7 +177,7 @@ func TestUncertainAndScrubbed(t *testing.T) {
 	}
 }
 
-// TestUncertainAndReadMeanwhile: a reader may be the first to see a batch whose author could not find out. It is published once.
+// TestUncertainAndReadMeanwhile: a read may be the first to find a batch in doubt. The batch is published once.
 func TestUncertainAndReadMeanwhile(t *testing.T) {
 	for name, fault := range map[string]memory.Fault{
 		"landed":     {Apply: true, Err: drivers.ErrUncertain},
@@ -215,7 +198,7 @@ func TestUncertainAndReadMeanwhile(t *testing.T) {
 			}
 			for range 2 {
 				if got := s.get("k"); got != want {
-					t.Errorf("k is %q", got)
+					t.Errorf("k = %q, want %q", got, want)
 				}
 			}
 			p := put("k", "last")
@@ -224,14 +207,14 @@ func TestUncertainAndReadMeanwhile(t *testing.T) {
 				t.Errorf("before the next write k was %q", resp.PrevKv.Value)
 			}
 			if s.Failure() != nil {
-				t.Errorf("the failure %v shows still", s.Failure())
+				t.Errorf("Failure() = %v, want nil", s.Failure())
 			}
 			s.checkPublished()
 		})
 	}
 }
 
-// TestUncertainAgainAndAgain: an outcome may be unknown many times before it is known.
+// TestUncertainAgainAndAgain: a request is applied once, even after many uncertain appends.
 func TestUncertainAgainAndAgain(t *testing.T) {
 	for _, last := range []memory.Fault{{}, {Apply: true, Err: drivers.ErrUncertain}, {Late: true, Err: drivers.ErrUncertain}} {
 		s := start(t, memory.NewStore())
@@ -248,7 +231,7 @@ func TestUncertainAgainAndAgain(t *testing.T) {
 	}
 }
 
-// TestUnresolved: what the log refuses until it has been asked is not refused to clients, whoever left it in doubt.
+// TestUnresolved: after an uncertain scrub, the log refuses writes until ReadIndex is called. Clients do not see that error.
 func TestUnresolved(t *testing.T) {
 	for _, contended := range []bool{false, true} {
 		mem := memory.NewStore()
@@ -276,10 +259,9 @@ func TestUnresolved(t *testing.T) {
 	}
 }
 
-// TestStaleDecision: a request that compares a value decides on what the log has, not on an index that is behind it, also if
-// another server has scrubbed the value meanwhile.
+// TestStaleDecision: a compare uses the current value, even if the index is stale and another server has scrubbed the old value.
 func TestStaleDecision(t *testing.T) {
-	for _, n := range []int{1, 3} { // the second time with the place in the log lost
+	for _, n := range []int{1, 3} { // with 3, the server also falls behind the scrub mark
 		mem := memory.NewStore()
 		other := start(t, mem)
 		s := start(t, mem, func(o *Options) { o.CacheBytes = 1 })
@@ -303,7 +285,7 @@ func TestStaleDecision(t *testing.T) {
 	}
 }
 
-// TestValueGone: a value that is gone though nothing freed it is one request's failure. It holds up nobody else.
+// TestValueGone: if a live value is missing from the log, only the request that needs it fails.
 func TestValueGone(t *testing.T) {
 	mem := memory.NewStore()
 	s := start(t, mem, func(o *Options) { o.CacheBytes = 1 })

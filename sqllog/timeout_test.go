@@ -16,7 +16,7 @@ import (
 func TestSlowAppend(t *testing.T) { bothWays(t, testSlowAppend) }
 
 func testSlowAppend(t *testing.T, start starter) {
-	// In the bubble nothing takes time but what is held, whatever else this machine has to do.
+	// With synctest only the blocked append takes time, even on a busy machine.
 	synctest.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore(), func(o *Options) { o.Timeout = 20 * time.Millisecond })
 		hold, entered := make(chan struct{}), make(chan struct{})
@@ -29,20 +29,20 @@ func testSlowAppend(t *testing.T, start starter) {
 		}
 		for range 11 {
 			if err := <-errs; !errors.Is(err, ErrTimeout) {
-				t.Errorf("%v", err)
+				t.Errorf("got %v, want ErrTimeout", err)
 			}
 		}
 		if _, got, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("first"), Serializable: true}); err != nil || len(got) != 0 {
 			t.Errorf("reads meanwhile: %v, %v", got, err)
 		}
 		if err := s.Failure(); !errors.Is(err, ErrTimeout) {
-			t.Errorf("for the health checks, meanwhile: %v", err)
+			t.Errorf("Failure() during the append = %v, want ErrTimeout", err)
 		}
 		if err := s.Probe(t.Context()); !errors.Is(err, ErrTimeout) {
 			t.Errorf("a probe meanwhile: %v", err)
 		}
 		close(hold)
-		// Those who come before the loop has gone on are told the same.
+		// Requests still get ErrTimeout until the loop has finished the slow batch.
 		for {
 			if _, err := s.do(put("after", "1")); !errors.Is(err, ErrTimeout) {
 				break
@@ -52,28 +52,28 @@ func testSlowAppend(t *testing.T, start starter) {
 			t.Errorf("after the slow append: %q", got)
 		}
 		if err := s.Probe(t.Context()); err != nil || s.Failure() != nil {
-			t.Errorf("for the health checks, after it: %v, %v", err, s.Failure())
+			t.Errorf("after the append: Probe() = %v, Failure() = %v, want nil", err, s.Failure())
 		}
 		s.checkPublished()
 		s.stop()
 	})
 }
 
-// TestAppendAsLongAsTheTimeout: the timer and the end of the batch may come together, again and again.
+// TestAppendAsLongAsTheTimeout: a timer that fires just as a batch ends must not affect the next batch.
 func TestAppendAsLongAsTheTimeout(t *testing.T) {
 	s := &Store{opts: Options{Timeout: time.Microsecond, Logger: slog.New(slog.DiscardHandler)}}
-	s.stalled.Store(&stall{make(chan struct{})})
+	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	for range 20_000 {
-		before := s.stalled.Load()
-		s.bounded(func() { time.Sleep(time.Microsecond) })
+		before := s.timedOut.Load()
+		s.withTimeout(func() { time.Sleep(time.Microsecond) })
 		select {
 		case <-before.c:
 		default:
 			continue
 		}
 		select {
-		case <-s.stalled.Load().c:
-			t.Fatal("callers of the next batch are let go")
+		case <-s.timedOut.Load().c:
+			t.Fatal("the next batch has already timed out")
 		default:
 		}
 	}

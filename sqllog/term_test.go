@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestExpiryOfAnEarlierTerm: an expiry whose append is tried again in a later term is refused, since the lease may have been renewed in between.
+// TestExpiryOfAnEarlierTerm: an expiry that is retried in a later term is refused, because the lease may have been renewed.
 func TestExpiryOfAnEarlierTerm(t *testing.T) {
 	var term atomic.Uint64
 	term.Store(5)
@@ -24,26 +24,26 @@ func TestExpiryOfAnEarlierTerm(t *testing.T) {
 	entry := s.Index().Lease(1).Entry()
 	s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrUncertain, Before: func() { term.Store(7) }})
 	if _, err := s.do(&mvcc.Expire{ID: 1, Entry: entry, Term: 5}); !errors.Is(err, mvcc.ErrLeaseNotFound) || s.Index().Lease(1) == nil {
-		t.Errorf("%v, and the lease is %v", err, s.Index().Lease(1))
+		t.Errorf("got %v and lease %v, want ErrLeaseNotFound and a live lease", err, s.Index().Lease(1))
 	}
 	s.must(&mvcc.Expire{ID: 1, Entry: entry, Term: 7})
 }
 
-// TestBatchOfATerm: the log is told in which term a batch was decided, so that it can refuse it in another one.
+// TestBatchOfATerm: a batch carries the term of its evaluation, so the log can refuse it in another term.
 func TestBatchOfATerm(t *testing.T) {
 	var term atomic.Uint64
 	term.Store(5)
 	var refused atomic.Int64
 	s := start(t, memory.NewStore(), func(o *Options) {
 		o.Term = term.Load
-		o.Log = led{o.Log, &term, &refused}
+		o.Log = termLog{o.Log, &term, &refused}
 	})
 	s.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 	entry := s.Index().Lease(1).Entry()
 	evaluated := sync.OnceFunc(func() { term.Store(7) })
 	s.opts.Now = func() time.Time { evaluated(); return time.Now() }
 	if _, err := s.do(&mvcc.Expire{ID: 1, Entry: entry, Term: 5}); !errors.Is(err, drivers.ErrNotLeader) || s.Index().Lease(1) == nil {
-		t.Errorf("%v, and the lease is %v", err, s.Index().Lease(1))
+		t.Errorf("got %v and lease %v, want ErrNotLeader and a live lease", err, s.Index().Lease(1))
 	}
 	s.must(&mvcc.Expire{ID: 1, Entry: entry, Term: 7})
 	if refused.Load() != 1 {
@@ -51,14 +51,14 @@ func TestBatchOfATerm(t *testing.T) {
 	}
 }
 
-// led is a log that is appended to in one term.
-type led struct {
+// termLog is a log that accepts only batches of the current term.
+type termLog struct {
 	drivers.Log
 	term    *atomic.Uint64
 	refused *atomic.Int64
 }
 
-func (l led) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
+func (l termLog) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if batch.Term != l.term.Load() {
 		l.refused.Add(1)
 		return drivers.ErrNotLeader

@@ -10,21 +10,20 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// contendedBatches is how many batches begin with a turn after another server's append was met: without a turn
-// they would be evaluated and sent in vain.
+// contendedBatches is how many batches start with a turn after a conflict. Without a turn they would probably conflict too.
 const contendedBatches = 32
 
-// doubt is an append whose outcome is unknown. It is in the log if its batch stands after its end, and is not, nor
-// will be, if something else stands there, or the log answers and nothing does.
+// doubt is an append whose outcome is unknown. It has landed if its batch directly follows the end in the field after. It will
+// never land if another batch follows that end, or if the log confirms that no batch does.
 type doubt struct {
 	after  drivers.End
 	id     drivers.BatchID
 	landed bool
-	// lost is set when the place where it would stand can be seen no more.
-	lost bool
+	// unknowable is set if the log was scrubbed past the batch's position.
+	unknowable bool
 }
 
-// loadFreed is load, but that nothing that is superseded is left in the index.
+// loadFreed is like load, but leaves no superseded entries in the index.
 func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	ix, err := s.load(ctx, freed)
 	if err != nil {
@@ -35,8 +34,8 @@ func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.
 	return b.Index(ix.End), nil
 }
 
-// load reads the whole log, without values, on one goroutine and builds the index on another. A log may have much more that is superseded than fits into
-// memory: now and then that is taken out of the index, and given to freed. What came since the last time is left in the index.
+// load reads the whole log, without values, on one goroutine and builds the index on another. The superseded entries may not fit
+// in memory, so load periodically moves them from the index to freed. Those found after the last move stay in the index.
 func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -79,7 +78,7 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 	return ix, nil
 }
 
-// scanAll gives the whole log as it is at one moment. Where others scrub too, it takes more than a scan.
+// scanAll calls fn with a consistent view of the whole log. If other servers scrub too, that needs Load instead of Scan.
 func (s *Store) scanAll(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	if s.followed != nil {
 		return s.followed.Load(ctx, values, fn)
@@ -91,15 +90,15 @@ func (s *Store) scanAll(ctx context.Context, values bool, fn func([]drivers.Entr
 	return bounds, s.log.Scan(ctx, drivers.ScanOptions{UpTo: bounds.End.Position, Values: values}, fn)
 }
 
-// Follow takes in what other servers append, as it comes, until ctx ends. On a log to which nobody else appends there is nothing to do.
+// Follow applies the entries that other servers append, until ctx ends. It returns at once if only this server can append.
 func (s *Store) Follow(ctx context.Context) error {
 	for s.followed != nil && ctx.Err() == nil {
 		err := s.followed.Moved(ctx, s.index.Load().End)
 		if err == nil {
-			err = s.takeIn(ctx)
+			err = s.applyKnown(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
-			// It is told by readFailed or failed. A request or the next try may bring it back.
+			// readFailed or writeFailed has reported the error. A request or the next attempt may succeed.
 			select {
 			case <-time.After(followAgain):
 			case <-s.stopped:
@@ -111,8 +110,8 @@ func (s *Store) Follow(ctx context.Context) error {
 	return nil
 }
 
-// takeIn brings the index to where the log is known to end: for a replica without asking anybody.
-func (s *Store) takeIn(ctx context.Context) error {
+// applyKnown brings the index to the known end of the log. A replica does so without asking other members.
+func (s *Store) applyKnown(ctx context.Context) error {
 	if s.replica != nil {
 		return s.edit(ctx, edit{upTo: s.replica.Known().End.Position})
 	}
@@ -120,10 +119,10 @@ func (s *Store) takeIn(ctx context.Context) error {
 	return err
 }
 
-// followAgain is the pause after a failure to take in what others append.
+// followAgain is how long Follow waits after an error.
 const followAgain = time.Second
 
-// takeTurn takes the sole right to append, if that has been contended of late, and takes in what was appended before.
+// takeTurn acquires the sole right to append, and applies the log up to its end. It returns nil if there was no recent conflict.
 func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
 	if s.shared == nil || s.contended == 0 {
 		return nil, nil
@@ -139,7 +138,7 @@ func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
 	}
 	s.contended--
 	end := s.index.Load().End
-	if err := s.arrive(ctx, t.Bounds().End); err != nil {
+	if err := s.applyToEnd(ctx, t.Bounds().End); err != nil {
 		t.Release()
 		return nil, err
 	}
@@ -149,23 +148,23 @@ func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
 	return t, nil
 }
 
-// catchUp takes in what stands in the log after the index's end, up to its end now.
+// catchUp asks the log for its end, and applies the entries up to there.
 func (s *Store) catchUp(ctx context.Context) error {
 	bounds, err := s.log.ReadIndex(ctx)
 	if err != nil {
 		return err
 	}
-	return s.arrive(ctx, bounds.End)
+	return s.applyToEnd(ctx, bounds.End)
 }
 
-// arrive takes in the log up to its end, as it was told since the last append. An end before the index's means that the log has lost what
-// was served.
-func (s *Store) arrive(ctx context.Context, end drivers.End) error {
+// applyToEnd applies the log up to end, which must have been read after the last append. An end behind the index means
+// divergence.
+func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	seen := s.index.Load().End
 	if behind(end, seen) {
-		return s.divergedAs(fmt.Errorf("the log ends at %d, but this server has seen %d: %w", end.Position, seen.Position, drivers.ErrDiverged))
+		return s.markDiverged(fmt.Errorf("the log ends at %d, but this server has seen %d: %w", end.Position, seen.Position, drivers.ErrDiverged))
 	}
-	if err := s.reach(ctx, end.Position); err != nil {
+	if err := s.applyUpTo(ctx, end.Position); err != nil {
 		return err
 	}
 	if s.doubt != nil {
@@ -175,13 +174,13 @@ func (s *Store) arrive(ctx context.Context, end drivers.End) error {
 	return nil
 }
 
-// reach takes in the log up to a position at least, if the index is not there yet.
-func (s *Store) reach(ctx context.Context, position int64) error {
+// applyUpTo applies the log to the index, at least up to a position.
+func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	ix := s.index.Load()
 	if position <= ix.End.Position {
 		return nil
 	}
-	// Follow, unlike Scan, makes sure that what comes is a continuation of what was seen.
+	// Follow, unlike Scan, checks that the new entries continue the history in the index.
 	b, end := ix.Edit(true), ix.End
 	err := s.log.Follow(ctx, ix.End, func(batch *drivers.Batch) error {
 		if err := b.Load(batch.Entries); err != nil {
@@ -203,17 +202,17 @@ func (s *Store) reach(ctx context.Context, position int64) error {
 	case errors.Is(err, drivers.ErrScrubbed) && s.followed != nil:
 		return s.reload(ctx, err)
 	case errors.Is(err, drivers.ErrDiverged):
-		return s.divergedAs(err)
+		return s.markDiverged(err)
 	}
 	return err
 }
 
-// reload drops the index and loads the log anew, after this server has fallen behind what was scrubbed.
+// reload replaces the index by loading the log again. It is called when this server has fallen behind the scrub mark.
 func (s *Store) reload(ctx context.Context, why error) error {
 	s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", why)
 	old, load := s.index.Load(), s.load
 	if s.opts.Retain > 0 {
-		// What waits is in the log still, and is not to wait twice.
+		// The queued entries are still in the log. Keep them out of the index, or they would be queued twice.
 		load = s.loadFreed
 	}
 	dropped := false
@@ -221,16 +220,16 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	if err != nil {
 		return err
 	}
-	if err := s.continued(old, ix); err != nil {
+	if err := s.checkContinues(old, ix); err != nil {
 		return err
 	}
 	if dropped {
-		s.dropped.Add(1) // before anybody can take something out of this index (S3)
+		s.dropped.Add(1) // must happen before Prune can see the new index (S3)
 	}
 	if s.doubt != nil {
-		s.doubt.lost = true
+		s.doubt.unknowable = true
 	}
-	s.hashes.forget()
+	s.hashes.dropDue()
 	s.index.Store(ix)
 	s.arrivals.arrived(ix.End.Position)
 	s.opts.Auth(ix, old.Rev)
@@ -241,28 +240,28 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	return nil
 }
 
-// continued makes sure, as far as can be seen, that an index that was loaded continues one that was served when loading began.
-func (s *Store) continued(old, ix *mvcc.Index) error {
+// checkContinues marks the store as diverged if the loaded index ix is behind old, the index served when loading began.
+func (s *Store) checkContinues(old, ix *mvcc.Index) error {
 	if ix.Rev < old.Rev || ix.Compact < old.Compact || behind(ix.End, old.End) {
-		return s.divergedAs(fmt.Errorf("the log ends at %d with revision %d, but this server has seen %d and %d: %w", ix.End.Position, ix.Rev, old.End.Position, old.Rev, drivers.ErrDiverged))
+		return s.markDiverged(fmt.Errorf("the log ends at %d with revision %d, but this server has seen %d and %d: %w", ix.End.Position, ix.Rev, old.End.Position, old.Rev, drivers.ErrDiverged))
 	}
 	return nil
 }
 
-// resolve finds out what became of the append in doubt: whether it is in the log. An error says that it is not known.
+// resolve reports whether the append in doubt is in the log. After an error the outcome is still unknown.
 func (s *Store) resolve(ctx context.Context) (landed bool, err error) {
 	d := s.doubt
 	switch err := s.catchUp(ctx); {
 	case err != nil:
 		return false, err
-	case d.lost:
+	case d.unknowable:
 		return false, drivers.ErrScrubbed
 	}
 	return d.landed, nil
 }
 
-// divergedAs refuses everything from now on.
-func (s *Store) divergedAs(err error) error {
+// markDiverged makes the store refuse all further requests, and returns the error that they get.
+func (s *Store) markDiverged(err error) error {
 	err = fmt.Errorf("%w: %w: the database has lost acknowledged writes, as after a failover to a standby that lacked the last commits of its primary; "+
 		"this server refuses requests until it is restarted", ErrStorage, err)
 	if s.diverged.CompareAndSwap(nil, &err) {

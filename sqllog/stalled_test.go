@@ -11,31 +11,31 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 )
 
-var _ drivers.Replica = (*halting)(nil)
+var _ drivers.Replica = (*stallingLog)(nil)
 
-// halting is a replica that stands still when it is told to.
-type halting struct {
+// stallingLog is a replica that the test can stall.
+type stallingLog struct {
 	drivers.Followed
-	halted atomic.Pointer[chan struct{}]
+	stalled atomic.Pointer[chan struct{}]
 }
 
-func (h *halting) Known() drivers.Bounds {
+func (h *stallingLog) Known() drivers.Bounds {
 	b, _ := h.ReadIndex(context.Background())
 	return b
 }
 
-func (h *halting) Halted() <-chan struct{} { return *h.halted.Load() }
+func (h *stallingLog) Halted() <-chan struct{} { return *h.stalled.Load() }
 
-func (h *halting) goOn() { h.halted.Store(new(make(chan struct{}))) }
+func (h *stallingLog) resume() { h.stalled.Store(new(make(chan struct{}))) }
 
-// TestHalted: of a server that stands still, who waits hears at once that it is not known what becomes of a request, or that nothing does if it is not under way. When the
-// server goes on it has done what it had taken.
-func TestHalted(t *testing.T) {
+// TestStalledReplica: when a server stalls, accepted requests fail at once with ErrHalted, and the others with ErrNotLeader. The server
+// commits the accepted requests when it resumes.
+func TestStalledReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h *halting
+		var h *stallingLog
 		s := start(t, memory.NewStore(), func(o *Options) {
-			h = &halting{Followed: o.Log.(drivers.Followed)}
-			h.goOn()
+			h = &stallingLog{Followed: o.Log.(drivers.Followed)}
+			h.resume()
 			o.Log, o.MaxWaiting = h, 1
 		})
 		hold, entered := make(chan struct{}), make(chan struct{})
@@ -49,11 +49,11 @@ func TestHalted(t *testing.T) {
 		taken := ask("taken")
 		<-entered
 		waits := ask("waits")
-		refused := ask("refused") // there is no room for it
+		refused := ask("refused") // the queue is full
 		arrives := make(chan error, 1)
 		go func() { arrives <- s.Await(t.Context(), 100) }()
 		synctest.Wait()
-		close(*h.halted.Load())
+		close(*h.stalled.Load())
 		for name, test := range map[string]struct {
 			answer <-chan error
 			want   error
@@ -66,9 +66,9 @@ func TestHalted(t *testing.T) {
 			}
 		}
 		if err := s.Failure(); err != nil {
-			t.Errorf("for the health checks it is a failure of the storage: %v", err)
+			t.Errorf("Failure() = %v, want nil", err)
 		}
-		h.goOn()
+		h.resume()
 		close(hold)
 		s.must(put("after", "1"))
 		for key, want := range map[string]string{"taken": "1", "waits": "1", "refused": "", "new": ""} {

@@ -1,0 +1,151 @@
+package sqllog
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Options configures a Store.
+type Options struct {
+	// Log is the log to serve. Required.
+	Log drivers.Log
+	// Logger receives messages for operators. Default: slog.Default.
+	Logger *slog.Logger
+	// Server returns the member ID that is written into batches. Default: 0.
+	Server func() uint64
+	// MinLeaseTTL is the shortest TTL in seconds that a lease is granted. Default 2.
+	MinLeaseTTL int64
+	// Term returns the term in which this server is the leader. Lease expiries and checkpoints of other terms are refused. Default:
+	// 0.
+	Term func() uint64
+	// CacheBytes bounds the memory for cached values. Default 16 MiB.
+	CacheBytes int
+	// MaxBatchRequests and MaxBatchBytes limit one append. A single request may be larger. Defaults 1,024 and 4 MiB.
+	MaxBatchRequests int
+	MaxBatchBytes    int
+	// MaxWaiting limits the queue of the commit loop. Do blocks while the queue is full. Default 4,096.
+	MaxWaiting int
+	// Timeout is how long a batch may take before its requests, and the queued ones, fail with ErrTimeout. Default 7 s.
+	Timeout time.Duration
+	// Publish is called with the new index and the events of every commit, in revision order. Readers already see that index, but
+	// the commit's requests are not answered yet. It must not block. Optional.
+	Publish func(*mvcc.Index, []*mvcc.Event)
+	// Leases is like Publish, but receives the IDs of the leases that a commit granted, checkpointed or revoked. Optional.
+	Leases func(*mvcc.Index, []int64)
+	// Members is like Publish, but is called after a commit that changed the cluster's members. Optional.
+	Members func(*mvcc.Index)
+	// Auth is called after a commit that changed users, roles or authentication. at is the revision at the first such change:
+	// watchers may lack the right to see later events. Publish is called next, even if the commit has no events. Optional.
+	Auth func(ix *mvcc.Index, at int64)
+	// Alarms is like Publish, but is called after a commit that raised or disarmed an alarm. Optional.
+	Alarms func(*mvcc.Index)
+	// Corrupt reports whether the alarms in an index forbid this server to change data. Default: any CORRUPT alarm does.
+	Corrupt func(*mvcc.Index) bool
+	// Reloaded is called with the new index after this server fell behind the scrub mark and reloaded the log. The commits between
+	// the old index and the new one are not published. It must not block. Optional.
+	Reloaded func(*mvcc.Index)
+	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
+	// ErrStorage. It must not block. Optional.
+	Diverged func(error)
+	// Compacted is called after a compaction by any server, to signal that Prune has work. It must not block. Optional.
+	Compacted func()
+	// Retain is how long a superseded entry stays in the log, even if a compaction has freed it. See retain.go. Default: 0.
+	Retain time.Duration
+	// Pressed reports whether the log is so large that retention must be cut short. needed counts the indexed and retained entries,
+	// and the bytes of their keys and values. needed is slow, and must not be called after Pressed returns. Optional.
+	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
+	// Peers are the other servers on a shared log. If nil, this server scrubs at once, and assumes that no scrub is lost.
+	Peers Peers
+	// Appended is called after every append, for metrics. Optional.
+	Appended func(requests, entries int, took time.Duration)
+	// Applied is called for every batch whose outcome is final, for metrics. took covers evaluating and publishing, but not the
+	// append. It must not block or keep its arguments. Optional.
+	Applied func(requests []any, results []mvcc.Result, took time.Duration)
+	// Pruned is called with the time that commits waited while a slice of the index was pruned, for metrics. Optional.
+	Pruned func(took time.Duration)
+	// Now is the clock for batch times. Default time.Now.
+	Now func() time.Time
+
+	// loadAtOnce is the minimum number of entries that load reads before it drops superseded entries from the index.
+	loadAtOnce int
+	// maxQueueBytes limits the memory of the scrub queue (T4).
+	maxQueueBytes int
+	// maxHashedBytes is the largest log (keys and values) whose compactions are hashed. More would take too long on a slow disk.
+	maxHashedBytes int64
+}
+
+// EnsureDefaults sets the unset options to their defaults.
+func (o *Options) EnsureDefaults() {
+	setDefault(&o.MinLeaseTTL, 2)
+	setDefault(&o.CacheBytes, 16<<20)
+	setDefault(&o.MaxBatchRequests, 1024)
+	setDefault(&o.MaxBatchBytes, 4<<20)
+	setDefault(&o.MaxWaiting, 4096)
+	setDefault(&o.Timeout, 7*time.Second)
+	setDefault(&o.loadAtOnce, 1<<18)
+	setDefault(&o.maxQueueBytes, defaultQueueBytes)
+	setDefault(&o.maxHashedBytes, 256<<20)
+	if o.Logger == nil {
+		o.Logger = slog.Default()
+	}
+	if o.Publish == nil {
+		o.Publish = func(*mvcc.Index, []*mvcc.Event) {}
+	}
+	if o.Leases == nil {
+		o.Leases = func(*mvcc.Index, []int64) {}
+	}
+	if o.Members == nil {
+		o.Members = func(*mvcc.Index) {}
+	}
+	if o.Auth == nil {
+		o.Auth = func(*mvcc.Index, int64) {}
+	}
+	if o.Alarms == nil {
+		o.Alarms = func(*mvcc.Index) {}
+	}
+	if o.Server == nil {
+		o.Server = func() uint64 { return 0 }
+	}
+	if o.Term == nil {
+		o.Term = func() uint64 { return 0 }
+	}
+	if o.Reloaded == nil {
+		o.Reloaded = func(*mvcc.Index) {}
+	}
+	if o.Diverged == nil {
+		o.Diverged = func(error) {}
+	}
+	if o.Compacted == nil {
+		o.Compacted = func() {}
+	}
+	if o.Appended == nil {
+		o.Appended = func(int, int, time.Duration) {}
+	}
+	if o.Applied == nil {
+		o.Applied = func([]any, []mvcc.Result, time.Duration) {}
+	}
+	if o.Pruned == nil {
+		o.Pruned = func(time.Duration) {}
+	}
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+}
+
+// Peers describes the servers that share the store's log.
+type Peers interface {
+	// Keeper reports whether this server is the one that scrubs.
+	Keeper() bool
+	// Reached waits until every live server has applied the log up to a position. Then none needs entries superseded before it.
+	Reached(ctx context.Context, position int64) error
+}
+
+func setDefault[T int | int64 | time.Duration](v *T, def T) {
+	if *v == 0 {
+		*v = def
+	}
+}

@@ -1,0 +1,172 @@
+package sqllog
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// defaultQueueBytes limits the memory of the scrub queue. It is enough for about six million entries.
+const defaultQueueBytes = 32 << 20
+
+// blockEntries is the maximum number of entries in a block.
+const blockEntries = 64 << 10
+
+// scrubQueue holds freed entries until they are due, in a few bytes each (T4). The zero value is an empty queue.
+type scrubQueue struct {
+	blocks   []block // sorted by first
+	bytes    int
+	inMemory Kept // totals of the entries in blocks
+	// Entries superseded at or after evictedFrom were dropped from memory; 0 means none. evicted has their totals.
+	evictedFrom int64
+	evicted     Kept
+}
+
+// block holds delta-encoded entries, sorted by mvcc.Freed.By and then by position.
+type block struct {
+	first, last int64 // the lowest and the highest By
+	kept        Kept
+	data        []byte
+}
+
+// add queues entries, and overwrites the slice. A delete may be listed once for each of its keys, but counts as one entry.
+func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
+	slices.SortFunc(freed, func(a, b mvcc.Freed) int {
+		return cmp.Or(cmp.Compare(a.By, b.By), cmp.Compare(a.Position, b.Position))
+	})
+	freed = merge(freed)
+	for part := range slices.Chunk(freed, blockEntries) {
+		if q.evictedFrom != 0 {
+			n, _ := slices.BinarySearchFunc(part, q.evictedFrom, func(f mvcc.Freed, by int64) int { return cmp.Compare(f.By, by) })
+			for _, f := range part[n:] {
+				q.evicted.count(f)
+			}
+			part = part[:n]
+		}
+		if len(part) == 0 {
+			continue
+		}
+		b := block{first: part[0].By, last: part[len(part)-1].By}
+		by := b.first
+		for _, f := range part {
+			b.data = binary.AppendUvarint(b.data, uint64(f.By-by))
+			b.data = binary.AppendUvarint(b.data, uint64(f.By-f.Position))
+			b.data = binary.AppendUvarint(b.data, uint64(f.Size))
+			b.kept.count(f)
+			by = f.By
+		}
+		b.data = slices.Clip(b.data)
+		q.insert(b)
+	}
+	q.shrink(limit)
+}
+
+// merge combines adjacent duplicates, and adds up their sizes.
+func merge(freed []mvcc.Freed) []mvcc.Freed {
+	out := freed[:0]
+	for _, f := range freed {
+		if n := len(out); n > 0 && out[n-1].Position == f.Position && out[n-1].By == f.By {
+			out[n-1].Size += f.Size
+			continue
+		}
+		out = append(out, f)
+	}
+	return out
+}
+
+func (q *scrubQueue) insert(b block) {
+	at, _ := slices.BinarySearchFunc(q.blocks, b.first, func(b block, by int64) int { return cmp.Compare(b.first, by) })
+	q.blocks = slices.Insert(q.blocks, at, b)
+	q.bytes += len(b.data)
+	q.inMemory.add(b.kept)
+}
+
+// shrink evicts the entries superseded last, until the queue fits in limit bytes. The queue stays complete below evictedFrom.
+func (q *scrubQueue) shrink(limit int) {
+	for q.bytes > limit && len(q.blocks) > 0 {
+		q.evictedFrom = q.blocks[len(q.blocks)-1].first
+		for _, b := range q.removeBlocks() {
+			if b.last < q.evictedFrom {
+				q.insert(b)
+			} else if b.first < q.evictedFrom {
+				q.add(b.entries(), math.MaxInt)
+			} else {
+				q.evicted.add(b.kept)
+			}
+		}
+	}
+}
+
+func (q *scrubQueue) removeBlocks() []block {
+	all := q.blocks
+	q.blocks, q.bytes, q.inMemory = nil, 0, Kept{}
+	return all
+}
+
+func (b *block) entries() []mvcc.Freed {
+	out, by, data := make([]mvcc.Freed, 0, b.kept.Entries), b.first, b.data
+	for range b.kept.Entries {
+		d, n := binary.Uvarint(data)
+		back, m := binary.Uvarint(data[n:])
+		size, k := binary.Uvarint(data[n+m:])
+		data = data[n+m+k:]
+		by += int64(d)
+		out = append(out, mvcc.Freed{Position: by - int64(back), By: by, Size: int64(size)})
+	}
+	return out
+}
+
+// popDue removes the entries superseded at or below bound, and returns their positions.
+func (q *scrubQueue) popDue(bound int64) (positions []int64) {
+	for _, b := range q.removeBlocks() {
+		switch {
+		case b.first > bound:
+			q.insert(b)
+		case b.last <= bound:
+			positions = append(positions, mvcc.Positions(b.entries())...)
+		default:
+			freed := b.entries()
+			n, _ := slices.BinarySearchFunc(freed, bound+1, func(f mvcc.Freed, by int64) int { return cmp.Compare(f.By, by) })
+			positions = append(positions, mvcc.Positions(freed[:n])...)
+			q.add(freed[n:], math.MaxInt)
+		}
+	}
+	return positions
+}
+
+// due reports whether an entry in memory was superseded at or below bound.
+func (q *scrubQueue) due(bound int64) bool { return len(q.blocks) > 0 && q.blocks[0].first <= bound }
+
+// evictedDue reports whether an evicted entry was superseded at or below bound.
+func (q *scrubQueue) evictedDue(bound int64) bool {
+	return q.evictedFrom != 0 && q.evictedFrom <= bound
+}
+
+// all returns the totals of the queue, including evicted entries.
+func (q *scrubQueue) all() Kept {
+	k := q.inMemory
+	k.add(q.evicted)
+	return k
+}
+
+// quarter returns the bound that makes about the oldest quarter of the queue due, or 0 if the queue is empty (T5). If less than a
+// quarter is in memory, it returns evictedFrom, which causes a survey.
+func (q *scrubQueue) quarter() int64 {
+	left := q.all().weight() / 4
+	for i := range q.blocks {
+		b := &q.blocks[i]
+		if n := b.kept.weight(); left >= n {
+			left -= n
+			continue
+		}
+		for _, f := range b.entries() {
+			if left -= f.Size + entryWeight; left < 0 {
+				return f.By
+			}
+		}
+	}
+	return q.evictedFrom
+}
