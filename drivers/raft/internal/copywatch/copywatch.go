@@ -18,7 +18,7 @@ type Watcher struct {
 	kernel  *kernel
 	matches map[int32]func(name string) bool // by directory
 	open    map[file]readers
-	closed  time.Time // when the last one was closed
+	closed  time.Time // when a watched file was last closed
 }
 
 // file is a name in a watched directory.
@@ -27,20 +27,20 @@ type file struct {
 	name string
 }
 
-// readers are the programs that have a file open. The count is not exact: the kernel merges equal events that wait in a row.
+// readers counts the opens of a file. The count is not exact, because the kernel merges consecutive equal events.
 type readers struct {
 	count int
-	since time.Time // when the last one came
+	since time.Time // time of the last open
 }
 
 // event says that a file was opened or closed.
 type event struct {
 	file
 	opened bool
-	lost   bool // instead: the kernel has dropped events
+	lost   bool // the kernel has dropped events; the other fields are invalid
 }
 
-// Add watches the files of a directory whose names match, also those that are made later.
+// Add watches the files in dir whose names match, including files that are created later.
 func (w *Watcher) Add(dir string, match func(name string) bool) (err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

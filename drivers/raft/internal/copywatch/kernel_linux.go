@@ -26,7 +26,7 @@ func (k *kernel) add(dir string) (int32, error) {
 	return int32(id), os.NewSyscallError("inotify_add_watch", err)
 }
 
-// drain calls fn for each event that waits.
+// drain calls fn for each queued event.
 func (k *kernel) drain(fn func(event)) {
 	for {
 		n, err := unix.Read(k.fd, k.buf[:])
