@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// BenchmarkSave saves one entry and syncs it; disk/op is what it takes on disk.
+// BenchmarkSave writes and syncs one entry. disk/op is the entry's size on disk.
 func BenchmarkSave(b *testing.B) {
 	for _, size := range []int{1 << 10, 100 << 10} {
 		b.Run(fmt.Sprintf("%dKiB", size>>10), func(b *testing.B) {

@@ -15,20 +15,20 @@ var (
 	seedsFlag = flag.Uint64("seeds", 200, "how many seeds they try")
 )
 
-// life is a log on a fake disk, and all the states in which it may be found.
-type life struct {
+// simulation is a log on a fake disk, with its expected states.
+type simulation struct {
 	d       *disk
 	o       Options
 	a       *actor
 	w       *WAL
-	m       model   // how it is; what is in memory
-	allowed []model // how it may be found after a crash
+	m       model   // the current state
+	allowed []model // the states that are valid after a crash
 	trace   []string
 }
 
-func newLife(seed uint64) *life {
+func newSimulation(seed uint64) *simulation {
 	d := newDisk(seed)
-	l := &life{d: d, a: &actor{r: d.r, maxData: 2500}}
+	l := &simulation{d: d, a: &actor{r: d.r, maxData: 2500}}
 	l.o = Options{Dir: "d/log", SegmentBytes: 256 << d.r.IntN(6), CacheBytes: 1 << d.r.IntN(14), fs: d}
 	l.m = created(Identity{1, seed, seed << 40}, 0, 0, "")
 	must(Create(l.o, l.m.id, nil))
@@ -36,14 +36,14 @@ func newLife(seed uint64) *life {
 	return l
 }
 
-func (l *life) note(format string, args ...any) {
+func (l *simulation) note(format string, args ...any) {
 	l.trace = append(l.trace, fmt.Sprintf("op %d: ", l.d.ops)+fmt.Sprintf(format, args...))
 }
 
-// act does one random thing. A failure must leave the log as it was, or broken.
-func (l *life) act() error { return l.actOn(l.a.next(l.m)) }
+// act performs a random action. A failure must leave the log unchanged or broken.
+func (l *simulation) act() error { return l.actOn(l.a.next(l.m)) }
 
-func (l *life) actOn(act action) error {
+func (l *simulation) actOn(act action) error {
 	err := act.do(l.w)
 	l.note("%s: %v", act.name, err)
 	switch {
@@ -57,7 +57,7 @@ func (l *life) actOn(act action) error {
 		l.allowed = append(l.allowed, act.after)
 		return err
 	case errors.Is(err, ErrBroken) || errors.Is(err, drivers.ErrCorrupt):
-		return fmt.Errorf("an error that cannot be: %w", err)
+		return fmt.Errorf("unexpected error: %w", err)
 	}
 	if l.d.off {
 		return errPower // while a segment was cut or deleted
@@ -69,13 +69,13 @@ func (l *life) actOn(act action) error {
 	return err
 }
 
-// open opens the log, which must be found in one of the states that are allowed.
-func (l *life) open() error {
+// open opens the log and checks that it is in an allowed state.
+func (l *simulation) open() error {
 	w, err := Open(l.o)
 	l.note("open: %v", err)
 	if err != nil {
 		if errors.Is(err, drivers.ErrCorrupt) {
-			return fmt.Errorf("a mere crash is told as damage: %w", err)
+			return fmt.Errorf("a crash was reported as damage: %w", err)
 		}
 		return err
 	}
@@ -89,7 +89,7 @@ func (l *life) open() error {
 	}
 	for _, m := range l.allowed {
 		if m.String() == got.String() {
-			// What Open has shown is on disk.
+			// Open has made this state durable.
 			l.m, l.allowed = got, []model{got}
 			return nil
 		}
@@ -101,8 +101,8 @@ func (l *life) open() error {
 	return fmt.Errorf("found %v\nallowed:%s", got, text)
 }
 
-// replace puts another log in the place of this one, which is closed.
-func (l *life) replace() error {
+// replace replaces the closed log with a new one.
+func (l *simulation) replace() error {
 	l.a.n++
 	id := Identity{l.m.id.Cluster + 1, l.m.id.Member, l.m.id.Origin + 1}
 	index := uint64(l.d.r.IntN(20))
@@ -119,14 +119,13 @@ func (l *life) replace() error {
 	return err
 }
 
-// powerLoss goes on with what is left.
-func (l *life) powerLoss() {
+func (l *simulation) powerLoss() {
 	l.d = l.d.afterPowerLoss()
 	l.o.fs = l.d
 	l.note("power loss")
 }
 
-func (l *life) fatal(t *testing.T, seed uint64, err error) {
+func (l *simulation) fatal(t *testing.T, seed uint64, err error) {
 	t.Helper()
 	n := max(0, len(l.trace)-40)
 	for _, s := range l.trace[n:] {
@@ -135,10 +134,10 @@ func (l *life) fatal(t *testing.T, seed uint64, err error) {
 	t.Fatalf("seed %d: %v", seed, err)
 }
 
-// TestPowerLoss does random things, with the power lost at random moments, also while the log is opened or replaced.
+// TestPowerLoss runs random actions and cuts the power at random moments, including during Open and Replace.
 func TestPowerLoss(t *testing.T) {
 	for seed := *seedFlag; seed < *seedFlag+*seedsFlag; seed++ {
-		l := newLife(seed)
+		l := newSimulation(seed)
 		for range 8 {
 			at := l.d.ops + 1 + l.d.r.IntN(150)
 			l.d.fail = func(op int, what string) error {
@@ -158,8 +157,8 @@ func TestPowerLoss(t *testing.T) {
 	}
 }
 
-// untilOff does things until the power is gone.
-func (l *life) untilOff() error {
+// untilOff runs random actions until the power fails.
+func (l *simulation) untilOff() error {
 	err := l.open()
 	for err == nil {
 		switch p := l.d.r.IntN(100); {
@@ -186,14 +185,13 @@ func (l *life) untilOff() error {
 	return err
 }
 
-// isBad tells an error that the power does not explain.
 func isBad(err error) bool { return !errors.Is(err, errPower) }
 
-// TestManyFaults is that with operations that fail, for a while or once.
+// TestManyFaults is like TestPowerLoss, but disk operations also fail, once or for a while.
 func TestManyFaults(t *testing.T) {
 	broken, failed := 0, 0
 	for seed := *seedFlag; seed < *seedFlag+*seedsFlag; seed++ {
-		l := newLife(seed)
+		l := newSimulation(seed)
 		if err := l.open(); err != nil {
 			l.fatal(t, seed, err)
 		}
@@ -207,9 +205,9 @@ func TestManyFaults(t *testing.T) {
 				case l.d.off:
 				case errors.Is(err, drivers.ErrUncertain):
 					broken++
-					// Nothing more may be written, and what is in memory stays as it is.
+					// A broken log must refuse writes.
 					if err := l.a.save(l.m).do(l.w); !errors.Is(err, ErrBroken) {
-						l.fatal(t, seed, fmt.Errorf("a broken log says %w", err))
+						l.fatal(t, seed, fmt.Errorf("Save = %w, want ErrBroken", err))
 					}
 				case isFault(err):
 					failed++
@@ -234,7 +232,7 @@ func isFault(err error) bool {
 }
 
 // faulty makes operations fail from now on.
-func (l *life) faulty() {
+func (l *simulation) faulty() {
 	r := l.d.r
 	rate, long := 1+r.IntN(8), r.IntN(3) == 0
 	until, errno := 0, syscall.EIO
@@ -259,12 +257,12 @@ func (l *life) faulty() {
 	}
 }
 
-// again opens the log anew: after a loss of power, or kill -9, or in good order, and with faults at first.
-func (l *life) again() error {
+// again reopens the log after a power loss, a kill or a clean Close. The first attempts run with faults.
+func (l *simulation) again() error {
 	if l.d.off || l.d.r.IntN(2) == 0 {
 		l.powerLoss()
 	} else if l.d.r.IntN(2) == 0 {
-		_ = l.w.Close() // what it says is nothing that counts
+		_ = l.w.Close() // an injected fault may fail it
 	}
 	if l.d.off {
 		l.powerLoss()

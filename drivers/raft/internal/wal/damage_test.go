@@ -15,10 +15,10 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// damaged builds a log of several segments and gives its disk after a loss of power, when all is synced.
-func damaged(t *testing.T, seed uint64) *life {
+// damaged returns a synced log of several segments, for a test to damage.
+func damaged(t *testing.T, seed uint64) *simulation {
 	t.Helper()
-	l := newLife(seed)
+	l := newSimulation(seed)
 	l.o.SegmentBytes = 1500
 	if err := l.open(); err != nil {
 		t.Fatal(err)
@@ -43,22 +43,22 @@ func damaged(t *testing.T, seed uint64) *life {
 	return l
 }
 
-func (l *life) files() map[string]*node {
+func (l *simulation) files() map[string]*node {
 	out := maps.Clone(l.d.find(l.o.Dir).entries)
 	maps.DeleteFunc(out, func(name string, _ *node) bool { return !strings.HasSuffix(name, segmentSuffix) })
 	return out
 }
 
-// copyOf gives a disk like this one, to be damaged.
-func (l *life) copyOf() *life {
+// copyOf returns a copy with its own disk.
+func (l *simulation) copyOf() *simulation {
 	c := *l
 	c.d = l.d.afterPowerLoss() // nothing is pending
 	c.o.fs = c.d
 	return &c
 }
 
-// tailOf tells from where on the last segment may be torn: what nothing proves.
-func (l *life) tailOf(t *testing.T, name string) (from, end int64) {
+// tailOf returns the byte range of the unproven frames in the last segment.
+func (l *simulation) tailOf(t *testing.T, name string) (from, end int64) {
 	t.Helper()
 	data := l.files()[name].data
 	h, err := decodeHeader(name, data)
@@ -73,7 +73,7 @@ func (l *life) tailOf(t *testing.T, name string) (from, end int64) {
 	return tail.end - int64(len(tail.unproven)), tail.end
 }
 
-// TestFlippedBits flips each byte of a log. It is told, or it changes nothing; only of the last frames, that nothing proves, less may be found.
+// TestFlippedBits flips a bit in each byte. Open must report the damage or return the same log. Only unproven frames may be lost.
 func TestFlippedBits(t *testing.T) {
 	for seed := range uint64(2) {
 		l := damaged(t, seed)
@@ -110,7 +110,7 @@ func TestFlippedBits(t *testing.T) {
 	}
 }
 
-func (l *life) contents() map[string]string {
+func (l *simulation) contents() map[string]string {
 	out := map[string]string{}
 	for name, n := range l.d.find(l.o.Dir).entries {
 		out[name] = string(n.data)
@@ -118,8 +118,8 @@ func (l *life) contents() map[string]string {
 	return out
 }
 
-// TestMissing takes away segments, and cuts them.
-func TestMissing(t *testing.T) {
+// Open reports segments that are missing, truncated, foreign or misnamed.
+func TestMissingSegments(t *testing.T) {
 	l := damaged(t, 3)
 	names := slices.Sorted(maps.Keys(l.files()))
 	for _, name := range names[:len(names)-1] {
@@ -133,7 +133,7 @@ func TestMissing(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Behind the frames there is only room that was not used.
+		// Truncating the unused space after the frames is harmless, so start before it.
 		for size := int(endOf(h.scan(data, math.MaxUint64))) - 1; size >= 0; size -= 37 {
 			c := l.copyOf()
 			c.files()[name].data = c.files()[name].data[:size]
@@ -161,9 +161,9 @@ func TestMissing(t *testing.T) {
 	}
 }
 
-// TestEntryDamagedLater damages an entry while the log is open: it is told when it is read from disk.
+// Entries reports an entry that was damaged after Open.
 func TestEntryDamagedLater(t *testing.T) {
-	l := newLife(1)
+	l := newSimulation(1)
 	l.o.CacheBytes = 1
 	if err := l.open(); err != nil {
 		t.Fatal(err)

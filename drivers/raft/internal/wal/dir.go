@@ -9,14 +9,13 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// The names beside a log's directory (W10).
+// Suffixes of the temporary directories next to the log (W10).
 const (
-	newSuffix = ".new" // in the making: never a log
-	oldSuffix = ".old" // the log, if there is none by its name; garbage otherwise
+	newSuffix = ".new" // under construction; never opened as a log
+	oldSuffix = ".old" // the previous log; valid only while the log's own directory is missing
 )
 
-// Exists tells whether there is a log at dir. One that is half made is none; where one was half
-// replaced there is one.
+// Exists reports whether there is a log at dir. An interrupted Create leaves none, and an interrupted Replace leaves one.
 func Exists(dir string) (bool, error) { return exists(osFS{}, dir) }
 
 func exists(fsys fsys, dir string) (bool, error) {
@@ -28,10 +27,8 @@ func exists(fsys fsys, dir string) (bool, error) {
 	return false, nil
 }
 
-// Create makes a new log, which begins after snap; a snapshot of index zero, or nil, means an empty log. It is durable and whole or not there
-// at all, also after an error or a crash. It fails if there is a log already.
-//
-// The first hard state is the snapshot's term, no vote, and all of the snapshot committed.
+// Create atomically and durably creates a log that begins after snap. It fails if a log exists. A nil snapshot, or one with index 0,
+// means an empty log. The first hard state has the snapshot's term and index, and no vote.
 func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	o = o.withDefaults()
 	there, err := exists(o.fs, o.Dir)
@@ -52,11 +49,10 @@ func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// Replace makes a new log as Create does, in the place of the one that is there. After a crash at any moment, and after an error, the old one
-// or the new one is there, whole. The old one must not be open.
+// Replace is like Create, but replaces a closed log. After a crash or an error, either the old or the new log is intact.
 func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 	o = o.withDefaults()
-	if err := settleNames(o); err != nil {
+	if err := recoverDirs(o); err != nil {
 		return err
 	}
 	if err := build(o, id, snap); err != nil {
@@ -77,7 +73,7 @@ func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// Remove takes away a log of which nothing is needed. It is not open. After a crash it is there, whole, or not at all.
+// Remove atomically deletes a closed log.
 func Remove(o Options) error {
 	o = o.withDefaults()
 	gone := o.Dir + newSuffix
@@ -91,7 +87,7 @@ func Remove(o Options) error {
 	return nil
 }
 
-// build makes a whole log beside the directory, durably.
+// build creates and syncs a complete log in the directory with newSuffix.
 func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	dir := o.Dir + newSuffix
 	if err := removeAll(o.fs, dir); err != nil {
@@ -109,7 +105,7 @@ func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	}
 	if err = o.fs.mkdir(dir); err == nil {
 		var s *segment
-		if s, err = im.make(o.fs, dir, max(o.withReserve(), im.born), ""); err == nil {
+		if s, err = im.make(o.fs, dir, max(o.withReserve(), im.initialSize), ""); err == nil {
 			err = s.release()
 		}
 	}
@@ -128,7 +124,7 @@ func moveDir(fsys fsys, from, to string) error {
 	return fsys.syncDir(filepath.Dir(to))
 }
 
-// undo renames a directory back if it was renamed. What stands then is whole whether or not this is durable, and Open makes it so.
+// undo reverts a rename, if it happened. The log is intact even if this is not durable, and Open syncs it.
 func undo(fsys fsys, from, to string) error {
 	renamed, err := fsys.exists(from)
 	if err != nil || !renamed {
@@ -140,8 +136,8 @@ func undo(fsys fsys, from, to string) error {
 	return moveDir(fsys, from, to)
 }
 
-// settleNames gives a log that was moved away its name back, makes durable what has the name, and removes what is left beside it.
-func settleNames(o Options) error {
+// recoverDirs cleans up after an interrupted Replace (W10). It restores the old log if needed, and deletes leftovers.
+func recoverDirs(o Options) error {
 	there, err := o.fs.exists(o.Dir)
 	if err != nil {
 		return err
@@ -164,7 +160,7 @@ func settleNames(o Options) error {
 	return nil
 }
 
-// removeLeftover deletes a directory that does not count. If it fails the next Open tries again.
+// removeLeftover deletes an unused directory. If that fails, the next Open tries again.
 func removeLeftover(o Options, dir string) {
 	if err := removeAll(o.fs, dir); err != nil {
 		o.Logger.Warn("deleting the remains of a Raft log", "dir", dir, "error", err)

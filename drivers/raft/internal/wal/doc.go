@@ -1,63 +1,64 @@
-// Package wal is the log of a Raft member on disk, and the raft.Storage that go.etcd.io/raft/v3 reads.
+// Package wal stores a member's Raft log on disk, and implements raft.Storage. In this package "log" means the Raft log.
 //
-// It knows nothing of what the entries say, nor of the state machine: a snapshot is a small marker that somebody else
-// can make good.
+// It does not interpret entries or know the state machine. A snapshot is a small marker, and the caller stores the actual data.
 //
 // # On disk
 //
-// A log is a directory of segments, numbered without gaps. A segment begins with a file header (magic, version, CRC, salt,
-// its number, the sequence number of its first frame, the length it was born with); frames follow, each at a multiple of 8 bytes. A frame has a header of
-// 24 bytes (magic, CRC, length, how many frames before it were not known to be on disk, sequence number) and records: an entry, the hard state, a
-// snapshot, a mark (what is compacted, and the first segment that is needed), the identity. The CRC (Castagnoli) covers all of
-// the frame and the segment's salt, from which the magic is derived too: so bytes that a client chose, or that were left from another segment, are
-// never taken for a frame.
+// A log is a directory of segments, numbered without gaps. A segment is a file header followed by frames, aligned to 8 bytes.
+//
+//	file header:  magic, CRC, version, salt, segment number, first sequence number, initial length
+//	frame header: magic, CRC, length, number of unproven frames before it, sequence number (24 bytes)
+//	frame body:   records: entry, hard state, snapshot, identity, or mark (compacted index and first needed segment)
+//
+// A frame's CRC (Castagnoli) covers the frame and the segment's salt. The frame's magic also derives from the salt. So client data
+// and leftovers of another segment are never mistaken for a frame. A frame is proven once it is known to be on disk.
 //
 // # Invariants
 //
-// W1. One call writes one frame, and a frame counts whole or not at all. Sequence numbers rise by one from frame to frame, over all segments.
+// W1. Each call writes one frame, which is atomic. Sequence numbers increase by one per frame, across segments.
 //
-// W2. A frame is written when the ones before it are written. Save with sync returns when it and all before it were synced, by an fsync that succeeded, with
-// none that failed since they were written. Each frame tells which ones before it were known to be on disk (proven).
+// W2. Frames are written in order. Save with sync returns only after an fsync has covered its frame and all earlier ones. No fsync
+// may have failed since those frames were last written. Each frame records which earlier frames were proven.
 //
-// W3. Of a call that failed nothing is in the log and nothing will be, or the WAL is broken: it writes no more
-// until it is opened again, and what became of the call is only then decided.
+// W3. A failed call leaves nothing in the log, now or later. If the WAL cannot ensure that, it is broken and refuses writes. The
+// next Open then decides the outcome of the call.
 //
-// W4. What is not proven is written anew before it is relied on: after a failed fsync, and at Open, since a failed fsync of the process
-// before leaves pages that can be read, count as clean and are not on disk.
+// W4. Unproven frames are rewritten after a failed fsync and in Open. A failed fsync, even in an earlier process, can leave pages
+// that are readable and marked clean, but are not on disk.
 //
-// W5. Frames are never written where a frame may have been before that was given up: after a failure, and after
-// Open, the next frame goes into a new segment. Of a segment that has a successor, just the frames up to the successor's first sequence number count.
+// W5. A frame never overwrites an abandoned frame. After a failure and after Open, the next frame starts a new segment. In the older
+// segment, only frames below the new segment's first sequence number count.
 //
-// W6. A segment is whole before it has its name: header, a frame with the state as it is then (identity, hard state, snapshot, mark), and the frame of the
-// call that made it, all synced; the segment before it was synced first. It counts when the directory was synced; if that fails, it must
-// be gone, durably, before anything else is written.
+// W6. A segment gets its final name only after the previous segment and its own initial content are synced. That content is the
+// header, a frame with the current state (identity, hard state, snapshot, mark), and the caller's frame. The segment counts once the
+// directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
-// W7. The segments from the mark's first one to the last are all there and all frames in them are valid, but for the end of the last: there what
-// is not proven may be torn. An invalid frame is torn if it is in the last segment, behind what that was born with, and no valid frame behind it says that it was
-// on disk. Everything else is damage and an error: never a shorter log. (A damaged frame that nothing proves, as the very last one, cannot be told from a torn one; nor is the last segment missed if somebody deletes it.)
+// W7. All segments from the mark's segment on exist. All their frames are valid, except for torn frames at the end. An invalid frame
+// counts as torn if it lies after the last segment's initial content, and no later frame proves it. Any other defect is an error,
+// and never shortens the log. Two defects go unnoticed: a damaged unproven frame, and a deleted last segment.
 //
-// W8. Segments are deleted when a mark that does not need them is on disk. Segments before the mark's are garbage, whatever they hold.
+// W8. A segment is deleted only after a mark that excludes it is on disk. Segments before the mark's segment are garbage.
 //
-// W9. compacted ≤ snapshot ≤ commit ≤ last, at every frame's end: raft can start from each.
+// W9. After every frame, compacted ≤ snapshot ≤ commit ≤ last. So Raft can start from any frame.
 //
-// W10. A log's directory has its name only when it is whole. When one takes another's place, the old one is moved away (.old), durably, then the new one gets
-// the name, durably, then the old one is deleted. Without a log by its name, the one that was moved away is the log.
+// W10. A log's directory gets its final name only when it is complete. Replace durably renames the old log to .old, durably renames
+// the new log, and deletes the old one. While the final name is missing, .old is the log.
 //
-// W11. The file of a segment that W8 deletes may become a later segment. It loses its name first, durably, and nobody reads it any more. Frames that it has
-// left behind the end of the new segment have another salt, so they never count.
+// W11. The file of a garbage segment may be reused, once it has no readers and is durably renamed. Its old frames have a different
+// salt, so they never count.
 //
-// W12. While another program copies the log, frames go only into files that end with their last frame. A file with free room is left as it is.
-// Otherwise the program could read an empty place, and later the frames behind it, which is damage by W7.
+// W12. While another program copies the log, frames are only appended at the end of a file, never into preallocated space. Otherwise
+// the program could read an empty range and then the frames after it. By W7 such a copy is damaged.
 //
-// # Failures of the operating system that are taken into account
+// # Failure model
 //
-// Writes that are not synced are on disk or not by sectors of 512 bytes, in any combination; directory operations that are not
-// synced are done or not, each whole. After a failed fsync the data that it was for counts as clean: it is on disk or not, and may read
-// as either. Metadata (a file's length, a directory) is different: a file system that cannot write it stops, so an fsync after a failed one speaks for it.
+// A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each is atomic. After a
+// failed fsync the data is marked clean. It may or may not be on disk, and reads may return the old or the new bytes. Metadata (file
+// lengths, directories) is different: a file system stops if it cannot write it. So a later successful fsync covers it.
 //
 // # Concurrency
 //
-// One process has the log, and opens it once; the caller sees to that. All methods of a WAL may be called at any time. Calls that write come one after the other (writing);
-// reading does not wait for the disk's writing: the state has a lock of its own (mu), which is held to publish what was written,
-// and segments that are read stay open until then.
+// The caller must ensure that a log is open only once, in one process. All methods of a WAL are safe for concurrent use. WAL.writing
+// serializes writers. Readers do not wait for disk writes, because a writer holds WAL.mu only to publish its result. A segment stays
+// open until its last reader is done.
 package wal

@@ -16,13 +16,13 @@ const sector = 512
 
 var errPower = errors.New("the power is gone")
 
-// disk is a file system in memory that knows what a loss of power leaves. See doc.go for what it assumes.
+// disk is an in-memory file system that simulates power loss, with the failure model of doc.go.
 type disk struct {
 	r    *rand.Rand
 	root *node
-	// fail decides about each operation that changes something; op is its number from 1 on.
+	// fail returns the error to inject into a modifying operation. op counts from 1.
 	fail func(op int, what string) error
-	// failRead does so for reads, opens and lists.
+	// failRead returns the error to inject into a read, open or list.
 	failRead func() error
 	ops      int
 	off      bool
@@ -42,7 +42,7 @@ func must(err error) {
 	}
 }
 
-// step is asked before each operation. The error is what the operation returns; done says whether it is done all the same.
+// step is called before each operation. It returns the operation's error, and whether the operation takes effect.
 func (d *disk) step(what string) (err error, done bool) {
 	if d.off {
 		return errPower, false
@@ -175,7 +175,7 @@ func (d *disk) exists(path string) (bool, error) {
 	return d.find(path) != nil, nil
 }
 
-// syncDir makes the directory durable. One that fails leaves everything pending: metadata is not given up.
+// syncDir makes the directory durable. After a failure its operations stay pending.
 func (d *disk) syncDir(dir string) error {
 	err, _ := d.step("syncdir")
 	if n := d.find(dir); err == nil {

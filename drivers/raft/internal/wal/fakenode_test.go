@@ -12,30 +12,30 @@ type node struct {
 	pending          []dirOp
 
 	data, disk []byte
-	sizes      []int64 // the file had since the last sync
+	sizes      []int64 // the file's sizes since the last sync
 	dirty      map[int64]*dirtySector
 }
 
 type dirtySector struct {
 	versions [][]byte
-	lost     bool // a sync failed: what was written counts as clean
+	lost     bool // a failed sync marked the sector clean
 }
 
 type dirOp struct {
-	from, to string // from "": made; to "": removed
+	from, to string // from is empty for a creation, and to for a removal
 	n        *node
 }
 
 func newDir() *node { return &node{entries: map[string]*node{}, durable: map[string]*node{}} }
 
-// afterPowerLoss is a disk as it may be found when the power is back.
+// afterPowerLoss returns one possible state of the disk after a power loss.
 func (d *disk) afterPowerLoss() *disk {
 	out := &disk{r: d.r, kinds: d.kinds}
 	out.root = d.image(d.root, d.r.IntN(3)*50)
 	return out
 }
 
-// image is what is left of a node. Each thing that waits is there with a chance in percent.
+// image returns n after a power loss. Each pending change survives with the given chance, in percent.
 func (d *disk) image(n *node, chance int) *node {
 	keep := func() bool { return d.r.IntN(100) < chance }
 	if n.entries == nil {
@@ -88,7 +88,7 @@ func resized(b []byte, size int64) []byte {
 	return append(b, make([]byte, size-int64(len(b)))...)
 }
 
-// content is a sector as it reads.
+// content returns sector s as a read would see it.
 func (n *node) content(s int64) []byte {
 	out := make([]byte, sector)
 	copy(out, n.data[min(s*sector, int64(len(n.data))):])
@@ -133,7 +133,7 @@ func (n *node) sync(d *disk, what string) error {
 	return nil
 }
 
-// giveUp is a sync that failed: what was to be written counts as clean, is on disk or not, and may read as it is there.
+// giveUp simulates a failed sync. Dirty sectors are marked clean, and some revert to their content on disk.
 func (n *node) giveUp(d *disk) {
 	reread := d.r.IntN(2) == 0
 	for _, s := range slices.Sorted(maps.Keys(n.dirty)) {

@@ -14,9 +14,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// script is a sequence of everything that can be done, with several segments.
-func script(l *life, r *rand.Rand) []func() error {
-	// The same actions each time: they come from a generator of their own.
+// script returns steps that use every operation and span several segments.
+func script(l *simulation, r *rand.Rand) []func() error {
+	// A separate generator keeps the actions independent of the faults.
 	l.a.r = r
 	var steps []func() error
 	add := func(kind func(m model) action) {
@@ -46,7 +46,7 @@ func script(l *life, r *rand.Rand) []func() error {
 	return steps
 }
 
-// ready is an action, or a Save where it cannot be done.
+// ready wraps do. If the model does not allow do yet, a snapshot or a Save runs instead.
 func (a *actor) ready(do func(m model) action) func(m model) action {
 	return func(m model) action {
 		if m.snap >= m.last() || m.compacted >= m.snap {
@@ -59,14 +59,14 @@ func (a *actor) ready(do func(m model) action) func(m model) action {
 	}
 }
 
-// TestOneFault lets each single operation of a script fail once, in each way, and looks after each step and after a loss of power at the end.
+// TestOneFault fails each disk operation of the script in turn. It checks the log after each step and after a power loss.
 func TestOneFault(t *testing.T) {
 	reached := map[string]int{}
 	for _, errno := range []error{syscall.EIO, syscall.ENOSPC} {
 		for at := 1; ; at++ {
 			hit := false
 			for variant := range uint64(3) {
-				l := newLife(variant)
+				l := newSimulation(variant)
 				l.o.SegmentBytes = 700
 				l.d.fail = func(op int, what string) error {
 					if op == at+100 {
@@ -93,7 +93,7 @@ func TestOneFault(t *testing.T) {
 	}
 }
 
-func (l *life) runOneFault(r *rand.Rand, errno error) error {
+func (l *simulation) runOneFault(r *rand.Rand, errno error) error {
 	again := func() error {
 		err := l.open()
 		if errors.Is(err, errno) {
@@ -114,7 +114,7 @@ func (l *life) runOneFault(r *rand.Rand, errno error) error {
 			// Just one operation fails, so undoing succeeds.
 			return fmt.Errorf("the log is broken by one fault: %w", err)
 		case errno == syscall.ENOSPC && !errors.Is(err, drivers.ErrNoSpace):
-			return fmt.Errorf("not told as ErrNoSpace: %w", err)
+			return fmt.Errorf("got %w, want ErrNoSpace", err)
 		case l.w.closed:
 			if err := again(); err != nil {
 				return err
@@ -125,12 +125,12 @@ func (l *life) runOneFault(r *rand.Rand, errno error) error {
 	return l.open()
 }
 
-// TestCrashAtEachStep loses the power at each operation of the script, with several outcomes of each.
+// TestCrashAtEachStep cuts the power at each disk operation of the script, with several random outcomes.
 func TestCrashAtEachStep(t *testing.T) {
 	for at := 1; ; at++ {
 		hit := false
 		for variant := range uint64(8) {
-			l := newLife(variant)
+			l := newSimulation(variant)
 			l.o.SegmentBytes = 700
 			l.d.ops = 0
 			l.d.fail = func(op int, what string) error {
@@ -150,7 +150,7 @@ func TestCrashAtEachStep(t *testing.T) {
 			if err != nil && !errors.Is(err, errPower) {
 				l.fatal(t, uint64(at), err)
 			}
-			for range 3 { // also while it recovers
+			for range 3 { // also cut the power during recovery
 				l.powerLoss()
 				if l.d.r.IntN(2) == 0 {
 					end := 1 + l.d.r.IntN(6)
@@ -176,7 +176,7 @@ func TestCrashAtEachStep(t *testing.T) {
 	}
 }
 
-// TestCreate fails, or loses the power, at each operation of Create: there is a whole log afterwards, or none.
+// TestCreate injects an error or a power loss at each operation of Create. The log must be complete or absent.
 func TestCreate(t *testing.T) {
 	for _, cause := range []error{syscall.EIO, syscall.ENOSPC, errPower} {
 		for at, hit := 1, true; hit; at++ {
@@ -196,14 +196,14 @@ func TestCreate(t *testing.T) {
 				d.fail = nil
 				if err != nil && cause != errPower {
 					if there, err := exists(d, o.Dir); err != nil || there {
-						t.Fatalf("op %d: there after an error, %v", at, err)
+						t.Fatalf("op %d: the log exists after a failed Create: %v", at, err)
 					}
 				}
 				d = d.afterPowerLoss()
 				o.fs = d
 				there, eerr := exists(d, o.Dir)
 				if eerr != nil || err == nil && !there {
-					t.Fatalf("op %d: %v, then there is %v, %v", at, err, there, eerr)
+					t.Fatalf("op %d: Create = %v, then exists = %v, %v", at, err, there, eerr)
 				}
 				if there {
 					w, err := Open(o)
@@ -221,9 +221,9 @@ func TestCreate(t *testing.T) {
 	}
 }
 
-// TestFullDisk fills the disk: what fits not fails, nothing breaks, compaction goes on, and so does saving when there is room.
+// On a full disk Save fails cleanly and Compact still works. Save succeeds again once there is space.
 func TestFullDisk(t *testing.T) {
-	l := newLife(1)
+	l := newSimulation(1)
 	l.o.SegmentBytes = 1 << 12
 	if err := l.open(); err != nil {
 		t.Fatal(err)
@@ -235,7 +235,7 @@ func TestFullDisk(t *testing.T) {
 	for range 20 {
 		must(l.w.Save(nil, []*raftpb.Entry{entry()}, true))
 	}
-	l.d.fail = func(_ int, what string) error { // what is preallocated can be written
+	l.d.fail = func(_ int, what string) error { // preallocated space stays writable
 		if what == "create" || what == "allocate" {
 			return syscall.ENOSPC
 		}
@@ -265,10 +265,10 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// TestSegmentInDoubt breaks a log while it makes a segment: what Open then shows is there after a loss of power too.
+// The log breaks while it creates a segment. The state that Open then returns must survive a power loss.
 func TestSegmentInDoubt(t *testing.T) {
 	for seed := range uint64(30) {
-		l := newLife(seed)
+		l := newSimulation(seed)
 		if err := l.open(); err != nil {
 			t.Fatal(err)
 		}
@@ -279,7 +279,7 @@ func TestSegmentInDoubt(t *testing.T) {
 			return nil
 		}
 		err := l.act()
-		for err == nil { // nothing was to be written
+		for err == nil { // the action wrote nothing
 			err = l.act()
 		}
 		if !errors.Is(err, drivers.ErrUncertain) {

@@ -13,23 +13,23 @@ import (
 const (
 	fileMagic   = "keelraft"
 	fileVersion = 1
-	// fileHeader is the length of a segment's header: magic 8, CRC 4, version 4, salt 8, number 8, first sequence number 8, born 8.
+	// fileHeader is the length of a segment's header: magic 8, CRC 4, version 4, salt 8, number 8, first sequence number 8, initial size 8.
 	fileHeader = 48
-	// frameHeader is the length of a frame's: magic 4, CRC 4, length of the records 4, unproven frames before it 4, sequence number 8.
+	// frameHeader is the length of a frame's header: magic 4, CRC 4, length 4, unproven frames 4, sequence number 8.
 	frameHeader = 24
 	frameAlign  = 8
-	// maxRecords is what the records of a frame may take.
+	// maxRecords limits the bytes of records in one frame.
 	maxRecords = math.MaxUint32 - frameAlign
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// header is what a segment's file header says.
+// header is the decoded file header of a segment.
 type header struct {
-	number uint64
-	first  uint64 // sequence number of its first frame
-	born   int64  // what was synced before the segment had its name
-	seal   seal
+	number      uint64
+	first       uint64 // sequence number of its first frame
+	initialSize int64  // bytes that were synced before the segment got its name
+	seal        seal
 }
 
 func (h header) append(buf []byte) []byte {
@@ -40,12 +40,12 @@ func (h header) append(buf []byte) []byte {
 	buf = binary.LittleEndian.AppendUint64(buf, h.seal.salt)
 	buf = binary.LittleEndian.AppendUint64(buf, h.number)
 	buf = binary.LittleEndian.AppendUint64(buf, h.first)
-	buf = binary.LittleEndian.AppendUint64(buf, uint64(h.born))
+	buf = binary.LittleEndian.AppendUint64(buf, uint64(h.initialSize))
 	binary.LittleEndian.PutUint32(buf[at+8:], crc32.Checksum(buf[at+12:], castagnoli))
 	return buf
 }
 
-// decodeHeader reads the header at the beginning of a segment. The CRC is where it is in every version.
+// decodeHeader decodes the header of a segment. The CRC has the same offset in every version.
 func decodeHeader(path string, b []byte) (header, error) {
 	if len(b) < fileHeader {
 		return header{}, corrupt(path, 0, "the segment has no header")
@@ -58,18 +58,18 @@ func decodeHeader(path string, b []byte) (header, error) {
 		return header{}, fmt.Errorf("%w: %s has version %d, this server knows %d", drivers.ErrNewer, path, v, fileVersion)
 	}
 	return header{
-		seal:   newSeal(binary.LittleEndian.Uint64(b[16:])),
-		number: binary.LittleEndian.Uint64(b[24:]),
-		first:  binary.LittleEndian.Uint64(b[32:]),
-		born:   int64(binary.LittleEndian.Uint64(b[40:])),
+		seal:        newSeal(binary.LittleEndian.Uint64(b[16:])),
+		number:      binary.LittleEndian.Uint64(b[24:]),
+		first:       binary.LittleEndian.Uint64(b[32:]),
+		initialSize: int64(binary.LittleEndian.Uint64(b[40:])),
 	}, nil
 }
 
-// seal makes a segment's frames its own.
+// seal ties frames to one segment: its salt determines their magic and CRC.
 type seal struct {
 	salt  uint64
 	magic uint32
-	seed  uint32 // the CRC begins with it
+	seed  uint32 // initial value of the CRC
 }
 
 func newSeal(salt uint64) seal {
@@ -91,15 +91,14 @@ type frame struct {
 	records  []byte
 }
 
-// proves is the last sequence number that was known to be on disk when the frame was written.
+// proves returns the last sequence number that was known to be on disk when f was written.
 func (f frame) proves() uint64 { return f.seq - 1 - min(uint64(f.unproven), f.seq-1) }
 
-// frameSize is the length of a frame with so many bytes of records.
 func frameSize(records uint64) int64 {
 	return frameHeader + int64((records+frameAlign-1)/frameAlign*frameAlign)
 }
 
-// open appends room for a frame's header, close fills it in when the records were appended.
+// open reserves space for a frame header. close fills it in after the records are appended.
 func (s seal) open(buf []byte) []byte { return append(buf, make([]byte, frameHeader)...) }
 
 func (s seal) close(buf []byte, at int, seq uint64, unproven uint32) []byte {
@@ -116,7 +115,7 @@ func (s seal) close(buf []byte, at int, seq uint64, unproven uint32) []byte {
 	return buf
 }
 
-// decode gives the frame at an offset of a segment, if one is there.
+// decode returns the frame at off, or false if there is no valid frame.
 func (s seal) decode(segment []byte, off int64) (frame, bool) {
 	b := segment[min(off, int64(len(segment))):]
 	if len(b) < frameHeader || binary.LittleEndian.Uint32(b) != s.magic {
@@ -135,8 +134,7 @@ func (s seal) decode(segment []byte, off int64) (frame, bool) {
 	}, true
 }
 
-// scan gives the frames of a segment in order, up to the first that is not valid or has not
-// the next sequence number, or below the sequence number until.
+// scan returns the frames with sequence numbers below until. It stops at a frame that is invalid or out of sequence.
 func (h header) scan(segment []byte, until uint64) []frame {
 	var frames []frame
 	for off, seq := int64(fileHeader), h.first; seq < until; seq++ {
@@ -150,7 +148,7 @@ func (h header) scan(segment []byte, until uint64) []frame {
 	return frames
 }
 
-// proof looks behind an offset for a frame that says that the frame with a sequence number was on disk.
+// proof searches from off for a frame that proves the frame seq.
 func (h header) proof(segment []byte, off int64, seq uint64) (frame, bool) {
 	for ; off+frameHeader <= int64(len(segment)); off += frameAlign {
 		if binary.LittleEndian.Uint32(segment[off:]) != h.seal.magic {

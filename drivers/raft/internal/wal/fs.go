@@ -13,11 +13,11 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// fsys is what the log does to a file system. Errors are those of package os.
+// fsys is the file system that the log uses. It returns the errors of package os.
 type fsys interface {
 	// open opens a file for reading and writing.
 	open(path string) (file, error)
-	// create is open of an empty file, be it that there was one.
+	// create creates or truncates a file, and opens it.
 	create(path string) (file, error)
 	mkdir(path string) error
 	rename(from, to string) error
@@ -32,10 +32,10 @@ type file interface {
 	ReadAt(p []byte, off int64) (int, error)
 	WriteAt(p []byte, off int64) (int, error)
 	Truncate(size int64) error
-	// Sync writes data and metadata to disk, Datasync data and what is needed to read it.
+	// Sync is fsync, and Datasync is fdatasync.
 	Sync() error
 	Datasync() error
-	// Allocate makes room for the first size bytes, and the file at least that long.
+	// Allocate reserves disk space for the first size bytes, and extends the file if needed.
 	Allocate(size int64) error
 	// Uncache drops the file's pages from the system's cache, if it can.
 	Uncache()
@@ -45,7 +45,7 @@ type file interface {
 	Close() error
 }
 
-// countedFS tells of what is written to its files.
+// countedFS reports the size and duration of each write.
 type countedFS struct {
 	fsys
 	written func(bytes int, took time.Duration)
@@ -73,7 +73,6 @@ func (f countedFile) WriteAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-// readOnlyFS opens files for reading alone.
 type readOnlyFS struct{ osFS }
 
 func (readOnlyFS) open(path string) (file, error) {
@@ -84,7 +83,6 @@ func (readOnlyFS) open(path string) (file, error) {
 	return osFile{f}, nil
 }
 
-// osFS is the file system of the operating system.
 type osFS struct{}
 
 func (osFS) open(path string) (file, error) {
@@ -142,7 +140,7 @@ func (f osFile) IsAt(path string) bool {
 	return err == nil && namedErr == nil && os.SameFile(own, named)
 }
 
-// classify puts the contract's sentinel around an error of the file system's.
+// classify wraps a file system error in the matching sentinel error of package drivers.
 func classify(err error) error {
 	var errno syscall.Errno
 	if !errors.As(err, &errno) {
@@ -161,7 +159,7 @@ func isNoSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-// removeAll deletes a directory and the files in it; none is no error.
+// removeAll deletes a directory and its files. A missing directory is not an error.
 func removeAll(fsys fsys, dir string) error {
 	there, err := fsys.exists(dir)
 	if err != nil || !there {

@@ -11,7 +11,7 @@ func (f osFile) Datasync() error {
 	return f.retry("fdatasync", unix.Fdatasync)
 }
 
-// Allocate implements file. A file system that cannot do it does without.
+// Allocate does nothing on a file system without fallocate.
 func (f osFile) Allocate(size int64) error {
 	err := f.retry("fallocate", func(fd int) error { return unix.Fallocate(fd, 0, 0, size) })
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EINVAL) {

@@ -4,7 +4,6 @@ package wal
 
 func (f osFile) Datasync() error { return f.Sync() }
 
-// Allocate implements file: it does without.
 func (osFile) Allocate(int64) error { return nil }
 
 func (osFile) Uncache() {}

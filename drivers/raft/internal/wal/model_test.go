@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// model is what a log must be: slices in memory, never changed but replaced.
+// model is the expected state of a log. Its slices are never modified in place.
 type model struct {
 	id                  Identity
 	term, vote, commit  uint64
@@ -82,11 +82,10 @@ func observe(w *WAL) (model, error) {
 	return m, nil
 }
 
-// action is something to do to a log.
 type action struct {
 	name  string
-	after model // how the log is then
-	sync  bool  // it is durable when it returns
+	after model // the expected state afterwards
+	sync  bool  // the action is durable
 	do    func(w *WAL) error
 }
 
@@ -187,7 +186,7 @@ func (a *actor) install(m model) action {
 	return action{"install", m, true, func(w *WAL) error { return w.Install(hard, snap) }}
 }
 
-// created is how a log is that was made with this snapshot.
+// created returns the model of a new log with the given snapshot.
 func created(id Identity, index, term uint64, data string) model {
 	m := model{id: id, snap: index, compacted: index, commit: index}
 	if index > 0 {
@@ -196,7 +195,7 @@ func created(id Identity, index, term uint64, data string) model {
 	return m
 }
 
-// checkContract holds Entries against raft's own storage, for random arguments.
+// checkContract compares Entries with raft.MemoryStorage, for random arguments.
 func checkContract(r *rand.Rand, w *WAL, m model) error {
 	lo := m.compacted + uint64(r.IntN(len(m.entries)+2))
 	hi := lo + uint64(r.IntN(int(m.last()+2-min(lo, m.last()+2))+1))

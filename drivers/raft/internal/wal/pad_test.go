@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestPad: entries of all sizes are read back, and hardly any that would fit into one block lies in two.
+// Padded entries can be read back, and few small entries span two blocks.
 func TestPad(t *testing.T) {
 	o := Options{Dir: filepath.Join(t.TempDir(), "log")}
 	must(Create(o, Identity{1 << 60, 1 << 61, 1 << 62}, nil))

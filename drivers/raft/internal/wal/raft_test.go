@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestRaft runs a Raft node of one voter on the log, and starts it again and again: raft accepts what it finds.
+// TestRaft restarts a single Raft node many times. Raft must accept the recovered log each time.
 func TestRaft(t *testing.T) {
 	r := rand.New(rand.NewPCG(4, 4))
 	o := Options{Dir: filepath.Join(t.TempDir(), "log"), SegmentBytes: 2048, CacheBytes: 300}
@@ -29,7 +29,7 @@ func TestRaft(t *testing.T) {
 		must(node.Campaign())
 		for n := 0; n < 30 || node.HasReady(); n++ {
 			if n < 30 {
-				_ = node.Propose(make([]byte, r.IntN(200))) // none leads at first
+				_ = node.Propose(make([]byte, r.IntN(200))) // fails until the node leads
 			}
 			if !node.HasReady() {
 				continue
@@ -53,6 +53,6 @@ func TestRaft(t *testing.T) {
 		must(w.Close())
 	}
 	if applied < 500 {
-		t.Errorf("just %d entries", applied)
+		t.Errorf("applied %d entries, want at least 500", applied)
 	}
 }

@@ -19,13 +19,13 @@ const (
 	recIdentity  = 5
 )
 
-// mark says what is compacted, and from which segment on the log is needed.
+// mark has the last compacted entry, and the first segment that is still needed.
 type mark struct {
 	index, term uint64
 	segment     uint64
 }
 
-// batch is what one frame holds, in this order; nil is left out.
+// batch is the content of one frame. Nil fields are omitted.
 type batch struct {
 	id      *Identity
 	hard    *raftpb.HardState
@@ -34,7 +34,7 @@ type batch struct {
 	entries []*raftpb.Entry
 }
 
-// size is the length of the records.
+// size returns the encoded length of the records.
 func (b *batch) size() uint64 {
 	var n uint64
 	for _, m := range b.numbers() {
@@ -83,7 +83,7 @@ func (m numbered) append(buf []byte) []byte {
 func uvarintSize(v uint64) int   { return (bits.Len64(v|1) + 6) / 7 }
 func recordSize(body int) uint64 { return 1 + uint64(uvarintSize(uint64(body))+body) }
 
-// append appends the records, and to metas where each entry is; base is the offset in the segment of buf's first byte.
+// append encodes the records into buf, and adds each entry's location to metas. base is buf's offset in the segment.
 func (b *batch) append(buf []byte, metas []meta, number uint64, base int64) ([]byte, []meta, error) {
 	for _, m := range b.numbers() {
 		body := m.append(nil)
@@ -125,10 +125,10 @@ func appendMessage(buf []byte, kind byte, m proto.Message) ([]byte, error) {
 	return buf, nil
 }
 
-// errRecord is a valid frame with records in it that make no sense.
+// errRecord means that a frame has a valid CRC but a malformed record.
 var errRecord = errors.New("a record has impossible values")
 
-// eachRecord calls do with each record and where its body begins.
+// eachRecord calls do for each record. at is the offset of the record's body.
 func eachRecord(records []byte, do func(kind byte, at int, body []byte) error) error {
 	for at := 0; at < len(records); {
 		kind := records[at]
@@ -145,7 +145,6 @@ func eachRecord(records []byte, do func(kind byte, at int, body []byte) error) e
 	return nil
 }
 
-// decodeNumbers reads a record that is just numbers.
 func decodeNumbers(body []byte) ([3]uint64, error) {
 	var out [3]uint64
 	for i := range out {

@@ -16,10 +16,10 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Open opens the log. What a crash may leave is put right, and all that is there then is on disk.
+// Open opens the log, repairs the effects of a crash, and syncs the result.
 //
-// Errors: ErrCorrupt, with the file and the offset, if the log is damaged; nothing in it was changed. fs.ErrNotExist if there is none. ErrNewer, ErrReadOnly,
-// ErrNoSpace, an error of the file system.
+// If the log is damaged, Open changes nothing and returns ErrCorrupt with the file and offset. If there is no log, it returns
+// fs.ErrNotExist. It may also return ErrNewer, ErrReadOnly, ErrNoSpace or a file system error.
 func Open(o Options) (*WAL, error) {
 	o = o.withDefaults()
 	if o.Written != nil {
@@ -28,9 +28,9 @@ func Open(o Options) (*WAL, error) {
 	if o.ReadOnly {
 		o.fs = readOnlyFS{}
 		if there, err := o.fs.exists(o.Dir); err == nil && !there {
-			o.Dir += oldSuffix // it was moved away, and not put back yet (W10)
+			o.Dir += oldSuffix // Replace was interrupted (W10)
 		}
-	} else if err := settleNames(o); err != nil {
+	} else if err := recoverDirs(o); err != nil {
 		return nil, err
 	}
 	r := &recovery{o: o, state: state{maxBytes: o.CacheBytes}}
@@ -44,24 +44,24 @@ func Open(o Options) (*WAL, error) {
 	return w, nil
 }
 
-// recovery reads a log that nobody has open.
+// recovery is the state of Open while it reads the log.
 type recovery struct {
 	o        Options
-	numbers  []uint64 // of the segments that are there
+	numbers  []uint64 // of all segment files
 	temps    []string
-	segments []*segment // those that count
+	segments []*segment // from the mark's segment on
 	state    state
 
 	frames []frame // of the last segment
 	tail   tail
 }
 
-// tail is how the last segment ends.
+// tail describes the end of the last segment.
 type tail struct {
-	end      int64  // behind the last valid frame
-	seq      uint64 // the next one's sequence number
-	unproven []byte // the last frames, those that nothing says are on disk
-	garbage  int    // bytes behind the end, if a frame begins there that is not valid
+	end      int64  // offset after the last valid frame
+	seq      uint64 // of the next frame
+	unproven []byte // the final frames that no later frame proves
+	garbage  int    // bytes after end, if a torn frame begins there
 }
 
 func (r *recovery) open() (*WAL, error) {
@@ -126,7 +126,7 @@ func (r *recovery) openSegment(number uint64) (*segment, error) {
 	return newSegment(h, path, f), nil
 }
 
-// readLast reads the last segment: how the log ends, and all of its state but the entries.
+// readLast reads the last segment. It recovers the end of the log, and all state except the entries.
 func (r *recovery) readLast() (*segment, error) {
 	s, err := r.openSegment(r.numbers[len(r.numbers)-1])
 	if err != nil {
@@ -152,14 +152,14 @@ func (r *recovery) readLast() (*segment, error) {
 	return s, nil
 }
 
-// findTail judges how the last segment ends (W7).
+// findTail finds the end of the last segment, and distinguishes a torn write from damage (W7).
 func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 	t := tail{end: fileHeader, seq: s.first}
 	proven := s.first - 1
 	for _, f := range frames {
 		t.end, t.seq, proven = f.end, f.seq+1, max(proven, f.proves())
 	}
-	if t.end < s.born {
+	if t.end < s.initialSize {
 		return t, corrupt(s.path, t.end, "the frame is not valid, and was on disk when the segment was made")
 	}
 	if f, ok := s.proof(data, t.end+frameAlign, t.seq); ok {
@@ -167,20 +167,20 @@ func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 	}
 	from := t.end
 	for _, f := range slices.Backward(frames) {
-		if f.seq <= proven || f.off < s.born {
+		if f.seq <= proven || f.off < s.initialSize {
 			break
 		}
 		from = f.off
 	}
 	t.unproven = slices.Clone(data[from:t.end])
-	// Behind it there may be what an earlier segment has left (W11).
+	// Bytes without this segment's magic may be left over in a reused file (W11).
 	if rest := data[t.end:]; len(rest) >= frameHeader && binary.LittleEndian.Uint32(rest) == s.seal.magic {
 		t.garbage = len(rest)
 	}
 	return t, nil
 }
 
-// readOthers reads the segments from the mark's to the last.
+// readOthers replays the needed segments before the last one.
 func (r *recovery) readOthers(last *segment) error {
 	var others []*segment
 	for n := r.state.mark.segment; n < last.number; n++ {
@@ -219,7 +219,7 @@ func endOf(frames []frame) int64 {
 	return frames[len(frames)-1].end
 }
 
-// learn takes in the records of a frame but the entries.
+// learn applies all records of a frame except the entries.
 func (s *state) learn(records []byte) error {
 	return eachRecord(records, func(kind byte, _ int, body []byte) error {
 		switch kind {
@@ -244,7 +244,7 @@ func (s *state) learn(records []byte) error {
 	})
 }
 
-// replay takes in the entries of a segment, when the mark is known.
+// replay applies the entries of a segment. The mark must already be known.
 func (r *recovery) replay(s *segment, frames []frame) error {
 	for i, f := range frames {
 		err := eachRecord(f.records, func(kind byte, at int, body []byte) error {
@@ -277,7 +277,7 @@ func (r *recovery) sameLog(frame int, kind byte, body []byte) error {
 	return err
 }
 
-// check looks whether the state is one that raft can start from (W9).
+// check verifies that Raft can start from the recovered state (W9).
 func (r *recovery) check(last *segment) error {
 	s := &r.state
 	if s.gap {
@@ -289,7 +289,7 @@ func (r *recovery) check(last *segment) error {
 	return nil
 }
 
-// finish makes what was read durable (W4), removes what does not count, and gives the log. The next frame goes into a new segment (W5).
+// finish makes the recovered frames durable (W4) and deletes garbage. The next frame starts a new segment (W5).
 func (r *recovery) finish(last *segment) (*WAL, error) {
 	t, o := r.tail, r.o
 	if o.ReadOnly {

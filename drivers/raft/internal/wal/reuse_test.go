@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestReuse: once segments are let go, their files become new ones. A log that is opened then has what it had, and a segment that is still read is left alone.
+// The files of compacted segments are reused, and the log is intact after reopening.
 func TestReuse(t *testing.T) {
 	o := Options{Dir: filepath.Join(t.TempDir(), "log"), SegmentBytes: 4096}
 	must(Create(o, Identity{1, 1, 0}, nil))
@@ -43,7 +43,7 @@ func TestReuse(t *testing.T) {
 		}
 	}
 	if reused < len(seen)/2 {
-		t.Errorf("of %d segments %d were made of earlier files", len(seen), reused)
+		t.Errorf("created %d segments and reused %d files, want at least half", len(seen), reused)
 	}
 	must(w.Close())
 	if w, err = Open(o); err != nil {

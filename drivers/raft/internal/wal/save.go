@@ -7,11 +7,11 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Save appends entries, which take the place of those from the first one's index on, and the hard state; nil, or an empty one, leaves it as it is. With sync it returns
-// when that, and all that was saved before, is on disk. Entries are kept and must not be changed afterwards.
+// Save writes entries and the hard state. The entries replace all entries from their first index on, and must not be modified
+// afterwards. A nil or empty hs is ignored. With sync, Save returns once this and all earlier writes are on disk.
 //
-// Errors: ErrNoSpace, ErrReadOnly, ErrClosed, an error of the file system: nothing was saved. ErrUncertain: it is not known whether it was;
-// ErrBroken from then on.
+// After ErrUncertain the outcome is unknown, and later calls return ErrBroken. After any other error (ErrNoSpace, ErrReadOnly,
+// ErrClosed or a file system error) nothing was written.
 func (w *WAL) Save(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -45,7 +45,7 @@ func (w *WAL) Save(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) err
 	return nil
 }
 
-// checkSave refuses what would make a log that raft cannot start from (W9).
+// checkSave rejects a batch that would leave a log that Raft cannot start from (W9).
 func (w *WAL) checkSave(b *batch) error {
 	s := &w.state
 	last := s.last()
@@ -66,7 +66,7 @@ func (w *WAL) checkSave(b *batch) error {
 	hard := s.hard
 	if b.hard != nil {
 		hard = b.hard
-		if err := s.follows(hard); err != nil {
+		if err := s.checkHardState(hard); err != nil {
 			return err
 		}
 	}
@@ -76,8 +76,8 @@ func (w *WAL) checkSave(b *batch) error {
 	return nil
 }
 
-// follows refuses a hard state that takes back a term or a vote.
-func (s *state) follows(hard *raftpb.HardState) error {
+// checkHardState rejects a hard state that lowers the term or changes a vote.
+func (s *state) checkHardState(hard *raftpb.HardState) error {
 	term, vote := s.hard.GetTerm(), s.hard.GetVote()
 	if hard.GetTerm() < term || hard.GetTerm() == term && vote != 0 && hard.GetVote() != vote {
 		return fmt.Errorf("a hard state of term %d with vote %x cannot be saved after one of term %d with vote %x", hard.GetTerm(), hard.GetVote(), term, vote)
@@ -85,10 +85,10 @@ func (s *state) follows(hard *raftpb.HardState) error {
 	return nil
 }
 
-// SetSnapshot records, durably, that the state machine has everything up to the snapshot's index on its own disk.
-// The log keeps its entries. What is in a snapshot is committed: the hard state says so from then on.
+// SetSnapshot durably records that the state machine has saved everything up to the snapshot's index. It raises the commit index to
+// that index if needed, and removes no entries.
 //
-// Errors: as Save's; raft.ErrSnapOutOfDate if the index is not above the old snapshot's, raft.ErrUnavailable if it is above LastIndex.
+// It fails like Save. It returns raft.ErrSnapOutOfDate unless the index increases, and raft.ErrUnavailable above LastIndex.
 func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -120,10 +120,10 @@ func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// Compact lets the entries up to and including index go; whole segments that nothing needs are deleted. FirstIndex becomes
-// index+1, and Term(index) is still known. If no segment can go, a crash may undo it.
+// Compact drops the entries up to and including index, and deletes unneeded segments. Term(index) remains available. A crash may
+// undo a compaction that deleted no segment.
 //
-// Errors: as Save's; raft.ErrCompacted if that was done already, raft.ErrUnavailable if index is above the snapshot's.
+// It fails like Save. It returns raft.ErrCompacted if index is already compacted, and raft.ErrUnavailable above the snapshot.
 func (w *WAL) Compact(index uint64) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -140,7 +140,7 @@ func (w *WAL) Compact(index uint64) error {
 	if err := w.inPlace(); err != nil {
 		return err
 	}
-	// Entries are in segments in the order of their indexes: one that was written anew took those behind it along.
+	// A later entry is never in an earlier segment, because overwriting an entry drops all entries after it.
 	m := mark{index: index, term: s.termOf(index), segment: w.current.number}
 	if index < s.last() {
 		m.segment = uint64(s.metas[index-s.mark.index].segment)
@@ -158,10 +158,10 @@ func (w *WAL) Compact(index uint64) error {
 	return nil
 }
 
-// Install replaces everything by a snapshot that came from another member: afterwards there are no entries and FirstIndex is the
-// snapshot's index+1. hs is the hard state from then on; nil, or an empty one, leaves it as it is, but for the commit index. After a crash either all or nothing of it was done.
+// Install atomically replaces all entries with a snapshot from another member. FirstIndex becomes the snapshot's index+1. If hs is
+// nil or empty, the current hard state is kept and advanced to the snapshot.
 //
-// Errors: as Save's; raft.ErrSnapOutOfDate if the index is below what is compacted, or below the snapshot's.
+// It fails like Save. It returns raft.ErrSnapOutOfDate if the index is below the current snapshot's.
 func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -180,7 +180,7 @@ func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 	if hard.GetCommit() > index {
 		return fmt.Errorf("install snapshot %d: commit index %d is above it", index, hard.GetCommit())
 	}
-	if err := s.follows(hard); err != nil {
+	if err := s.checkHardState(hard); err != nil {
 		return err
 	}
 	next := w.current.number + 1
@@ -189,7 +189,7 @@ func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	// What is pending in the old segment needs no sync: once the new one is there, the old ones are not read.
+	// Pending frames need no sync, because the new segment makes all older ones garbage.
 	if err := w.rotate(im); err != nil {
 		return err
 	}

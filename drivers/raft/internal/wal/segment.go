@@ -16,8 +16,7 @@ const (
 	spareName     = "spare" + segmentSuffix + tempSuffix
 )
 
-// withReserve is the size of a segment with the room behind SegmentBytes that only marks and snapshots may take: so compaction, which makes
-// room on a full disk, needs none itself but in the rarest case.
+// withReserve returns SegmentBytes plus a reserve for marks and snapshots. So compaction almost always works on a full disk.
 func (o Options) withReserve() int64 { return o.SegmentBytes + min(64<<10, o.SegmentBytes/4) }
 
 // segment is an open segment. Readers hold it open while they read.
@@ -47,7 +46,7 @@ func segmentPath(dir string, number uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%016x%s", number, segmentSuffix))
 }
 
-// IsSegment reports whether a file name is that of a segment, or of the spare one. After Open, the log opens its files only under other names.
+// IsSegment reports whether name is a segment or the spare file. After Open, the WAL opens files only under other names.
 func IsSegment(name string) bool {
 	_, ok := segmentNumber(name)
 	return ok || name == spareName
@@ -62,7 +61,7 @@ func segmentNumber(name string) (uint64, bool) {
 	return n, err == nil && filepath.Base(segmentPath("", n)) == name
 }
 
-// image is a segment as it is made: with a head, and the frame that wanted it, if there is one.
+// image is the initial content of a segment: the header, a frame with the state, and optionally the caller's frame.
 type image struct {
 	header
 	bytes  []byte
@@ -85,16 +84,15 @@ func newImage(number, first uint64, head, body *batch) (image, error) {
 		im.bytes = im.seal.close(im.bytes, at, first+im.frames, uint32(im.frames))
 		im.frames++
 	}
-	im.born = int64(len(im.bytes))
+	im.initialSize = int64(len(im.bytes))
 	copy(im.bytes, im.header.append(nil))
 	return im, nil
 }
 
-// errUnsettled: a segment could not be made, and it is not known whether it is there after a crash.
-var errUnsettled = errors.New("a failed write could not be undone")
+// errUndoFailed means that creating a segment failed, but the segment may exist after a crash.
+var errUndoFailed = errors.New("a failed write could not be undone")
 
-// make makes the segment, durably (W6), of the file reuse if that is not empty. After an error there is none, also after a crash, unless the error is
-// errUnsettled.
+// make durably creates the segment (W6), in the file reuse if that is set. Only errUndoFailed may leave the segment on disk.
 func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segment, error) {
 	path := segmentPath(dir, im.number)
 	temp := path + tempSuffix
@@ -106,7 +104,7 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 		f, err = im.overwrite(fsys, dir, temp)
 	}
 	if err != nil {
-		_ = fsys.remove(temp) // the next one writes over it, Open deletes it
+		_ = fsys.remove(temp) // otherwise the next attempt overwrites it, or Open deletes it
 		return nil, err
 	}
 	if err = fsys.rename(temp, path); err == nil {
@@ -117,15 +115,15 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 	}
 	_ = f.Close()
 	if uerr := unmake(fsys, dir, path, temp); uerr != nil {
-		return nil, fmt.Errorf("%w: %w", errUnsettled, errors.Join(err, uerr))
+		return nil, fmt.Errorf("%w: %w", errUndoFailed, errors.Join(err, uerr))
 	}
 	return nil, err
 }
 
-// overwrite makes the segment of the file of an earlier one (W11). Its room on the disk is written already, so a sync of what comes into it changes no metadata:
-// on most file systems that costs one write of the disk instead of two or three.
+// overwrite writes the image into the file of an old segment (W11). Its blocks are already written, so later syncs change no
+// metadata. On most file systems a sync then costs one disk write instead of two or three.
 func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
-	// The file must have lost its old name for good before anything is written into it.
+	// The rename must be durable before the content changes.
 	if err := fsys.syncDir(dir); err != nil {
 		return nil, err
 	}
@@ -150,7 +148,7 @@ func (im image) write(fsys fsys, temp string, allocate int64) (file, error) {
 	}
 	err = f.Allocate(allocate)
 	if err != nil && isNoSpace(err) {
-		// What is to be written now may find room all the same.
+		// The image may still fit without preallocation.
 		err = f.Truncate(0)
 	}
 	if err == nil {
@@ -165,9 +163,9 @@ func (im image) write(fsys fsys, temp string, allocate int64) (file, error) {
 	return f, nil
 }
 
-// unmake sees to it that a segment whose making failed is not there, durably.
+// unmake durably deletes a segment whose creation failed.
 func unmake(fsys fsys, dir, path, temp string) error {
-	_ = fsys.remove(temp) // renamed, or deleted by Open
+	_ = fsys.remove(temp) // if it remains, Open deletes it
 	there, err := fsys.exists(path)
 	if err == nil && there {
 		err = fsys.remove(path)
@@ -178,7 +176,7 @@ func unmake(fsys fsys, dir, path, temp string) error {
 	return fsys.syncDir(dir)
 }
 
-// readAll reads a whole segment into buf, or another one if that is too small.
+// readAll reads a whole segment. It reuses buf if that is large enough.
 func readAll(f file, buf []byte) ([]byte, error) {
 	size, err := f.Size()
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// meta says where an entry is.
+// meta locates an entry on disk.
 type meta struct {
 	term    uint64
 	off     int64
@@ -20,20 +20,20 @@ func newMeta(e *raftpb.Entry, segment uint64, off int64, body []byte) meta {
 	return meta{term: e.GetTerm(), off: off, segment: uint32(segment), size: uint32(len(body)), crc: crc32.Checksum(body, castagnoli)}
 }
 
-// state is the log as far as it is kept in memory.
+// state is the in-memory part of the log.
 type state struct {
 	id   Identity
-	hard *raftpb.HardState // never changed, only replaced; nil: none yet
-	snap *raftpb.Snapshot  // the same
+	hard *raftpb.HardState // immutable; nil if there is none yet
+	snap *raftpb.Snapshot  // immutable; nil if there is none yet
 	mark mark
 
 	metas []meta // of the entries from mark.index+1 on
-	// bodies are the last entries of the log, those that are kept in memory.
+	// bodies caches the newest entries.
 	bodies    []*raftpb.Entry
 	bodyBytes int64
 	maxBytes  int64
 
-	// gap: what was replayed last stands behind entries that are missing. It is to be overwritten by what follows.
+	// gap is set if entries are missing before the last replayed entry. A later frame must overwrite that entry.
 	gap bool
 }
 
@@ -41,7 +41,7 @@ func (s *state) last() uint64          { return s.mark.index + uint64(len(s.meta
 func (s *state) snapIndex() uint64     { return s.snap.GetMetadata().GetIndex() }
 func (s *state) firstInMemory() uint64 { return s.last() + 1 - uint64(len(s.bodies)) }
 
-// termOf is the term of an entry from mark.index to last.
+// termOf returns the term of an entry. index must be in [mark.index, last].
 func (s *state) termOf(index uint64) uint64 {
 	if index == s.mark.index {
 		return s.mark.term
@@ -49,11 +49,11 @@ func (s *state) termOf(index uint64) uint64 {
 	return s.metas[index-s.mark.index-1].term
 }
 
-// put appends an entry in the place of those from its index on.
+// put appends e, and drops any older entries from its index on.
 func (s *state) put(e *raftpb.Entry, m meta) {
 	index := e.GetIndex()
 	if index <= s.mark.index {
-		// Only in replay: it was compacted later.
+		// This happens only during replay, for an entry that was compacted later.
 		s.cut(s.mark.index)
 		s.gap = false
 		return
@@ -70,7 +70,7 @@ func (s *state) put(e *raftpb.Entry, m meta) {
 	s.evict()
 }
 
-// cut takes away the entries after an index.
+// cut drops the entries after index.
 func (s *state) cut(index uint64) {
 	for n := min(s.last()-index, uint64(len(s.metas))); n > 0; n-- {
 		end := len(s.metas) - 1
@@ -83,7 +83,7 @@ func (s *state) cut(index uint64) {
 	}
 }
 
-// evict lets go what is too much to be kept in memory, oldest first.
+// evict drops the oldest cached entries until the cache fits in maxBytes.
 func (s *state) evict() {
 	n := 0
 	for ; s.bodyBytes > s.maxBytes && n < len(s.bodies); n++ {
@@ -97,7 +97,7 @@ func (s *state) dropBodies(n int) {
 	s.bodies = s.bodies[n:]
 }
 
-// compact moves the mark to one that is not above last.
+// compact advances the mark to m, which must not be after the last entry.
 func (s *state) compact(m mark) {
 	n := int(m.index - s.mark.index)
 	for len(s.metas)-n < len(s.bodies) {
@@ -113,14 +113,13 @@ func (s *state) reset(hard *raftpb.HardState, snap *raftpb.Snapshot, m mark) {
 	*s = state{id: s.id, hard: hard, snap: snap, mark: m, maxBytes: s.maxBytes}
 }
 
-// head is what a new segment begins with.
+// head returns the first frame of a new segment.
 func (s *state) head() *batch {
 	id, m := s.id, s.mark
 	return &batch{id: &id, hard: s.hard, snap: s.snap, mark: &m}
 }
 
-// withCommit is a hard state that fits a snapshot: what is in a snapshot is committed (W9), and raft
-// refuses to start from a hard state that says less.
+// withCommit returns hard with its commit index and term raised to the snapshot's. Raft refuses to start otherwise (W9).
 func withCommit(hard *raftpb.HardState, snap *raftpb.Snapshot) *raftpb.HardState {
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if index == 0 || hard.GetCommit() >= index && hard.GetTerm() >= term {

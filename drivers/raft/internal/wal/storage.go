@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// maxRun is how much is read from a segment at once, if it is more than one entry.
+// maxRun limits the bytes of one read that covers several entries.
 const maxRun = 1 << 20
 
 // InitialState implements raft.Storage.
@@ -60,7 +60,7 @@ func (w *WAL) Snapshot() (*raftpb.Snapshot, error) {
 func (w *WAL) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	entries, err := w.entries(lo, hi, maxSize)
 	if errors.Is(err, drivers.ErrCorrupt) {
-		// After an fsync that failed, what was not proven may read as it was before, until it is written anew: look again then.
+		// After a failed fsync, unproven frames may read as old data. Wait until the writer has rewritten them, and retry.
 		w.writing.Lock()
 		defer w.writing.Unlock()
 		return w.entries(lo, hi, maxSize)
@@ -77,16 +77,16 @@ func (w *WAL) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return r.read()
 }
 
-// reading is what Entries has to read, and what it need not.
-type reading struct {
+// readPlan splits a range of entries into those on disk and those in the cache.
+type readPlan struct {
 	first    uint64
-	metas    []meta // of those that are read
+	metas    []meta // the entries to read from disk
 	segments []*segment
-	cached   []*raftpb.Entry // those after them
+	cached   []*raftpb.Entry // the entries after them
 }
 
-// plan finds out what Entries has to read, and holds the segments open.
-func (w *WAL) plan(lo, hi, maxSize uint64) (*reading, error) {
+// plan returns the readPlan for a range. Its segments stay open until it is released.
+func (w *WAL) plan(lo, hi, maxSize uint64) (*readPlan, error) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	s := &w.state
@@ -109,17 +109,17 @@ func (w *WAL) plan(lo, hi, maxSize uint64) (*reading, error) {
 	end, cachedFrom := lo+uint64(len(metas)), s.firstInMemory()
 	if cachedFrom < end {
 		from := max(lo, cachedFrom)
-		r := &reading{first: lo, cached: append([]*raftpb.Entry(nil), s.bodies[from-cachedFrom:end-cachedFrom]...)}
+		r := &readPlan{first: lo, cached: append([]*raftpb.Entry(nil), s.bodies[from-cachedFrom:end-cachedFrom]...)}
 		w.hold(r, metas[:from-lo])
 		return r, nil
 	}
-	r := &reading{first: lo}
+	r := &readPlan{first: lo}
 	w.hold(r, metas)
 	return r, nil
 }
 
 // hold copies metas and holds their segments open.
-func (w *WAL) hold(r *reading, metas []meta) {
+func (w *WAL) hold(r *readPlan, metas []meta) {
 	r.metas = append(r.metas, metas...)
 	for i, m := range metas {
 		if i == 0 || m.segment != metas[i-1].segment {
@@ -130,13 +130,13 @@ func (w *WAL) hold(r *reading, metas []meta) {
 	}
 }
 
-func (r *reading) release() {
+func (r *readPlan) release() {
 	for _, s := range r.segments {
 		_ = s.release() // read only: nothing to lose
 	}
 }
 
-func (r *reading) read() ([]*raftpb.Entry, error) {
+func (r *readPlan) read() ([]*raftpb.Entry, error) {
 	out := make([]*raftpb.Entry, 0, len(r.metas)+len(r.cached))
 	segment := -1
 	for i := 0; i < len(r.metas); {
@@ -153,7 +153,7 @@ func (r *reading) read() ([]*raftpb.Entry, error) {
 	return append(out, r.cached...), nil
 }
 
-// run is how many of the first entries are close enough together to be read at once.
+// run returns how many leading entries are close enough together for one read.
 func run(metas []meta) int {
 	n, size := 1, int64(metas[0].size)
 	for ; n < len(metas) && metas[n].segment == metas[0].segment; n++ {
@@ -166,7 +166,7 @@ func run(metas []meta) int {
 	return n
 }
 
-// readRun reads entries that lie together in a segment, and checks each.
+// readRun reads and verifies neighboring entries of a segment.
 func readRun(out []*raftpb.Entry, s *segment, metas []meta, index uint64) ([]*raftpb.Entry, error) {
 	from, last := metas[0].off, metas[len(metas)-1]
 	buf := make([]byte, last.off+int64(last.size)-from)

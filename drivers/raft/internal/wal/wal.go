@@ -9,23 +9,23 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Options say where a log is and how it is kept.
+// Options configures a log.
 type Options struct {
-	// Dir is the directory of the log; its parent exists.
+	// Dir is the directory of the log. Its parent must exist.
 	Dir string
 	// SegmentBytes is the size at which a segment is closed. Default: 16 MiB.
 	SegmentBytes int64
-	// CacheBytes is how much of the latest entries is kept in memory; older ones are read from their segment. Default: 1 MiB.
+	// CacheBytes limits the cache of the newest entries. Older entries are read from disk. Default: 1 MiB.
 	CacheBytes int64
-	// ReadOnly has Open change nothing on the disk. The log can only be read then. Default: false.
+	// ReadOnly opens the log for reading, and changes nothing on disk.
 	ReadOnly bool
-	// Synced is told how long each fsync of frames took, while the log is locked. Default: nobody.
+	// Synced is called after each fsync of frames, with the log locked. Optional.
 	Synced func(took time.Duration)
-	// Written is told of the bytes of each write to a segment and how long it took, while the log is locked. Default: nobody.
+	// Written is called after each write to a segment, with the log locked. Optional.
 	Written func(bytes int, took time.Duration)
-	// Held reports whether another program copies the log (W12). It is asked before each write. Default: never.
+	// Held reports whether another program is copying the log (W12). It is called before writes. Optional.
 	Held func() bool
-	// Logger is told what was found and mended. Default: none.
+	// Logger receives messages about failures and repairs. Optional.
 	Logger *slog.Logger
 
 	fs fsys
@@ -53,36 +53,36 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Identity says whose log it is.
+// Identity names the cluster and the member that own a log.
 type Identity struct {
 	Cluster, Member uint64
-	// Origin tells what the cluster's log began with: the same on all members. 0: with nothing, as all logs of before there was an Origin.
+	// Origin identifies the cluster's initial data, and is equal on all members. It is 0 for no data, and in logs of older versions.
 	Origin uint64
 }
 
-// ErrBroken: an earlier write failed and could not be undone, so nothing more is written until the log is opened again.
+// ErrBroken means that a failed write could not be undone. The log refuses writes until it is opened again.
 var ErrBroken = errors.New("the Raft log must be opened again before it can be written to")
 
 // WAL is an open log.
 type WAL struct {
 	o Options
 
-	// writing is held by the call that writes, and guards what is above mu. Who holds it may read the state without mu.
+	// writing serializes writers and guards the fields above mu. Its holder may read state without mu.
 	writing sync.Mutex
-	current *segment // the one that is written
-	// seq is the next frame's sequence number, end where in the current segment it goes.
+	current *segment // the segment being written
+	// seq and end are the sequence number and the offset of the next frame.
 	seq uint64
 	end int64
-	// pending are the frames from synced to end: what is written and not proven.
+	// pending has the unproven frames, which lie between the offsets synced and end.
 	pending  []byte
 	synced   int64
 	unproven uint32
-	// fresh: the next frame goes into a new segment (W5).
+	// fresh is set if the next frame must start a new segment (W5).
 	fresh   bool
 	growing bool // the file of the current segment ends with its last frame (W12)
 	broken  error
 	garbage []uint64 // segments that could not be deleted yet
-	spare   bool     // there is a file for the next segment
+	spare   bool     // an old file is available for reuse
 	metas   []meta   // reused
 
 	mu       sync.RWMutex
@@ -91,14 +91,14 @@ type WAL struct {
 	closed   bool
 }
 
-// Identity tells whose log it is.
+// Identity returns the owner of the log.
 func (w *WAL) Identity() Identity {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	return w.state.id
 }
 
-// Size is how many bytes the log has on disk.
+// Size returns the size of the segments on disk, in bytes.
 func (w *WAL) Size() (int64, error) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
@@ -116,7 +116,7 @@ func (w *WAL) Size() (int64, error) {
 	return sum, nil
 }
 
-// Close syncs what was saved without, and closes the log. Reading that has begun may end.
+// Close syncs pending frames and closes the log. Reads in progress can still finish.
 func (w *WAL) Close() error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -136,7 +136,6 @@ func (w *WAL) Close() error {
 	return err
 }
 
-// usable tells why nothing can be written.
 func (w *WAL) usable() error {
 	if w.closed {
 		return drivers.ErrClosed
@@ -144,7 +143,7 @@ func (w *WAL) usable() error {
 	return w.broken
 }
 
-// segmentAt gives a segment of the log; mu is held.
+// segmentAt requires mu.
 func (w *WAL) segmentAt(number uint32) *segment {
 	return w.segments[uint64(number)-w.segments[0].number]
 }

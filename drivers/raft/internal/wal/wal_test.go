@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestModel does random things to a log on a real file system, closes and opens it at random, and compares it with the model.
+// TestModel runs random actions and reopens on a real file system, and compares the log with the model.
 func TestModel(t *testing.T) {
 	for seed := range uint64(40) {
 		r := rand.New(rand.NewPCG(seed, 2))
@@ -62,7 +62,7 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// TestConcurrent reads while a log is written, compacted and installed into.
+// TestConcurrent reads during Save, Compact and Install.
 func TestConcurrent(t *testing.T) {
 	o := Options{Dir: filepath.Join(t.TempDir(), "log"), SegmentBytes: 4096, CacheBytes: 512}
 	must(Create(o, Identity{1, 1, 0}, nil))
@@ -155,7 +155,7 @@ func TestRefusals(t *testing.T) {
 			t.Errorf("%s: no error", name)
 		}
 	}
-	must(w.Save(&raftpb.HardState{}, nil, true)) // an empty one is none
+	must(w.Save(&raftpb.HardState{}, nil, true)) // an empty hard state is ignored
 	if hs, _, _ := w.InitialState(); hs.GetTerm() != 2 || hs.GetVote() != 1 || hs.GetCommit() != 2 {
 		t.Errorf("hard state %v", hs)
 	}

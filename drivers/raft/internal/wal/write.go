@@ -10,11 +10,11 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// maxPending is how much is written without a sync at most: it is kept in memory to be written anew.
+// maxPending limits the unsynced bytes, because they stay in memory for a possible rewrite (W4).
 const maxPending = 1 << 20
 
-// write writes a frame and gives the places of the batch's entries, until the next write. room is how much of
-// a segment it may use. After an error the frame is not in the log (W3).
+// write writes one frame, and starts a new segment if the current one would exceed room. It returns the locations of the entries,
+// which are valid until the next write. For errors see W3.
 func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	size := b.size()
 	if size > maxRecords {
@@ -48,23 +48,23 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 	buf = w.current.seal.close(buf, start, w.seq, w.unproven)
 	w.pending = buf
 	if _, err := w.current.f.WriteAt(w.wholeBlocks(buf[start:]), w.end); err != nil {
-		return nil, w.settle(fmt.Errorf("write to the Raft log: %w", err))
+		return nil, w.rollback(fmt.Errorf("write to the Raft log: %w", err))
 	}
 	if sync || len(buf) > maxPending {
 		if err := w.datasync(); err != nil {
-			return nil, w.settle(fmt.Errorf("sync the Raft log: %w", err))
+			return nil, w.rollback(fmt.Errorf("sync the Raft log: %w", err))
 		}
 	}
 	w.end += int64(len(buf) - start)
 	w.seq++
 	w.unproven++
 	if sync || len(buf) > maxPending {
-		w.proven()
+		w.markSynced()
 	}
 	return metas, nil
 }
 
-// blockBytes is what a file system writes at least.
+// blockBytes is the smallest unit that a file system writes.
 const blockBytes = 4096
 
 // wholeBlocks adds zeros to a frame that ends in a new block. Otherwise the system would first read the block's old content from the disk.
@@ -77,8 +77,8 @@ func (w *WAL) wholeBlocks(frame []byte) []byte {
 	return append(frame, make([]byte, rest)...)
 }
 
-// pad fills up the last block of a frame if another frame like it would not fit there: the block would be written twice, and the other frame would take two. What fills it
-// is the log's identity once more, with zeros behind the numbers, which every version passes over.
+// pad extends a frame to the end of its block if another frame of the same size would not fit there. This saves writing the block
+// twice. The padding is an identity record with trailing zeros, which every version ignores.
 func (w *WAL) pad(buf []byte, start int) []byte {
 	size := frameSize(uint64(len(buf) - start - frameHeader))
 	end := w.end + size
@@ -97,7 +97,6 @@ func (w *WAL) pad(buf []byte, start int) []byte {
 	return append(buf, body[:length]...)
 }
 
-// datasync brings what was written to the current segment to disk.
 func (w *WAL) datasync() error {
 	start := time.Now()
 	err := w.current.f.Datasync()
@@ -105,45 +104,42 @@ func (w *WAL) datasync() error {
 	return err
 }
 
-// proven notes that all that was written is on disk.
-func (w *WAL) proven() {
+// markSynced records that all written frames are on disk.
+func (w *WAL) markSynced() {
 	w.synced, w.unproven, w.pending = w.end, 0, w.pending[:0]
 	if cap(w.pending) > maxPending {
 		w.pending = nil
 	}
 }
 
-// syncPending syncs what was written without.
 func (w *WAL) syncPending() error {
 	if w.unproven == 0 {
 		return nil
 	}
 	if err := w.datasync(); err != nil {
-		return w.settle(fmt.Errorf("sync the Raft log: %w", err))
+		return w.rollback(fmt.Errorf("sync the Raft log: %w", err))
 	}
-	w.proven()
+	w.markSynced()
 	return nil
 }
 
-// settle puts the log back to how it was before a write or an fsync that failed, and gives the error to return. What is behind the last
-// good frame is cut off; the good ones that were not proven are written anew, since the failed fsync may have given them
-// up (W4); all of it is synced. Then the call has certainly failed. If this fails too, it is not known what a crash or another fsync
-// makes of it, and the log is broken.
+// rollback undoes a failed write or fsync, and returns the error for the caller. It truncates the segment after the last good frame,
+// rewrites the unproven frames (W4), and syncs. If that also fails, the outcome is unknown and the log is broken.
 //
-// The next frame goes into a new segment all the same: this one has lost its preallocated room, and if the cut comes back it must not matter (W5).
-func (w *WAL) settle(cause error) error {
+// The next frame starts a new segment (W5). This one has lost its preallocated space, and the truncated bytes might reappear.
+func (w *WAL) rollback(cause error) error {
 	w.pending = w.pending[:w.end-w.synced]
 	if err := rewrite(w.current.f, w.pending, w.synced); err != nil {
 		w.broken = fmt.Errorf("%w: %w", ErrBroken, errors.Join(cause, err))
 		return fmt.Errorf("%w: %w", drivers.ErrUncertain, errors.Join(cause, err))
 	}
 	w.o.Logger.Warn("a write to the Raft log failed and was undone", "segment", w.current.path, "offset", w.end, "error", cause)
-	w.proven()
+	w.markSynced()
 	w.fresh = true
 	return classify(cause)
 }
 
-// rewrite makes what a segment has from an offset on be these bytes and nothing else, durably.
+// rewrite durably replaces everything from off to the end of the file with b.
 func rewrite(f file, b []byte, off int64) error {
 	if err := f.Truncate(off + int64(len(b))); err != nil {
 		return err
@@ -156,21 +152,21 @@ func rewrite(f file, b []byte, off int64) error {
 	return f.Sync()
 }
 
-// rotate makes a segment and goes on in it. All that counts of the current one was synced.
+// rotate creates a segment and makes it current. The caller must have synced all frames that are still needed.
 func (w *WAL) rotate(im image) error {
 	if err := w.inPlace(); err != nil {
 		return err
 	}
-	size, reuse := max(w.o.withReserve(), im.born), ""
+	size, reuse := max(w.o.withReserve(), im.initialSize), ""
 	if w.o.Held() {
-		size = im.born
+		size = im.initialSize
 	} else if w.spare && size == w.o.withReserve() {
 		w.spare, reuse = false, w.sparePath()
 	}
 	s, err := im.make(w.o.fs, w.o.Dir, size, reuse)
 	if err != nil {
 		err = fmt.Errorf("make a segment of the Raft log: %w", err)
-		if errors.Is(err, errUnsettled) {
+		if errors.Is(err, errUndoFailed) {
 			w.broken = fmt.Errorf("%w: %w", ErrBroken, err)
 			return fmt.Errorf("%w: %w", drivers.ErrUncertain, err)
 		}
@@ -179,11 +175,11 @@ func (w *WAL) rotate(im image) error {
 	w.mu.Lock()
 	w.segments = append(w.segments, s)
 	w.mu.Unlock()
-	w.current, w.fresh, w.growing = s, false, size == im.born
+	w.current, w.fresh, w.growing = s, false, size == im.initialSize
 	w.seq += im.frames
-	w.end = im.born
+	w.end = im.initialSize
 	w.unproven = 0
-	w.proven()
+	w.markSynced()
 	return nil
 }
 
@@ -195,7 +191,7 @@ func (w *WAL) inPlace() error {
 	return nil
 }
 
-// dropBefore deletes the segments before a number, which a mark on disk does not need (W8).
+// dropBefore deletes the segments before number. The mark that excludes them must be on disk (W8).
 func (w *WAL) dropBefore(number uint64) {
 	w.mu.Lock()
 	n := 0
@@ -214,18 +210,17 @@ func (w *WAL) dropBefore(number uint64) {
 		if err := s.release(); err != nil {
 			w.o.Logger.Warn("closing a segment of the Raft log", "segment", s.path, "error", err)
 		}
-		if s.refs.Load() > 0 { // it is still read
+		if s.refs.Load() > 0 { // a reader still uses the file
 			whole = slices.DeleteFunc(whole, func(n uint64) bool { return n == s.number })
 		}
 	}
 	w.collect(whole)
 }
 
-// sparePath is where the file of an earlier segment waits for its next use. Open deletes it, like all that has no name yet.
+// sparePath returns the path of the file that is kept for reuse. Open deletes it with the other temporary files.
 func (w *WAL) sparePath() string { return filepath.Join(w.o.Dir, spareName) }
 
-// collect deletes what can be deleted; the rest the next time, or at Open. One of the reusable segments is kept as a file for
-// a later one.
+// collect deletes the garbage segments, but keeps one reusable file as the spare. The next call or Open retries failures.
 func (w *WAL) collect(reusable []uint64) {
 	w.garbage = slices.DeleteFunc(w.garbage, func(number uint64) bool {
 		path := segmentPath(w.o.Dir, number)
