@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A member that is alone takes the same way as any other: its entries go to the Raft log, and count once they are on disk. But nobody else can lead or agree to
-// anything, so it waits for no message, no tick and no election.
+// A member that is alone uses the same write path as any other member. Its entries are committed as soon as they are persisted. It
+// never waits for a message, a tick or an election.
 
 // alone reports whether there is no other member, not even a learner.
 func (n *node) alone() bool {
@@ -25,16 +25,17 @@ func (l *Log) Alone() bool {
 	return id != nil && onlyVoter(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
 }
 
-// updateLocalReads sets localReads: this member has applied all writes that were ever acknowledged. That is true for a member that is the only voter since its start, because Open
-// took in all of its disk. A member that became the only voter later must first apply an entry of its own term: all acknowledged writes of earlier leaders come before it.
+// updateLocalReads recomputes localReads. If this member has been the only voter since it started, Open has applied every
+// acknowledged write. If it became the only voter later, it must first apply an entry of its own term. All writes that earlier
+// leaders acknowledged come before that entry.
 func (n *node) updateLocalReads() {
 	only := onlyVoter(n.conf.Load(), n.id)
 	n.onlyVoterSinceStart = n.onlyVoterSinceStart && only
 	n.localReads.Store(n.onlyVoterSinceStart || only && n.state == raft.StateLeader && n.appliedTerm == n.term.Load())
 }
 
-// pace stops the ticks of a member that leads alone, and lets them go on when there is another one.
-func (n *node) pace(tick *time.Ticker) {
+// updateTicker stops the ticker while this member is the leader and alone. Otherwise it restarts the ticker.
+func (n *node) updateTicker(tick *time.Ticker) {
 	idle := n.alone() && n.state == raft.StateLeader
 	if idle == n.tickless {
 		return
@@ -48,7 +49,7 @@ func (n *node) pace(tick *time.Ticker) {
 	tick.Reset(n.log.opts.HeartbeatInterval)
 }
 
-// refuse takes back entries that could not be written, if no other member has them. It answers the waiting appends at once, and leaves empty entries.
+// refuse empties entries that could not be persisted, and fails their appends. It does nothing if other members may have them.
 func (n *node) refuse(entries []*raftpb.Entry, why error) {
 	if !n.alone() {
 		return

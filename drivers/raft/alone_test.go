@@ -26,7 +26,7 @@ func TestAloneNeedsNoTick(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = l.Start(func(Identity) (Network, error) { return nobody{}, nil })
+		err = l.Start(func(Identity) (Network, error) { return noNetwork{}, nil })
 		b := &drivers.Batch{ID: drivers.BatchID{i + 1}, Entries: []drivers.Entry{{Meta: []byte("m")}}}
 		if err := errors.Join(err, l.Append(t.Context(), l.Known().End, b), l.Close()); err != nil {
 			t.Fatal(err)

@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestThree: what is appended is on all members, also after the leader is gone and comes back.
-func TestThree(t *testing.T) {
+// Every member gets every batch, including a leader that stops and returns.
+func TestReplicationAfterLeaderRestart(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	for range 20 {
@@ -37,8 +37,7 @@ func TestThree(t *testing.T) {
 	}
 }
 
-// TestAllStop: a cluster that stops as a whole comes back with everything.
-func TestAllStop(t *testing.T) {
+func TestFullRestartKeepsData(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	var end drivers.End
@@ -57,7 +56,7 @@ func TestAllStop(t *testing.T) {
 	}
 }
 
-// TestGrow: a server that is alone becomes the first of three, which have all that it had.
+// A single server grows to three members, and the new members get all its data.
 func TestGrow(t *testing.T) {
 	c := newCluster(t)
 	alone := c.open(1)
@@ -97,7 +96,7 @@ func TestGrow(t *testing.T) {
 	c.same(2, 3, end)
 }
 
-// TestStaleLeader: a leader that is cut off answers no read, and its append is not done, or is uncertain.
+// An isolated leader answers no read and acknowledges no append.
 func TestStaleLeader(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -115,19 +114,19 @@ func TestStaleLeader(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if b, err := old.ReadIndex(ctx); err == nil {
-		t.Errorf("a leader that is cut off says that the log ends at %v, and it ends at %v", b.End, end)
+		t.Errorf("isolated leader: ReadIndex = %v, want an error; the log ends at %v", b.End, end)
 	}
 	if err := <-lost; !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, drivers.ErrNotLeader) {
-		t.Errorf("its append gives %v", err)
+		t.Errorf("Append = %v, want ErrUncertain or ErrNotLeader", err)
 	}
 	c.fabric.isolate(id, false)
 	if b, err := old.ReadIndex(t.Context()); err != nil || b.End.Position < end.Position {
-		t.Errorf("healed, it reads up to %v: %v", b.End, err)
+		t.Errorf("after reconnecting: ReadIndex = %v, %v, want the newest end", b.End, err)
 	}
 	c.same(id, next, end)
 }
 
-// putOn is put by a certain leader.
+// putOn is like put, on the given leader.
 func (c *cluster) putOn(id uint64, size int) drivers.End {
 	c.t.Helper()
 	for range 100 {
@@ -149,7 +148,7 @@ func (c *cluster) putOn(id uint64, size int) drivers.End {
 	return drivers.End{}
 }
 
-// TestForceNew: from one member's directory everything comes back that the cluster had acknowledged.
+// ForceNew recovers all acknowledged writes from one member's directory.
 func TestForceNew(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -166,7 +165,7 @@ func TestForceNew(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(l.ForceNew(t.Context(), anyway), l.EndForcing(), l.Close()); err != nil {
+	if err := errors.Join(l.ForceNew(t.Context(), allowForce), l.EndForcing(), l.Close()); err != nil {
 		t.Fatal(err)
 	}
 	c.open(2)
@@ -185,10 +184,9 @@ func TestForceNew(t *testing.T) {
 	c.same(2, 4, end)
 }
 
-// anyway lets a new cluster be forced.
-func anyway(Identity) error { return nil }
+func allowForce(Identity) error { return nil }
 
-// TestForceNewRefused: who may not become the only member of its cluster is what it was.
+// A refused ForceNew changes nothing.
 func TestForceNewRefused(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -201,26 +199,26 @@ func TestForceNewRefused(t *testing.T) {
 	why := errors.New("others run")
 	err = l.ForceNew(t.Context(), func(id Identity) error {
 		if (id != Identity{Cluster: 7, Member: 1}) {
-			t.Errorf("it is %+v", id)
+			t.Errorf("identity = %+v, want cluster 7, member 1", id)
 		}
 		return why
 	})
 	if !errors.Is(err, why) {
-		t.Errorf("forced: %v", err)
+		t.Errorf("ForceNew = %v, want the callback's error", err)
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	c.open(1) // not broken off
+	c.open(1) // fails if the forcing file exists
 	if _, l := c.leader(0); l.Known().End != end {
-		t.Errorf("it ends at %v, want %v", l.Known().End, end)
+		t.Errorf("the log ends at %v, want %v", l.Known().End, end)
 	}
 }
 
-// TestForceNewBeside: a member that is made a cluster of its own while the others run is one, whatever their leader sends it, and they go on as if it were not there.
-func TestForceNewBeside(t *testing.T) {
+// A forced member ignores the old leader, and does not disturb the old cluster.
+func TestForceNewWhileOthersRun(t *testing.T) {
 	c := newCluster(t)
-	var forced, sent atomic.Int64 // sent: what the others send to the one that is forced
+	var forced, sent atomic.Int64 // sent counts the messages to the forced member
 	c.fabric.loses = func(m *raftpb.Message) bool {
 		if m.GetTo() == 2 {
 			sent.Add(forced.Load())
@@ -234,7 +232,7 @@ func TestForceNewBeside(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(l.ForceNew(t.Context(), anyway), l.EndForcing(), l.Close()); err != nil {
+	if err := errors.Join(l.ForceNew(t.Context(), allowForce), l.EndForcing(), l.Close()); err != nil {
 		t.Fatal(err)
 	}
 	c.put(10)
@@ -243,17 +241,17 @@ func TestForceNewBeside(t *testing.T) {
 	for sent.Load() < 50 {
 		c.putWithout(2, 10)
 		if b, err := l.ReadIndex(t.Context()); err == nil {
-			_ = l.Append(t.Context(), b.End, newBatch(3, 10)) // not before it leads
+			_ = l.Append(t.Context(), b.End, newBatch(3, 10)) // fails until the member leads
 		}
 	}
 	s, err := l.Status(t.Context())
 	if err != nil || s.Leader != 2 || len(s.Members) != 1 {
-		t.Errorf("the one that is forced: %+v, %v", s, err)
+		t.Errorf("forced member: Status = %+v, %v, want it to lead alone", s, err)
 	}
 	c.same(1, 3, c.putWithout(2, 10))
 }
 
-// TestForceAnew: a database whose Raft log is lost says that there was one, and begins a cluster of one that grows again. One that never had any says nothing.
+// A lost Raft log is detected. ForceAnew then creates a cluster of one member, which can grow again.
 func TestForceAnew(t *testing.T) {
 	c := newCluster(t)
 	if c.open(2).HadRaftLog() {
@@ -275,7 +273,7 @@ func TestForceAnew(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !l.HadRaftLog() {
-		t.Error("it had no Raft log")
+		t.Error("HadRaftLog = false, want true")
 	}
 	if err := errors.Join(l.ForceAnew(Identity{Cluster: 7, Member: 1}), l.EndForcing(), l.Close()); err != nil {
 		t.Fatal(err)
@@ -284,7 +282,7 @@ func TestForceAnew(t *testing.T) {
 		c.open(1)
 		_, l = c.leader(0)
 		if got := l.Known().End; got != end {
-			t.Errorf("it ends at %v, want %v", got, end)
+			t.Errorf("the log ends at %v, want %v", got, end)
 		}
 		end = c.put(10)
 		c.close(1)
@@ -301,9 +299,8 @@ func TestForceAnew(t *testing.T) {
 	c.same(1, 4, c.put(10))
 }
 
-// TestForceNewBrokenOff: a member that was to become the only one, and did not, takes part in nothing until it has: whether its Raft log was made anew or not, and whether from an
-// old one or for want of one.
-func TestForceNewBrokenOff(t *testing.T) {
+// After an interrupted ForceNew or ForceAnew, Start fails until the forcing is completed.
+func TestForceNewInterrupted(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	end := c.put(10)
@@ -320,28 +317,28 @@ func TestForceNewBrokenOff(t *testing.T) {
 		}
 	}
 	for _, begun := range []func(*Log) error{
-		(*Log).noteForcing,
-		func(l *Log) error { return l.ForceNew(t.Context(), anyway) },
+		(*Log).createForcingFile,
+		func(l *Log) error { return l.ForceNew(t.Context(), allowForce) },
 		func(l *Log) error {
 			return errors.Join(os.RemoveAll(o.Dir), l.ForceAnew(Identity{Cluster: 7, Member: 1}))
 		},
 	} {
 		forced(begun)
 		forced(func(l *Log) error {
-			if err := l.Start(func(Identity) (Network, error) { return nowhere{}, nil }); !errors.Is(err, errForcing) {
-				t.Errorf("it starts: %v", err)
+			if err := l.Start(func(Identity) (Network, error) { return noNetwork{}, nil }); !errors.Is(err, errForcing) {
+				t.Errorf("Start = %v, want errForcing", err)
 			}
 			return nil
 		})
 	}
-	forced(func(l *Log) error { return errors.Join(l.ForceNew(t.Context(), anyway), l.EndForcing()) })
+	forced(func(l *Log) error { return errors.Join(l.ForceNew(t.Context(), allowForce), l.EndForcing()) })
 	c.open(1)
 	if _, l := c.leader(0); l.Known().End != end {
-		t.Errorf("it ends at %v, want %v", l.Known().End, end)
+		t.Errorf("the log ends at %v, want %v", l.Known().End, end)
 	}
 }
 
-// TestTransfer: the lead goes where it is sent, and a leader that is removed leaves it to another.
+// Transfer, Resign and the leader's removal each move the leadership.
 func TestTransfer(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -368,7 +365,7 @@ func TestTransfer(t *testing.T) {
 			rest = append(rest, Member{ID: m + 1})
 		}
 	}
-	// The one that left may not hear of it: once that is applied, nobody sends it anything.
+	// The removed member may never learn of its removal, because the others stop sending to it.
 	next := c.shrink(id, rest)
 	c.putOn(next, 10)
 	if c.log(next).Configured(id) {
@@ -376,7 +373,7 @@ func TestTransfer(t *testing.T) {
 	}
 }
 
-// TestHandOn: handed on by each that has it, the lead comes to all voters that are fit before it comes back, and passes over who does not take it.
+// HandOn visits all fit voters in turn, and skips a voter that is down.
 func TestHandOn(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -412,11 +409,11 @@ func TestHandOn(t *testing.T) {
 	}
 }
 
-// shrink has a leader leave, and gives the next one, when that has it so.
+// shrink removes the leader id from the cluster, and returns the next leader.
 func (c *cluster) shrink(id uint64, rest []Member) (next uint64) {
 	c.t.Helper()
 	if err := c.log(id).Configure(c.t.Context(), rest); !errors.Is(err, drivers.ErrNotLeader) {
-		c.t.Fatalf("the leader itself has it that it leaves: %v", err)
+		c.t.Fatalf("the leader removes itself: got %v, want ErrNotLeader", err)
 	}
 	next, l := c.leader(id)
 	if err := l.Configure(c.t.Context(), rest); err != nil {
@@ -425,7 +422,7 @@ func (c *cluster) shrink(id uint64, rest []Member) (next uint64) {
 	return next
 }
 
-// TestRemovedStays: a member that has applied that it was removed knows so after a restart, whether it was stopped or killed and however much of its Raft log is cut.
+// A member remembers its removal after a stop, a kill, or a cut of its Raft log.
 func TestRemovedStays(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -447,8 +444,8 @@ func TestRemovedStays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := l.Start(func(Identity) (Network, error) { return nowhere{}, nil }); !errors.Is(err, ErrRemoved) {
-			t.Errorf("%s: it starts: %v", name, err)
+		if err := l.Start(func(Identity) (Network, error) { return noNetwork{}, nil }); !errors.Is(err, ErrRemoved) {
+			t.Errorf("%s: Start = %v, want ErrRemoved", name, err)
 		}
 		if err := l.Close(); err != nil {
 			t.Error(err)
@@ -460,7 +457,7 @@ func TestRemovedStays(t *testing.T) {
 	refused("killed", killed)
 }
 
-// TestLeaderLeaves: of six members two are down and the leader leaves. The three that are left are enough of five.
+// Two of six members are down and the leader leaves. The remaining three are a majority of five.
 func TestLeaderLeaves(t *testing.T) {
 	c := newCluster(t)
 	c.found(6)
@@ -475,13 +472,13 @@ func TestLeaderLeaves(t *testing.T) {
 		rest = append(rest, Member{ID: m})
 	}
 	if next := c.shrink(id, rest); c.log(next).Configured(id) || !c.log(next).Configured(next) {
-		t.Fatalf("%d leaves, and %d does not say so", id, next)
+		t.Fatalf("after removing %d, leader %d has the wrong configuration", id, next)
 	}
 	c.close(id)
 	c.put(10)
 }
 
-// TestConfigureLate: who has found out in an earlier term who the members are changes nothing. A member may have been removed since.
+// ConfigureIn refuses a member list from an earlier term, because a member may have been removed since.
 func TestConfigureLate(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -499,7 +496,7 @@ func TestConfigureLate(t *testing.T) {
 	}
 }
 
-// TestAppendOfATerm: what was decided in one term is not appended in a later one, by the same leader neither.
+// A batch is appended only in the term that it names.
 func TestAppendOfATerm(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -519,8 +516,7 @@ func TestAppendOfATerm(t *testing.T) {
 	}
 }
 
-// TestKilledAfterTheOtherLeft: of two members one is removed, and has heard of it. The other one is killed before it writes anything else. It comes back: it is alone, and does not wait
-// for the vote of one that is gone.
+// One of two members is removed. The other is killed before its next write. After a restart it must not need the removed vote.
 func TestKilledAfterTheOtherLeft(t *testing.T) {
 	c := newCluster(t)
 	c.found(2)
@@ -532,15 +528,12 @@ func TestKilledAfterTheOtherLeft(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-old.Removed()
-	killed := t.TempDir()
-	if err := os.CopyFS(killed, os.DirFS(c.dirs[id])); err != nil {
-		t.Fatal(err)
-	}
+	killed := copied(t, c.dirs[id])
 	c.close(gone)
 	c.close(id)
 	c.dirs[id] = killed
 	c.open(id)
-	if lead, _ := c.leader(0); lead != id {
-		t.Errorf("%d leads", lead)
+	if leader, _ := c.leader(0); leader != id {
+		t.Errorf("%d leads", leader)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// command is an append on its way through Raft's log: batch is to come after the end that its author has seen.
+// command is the payload of a Raft entry. It asks to append batch if the log still ends at after.
 type command struct {
 	after drivers.End
 	batch *drivers.Batch
@@ -19,7 +19,7 @@ type command struct {
 // commandVersion is the first byte of an encoded command.
 const commandVersion = 1
 
-// encodeCommand gives a command's bytes, which hold none of the batch's own.
+// encodeCommand returns an encoded command. The result shares no memory with b.
 func encodeCommand(after drivers.End, b *drivers.Batch) []byte {
 	size := 1 + 3*binary.MaxVarintLen64 + 2*len(b.ID) + 8
 	for i := range b.Entries {
@@ -43,7 +43,7 @@ func encodeCommand(after drivers.End, b *drivers.Batch) []byte {
 	return out
 }
 
-// decodeCommand reads a command. Its metas and values are parts of data.
+// decodeCommand decodes a command. The metas and values of the result point into data.
 func decodeCommand(data []byte) (command, error) {
 	d := decoder{rest: data}
 	if v := d.bytes(1); len(v) == 1 && v[0] != commandVersion {
@@ -78,10 +78,9 @@ func decodeCommand(data []byte) (command, error) {
 	return c, nil
 }
 
-// maxPart is more than any part of a command is long.
+// maxPart exceeds the length of any meta or value.
 const maxPart = 1 << 40
 
-// decoder takes parts off the front of some bytes.
 type decoder struct {
 	rest []byte
 	bad  bool
@@ -117,11 +116,11 @@ func (d *decoder) varint() int64 {
 	return v
 }
 
-// chain gives the hash of everything that was applied, from the hash of what was before and the bytes of the command that comes next.
+// chain returns the running hash of the log, given the previous hash and the next encoded command.
 func chain(before uint64, data []byte) uint64 {
 	var d xxhash.Digest
 	d.ResetWithSeed(before)
-	// It never fails.
+	// Write never fails.
 	_, _ = d.Write(data)
 	return d.Sum64()
 }

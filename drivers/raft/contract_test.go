@@ -9,22 +9,12 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"go.etcd.io/raft/v3/raftpb"
-
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/drivertest"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// nowhere is the network of a member without others.
-type nowhere struct{}
-
-func (nowhere) Send([]*raftpb.Message) {}
-func (nowhere) Copy(context.Context, uint64, func(Part) error) error {
-	return errors.New("there is nobody")
-}
-
-// running is a log with its work in the background, whose next write can be made to seem uncertain.
+// running is a Log whose Run is active. A test can make its next write return ErrUncertain.
 type running struct {
 	*Log
 	cancel context.CancelFunc
@@ -56,7 +46,7 @@ func (r *running) Scrub(ctx context.Context, positions []int64) error {
 	return r.uncertain(func() error { return r.Log.Scrub(ctx, positions) })
 }
 
-// uncertain does something, or not, and says that it is not known, as when the lead is lost meanwhile.
+// uncertain calls do. If a doubt is set, it simulates lost leadership: it may skip do, and returns ErrUncertain.
 func (r *running) uncertain(do func() error) error {
 	d := r.doubt.Swap(nil)
 	if d == nil {
@@ -97,7 +87,7 @@ func TestContract(t *testing.T) {
 						return nil, err
 					}
 					if member {
-						if err := l.Start(func(Identity) (Network, error) { return nowhere{}, nil }); err != nil {
+						if err := l.Start(func(Identity) (Network, error) { return noNetwork{}, nil }); err != nil {
 							return nil, errors.Join(err, l.Close())
 						}
 						l.node.Load().post(func() { _ = l.node.Load().rn.Campaign() })

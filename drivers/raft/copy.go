@@ -16,31 +16,31 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Part is a piece of a copy of the database: first the Stand alone, then Rows, and at last the end.
+// Part is one message of a database copy. The first part has only Stand, the next parts have Rows, and the last has Last.
 type Part struct {
 	Stand *Stand
 	Rows  []sqlite.Row
 	Last  bool
 }
 
-// Stand is what a copy is of.
+// Stand is the header of a copy: the state of the source database.
 type Stand struct {
 	End      drivers.End
 	Scrubbed int64
 	Mark     sqlite.Mark
 }
 
-// copies are those that other members fetch from this one.
+// copies tracks the database copies that other members fetch from this member.
 type copies struct {
 	mu sync.Mutex
-	// now counts them by the member; since has those of which one began since this member leads.
+	// now counts the running copies by member. since is the set of members that fetched during the current leadership.
 	now   map[uint64]int
 	since map[uint64]bool
 }
 
 func (c *copies) init() { c.now, c.since = map[uint64]int{}, map[uint64]bool{} }
 
-// begin takes note that a member begins to fetch one. It calls end when it fetches no more.
+// begin records that a member has started to fetch a copy. The caller must call end afterwards.
 func (c *copies) begin(id uint64) (end func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -55,22 +55,20 @@ func (c *copies) begin(id uint64) (end func()) {
 	}
 }
 
-// fetches tells whether a member fetches one now.
 func (c *copies) fetches(id uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.now[id] > 0
 }
 
-// begun tells whether a member has begun to fetch one since this one leads.
 func (c *copies) begun(id uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.since[id]
 }
 
-// forget begins another lead.
-func (c *copies) forget() {
+// resetBegun is called when this member becomes the leader.
+func (c *copies) resetBegun() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.since)
@@ -79,11 +77,10 @@ func (c *copies) forget() {
 	}
 }
 
-// errStalled breaks off a copy that stands still.
-var errStalled = errors.New("no data arrived for too long")
+var errCopyTimeout = errors.New("no data arrived for too long")
 
-// ServeCopy gives a copy of the database as the file has it now to fn, for a member. Scrubs wait meanwhile; all else goes on. If a part is not taken
-// within Options.CopyTimeout it is broken off, and fn may still be in that call when ServeCopy returns.
+// ServeCopy streams a copy of the current database to fn, for the member id. It blocks only scrubs. If a call of fn takes longer
+// than Options.CopyTimeout, ServeCopy returns an error, and that call may still be running.
 func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) error {
 	release, err := l.lockForCopy(ctx)
 	if err != nil {
@@ -94,13 +91,13 @@ func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) err
 	return l.serveCopy(ctx, func(p Part) error {
 		taken := make(chan error, 1)
 		go func() { taken <- fn(p) }()
-		stalled := time.NewTimer(l.opts.CopyTimeout)
-		defer stalled.Stop()
+		timeout := time.NewTimer(l.opts.CopyTimeout)
+		defer timeout.Stop()
 		select {
 		case err := <-taken:
 			return err
-		case <-stalled.C:
-			return errStalled
+		case <-timeout.C:
+			return errCopyTimeout
 		}
 	})
 }
@@ -132,8 +129,8 @@ func (l *Log) serveCopy(ctx context.Context, fn func(Part) error) error {
 	return fn(Part{Last: true})
 }
 
-// rows gives the next rows of the file of an epoch, some of those in (after, upTo], of which the last is there. While they are sent, which may take long, the file is not held:
-// another one can take its place.
+// rows returns the first few rows in (after, upTo]. The row upTo must exist. Each call locks the database only briefly, so the
+// database can be replaced during a slow copy. In that case rows returns errReplaced.
 func (l *Log) rows(ctx context.Context, epoch uint64, after, upTo int64) (rows []sqlite.Row, err error) {
 	err = l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error {
 		if l.Epoch() != epoch {
@@ -153,32 +150,31 @@ func (l *Log) rows(ctx context.Context, epoch uint64, after, upTo int64) (rows [
 	return rows, nil
 }
 
-// copySuffix is added to the database's name while a copy of another member's is made.
+// copySuffix is appended to the database's path to name a fetched copy.
 const copySuffix = ".copy"
 
-// fetched is a copy of another member's database, beside this one's: on its way there, or whole and waiting to be installed. There is one at a time.
-//
-// It is of what was agreed on, which no later term changes. So it is kept when the leader changes, and Raft is given it in whatever term it is then.
+// fetched is a copy of another member's database that is being fetched or waits to be installed. There is at most one. A copy has
+// only committed data, so it stays valid when the leader or the term changes.
 type fetched struct {
-	// stand is what it is of, nil while it is on its way.
-	stand *Stand
-	// snap is the marker to install it with: the one that it was fetched for, or a later one that it covers.
+	// header is nil until the copy is complete.
+	header *Stand
+	// snap is the marker to install with the copy: the one that caused the fetch, or a later one that the copy covers.
 	snap *raftpb.Snapshot
-	// later is the newest marker that was offered while it was on its way.
+	// later is the newest marker that a leader offered during the fetch.
 	later *raftpb.Snapshot
-	// given is set when Raft was told of it, or needs it no more, and installed when it has taken the database's place.
+	// given is set once Raft has received the marker or no longer needs it. installed is set once the copy is the database.
 	given, installed bool
-	// dropped is set while it is removed from the disk.
+	// dropped is set while the copy is being deleted.
 	dropped bool
 }
 
-// offer takes note of another marker that a leader has.
+// offer records another marker from a leader.
 func (f *fetched) offer(snap *raftpb.Snapshot) {
 	index := snap.GetMetadata().GetIndex()
 	switch {
 	case index <= f.snap.GetMetadata().GetIndex():
-	case f.stand != nil:
-		if f.stand.covers(snap) {
+	case f.header != nil:
+		if f.header.covers(snap) {
 			f.snap = snap
 		}
 	case index > f.later.GetMetadata().GetIndex():
@@ -186,67 +182,67 @@ func (f *fetched) offer(snap *raftpb.Snapshot) {
 	}
 }
 
-// arrived takes note that it is whole.
-func (f *fetched) arrived(stand *Stand) {
-	f.stand = stand
+// arrived records that the copy is complete.
+func (f *fetched) arrived(header *Stand) {
+	f.header = header
 	if f.later != nil {
 		f.offer(f.later)
 	}
 }
 
-// covers tells whether a copy that stands there has all that a marker stands for. Both are of one log, so it has if it ends no earlier; of the same end, the marker is as
-// late as the copy's mark or later, since entries that append nothing may have come between, and the hashes are equal; of an earlier one the marker is before the mark.
+// covers reports whether the copy has all batches up to the marker snap. If both end at the same batch, their hashes must match. The
+// marker may then be later than the copy's mark, because some Raft entries append nothing.
 func (s *Stand) covers(snap *raftpb.Snapshot) bool {
-	stood, chained, err := decodeStand(snap.GetData())
+	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {
 		return false
 	}
 	entry, hash := decodeMark(s.Mark)
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
-	if s.End == stood {
-		// Without a mark it is of the time before there was a Raft log.
+	if s.End == markerEnd {
+		// A database without a mark is older than its Raft log.
 		return entry.index == 0 || entry.index <= index && entry.term <= term && hash == chained
 	}
-	return s.End.Position > stood.Position && entry.index > index && entry.term >= term
+	return s.End.Position > markerEnd.Position && entry.index > index && entry.term >= term
 }
 
-// offered hears from a leader that this member is too far behind to get the log. It fetches a copy of that leader's database, unless one is there or on its
-// way, or the leader may not have heard of the last one. The leader asks again.
-func (n *node) offered(m *raftpb.Message) {
+// handleSnapshot handles MsgSnap: this member is too far behind to catch up from the Raft log. It usually starts to fetch a copy of
+// the leader's database. The message may be dropped, because the leader repeats it.
+func (n *node) handleSnapshot(m *raftpb.Message) {
 	snap, now := m.GetSnapshot(), n.rn.BasicStatus()
 	switch {
 	case m.GetTerm() < now.GetTerm(), snap.GetMetadata().GetIndex() <= now.GetCommit():
-		n.pass(m) // Raft knows what to answer
+		n.pass(m) // the offer is obsolete, and Raft answers it
 	case n.fetched != nil:
 		n.fetched.offer(snap)
-	case n.begins > 0 && n.begins == now.GetCommit():
-		n.answer(m)
+	case n.unackedMarker > 0 && n.unackedMarker == now.GetCommit():
+		n.resendSnapshotAck(m)
 	default:
 		n.fetch(m.GetFrom(), snap)
 	}
 }
 
-// answer tells a leader what this member's Raft log begins with, since that it was installed may have been lost on the way. It does so once: if that is not enough for the leader, the
-// next offer is taken.
-func (n *node) answer(m *raftpb.Message) {
-	n.begins = 0
+// resendSnapshotAck acknowledges this member's marker again, in case the first acknowledgement was lost. It does so only once. If
+// the leader needs a later marker, its next offer starts a fetch.
+func (n *node) resendSnapshotAck(m *raftpb.Message) {
+	n.unackedMarker = 0
 	own, err := n.wal.Snapshot()
 	if err != nil {
 		return
 	}
-	// Raft has it already, and says so.
+	// Raft answers a marker that it already has with an acknowledgement.
 	n.pass(&raftpb.Message{
 		Type: raftpb.MsgSnap.Enum(), From: new(m.GetFrom()), To: new(n.id), Term: new(m.GetTerm()), Snapshot: own,
 	})
 }
 
-// fetch begins to make a copy of the database of a member that has a marker.
+// fetch starts to copy another member's database in the background.
 func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
 	f := &fetched{snap: snap}
 	n.fetched = f
 	n.log.background.Go(func() {
 		n.logger.Info("this member is far behind; fetching a copy of the database", "from", fmt.Sprintf("%x", from))
-		stand, err := n.log.fetchCopy(n.log.ctx, n.net, from, snap)
+		header, err := n.log.fetchCopy(n.log.ctx, n.net, from, snap)
 		if err != nil {
 			n.logger.Warn("copying the database was interrupted", "from", fmt.Sprintf("%x", from), "error", err)
 		}
@@ -255,19 +251,19 @@ func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
 				n.fetched = nil
 				return
 			}
-			f.arrived(stand)
+			f.arrived(header)
 		})
 	})
 }
 
-// giveCopy has Raft install the copy that was fetched, as a snapshot of whoever leads now. While nobody is known to, it waits.
+// giveCopy passes the marker of a complete copy to Raft, as if the current leader had sent it. Without a leader it does nothing.
 func (n *node) giveCopy() {
 	f := n.fetched
-	if f == nil || f.stand == nil || f.given {
+	if f == nil || f.header == nil || f.given {
 		return
 	}
 	now := n.rn.BasicStatus()
-	if f.snap.GetMetadata().GetIndex() > now.GetCommit() && n.log.goesOn(f.stand) == nil {
+	if f.snap.GetMetadata().GetIndex() > now.GetCommit() && n.log.checkNotBehind(f.header) == nil {
 		if now.Lead == raft.None || now.Lead == n.id {
 			return
 		}
@@ -278,7 +274,7 @@ func (n *node) giveCopy() {
 	f.given = true
 }
 
-// dropCopy lets another copy take the place of one that was installed or passed over.
+// dropCopy clears n.fetched once the copy is installed or obsolete, so that another fetch can start.
 func (n *node) dropCopy() {
 	f := n.fetched
 	switch {
@@ -294,45 +290,45 @@ func (n *node) dropCopy() {
 	}
 }
 
-// removeCopy removes a copy that is not used. It may be large.
+// removeCopy deletes an unused copy, which may be large.
 func (l *Log) removeCopy() {
 	if err := sqlite.RemoveCopy(l.opts.Database.Path + copySuffix); err != nil {
 		l.logger.Warn("an unused copy of another member's database could not be removed", "error", err)
 	}
 }
 
-// goesOn refuses a copy that ends before what this member has. That is ahead of its Raft log if it was killed when it had a copy and not yet the Raft log for it, and
-// another member's file, which is behind what is agreed on, may not be that far.
-func (l *Log) goesOn(stand *Stand) error {
-	if end, _ := l.tail.ends(); stand.End.Position < end.Position {
-		return fmt.Errorf("the copy ends at %d, but this member has the log up to %d", stand.End.Position, end.Position)
+// checkNotBehind rejects a copy that ends before this member's log. That can happen after a crash during install, which leaves the
+// database ahead of the Raft log. The source's database lags behind its commit index, and may be older.
+func (l *Log) checkNotBehind(header *Stand) error {
+	if end, _ := l.tail.ends(); header.End.Position < end.Position {
+		return fmt.Errorf("the copy ends at %d, but this member has the log up to %d", header.End.Position, end.Position)
 	}
 	return nil
 }
 
-// fetchCopy makes a whole copy, durable, beside the database, of one that covers a marker.
+// fetchCopy fetches a copy that covers snap, and stores it durably next to the database.
 func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raftpb.Snapshot) (*Stand, error) {
 	start := time.Now()
 	c, err := sqlite.NewCopy(l.opts.Database.Path+copySuffix, l.opts.Database)
 	if err != nil {
 		return nil, err
 	}
-	var stand *Stand
+	var header *Stand
 	whole := false
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stalled := time.AfterFunc(l.opts.CopyTimeout, func() { cancel(errStalled) })
-	defer stalled.Stop()
+	timeout := time.AfterFunc(l.opts.CopyTimeout, func() { cancel(errCopyTimeout) })
+	defer timeout.Stop()
 	err = net.Copy(ctx, from, func(p Part) error {
-		// The time that this member itself takes for it does not count.
-		stalled.Stop()
-		defer stalled.Reset(l.opts.CopyTimeout)
+		// Local processing does not count towards the timeout.
+		timeout.Stop()
+		defer timeout.Reset(l.opts.CopyTimeout)
 		switch {
 		case p.Stand != nil:
-			if stand = p.Stand; !stand.covers(snap) {
-				return fmt.Errorf("the copy ends at %d and does not match entry %d of the Raft log", stand.End.Position, snap.GetMetadata().GetIndex())
+			if header = p.Stand; !header.covers(snap) {
+				return fmt.Errorf("the copy ends at %d and does not match entry %d of the Raft log", header.End.Position, snap.GetMetadata().GetIndex())
 			}
-			return l.goesOn(stand)
+			return l.checkNotBehind(header)
 		case p.Last:
 			whole = true
 		default:
@@ -340,25 +336,23 @@ func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raf
 		}
 		return nil
 	})
-	if err != nil && errors.Is(context.Cause(ctx), errStalled) {
-		err = fmt.Errorf("%w: %w", errStalled, err)
+	if err != nil && errors.Is(context.Cause(ctx), errCopyTimeout) {
+		err = fmt.Errorf("%w: %w", errCopyTimeout, err)
 	}
-	if err == nil && (stand == nil || !whole) {
+	if err == nil && (header == nil || !whole) {
 		err = errors.New("the copy is incomplete")
 	}
 	if err == nil {
-		err = c.Finish(stand.Scrubbed, stand.End)
+		err = c.Finish(header.Scrubbed, header.End)
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Abort())
 	}
 	l.opts.Copied(time.Since(start))
-	return stand, nil
+	return header, nil
 }
 
-// install puts the copy that was fetched in the place of the database, and has the Raft log begin after it. The copy may be of a later state
-// than Raft asks for: the state machine passes over what it has. After a crash between the two steps the database is ahead of the Raft log, which does no harm. After
-// an error it can be tried again.
+// install replaces the database with the fetched copy, and then resets the Raft log to snap (R6). It may be retried after an error.
 func (n *node) install(snap *raftpb.Snapshot) error {
 	n.counts.installing.Store(true)
 	defer n.counts.installing.Store(false)
@@ -372,7 +366,7 @@ func (n *node) install(snap *raftpb.Snapshot) error {
 			n.fetched.installed = true
 		}
 	}
-	// Entries after it may have come along, agreed on already.
+	// The commit index may cover entries after snap that are not persisted yet.
 	hard := n.hard
 	if hard.GetCommit() > m.GetIndex() {
 		hard = &raftpb.HardState{Term: new(hard.GetTerm()), Vote: new(hard.GetVote()), Commit: new(m.GetIndex())}
@@ -380,24 +374,24 @@ func (n *node) install(snap *raftpb.Snapshot) error {
 	if err := n.wal.Install(hard, snap); err != nil {
 		return fmt.Errorf("install a copy of the database: %w", err)
 	}
-	n.placed, n.hardDirty, n.begins = 0, hard != n.hard, m.GetIndex()
+	n.placed, n.hardDirty, n.unackedMarker = 0, hard != n.hard, m.GetIndex()
 	n.setConf(m.GetConfState(), m.GetIndex())
 	n.member = n.member || isMember(n.conf.Load(), n.id)
 	n.applied.Store(m.GetIndex())
-	n.confed.All()
+	n.confChanged.All()
 	n.logger.Info("installed a copy of the database", "index", m.GetIndex())
 	return nil
 }
 
-// replace puts the copy in the place of the file.
+// replace swaps the fetched copy in for the database, and opens it.
 func (l *Log) replace(snap *raftpb.Snapshot) error {
-	stood, _, err := decodeStand(snap.GetData())
+	markerEnd, _, err := decodeMarkerData(snap.GetData())
 	if err != nil {
 		return err
 	}
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
-	l.fileEnds()
+	l.cancelFileCtx()
 	l.fileMu.Lock()
 	defer l.fileMu.Unlock()
 	if l.file != nil {
@@ -417,14 +411,14 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 		return err
 	}
 	end, mark := file.LastMark()
-	if end.Position < stood.Position {
-		return errors.Join(fmt.Errorf("%w: the copy ends at %d, before %d", drivers.ErrCorrupt, end.Position, stood.Position), file.Close())
+	if end.Position < markerEnd.Position {
+		return errors.Join(fmt.Errorf("%w: the copy ends at %d, before %d", drivers.ErrCorrupt, end.Position, markerEnd.Position), file.Close())
 	}
 	file.OnSave(l.opts.Flushed)
 	file.HoldWhile(l.held)
 	l.outsiders.Reset() // this server opened the file itself
 	l.file, l.swapped = file, false
-	l.fileCtx, l.fileEnds = context.WithCancel(l.ctx)
+	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
 	l.epoch.Add(1)
 	_, hash := decodeMark(mark)
 	l.tail.reset(end, hash)
@@ -432,12 +426,12 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// stuckTicks is for how many ticks a member may seem to need a copy and fetch none before it is asked anew how far it is.
+// stuckTicks is how long the leader waits for a member to start fetching a copy.
 const stuckTicks = 50
 
-// unstick asks members anew that Raft waits for: that they have a copy, or that they failed to get one, may have been lost on the way. Who fetches one here
-// is given its time, and keeps no other from being asked.
-func (n *node) unstick() {
+// retrySnapshots makes Raft probe each member that has needed a copy for stuckTicks, because the member's answer may be lost. It
+// skips members that are fetching from this leader.
+func (n *node) retrySnapshots() {
 	if n.state != raft.StateLeader {
 		clear(n.stuck)
 		return

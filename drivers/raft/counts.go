@@ -7,27 +7,26 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// Counts is what this server's part in the consensus has counted since it began, for metrics. Unlike Status it can be had while the loop waits for its disk.
+// Counts has the Raft metrics since this member started. Unlike Status, it is available while the loop waits for the disk.
 type Counts struct {
-	// Committed and Applied are the indexes of the last entry of Raft's log that is agreed on, and in the state machine.
+	// Committed and Applied are the indexes of the last committed and the last applied Raft entry.
 	Committed, Applied uint64
-	// LeaderChanges is how often a leader became known that was not known right before.
+	// LeaderChanges counts how often this member learned of a new leader.
 	LeaderChanges uint64
-	// LateHeartbeats are those that this server, as the leader, sent more than an interval late, since it was held up.
+	// LateHeartbeats counts the heartbeats that this member sent more than one interval late.
 	LateHeartbeats uint64
-	// SlowReads are questions of ReadIndex that had to be asked again, since nobody had answered for some intervals.
+	// SlowReads counts the ReadIndex rounds that timed out and were repeated.
 	SlowReads uint64
-	// Installing is set while a copy of another member's database takes the place of this one's.
+	// Installing is set while a fetched copy replaces the database.
 	Installing bool
 }
 
-// Counts gives what was counted; false for a server that is alone.
+// Counts returns the metrics, or false before Start.
 func (l *Log) Counts() (Counts, bool) {
 	n := l.node.Load()
 	if n == nil {
 		return Counts{}, false
 	}
-	// What is applied was committed before.
 	applied := n.applied.Load()
 	return Counts{
 		Committed: max(n.counts.committed.Load(), applied), Applied: applied, LeaderChanges: n.counts.leaders.Load(),
@@ -35,14 +34,13 @@ func (l *Log) Counts() (Counts, bool) {
 	}, true
 }
 
-// counts is what the loop counts.
 type counts struct {
 	committed, leaders, late, slowReads atomic.Uint64
 	installing                          atomic.Bool
 	beat                                time.Time // when the leader's last heartbeats went out; zero if it has sent none
 }
 
-// tick is told of every tick. A leader's heartbeats go out with each, and count as late as etcd's do: when twice the interval has gone by between two.
+// tick counts late heartbeats. As in etcd, a heartbeat is late if it follows the previous one by more than two intervals.
 func (c *counts) tick(n *node, now time.Time) {
 	if n.state != raft.StateLeader {
 		c.beat = time.Time{}

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestCounts: every member sees the leaders that there are, and how far it is.
+// Every member counts leader changes, and reports its committed and applied indexes.
 func TestCounts(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -43,12 +43,12 @@ func TestCounts(t *testing.T) {
 	}
 }
 
-// TestCountsAlone: a server that is alone has nothing to agree on. When it grows it has one leader change behind it, as it says alone.
+// A server has no counts before it starts. After Grow it reports a leader change.
 func TestCountsAlone(t *testing.T) {
 	c := newCluster(t)
 	l := c.open(1)
 	if _, clustered := l.Counts(); clustered {
-		t.Error("it is clustered")
+		t.Error("Counts returned true before Start")
 	}
 	net, stopNet := c.network(l)
 	t.Cleanup(stopNet)
@@ -60,7 +60,7 @@ func TestCountsAlone(t *testing.T) {
 	}
 }
 
-// TestSlowReads: a question that nobody answers is asked again, and counted.
+// An unanswered read round is repeated and counted.
 func TestSlowReads(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -85,7 +85,7 @@ func TestSlowReads(t *testing.T) {
 	}
 }
 
-// TestLateHeartbeats: those of a leader's that went out more than an interval late, one for each other member. Who does not lead sends none.
+// A late tick on the leader counts one late heartbeat for each other member.
 func TestLateHeartbeats(t *testing.T) {
 	const interval = 100 * time.Millisecond
 	n := &node{log: &Log{opts: Options{HeartbeatInterval: interval}}}
@@ -97,7 +97,7 @@ func TestLateHeartbeats(t *testing.T) {
 		want  uint64
 	}{
 		{raft.StateFollower, time.Hour, 0},
-		{raft.StateLeader, time.Hour, 0}, // its first
+		{raft.StateLeader, time.Hour, 0}, // the first heartbeat
 		{raft.StateLeader, interval, 0},
 		{raft.StateLeader, 2 * interval, 0},
 		{raft.StateLeader, 2*interval + 1, 3},
@@ -113,7 +113,7 @@ func TestLateHeartbeats(t *testing.T) {
 	}
 }
 
-// TestDisksCounted: each sync of the Raft log and each save of the database is reported.
+// Each sync of the Raft log and each save of the database is reported.
 func TestDisksCounted(t *testing.T) {
 	c := newCluster(t)
 	var synced, flushed atomic.Int64
@@ -139,6 +139,6 @@ func TestDisksCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if flushed.Load() == 0 {
-		t.Error("nothing went to the database")
+		t.Error("no database save was reported")
 	}
 }

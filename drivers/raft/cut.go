@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// requestCut asks for a new marker, and for the Raft log before it to go, once it is long enough.
+// requestCut asks the loop to cut the Raft log, if that log is long enough.
 func (l *Log) requestCut(n *node) {
 	_, mark := l.saved()
 	entry, _ := decodeMark(mark)
@@ -31,14 +31,14 @@ func (l *Log) requestCut(n *node) {
 	n.post(n.cut)
 }
 
-// cut sets the marker anew, and has the Raft log before it go, but for what is kept for others.
+// cut advances the marker and removes the Raft entries before it, except those retained for other members.
 func (n *node) cut() {
 	if size, err := n.wal.Size(); err == nil && size < 2*raftLogBytes && n.log.held() {
 		return
 	}
 	index, err := n.moveMarker()
 	if err == nil && index > 0 {
-		// etcd's words, which people look for.
+		// Operators search for this message of etcd.
 		n.logger.Info("saved snapshot to disk", "snapshot-index", index)
 		keep := n.keepFrom(index)
 		if err = n.wal.Compact(keep); err == nil {
@@ -50,8 +50,9 @@ func (n *node) cut() {
 	}
 }
 
-// moveMarker sets the marker to what the file has, if the configuration as of then is known: it is the one of now, or none has come since. It gives
-// the marker's index, 0 if there is no new one. A file that is ahead, after a start or as a copy, says nothing of where the log stood at an entry that is passed over.
+// moveMarker advances the marker to the end of the saved database, and returns the new index. It returns 0 if the marker cannot
+// move. A marker needs the configuration and the end of the log as of its entry. The configuration is unknown before confIndex. The
+// end is unknown while the database is ahead of the applied index, after a start or a copy.
 func (n *node) moveMarker() (uint64, error) {
 	end, mark := n.log.saved()
 	entry, hash := decodeMark(mark)
@@ -59,7 +60,7 @@ func (n *node) moveMarker() (uint64, error) {
 		return 0, nil
 	}
 	if last, _ := n.log.tail.ends(); end == last {
-		// The disk has all that was applied.
+		// Every applied batch is saved.
 		term, err := n.wal.Term(n.applied.Load())
 		if err != nil {
 			return 0, err
@@ -79,7 +80,7 @@ func (n *node) moveMarker() (uint64, error) {
 	return entry.index, nil
 }
 
-// keepFrom gives the index up to which the Raft log may go: some is kept for members that are behind, less of it if it is large.
+// keepFrom returns the last Raft index that may be removed. It retains entries for slow members, but fewer in a large Raft log.
 func (n *node) keepFrom(marked uint64) uint64 {
 	keep := n.log.opts.CatchUpEntries
 	size, err := n.wal.Size()
@@ -96,12 +97,12 @@ func (n *node) keepFrom(marked uint64) uint64 {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {
 			case !n.active(id) && !n.log.copies.fetches(id):
-				// It is gone. A member that has just come back counts as active from the next tick on, but may fetch a copy before.
+				// The member is down. A returning member may start a fetch before the next tick marks it active.
 			case pr.State == tracker.StateSnapshot && !n.log.copies.begun(id):
-				// It may be fetching one of whoever led before, and need the log from an earlier marker on.
+				// The member may be fetching from the previous leader, and need the entries after an older marker.
 				index = 0
 			case pr.State == tracker.StateSnapshot:
-				// From there on it needs the log when it has the copy that it fetches. Without it, it would have to fetch another one.
+				// The member needs the entries after its copy. Without them it would have to fetch again.
 				index = min(index, pr.PendingSnapshot)
 			default:
 				index = min(index, pr.Match)
@@ -114,13 +115,13 @@ func (n *node) keepFrom(marked uint64) uint64 {
 	return index
 }
 
-// tooLarge is how many times raftLogBytes the Raft log may take before members that are behind have to fetch a copy of the database.
+// tooLarge limits the Raft log, in multiples of raftLogBytes. Above the limit no entries are retained for slow members.
 const tooLarge = 8
 
-// marker is what Raft takes for a snapshot: it says where the state machine stood, and who were the members, and has no data.
+// marker returns a Raft snapshot that has no rows: only the configuration, and the end and hash of the log.
 func marker(entry entryID, conf *raftpb.ConfState, end drivers.End, hash uint64) *raftpb.Snapshot {
 	return &raftpb.Snapshot{
-		Data: encodeStand(end, hash),
+		Data: encodeMarkerData(end, hash),
 		Metadata: &raftpb.SnapshotMetadata{
 			Index: &entry.index, Term: &entry.term, ConfState: proto.Clone(conf).(*raftpb.ConfState),
 		},

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// unnamed is the identity of a server that was never told one.
+// unnamed is the identity of a server that startAlone has started.
 var unnamed = Identity{Member: 1}
 
 // whileStarted calls fn. For programs that never call Start, it starts the log first and keeps Grow waiting.
@@ -37,17 +37,17 @@ func (l *Log) startAlone(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := l.Start(func(Identity) (Network, error) { return nobody{}, nil }); err != nil {
+	if err := l.Start(func(Identity) (Network, error) { return noNetwork{}, nil }); err != nil {
 		return err
 	}
 	return l.AwaitLeader(ctx)
 }
 
-// nobody is the network of a server without others.
-type nobody struct{}
+// noNetwork is the Network of a single server.
+type noNetwork struct{}
 
-func (nobody) Send([]*raftpb.Message) {}
-func (nobody) Copy(context.Context, uint64, func(Part) error) error {
+func (noNetwork) Send([]*raftpb.Message) {}
+func (noNetwork) Copy(context.Context, uint64, func(Part) error) error {
 	return errors.New("there is no other member")
 }
 
@@ -61,21 +61,21 @@ func (l *Log) Grow(ctx context.Context, id Identity, net func(Identity) (Network
 		if *l.identity.Load() != unnamed {
 			return nil
 		}
-		if err := l.end(ctx); err != nil {
+		if err := l.stopAndRemove(ctx); err != nil {
 			return err
 		}
 	}
 	if err := l.Found(ctx, id, ""); err != nil {
-		return err // a Raft log that is there already stays
+		return err // keep an existing Raft log
 	}
 	if err := l.Start(net); err != nil {
-		return errors.Join(err, l.unfound())
+		return errors.Join(err, l.removeRaftLog())
 	}
 	return l.AwaitLeader(ctx)
 }
 
-// unfound removes a Raft log that has nothing which is not in the database.
-func (l *Log) unfound() error {
+// removeRaftLog deletes the Raft log. The database must already have all its batches.
+func (l *Log) removeRaftLog() error {
 	l.node.Store(nil)
 	l.identity.Store(nil)
 	if l.wal == nil {
@@ -86,13 +86,13 @@ func (l *Log) unfound() error {
 	return errors.Join(err, wal.Remove(l.opts.wal()))
 }
 
-// end ends this server's part in the consensus, and removes its Raft log when all of that is in the database.
-func (l *Log) end(ctx context.Context) error {
+// stopAndRemove stops the Raft loop, saves the database and deletes the Raft log.
+func (l *Log) stopAndRemove(ctx context.Context) error {
 	n := l.node.Load()
 	n.stop()
 	<-n.done
 	if err := l.saveAll(ctx); err != nil {
 		return err
 	}
-	return l.unfound()
+	return l.removeRaftLog()
 }

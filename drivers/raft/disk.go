@@ -6,16 +6,17 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// disk is where one of the two logs is kept. They may be of different file systems, and each is found out about by another goroutine.
+// disk tracks write failures of the Raft log or of the database. The two may be on different file systems, and different goroutines
+// write them.
 type disk struct {
 	has      string
-	failure  atomic.Pointer[error] // what keeps this server from writing to it
+	failure  atomic.Pointer[error] // nil if the last write succeeded
 	reminder reminder.Reminder
 }
 
-// noted remembers what keeps this server from writing to a disk, or that nothing does. Who follows Leader hears of it: a leader that
-// cannot write refuses to append, and another member should lead.
-func (l *Log) noted(d *disk, err error) {
+// setDiskError records the result of a write to d. When a failure begins or ends, it closes the channel that Leader returned. A
+// leader that cannot write refuses appends, so the server should then transfer the leadership.
+func (l *Log) setDiskError(d *disk, err error) {
 	old := d.failure.Load()
 	switch {
 	case err != nil:
@@ -35,7 +36,6 @@ func (l *Log) noted(d *disk, err error) {
 	}
 }
 
-// unwritable says why a disk cannot be written, if one cannot.
 func (l *Log) unwritable() error {
 	for _, d := range []*disk{&l.raftLog, &l.database} {
 		if p := d.failure.Load(); p != nil {

@@ -24,11 +24,11 @@ type fabric struct {
 	mu   sync.Mutex
 	logs map[uint64]*Log
 	cut  map[[2]uint64]bool
-	// snoop sees the messages that come through, beside the member that they are for. Optional; it is set before there are any.
+	// The hooks are optional, and must be set before the members start. snoop observes each message.
 	snoop func(*raftpb.Message)
-	// loses has a message be lost. Optional; it is set before there are any.
+	// loses reports whether to drop a message.
 	loses func(*raftpb.Message) bool
-	// copying is called when a copy begins to be sent. Optional; it is set before there are any.
+	// copying is called at the start of each copy.
 	copying func(context.Context)
 }
 
@@ -41,7 +41,7 @@ func (f *fabric) reaches(from, to uint64) *Log {
 	return f.logs[to]
 }
 
-// isolate cuts a member off from all others, or heals that.
+// isolate disconnects a member from all others, or reconnects it.
 func (f *fabric) isolate(id uint64, cut bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -99,18 +99,16 @@ func (l *link) Copy(ctx context.Context, from uint64, receive func(Part) error) 
 	})
 }
 
-// cluster is some members in one process.
 type cluster struct {
-	t      *testing.T
-	fabric *fabric
-	dirs   map[uint64]string
-	stop   map[uint64]func()
-	// copyTimeout is Options.CopyTimeout.
+	t           *testing.T
+	fabric      *fabric
+	dirs        map[uint64]string
+	stop        map[uint64]func()
 	copyTimeout time.Duration
 }
 
 func newCluster(t *testing.T) *cluster {
-	t.TempDir() // directories are removed after the members have been closed: cleanups run in the order last added, first called
+	t.TempDir() // cleanups run in reverse order, so the directories are removed after the members are closed
 	c := &cluster{t: t, fabric: &fabric{logs: map[uint64]*Log{}, cut: map[[2]uint64]bool{}}, dirs: map[uint64]string{}, stop: map[uint64]func(){}}
 	t.Cleanup(func() {
 		for id := range c.stop {
@@ -135,7 +133,7 @@ func (c *cluster) options(id uint64) Options {
 	}
 }
 
-// network gives a member its place in the fabric.
+// network returns the argument for l.Start, and a function that stops the network.
 func (c *cluster) network(l *Log) (func(Identity) (Network, error), func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	return func(id Identity) (Network, error) {
@@ -148,7 +146,7 @@ func (c *cluster) network(l *Log) (func(Identity) (Network, error), func()) {
 	}, cancel
 }
 
-// open opens a member, and starts it if it is of a cluster.
+// open opens a member, and starts it if it has a Raft log.
 func (c *cluster) open(id uint64) *Log {
 	c.t.Helper()
 	o := c.options(id)
@@ -207,7 +205,7 @@ func (c *cluster) log(id uint64) *Log {
 	return c.fabric.logs[id]
 }
 
-// leader waits for a member that leads, and that is not the one given.
+// leader waits for a leader other than the given member.
 func (c *cluster) leader(not uint64) (uint64, *Log) {
 	c.t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
@@ -224,13 +222,13 @@ func (c *cluster) leader(not uint64) (uint64, *Log) {
 	return 0, nil
 }
 
-// put appends one batch by whoever leads, and gives the end after it.
+// put appends one batch on the current leader, and returns the new end.
 func (c *cluster) put(size int) drivers.End {
 	c.t.Helper()
 	return c.putWithout(0, size)
 }
 
-// putWithout appends one by another leader than the one given.
+// putWithout is like put, but never uses the given member.
 func (c *cluster) putWithout(not uint64, size int) drivers.End {
 	c.t.Helper()
 	for range 100 {
@@ -261,7 +259,7 @@ func newBatch(n, size int) *drivers.Batch {
 	return b
 }
 
-// same waits until a member has the log up to an end, and compares all of it with another's.
+// same waits until members a and b have reached end, and compares their logs.
 func (c *cluster) same(a, b uint64, end drivers.End) {
 	c.t.Helper()
 	var got [2][]string

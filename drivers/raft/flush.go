@@ -9,28 +9,27 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Batches go to the database in the background, many in one transaction, and the database to its disk more seldom still. What waits costs memory, and a longer
-// replay after a crash.
+// Larger flushes and rarer saves reduce disk writes. They cost memory, and a longer replay after a crash.
 const (
-	// flushDelay is how long a batch waits for others that go to the database with it, unless flushBytes have come together. After that time the database is saved.
+	// The tail is flushed when flushBytes are pending. It is flushed and saved when a batch has waited for flushDelay.
 	flushDelay = 30 * time.Second
 	flushBytes = 1 << 20
-	// burstDelay replaces flushDelay while flushBytes come together within that time. So a burst's memory is freed soon after its end.
+	// burstDelay replaces flushDelay while flushBytes arrive within burstDelay. This frees memory soon after a burst.
 	burstDelay = time.Second
-	// maxPending is how many bytes may wait for a file that cannot be written. Then the state machine stands still.
+	// maxPending limits the unflushed bytes. At the limit the loop stops applying entries.
 	maxPending = 64 << 20
-	// flushAgain is the pause after a failure.
-	flushAgain = 500 * time.Millisecond
-	// raftLogBytes is the size of the Raft log on disk at which it is cut, though it has fewer entries than SnapshotCount.
+	// flushRetryDelay is the pause after a failure.
+	flushRetryDelay = 500 * time.Millisecond
+	// raftLogBytes is the size at which the Raft log is cut even if it has fewer than SnapshotCount entries.
 	raftLogBytes = 128 << 20
-	// segmentBytes is the size of the Raft log's files. A member that is alone keeps no more of them than it needs itself.
+	// segmentBytes is the size of one file of the Raft log.
 	segmentBytes = 8 << 20
 )
 
-// flusher writes the tail to the file until ctx ends, and then what is left.
+// flusher moves the tail into the database until ctx ends. It flushes once more before it returns.
 func (l *Log) flusher(ctx context.Context, n *node) error {
 	for burst := false; ; {
-		failing := l.database.failure.Load() != nil // then there is something to save, whatever waits
+		failing := l.database.failure.Load() != nil // retry even if no batch is pending
 		why := urgent
 		if !failing {
 			var delay <-chan time.Time
@@ -38,14 +37,14 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 				delay = time.After(burstDelay)
 			}
 			began := time.Now()
-			why = l.gather(ctx, delay)
+			why = l.awaitFlush(ctx, delay)
 			burst = why == full && time.Since(began) < burstDelay
 		}
 		err := l.flush(context.WithoutCancel(ctx))
 		if err == nil {
-			err = l.briefly(func(f *sqlite.Log) error { return why.save(context.WithoutCancel(ctx), f) })
+			err = l.withFileLocked(func(f *sqlite.Log) error { return why.save(context.WithoutCancel(ctx), f) })
 		}
-		l.noted(&l.database, err)
+		l.setDiskError(&l.database, err)
 		switch {
 		case err == nil:
 			l.requestCut(n)
@@ -53,7 +52,7 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 			return nil
 		default:
 			select {
-			case <-time.After(flushAgain):
+			case <-time.After(flushRetryDelay):
 			case <-ctx.Done():
 			}
 		}
@@ -63,17 +62,16 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 	}
 }
 
-// occasion is why the tail goes to the database.
-type occasion int
+type flushReason int
 
 const (
-	full   occasion = iota // flushBytes have come together
-	late                   // the delay has passed
-	urgent                 // somebody needs the database on disk
+	full   flushReason = iota // flushBytes are pending
+	late                      // the delay has passed
+	urgent                    // the database must be saved now
 )
 
-// save saves the database if the occasion asks for it. Otherwise the database saves by itself, when it has enough.
-func (o occasion) save(ctx context.Context, f *sqlite.Log) error {
+// save saves the database if the reason for the flush requires it. Otherwise the database decides when to save.
+func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 	switch {
 	case o == urgent, f.SaveFailed():
 		return f.Save(ctx)
@@ -83,8 +81,8 @@ func (o occasion) save(ctx context.Context, f *sqlite.Log) error {
 	return nil
 }
 
-// gather waits for an occasion. If delay is nil, flushDelay begins with the first batch.
-func (l *Log) gather(ctx context.Context, delay <-chan time.Time) occasion {
+// awaitFlush waits until a flush is due. If delay is nil, flushDelay starts with the first batch.
+func (l *Log) awaitFlush(ctx context.Context, delay <-chan time.Time) flushReason {
 	for {
 		filled := l.tail.filled.Next()
 		switch pending := l.tail.pending(); {
@@ -97,7 +95,7 @@ func (l *Log) gather(ctx context.Context, delay <-chan time.Time) occasion {
 		case <-filled:
 		case <-delay:
 			return late
-		case <-l.hurry:
+		case <-l.saveRequests:
 			return urgent
 		case <-ctx.Done():
 			return urgent
@@ -105,16 +103,16 @@ func (l *Log) gather(ctx context.Context, delay <-chan time.Time) occasion {
 	}
 }
 
-// flush brings everything that waits to the file.
+// flush moves all pending batches into the database.
 func (l *Log) flush(ctx context.Context) error {
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
 	for {
-		batches, waiting := l.tail.unflushed(2 * flushBytes)
-		if waiting == 0 {
+		batches, pendingBytes := l.tail.unflushed(2 * flushBytes)
+		if pendingBytes == 0 {
 			return nil
 		}
-		err := l.briefly(func(f *sqlite.Log) error { return f.AppendAll(ctx, batches[0].after, marked(batches)) })
+		err := l.withFileLocked(func(f *sqlite.Log) error { return f.AppendAll(ctx, batches[0].after, marked(batches)) })
 		if err != nil {
 			return fmt.Errorf("write the database: %w", err)
 		}
@@ -122,15 +120,12 @@ func (l *Log) flush(ctx context.Context) error {
 	}
 }
 
-// saveAll brings everything that is agreed on to the database, and to its disk.
 func (l *Log) saveAll(ctx context.Context) error { return errors.Join(l.flush(ctx), l.save(ctx)) }
 
-// save brings to its disk what the database has.
 func (l *Log) save(ctx context.Context) error {
-	return l.briefly(func(f *sqlite.Log) error { return f.Save(ctx) })
+	return l.withFileLocked(func(f *sqlite.Log) error { return f.Save(ctx) })
 }
 
-// awaitRoom waits while too much waits for the file.
 func (l *Log) awaitRoom(ctx context.Context) error {
 	for {
 		room := l.tail.room.Next()
@@ -140,15 +135,15 @@ func (l *Log) awaitRoom(ctx context.Context) error {
 		select {
 		case <-room:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", errImpatient, ctx.Err())
+			return fmt.Errorf("%w: %w", errStoppedWhileFull, ctx.Err())
 		}
 	}
 }
 
-// hasten asks for what waits to be written at once.
-func (l *Log) hasten() {
+// requestSave asks the flusher to flush and save at once.
+func (l *Log) requestSave() {
 	select {
-	case l.hurry <- struct{}{}:
+	case l.saveRequests <- struct{}{}:
 	default:
 	}
 }

@@ -15,11 +15,11 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestNoFile: while a copy is not in place, what is to go to the file waits.
+// Batches stay in the tail while the database is being replaced.
 func TestNoFile(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
-	end := c.put(10) // the first one goes to the file at once
+	end := c.put(10) // the first batch is saved at once
 	_, l := c.leader(0)
 	l.fileMu.Lock()
 	file := l.file
@@ -40,7 +40,7 @@ func TestNoFile(t *testing.T) {
 	}
 }
 
-// TestNoMarkerOfAFileAhead: while the state machine passes over what the file has, no marker says of an earlier entry that the log stood there.
+// The marker does not move while the database is ahead of the applied index.
 func TestNoMarkerOfAFileAhead(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -64,7 +64,7 @@ func TestNoMarkerOfAFileAhead(t *testing.T) {
 	}
 }
 
-// TestKeptForActive: what an active member that is behind lacks is kept for it, also at the moment at which Raft begins to count anew who is active.
+// The leader retains entries for a slow, active member, even just after Raft has cleared RecentActive.
 func TestKeptForActive(t *testing.T) {
 	c := newCluster(t)
 	var behind atomic.Uint64
@@ -99,7 +99,7 @@ func TestKeptForActive(t *testing.T) {
 					continue
 				}
 				if from := n.keepFrom(n.applied.Load()); from > match {
-					t.Errorf("the Raft log would go up to %d, and the member has it up to %d", from, match)
+					t.Errorf("keepFrom = %d, want at most %d", from, match)
 				}
 				return
 			}
@@ -109,8 +109,8 @@ func TestKeptForActive(t *testing.T) {
 	}
 }
 
-// TestStopWithoutRoom: a server that is alone can be stopped while its disk is full. It refuses an append for which the Raft log has no room. One that is in the Raft log
-// and waits for the database is uncertain, and there after another start.
+// A single server can stop while its disk is full. An append that does not fit in the Raft log is refused. A persisted append that
+// waits for the database is uncertain, and is present after a restart.
 func TestStopWithoutRoom(t *testing.T) {
 	const raftLog, database = "for the Raft log", "for the database"
 	for full, want := range map[string]error{raftLog: drivers.ErrNoSpace, database: drivers.ErrUncertain} {
@@ -138,9 +138,9 @@ func TestStopWithoutRoom(t *testing.T) {
 			batch, appended := newBatch(1, 10), make(chan error, 1)
 			go func() { appended <- l.Append(t.Context(), end, batch) }()
 			<-saved
-			l.lose() // as by the end of Run
+			l.cancelDiskWait() // as if Run had returned
 			if err := <-appended; !errors.Is(err, want) {
-				t.Errorf("the append gives %v", err)
+				t.Errorf("Append returned the wrong error: %v", err)
 			}
 			if full == database {
 				l.tail.fill(-maxPending)
@@ -150,13 +150,13 @@ func TestStopWithoutRoom(t *testing.T) {
 			c.open(1)
 			_, l = c.leader(0)
 			if b, err := l.ReadIndex(t.Context()); err != nil || (b.End.Batch == batch.ID) != (full == database) {
-				t.Errorf("it ends at %v: %v", b.End, err)
+				t.Errorf("the log ends at %v: %v", b.End, err)
 			}
 		})
 	}
 }
 
-// TestTwoDisks: that the database can be written does not hide that the Raft log cannot. A server that is alone goes on when it can.
+// A successful database write does not hide a failure of the Raft log. A single server resumes when the failure ends.
 func TestTwoDisks(t *testing.T) {
 	for _, failure := range []error{drivers.ErrNoSpace, errSeen} {
 		t.Run(failure.Error(), func(t *testing.T) { testTwoDisks(t, failure) })
@@ -184,7 +184,7 @@ func testTwoDisks(t *testing.T, failure error) {
 	go func() { appended <- l.Append(t.Context(), end, newBatch(1, 10)) }()
 	awaitFailure(t, l, true)
 	for _, database := range []error{nil, errFull, nil} {
-		l.noted(&l.database, database)
+		l.setDiskError(&l.database, database)
 		if err := l.Failure(); !errors.Is(err, failure) {
 			t.Errorf("%v", err)
 		}
@@ -202,7 +202,7 @@ func testTwoDisks(t *testing.T, failure error) {
 // errFull is a failure of the database.
 var errFull = errors.New("full")
 
-// TestDatabaseAway: writes are refused while the database cannot be saved, and go on when it can be, though nothing is written meanwhile.
+// Writes are refused while the database cannot be saved. The server recovers without needing a new write.
 func TestDatabaseAway(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -216,7 +216,7 @@ func TestDatabaseAway(t *testing.T) {
 	if err := l.Append(t.Context(), end, last); err != nil { // the Raft log's file is open
 		t.Fatal(err)
 	}
-	l.hasten()
+	l.requestSave()
 	awaitFailure(t, l, true)
 	end = drivers.End{Position: end.Position + 1, Batch: last.ID}
 	if err := l.Append(t.Context(), end, newBatch(1, 10)); !errors.Is(err, fs.ErrNotExist) {
@@ -231,7 +231,7 @@ func TestDatabaseAway(t *testing.T) {
 	}
 }
 
-// awaitFailure waits until a disk fails, or none does.
+// awaitFailure waits until l has a failure, or until it has none if fails is false.
 func awaitFailure(t *testing.T, l *Log, fails bool) {
 	t.Helper()
 	for _, _, _, changed := l.Leader(); (l.Failure() != nil) != fails; _, _, _, changed = l.Leader() {
@@ -243,9 +243,9 @@ func awaitFailure(t *testing.T, l *Log, fails bool) {
 	}
 }
 
-// fill has it look as if so many bytes more waited for the file.
+// fill simulates additional unflushed bytes.
 func (t *tail) fill(bytes int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.waiting += bytes
+	t.pendingBytes += bytes
 }

@@ -15,12 +15,12 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// ForceNew makes a member the only one of its cluster, with everything that it has: what its Raft log holds counts as agreed on, since it may have been
-// acknowledged. It is for a cluster whose majority is lost for good. It comes before Start. ErrRemoved, and nothing is changed, if the member's own data tell that it was removed; the same with
-// an error of may, which is asked whether this member, being who it is, may become that.
+// ForceNew makes this member the only member of its cluster, after the majority is permanently lost. It treats every Raft entry as
+// committed, because the entry may have been acknowledged. Call it before Start. It changes nothing if may returns an error, or if
+// the Raft log shows that the member was removed (ErrRemoved).
 //
-// It has begun when a file beside the Raft log says so, and until EndForcing Start refuses, but after this: the database may have by then what the others never agreed on,
-// and the log above has them as members until they are removed there.
+// Until EndForcing, Start fails in any process that has not called ForceNew. The database may have batches that the other members
+// never committed, while the log still lists those members.
 func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	id := l.wal.Identity()
 	if l.known.removed {
@@ -29,7 +29,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	if err := may(id); err != nil {
 		return err
 	}
-	if err := l.noteForcing(); err != nil {
+	if err := l.createForcingFile(); err != nil {
 		return err
 	}
 	if err := l.replay(ctx, &l.known, func() bool { return true }); err != nil {
@@ -45,7 +45,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	end, hash := l.tail.ends()
 	l.logger.Warn("this member becomes the only member of its cluster", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
 	_, mark := l.fileEnd()
-	inFile, _ := decodeMark(mark) // it may be ahead, and a start skips all entries up to it
+	inFile, _ := decodeMark(mark) // the database may be ahead, and Open skips all entries up to its mark
 	at := entryID{max(l.known.last.index, inFile.index, 1), max(l.known.last.term, inFile.term, hs.GetTerm()) + 1}
 	if err := l.wal.Close(); err != nil {
 		return err
@@ -57,7 +57,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	return l.openRaftLog(ctx)
 }
 
-// EndForcing says that the log above has no other members any more: what ForceNew or ForceAnew has begun is done.
+// EndForcing completes ForceNew or ForceAnew. Call it once the log lists no other members.
 func (l *Log) EndForcing() error {
 	if err := os.Remove(l.forcing()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -65,7 +65,7 @@ func (l *Log) EndForcing() error {
 	return syncdir.Strict(filepath.Dir(l.opts.Dir))
 }
 
-// HadRaftLog reports whether the database belongs to a Raft log, wherever that is. Without it the newest acknowledged writes are lost.
+// HadRaftLog reports whether the database has a mark. If so, the newest acknowledged writes may be only in its Raft log.
 func (l *Log) HadRaftLog() bool {
 	_, mark := l.fileEnd()
 	return mark != sqlite.Mark{}
@@ -77,22 +77,21 @@ func (l *Log) LostRaftLog() bool {
 	return !there && l.HadRaftLog()
 }
 
-// ForceAnew makes a Raft log for a member that has lost its own, as the only one of its cluster, with what the database has. It comes before Start, and is done, as
-// ForceNew is, with EndForcing.
+// ForceAnew is like ForceNew for a member that has lost its Raft log. It keeps the data of the database.
 func (l *Log) ForceAnew(id Identity) error {
 	end, _ := l.fileEnd()
 	l.logger.Warn("this member has lost its Raft log; it becomes the only member of its cluster, with the data of its database", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
-	if err := l.noteForcing(); err != nil {
+	if err := l.createForcingFile(); err != nil {
 		return err
 	}
 	l.forced = true
 	return l.Found(l.ctx, id, "")
 }
 
-// forcing is the file that is there while ForceNew or ForceAnew is not done.
+// forcing returns the path of the file that exists from ForceNew or ForceAnew until EndForcing.
 func (l *Log) forcing() string { return l.opts.Dir + ".forcing" }
 
-func (l *Log) noteForcing() error {
+func (l *Log) createForcingFile() error {
 	f, err := os.OpenFile(l.forcing(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
 		err = errors.Join(f.Sync(), f.Close(), syncdir.Strict(filepath.Dir(l.opts.Dir)))
@@ -103,5 +102,4 @@ func (l *Log) noteForcing() error {
 	return nil
 }
 
-// errForcing says that ForceNew or ForceAnew was broken off.
 var errForcing = errors.New("making this member the only one of its cluster was interrupted: start it again with --force-new-cluster")

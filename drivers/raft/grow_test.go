@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestGrowFails: a server that could not grow is alone, and can try again.
+// After a failed Grow the server still works, and Grow can be retried.
 func TestGrowFails(t *testing.T) {
 	c := newCluster(t)
 	l := c.open(1)
@@ -31,14 +31,14 @@ func TestGrowFails(t *testing.T) {
 	c.put(10)
 }
 
-// TestLeaderWhileStarting: whoever asked for the leader before a log was started hears of it, however close the two are.
+// The channel that Leader returns is closed even if the call races with Start.
 func TestLeaderWhileStarting(t *testing.T) {
 	for range 5000 {
 		l, started := new(Log), make(chan struct{})
 		go func() {
 			defer close(started)
 			n := new(node)
-			n.lead.Store(1)
+			n.leader.Store(1)
 			l.node.Store(n)
 			l.started.All()
 		}()
@@ -50,7 +50,7 @@ func TestLeaderWhileStarting(t *testing.T) {
 		select {
 		case <-changed:
 		default:
-			t.Fatal("it is not told")
+			t.Fatal("the channel is still open after the start")
 		}
 	}
 }

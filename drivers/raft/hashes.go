@@ -2,7 +2,7 @@ package raft
 
 import "sort"
 
-// Hash is the hash of all commands up to a position, at which one ends. It is the same on all members, or their logs are not.
+// Hash is the hash of all commands up to a position. Members with the same log have the same hashes.
 type Hash struct {
 	Position int64
 	// Sum is 0 if no command ends there.
@@ -14,7 +14,7 @@ func (l *Log) Hashes(most int) []Hash {
 	return l.tail.hashes(most)
 }
 
-// HashesAt gives the hashes at those of some positions that this member has in memory.
+// HashesAt returns the hashes at the given positions. It omits positions outside the tail.
 func (l *Log) HashesAt(positions []int64) []Hash {
 	return l.tail.hashesAt(positions)
 }

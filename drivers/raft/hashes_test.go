@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestHashes: members have the same hashes at the positions that they share, and one that took in another command has not.
+// Members have equal hashes at equal positions, unless they applied different commands.
 func TestHashes(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -42,18 +42,18 @@ func TestHashes(t *testing.T) {
 	}
 	at := []int64{end.Position}
 	if a, b := leader.HashesAt(at), other.HashesAt(at); len(a) != 1 || len(b) != 1 || a[0] == b[0] {
-		t.Errorf("a member whose log is another one has %v, the leader %v", b, a)
+		t.Errorf("divergent member has %v, leader has %v, want different hashes", b, a)
 	}
 }
 
-// alter makes a member's hash another one, as if it had taken in another command.
+// alter changes a member's hash, as if the member had applied a different command.
 func alter(l *Log) {
 	l.tail.mu.Lock()
 	defer l.tail.mu.Unlock()
 	l.tail.chain++
 }
 
-// TestHashesKept: the hash goes on from the file after a start.
+// The hash survives a restart.
 func TestHashesKept(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)

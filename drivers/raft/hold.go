@@ -8,12 +8,12 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// While another program copies the data directory, a member holds its files still: the database is not saved, and the Raft log only grows.
-// So the copy is what a crash could have left. DESIGN.md, "A copy of a running directory", has the details.
+// While another program copies the data directory, the database is not saved and the Raft log only grows. So the copy looks like the
+// result of a crash. See DESIGN.md, "A copy of a running directory".
 
-// watchOutsiders begins to notice such programs. Both logs are open.
+// watchOutsiders starts to detect such programs. The database and the Raft log must be open.
 func (l *Log) watchOutsiders() {
-	err := l.briefly(func(f *sqlite.Log) error {
+	err := l.withFileLocked(func(f *sqlite.Log) error {
 		name := filepath.Base(f.Path())
 		return l.outsiders.Add(filepath.Dir(f.Path()), func(n string) bool { return n == name })
 	})
@@ -22,7 +22,7 @@ func (l *Log) watchOutsiders() {
 	}
 }
 
-// held reports whether the files must hold still.
+// held reports whether another program is reading the data directory.
 func (l *Log) held() bool {
 	now := l.outsiders.Active()
 	if was := l.holding.Swap(now); now && !was {

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// copied returns a copy of a directory. If the server is quiet, that is what a kill leaves.
+// copied returns a copy of a directory. For an idle server, the copy equals the state after a kill.
 func copied(t *testing.T, from string) string {
 	t.Helper()
 	to := t.TempDir()
@@ -34,7 +34,7 @@ func (c *cluster) kill(id uint64) {
 	c.dirs[id] = dir
 }
 
-// forceAndKill forces a new cluster on a member that is closed, and leaves the files as a kill does right afterwards.
+// forceAndKill forces a new cluster on a closed member, and then simulates a kill.
 func (c *cluster) forceAndKill(id uint64) {
 	c.t.Helper()
 	l, err := Open(c.t.Context(), c.options(id))
@@ -42,7 +42,7 @@ func (c *cluster) forceAndKill(id uint64) {
 		c.t.Fatal(err)
 	}
 	defer l.Close()
-	if err := errors.Join(l.ForceNew(c.t.Context(), anyway), l.EndForcing()); err != nil {
+	if err := errors.Join(l.ForceNew(c.t.Context(), allowForce), l.EndForcing()); err != nil {
 		c.t.Fatal(err)
 	}
 	c.dirs[id] = copied(c.t, c.dirs[id])
@@ -65,7 +65,7 @@ func TestKillAfterForceNew(t *testing.T) {
 	c.opensAt(1, end)
 }
 
-// TestOldRaftLog: a single server refuses a Raft log that is older than its database. After ForceNew it loses no new write.
+// A single server refuses a Raft log that is older than its database. After ForceNew it loses no new write.
 func TestOldRaftLog(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -80,7 +80,7 @@ func TestOldRaftLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = l.Start(func(Identity) (Network, error) { return nobody{}, nil })
+	err = l.Start(func(Identity) (Network, error) { return noNetwork{}, nil })
 	if err = errors.Join(err, l.Close()); !errors.Is(err, errOldRaftLog) {
 		t.Fatalf("start: %v", err)
 	}
@@ -91,7 +91,7 @@ func TestOldRaftLog(t *testing.T) {
 	c.opensAt(1, end)
 }
 
-// TestHold: while a file is open in another program, the database is not saved, no file vanishes, and the Raft log ends with its last write.
+// While another program has a file open, the database is not saved, no file is deleted, and each write grows the Raft log.
 func TestHold(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -105,7 +105,7 @@ func TestHold(t *testing.T) {
 	}
 	write()
 	if err := l.saveAll(t.Context()); err != nil || l.held() {
-		t.Fatalf("the server takes its own work for a copy: %v, %v", l.held(), err)
+		t.Fatalf("after the server's own writes: held = %v, %v, want false, nil", l.held(), err)
 	}
 	f, err := os.Open(c.options(1).Database.Path)
 	if err != nil {
@@ -113,7 +113,7 @@ func TestHold(t *testing.T) {
 	}
 	defer f.Close()
 	before, _ := l.saved()
-	c.put(10) // after a cut that was under way
+	c.put(10) // waits for a running cut
 	names, err := filepath.Glob(filepath.Join(c.options(1).Dir, "*"))
 	if err != nil || len(names) == 0 {
 		t.Fatal(names, err)
@@ -134,7 +134,7 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// TestReaderPauses: a program reads past the last frame, pauses during many writes, and reads on.
+// A program reads past the last frame, pauses during many writes, and reads on.
 func TestReaderPauses(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -163,7 +163,7 @@ func TestReaderPauses(t *testing.T) {
 	c.opensAt(1, end)
 }
 
-// TestFailedSaveIsRepeated: the flusher finds out that a save in the background has failed.
+// The flusher finds out that a save in the background has failed.
 func TestFailedSaveIsRepeated(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -179,7 +179,7 @@ func TestFailedSaveIsRepeated(t *testing.T) {
 	}
 }
 
-// TestBackupUnderRunningServer: kubeadm puts a backup in place before it stops the server. The server must leave those files alone.
+// kubeadm puts a backup in place before it stops the server. The server must not change those files.
 func TestBackupUnderRunningServer(t *testing.T) {
 	c := newCluster(t)
 	c.dirs[1] = t.TempDir()

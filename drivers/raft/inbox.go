@@ -7,27 +7,27 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// ErrBusy says that more messages wait than are taken in, and that one was dropped that its sender's Raft counts on: it should be told that this member is unreachable.
+// ErrBusy means that the inbox was full and an important message was dropped. The sender should call Unreachable.
 var ErrBusy = errors.New("raft: messages arrive faster than they are processed")
 
-// The inbox is full when it has inboxSize messages, or about inboxBytes of them: twice what a leader lets be on the way to a member. One message is always let in.
+// The limits of the inbox. An empty inbox accepts a message of any size.
 const (
 	inboxSize  = 4096
 	inboxBytes = 2 * maxInflightBytes
 )
 
-// inbox holds the messages of other members until the loop takes them in. It never has anybody wait: what comes when it is full is dropped, which Raft is made for.
+// inbox queues messages from other members for the loop. It never blocks. When full it drops messages, which Raft tolerates.
 type inbox struct {
-	wake chan struct{} // has a token when there may be something to take
+	wake chan struct{} // signaled after a push
 
-	mu      sync.Mutex
-	waiting []*raftpb.Message
-	bytes   int
+	mu       sync.Mutex
+	messages []*raftpb.Message
+	bytes    int
 }
 
 func newInbox() *inbox { return &inbox{wake: make(chan struct{}, 1)} }
 
-// sizeOf is about what a message takes.
+// sizeOf estimates the memory that m uses.
 func sizeOf(m *raftpb.Message) int {
 	size := 64 + len(m.GetContext()) + len(m.GetSnapshot().GetData())
 	for _, e := range m.GetEntries() {
@@ -36,19 +36,19 @@ func sizeOf(m *raftpb.Message) int {
 	return size
 }
 
-// push lets a message in, or drops it: ErrBusy if its sender should know.
+// push queues or drops m. It returns ErrBusy if the sender must learn of the drop.
 func (b *inbox) push(m *raftpb.Message) error {
 	size := sizeOf(m)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.waiting) >= inboxSize || len(b.waiting) > 0 && b.bytes+size > inboxBytes {
-		// A sender takes entries for arrived until it hears otherwise, and waits for a copy to be fetched. All else it sends again by itself.
+	if len(b.messages) >= inboxSize || len(b.messages) > 0 && b.bytes+size > inboxBytes {
+		// The sender assumes that entries and snapshots arrive. It repeats all other messages by itself.
 		if len(m.GetEntries()) > 0 || m.GetType() == raftpb.MsgSnap {
 			return ErrBusy
 		}
 		return nil
 	}
-	b.waiting = append(b.waiting, m)
+	b.messages = append(b.messages, m)
 	b.bytes += size
 	select {
 	case b.wake <- struct{}{}:
@@ -57,11 +57,10 @@ func (b *inbox) push(m *raftpb.Message) error {
 	return nil
 }
 
-// take empties the inbox.
-func (b *inbox) take() []*raftpb.Message {
+func (b *inbox) takeAll() []*raftpb.Message {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	all := b.waiting
-	b.waiting, b.bytes = nil, 0
+	all := b.messages
+	b.messages, b.bytes = nil, 0
 	return all
 }

@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestFlood: a member whose loop stands still takes in no more than it has memory for, and keeps nobody who brings it something. It goes on afterwards.
-func TestFlood(t *testing.T) {
+// While the loop is blocked, the inbox stays within its limits and never blocks a sender. The member recovers afterwards.
+func TestInboxOverflow(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	id, _ := c.leader(0)
@@ -43,15 +43,15 @@ func TestFlood(t *testing.T) {
 		t.Errorf("a snapshot: %v", err)
 	}
 	n.inbox.mu.Lock()
-	if n.inbox.bytes > inboxBytes || len(n.inbox.waiting) > inboxSize {
-		t.Errorf("%d messages of %d bytes wait", len(n.inbox.waiting), n.inbox.bytes)
+	if n.inbox.bytes > inboxBytes || len(n.inbox.messages) > inboxSize {
+		t.Errorf("%d messages of %d bytes wait", len(n.inbox.messages), n.inbox.bytes)
 	}
 	n.inbox.mu.Unlock()
 	close(hold)
 	c.same(id, slow, c.put(10))
 }
 
-// TestInboxLarge: a message that is larger than the inbox comes alone.
+// Only an empty inbox accepts an oversized message.
 func TestInboxLarge(t *testing.T) {
 	b := newInbox()
 	m := &raftpb.Message{Entries: []*raftpb.Entry{{Data: make([]byte, inboxBytes)}}}
@@ -61,7 +61,7 @@ func TestInboxLarge(t *testing.T) {
 	if err := b.push(m); !errors.Is(err, ErrBusy) {
 		t.Error(err)
 	}
-	if got := b.take(); len(got) != 1 {
+	if got := b.takeAll(); len(got) != 1 {
 		t.Errorf("%d messages", len(got))
 	}
 	if err := b.push(m); err != nil {

@@ -26,44 +26,43 @@ var (
 	_ drivers.Defragmenter = (*Log)(nil)
 )
 
-// Log is the log of a member of a cluster, which may be the only one. See the package's comment.
+// Log is one member's replica of the log. See the package comment.
 type Log struct {
 	opts   Options
 	logger *slog.Logger
-	born   uint64 // by chance: tells this process's questions from those before
+	nonce  uint64 // random; distinguishes this process's read requests from those of earlier processes
 
-	// wal is the Raft log, nil if there is none yet, and known what it had when it was opened.
+	// wal is the Raft log, or nil if there is none yet. known is the state that was recovered from it.
 	wal   *wal.WAL
-	known recalled
+	known recovered
 	tail  *tail
-	// marked is set when the database says that a Raft log belongs to it. Only the loop of node uses it after Start.
+	// marked is set once the saved database has a mark (R2). After Start only the loop uses it.
 	marked   bool
 	identity atomic.Pointer[Identity] // of wal
 	growing  sync.RWMutex             // only for deprecated.go
-	// node is this server's part in the consensus, nil before Start.
+	// node is nil before Start.
 	node    atomic.Pointer[node]
 	started wake.Signal // node was set
 
-	// fileMu is held shared by whoever uses file, and exclusively while it is replaced, which ends fileCtx first.
-	fileMu   sync.RWMutex
-	file     *sqlite.Log
-	fileCtx  context.Context
-	fileEnds context.CancelFunc
-	swapped  bool // a copy is in its place, and could not be opened yet
-	replaced wake.Signal
-	epoch    atomic.Uint64 // how often it was replaced
+	// fileMu is read-locked to use file and write-locked to replace it. replace cancels fileCtx before it locks.
+	fileMu        sync.RWMutex
+	file          *sqlite.Log
+	fileCtx       context.Context
+	cancelFileCtx context.CancelFunc
+	swapped       bool // a copy was renamed into place, but is not open yet
+	replaced      wake.Signal
+	epoch         atomic.Uint64 // counts the replacements of file
 
-	flushing sync.Mutex          // held while the tail goes to the file
-	copying  *semaphore.Weighted // held shared by copies of the file, as a whole by scrubs: see lockForCopy and lockForScrub
-	freed    wake.Signal         // somebody holds copying no more
-	hurry    chan struct{}
-	// raftLog and database are the disks of the two logs.
+	flushing          sync.Mutex          // held during a flush
+	copying           *semaphore.Weighted // see lockForCopy and lockForScrub
+	freed             wake.Signal         // copying was released
+	saveRequests      chan struct{}
 	raftLog, database disk
 	// unresolved is set while the outcome of an append is not known.
 	unresolved atomic.Bool
 	copies     copies
-	forced     bool        // ForceNew or ForceAnew was done since Open; only before Start
-	unbegun    atomic.Bool // set by Start, before the network is asked for
+	forced     bool        // ForceNew or ForceAnew was called; not used after Start
+	unbegun    atomic.Bool // set by Start before it creates the network
 
 	// outsiders are programs that copy the data directory, and holding is the last answer of held.
 	outsiders copywatch.Watcher
@@ -72,14 +71,14 @@ type Log struct {
 	background sync.WaitGroup
 	ctx        context.Context // ends with Close
 	stop       context.CancelFunc
-	// patience ends with Run, or with Close: a disk that has no room is not waited for any longer.
-	patience  context.Context
-	lose      context.CancelFunc
-	closeOnce sync.Once
-	closeErr  error
+	// diskWaitCtx limits the wait for space on a full disk. It ends when Run returns or Close is called.
+	diskWaitCtx    context.Context
+	cancelDiskWait context.CancelFunc
+	closeOnce      sync.Once
+	closeErr       error
 }
 
-// withFile gives fn the file. Long work is to end with the context that fn is given.
+// withFile calls fn with the database, for long work. fn's context is canceled when the database is about to be replaced.
 func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
@@ -100,8 +99,8 @@ func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log
 	return err
 }
 
-// briefly gives fn the file for what is done at once. Who replaces the file waits for it.
-func (l *Log) briefly(fn func(*sqlite.Log) error) error {
+// withFileLocked calls fn with the database, for short work. A replacement of the database waits for fn.
+func (l *Log) withFileLocked(fn func(*sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
 	if l.file == nil {
@@ -110,10 +109,10 @@ func (l *Log) briefly(fn func(*sqlite.Log) error) error {
 	return fn(l.file)
 }
 
-// allCopies is what a scrub takes of copying, of which a copy takes 1.
+// allCopies is a scrub's weight in Log.copying. A copy has weight 1.
 const allCopies = math.MaxInt64
 
-// lockForCopy waits until no scrub is under way, and keeps off any until release is called.
+// lockForCopy waits for a running scrub, and blocks scrubs until release is called.
 func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	if err := l.copying.Acquire(ctx, 1); err != nil {
 		return nil, err
@@ -121,8 +120,8 @@ func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	return func() { l.release(1) }, nil
 }
 
-// lockForScrub waits until nothing of the file is copied or loaded, and keeps that off until release is called. A copy may take long, so who waits here
-// keeps no other from beginning.
+// lockForScrub waits for running copies and loads, and blocks them until release is called. Copies can be slow, so a scrub that is
+// still waiting does not block new ones.
 func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()
@@ -142,11 +141,10 @@ func (l *Log) release(n int64) {
 	l.freed.All()
 }
 
-// errReplaced ends what reads a file in whose place a newer one comes.
 var errReplaced = errors.New("the database is being replaced by a newer copy")
 
 func (l *Log) fileEnd() (end drivers.End, mark sqlite.Mark) {
-	_ = l.briefly(func(f *sqlite.Log) error {
+	_ = l.withFileLocked(func(f *sqlite.Log) error {
 		end, mark = f.LastMark()
 		return nil
 	})
@@ -155,14 +153,14 @@ func (l *Log) fileEnd() (end drivers.End, mark sqlite.Mark) {
 
 // saved returns where the database ends on its disk.
 func (l *Log) saved() (end drivers.End, mark sqlite.Mark) {
-	_ = l.briefly(func(f *sqlite.Log) error {
+	_ = l.withFileLocked(func(f *sqlite.Log) error {
 		end, mark = f.Saved()
 		return nil
 	})
 	return end, mark
 }
 
-// Append implements drivers.Log. In a cluster it is done by the leader alone: drivers.ErrNotLeader.
+// Append implements drivers.Log. On a follower it returns drivers.ErrNotLeader.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if err := errors.Join(batch.Validate(), l.usable(ctx)); err != nil {
 		return fmt.Errorf("append: %w", err)
@@ -194,7 +192,6 @@ func (l *Log) append(after drivers.End, batch *drivers.Batch) error {
 	return n.append(after, batch)
 }
 
-// usable says why a call cannot begin.
 func (l *Log) usable(ctx context.Context) error {
 	if l.ctx.Err() != nil {
 		return drivers.ErrClosed
@@ -202,8 +199,8 @@ func (l *Log) usable(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// ReadIndex implements drivers.Log. In a cluster a majority is asked: drivers.ErrNoQuorum if none answers for Options.Timeout, drivers.ErrNoLeader if this
-// server stands still (Halted).
+// ReadIndex implements drivers.Log; see reads.go. It returns drivers.ErrNoQuorum if no majority answers within Options.Timeout, and
+// drivers.ErrNoLeader if this member is stalled.
 func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 	if err := l.usable(ctx); err != nil {
 		return b, fmt.Errorf("read index: %w", err)
@@ -223,10 +220,9 @@ func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 // Known implements drivers.Replica.
 func (l *Log) Known() drivers.Bounds { return l.bounds() }
 
-// bounds are those of what is applied here.
 func (l *Log) bounds() drivers.Bounds {
 	var b drivers.Bounds
-	_ = l.briefly(func(f *sqlite.Log) error {
+	_ = l.withFileLocked(func(f *sqlite.Log) error {
 		b = f.Bounds()
 		return nil
 	})
@@ -239,7 +235,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	if err := l.usable(ctx); err != nil {
 		return fmt.Errorf("scan: %w", err)
 	}
-	// First what is not in the file: it may be there a moment later, and then it must not be read twice.
+	// Read the tail first, so that a batch that is flushed during the scan is returned exactly once.
 	batches := l.tail.beyondFile()
 	upTo := opts.UpTo
 	if upTo == 0 {
@@ -277,7 +273,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	return nil
 }
 
-// scanFile scans the file, and goes on in the one that takes its place meanwhile: that lacks nothing but what was scrubbed.
+// scanFile scans the database. If a copy replaces the database, the scan continues there. The copy lacks only scrubbed entries.
 func (l *Log) scanFile(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
 	for {
 		var ended error
@@ -299,8 +295,8 @@ func (l *Log) scanFile(ctx context.Context, opts drivers.ScanOptions, fn func([]
 	}
 }
 
-// Load implements drivers.Followed: scrubs wait meanwhile. If the file is replaced it ends with drivers.ErrEpoch, since in the newer one things are
-// scrubbed that were superseded after the end of this one.
+// Load implements drivers.Followed. It blocks scrubs. It returns drivers.ErrEpoch if a copy replaces the database meanwhile, because
+// entries that Load needs may be scrubbed in the copy.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	release, err := l.lockForCopy(ctx)
 	if err != nil {
@@ -321,7 +317,7 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	return b, nil
 }
 
-// errEnough ends following a file.
+// errEnough is returned by a callback to stop reading the database.
 var errEnough = errors.New("enough")
 
 // Follow implements drivers.Log.
@@ -362,7 +358,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// followFile gives what the file has after an end, up to where it ends now.
+// followFile passes batches to fn up to the current end of the database. It returns the end that it reached.
 func (l *Log) followFile(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) (drivers.End, error) {
 	at := after
 	var ended error
@@ -409,7 +405,7 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 		return nil
 	}
 	got := make([][]byte, len(missing))
-	if err := l.briefly(func(f *sqlite.Log) error { return f.Values(ctx, missing, got) }); err != nil {
+	if err := l.withFileLocked(func(f *sqlite.Log) error { return f.Values(ctx, missing, got) }); err != nil {
 		return err
 	}
 	for i, v := range got {
@@ -418,7 +414,7 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	return nil
 }
 
-// Scrub implements drivers.Log. Each member scrubs its own file. A crash may undo what was scrubbed since the file was saved.
+// Scrub implements drivers.Log. Each member scrubs its own database. A crash may undo the scrubs since the last save.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	return l.ScrubIn(ctx, l.Epoch(), positions)
 }
@@ -440,13 +436,13 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 		if end, _ := l.tail.ends(); positions[len(positions)-1] >= end.Position {
 			return fmt.Errorf("scrub: position %d is not below the log's last, %d", positions[len(positions)-1], end.Position)
 		}
-		// The file's last entry must be a later one, and the tail must not give what is gone.
+		// The database must end after the scrubbed positions, and the tail must not return scrubbed entries.
 		if err := l.flush(ctx); err != nil {
 			return fmt.Errorf("scrub: %w", err)
 		}
 		l.tail.cut()
 	}
-	return l.briefly(func(f *sqlite.Log) error {
+	return l.withFileLocked(func(f *sqlite.Log) error {
 		if l.epoch.Load() != epoch {
 			return fmt.Errorf("scrub: %w", drivers.ErrEpoch)
 		}
@@ -473,7 +469,7 @@ func (l *Log) Moved(ctx context.Context, than drivers.End) error {
 
 // Size implements drivers.Sizer. It counts the database and the batches that wait for it. Like etcd, it leaves out the Raft log.
 func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
-	err = l.briefly(func(f *sqlite.Log) error {
+	err = l.withFileLocked(func(f *sqlite.Log) error {
 		total, inUse, err = f.Size(ctx)
 		return err
 	})
@@ -483,7 +479,7 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 
 // Reading returns how many reads of the database are open.
 func (l *Log) Reading() (n int) {
-	_ = l.briefly(func(f *sqlite.Log) error {
+	_ = l.withFileLocked(func(f *sqlite.Log) error {
 		n = f.Reading()
 		return nil
 	})

@@ -5,7 +5,7 @@ import (
 	"log/slog"
 )
 
-// raftLogger is where Raft tells what it does. What operators should know of that is told by this package.
+// raftLogger adapts slog to Raft. Info becomes Debug, because this package logs the important events itself.
 type raftLogger struct{ to *slog.Logger }
 
 func (l raftLogger) Debug(v ...any)            { l.to.Debug(fmt.Sprint(v...)) }
@@ -18,7 +18,7 @@ func (l raftLogger) Warningf(f string, v ...any) { l.to.Warn(fmt.Sprintf(f, v...
 func (l raftLogger) Error(v ...any)              { l.to.Error(fmt.Sprint(v...)) }
 func (l raftLogger) Errorf(f string, v ...any)   { l.to.Error(fmt.Sprintf(f, v...)) }
 
-// Fatal and Panic are called where going on would break the consensus: Raft expects not to return from them.
+// Fatal and Panic must not return. Raft calls them when continuing would break the consensus.
 func (l raftLogger) Fatal(v ...any)            { panic(fmt.Sprint(v...)) }
 func (l raftLogger) Fatalf(f string, v ...any) { panic(fmt.Sprintf(f, v...)) }
 func (l raftLogger) Panic(v ...any)            { panic(fmt.Sprint(v...)) }

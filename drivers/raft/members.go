@@ -3,7 +3,6 @@ package raft
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -14,34 +13,34 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Member is a member of the configuration: a voter, or a learner, that gets the log and has no vote.
+// Member is a voter or a learner in Raft's configuration. A learner receives entries but does not vote.
 type Member struct {
 	ID      uint64
 	Learner bool
 }
 
-// Progress is how far another member is, as the leader knows.
+// Progress is the leader's view of a member.
 type Progress struct {
-	// Match is the index up to which its Raft log is known to be the leader's.
+	// Match is the last index at which the member's Raft log is known to match the leader's.
 	Match uint64
-	// Active: it was heard of of late, or this member leads for no longer than an election timeout.
+	// Active is set if the member has answered recently, or if the leader was elected less than an election timeout ago.
 	Active bool
-	// Copying: it needs a copy of the database.
+	// Copying is set if the member needs a copy of the database.
 	Copying bool
 }
 
-// Status is this server's part in the consensus. Fields are zero for a server that is alone.
+// Status is this member's Raft state. It is zero before Start.
 type Status struct {
 	ID, Leader, Term uint64
-	// Last is the index of the Raft log's last entry, Commit of the last one agreed on, Applied of the last one in the state machine.
+	// Last, Commit and Applied are the indexes of the last persisted, committed and applied Raft entry.
 	Last, Commit, Applied uint64
 	Learner               bool
 	Members               []Member
-	// Progress of the others, by id, is known to the leader alone.
+	// Progress is keyed by member ID. It is empty on a follower.
 	Progress map[uint64]Progress
 }
 
-// Status gives the state of the consensus now.
+// Status returns the current Raft state.
 func (l *Log) Status(ctx context.Context) (s Status, err error) {
 	n := l.node.Load()
 	if n == nil {
@@ -51,7 +50,7 @@ func (l *Log) Status(ctx context.Context) (s Status, err error) {
 	return s, err
 }
 
-// Applied gives the index of the last entry that is in the state machine, 0 for a server that is alone. It waits for nothing.
+// Applied returns the index of the last applied Raft entry, or 0 before Start. It does not block.
 func (l *Log) Applied() uint64 {
 	if n := l.node.Load(); n != nil {
 		return n.applied.Load()
@@ -65,7 +64,7 @@ func (n *node) status() Status {
 		ID: n.id, Leader: b.Lead, Term: b.GetTerm(), Commit: b.GetCommit(), Applied: n.applied.Load(),
 		Members: members(n.conf.Load()), Progress: map[uint64]Progress{},
 	}
-	s.Last, _ = n.wal.LastIndex() // it is at hand, and does not fail
+	s.Last, _ = n.wal.LastIndex() // reads memory and cannot fail
 	s.Learner = slices.Contains(s.Members, Member{n.id, true})
 	if n.state == raft.StateLeader {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
@@ -75,8 +74,8 @@ func (n *node) status() Status {
 	return s
 }
 
-// listen counts for how long members are silent. Raft's own note of who is active does not do: every election timeout it begins anew with nobody.
-func (n *node) listen() {
+// countSilence updates n.silent. Raft's RecentActive is not enough, because Raft clears it after every election timeout.
+func (n *node) countSilence() {
 	if n.state != raft.StateLeader {
 		clear(n.silent)
 		return
@@ -90,10 +89,10 @@ func (n *node) listen() {
 	})
 }
 
-// active tells whether another member, or this one, was heard of of late.
+// active reports whether the leader has heard from a member recently.
 func (n *node) active(id uint64) bool { return n.silent[id] < n.log.opts.electionTicks() }
 
-// members gives a configuration's members by id.
+// members returns the members of conf, sorted by ID.
 func members(conf *raftpb.ConfState) []Member {
 	var out []Member
 	for _, id := range conf.GetVoters() {
@@ -111,7 +110,7 @@ func members(conf *raftpb.ConfState) []Member {
 	return out
 }
 
-// Clustered returns which member of which cluster this server is. It is false as long as there is no Raft log.
+// Clustered returns this member's identity, or false if there is no Raft log yet.
 func (l *Log) Clustered() (Identity, bool) {
 	if id := l.identity.Load(); id != nil {
 		return *id, true
@@ -119,40 +118,11 @@ func (l *Log) Clustered() (Identity, bool) {
 	return Identity{}, false
 }
 
-// Leader gives the leader that is known, 0 if none is, and the term; leading tells whether it is this server. The channel is closed when any
-// of it changes. Before Start nobody leads.
-func (l *Log) Leader() (leader, term uint64, leading bool, changed <-chan struct{}) {
-	started := l.started.Next() // before node is read, so that no start is missed
-	n := l.node.Load()
-	if n == nil {
-		return 0, 0, false, started
-	}
-	changed = n.changed.Next()
-	return n.lead.Load(), n.term.Load(), n.leading.Load(), changed
-}
-
-// AwaitLeader waits until there is a leader.
-func (l *Log) AwaitLeader(ctx context.Context) error {
-	for {
-		leader, _, leading, changed := l.Leader()
-		if leading || leader != 0 {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-l.ctx.Done():
-			return drivers.ErrClosed
-		}
-	}
-}
-
-// ErrRemoved says that a member's own Raft log tells that it was removed.
+// ErrRemoved means that the member's own Raft log records its removal.
 var ErrRemoved = errors.New("the member has been permanently removed from the cluster")
 
-// Removed is closed when this server is a member of the configuration no more. It is nil for one that is alone. One that is started again after that is refused
-// by Start: ErrRemoved.
+// Removed returns a channel that is closed when this member is removed from the configuration. The channel is nil before Start.
+// After a restart, Start returns ErrRemoved.
 func (l *Log) Removed() <-chan struct{} {
 	if n := l.node.Load(); n != nil {
 		return n.removed
@@ -160,7 +130,7 @@ func (l *Log) Removed() <-chan struct{} {
 	return nil
 }
 
-// Failed is closed when this server's part in the consensus has ended because its Raft log failed: it has to be started again. It is nil for one that is alone.
+// Failed returns a channel that is closed when the Raft log fails and the member needs a restart. It is nil before Start.
 func (l *Log) Failed() <-chan struct{} {
 	if n := l.node.Load(); n != nil {
 		return n.failed
@@ -168,20 +138,19 @@ func (l *Log) Failed() <-chan struct{} {
 	return nil
 }
 
-// Configured tells whether a member is in the configuration that this server has applied: as long as it is, the others may need it to agree on
-// anything, its own removal included.
+// Configured reports whether id is in the applied configuration. If so, its vote may be needed, even for its own removal.
 func (l *Log) Configured(id uint64) bool {
 	n := l.node.Load()
 	return n != nil && isMember(n.conf.Load(), id)
 }
 
-// Follows tells whether the configuration that this server has applied is one of these members: Configure would have nothing to do. Nobody else is asked.
+// Follows reports whether the applied configuration already matches want. It asks no other member.
 func (l *Log) Follows(want []Member) bool {
 	n := l.node.Load()
 	return n != nil && nextChange(n.conf.Load(), n.id, want) == nil
 }
 
-// Failure tells what keeps this server from a disk of its own, or ended its part in the consensus.
+// Failure returns the error that ended the loop or that prevents writes to a disk, if any.
 func (l *Log) Failure() error {
 	if n := l.node.Load(); n != nil {
 		if p := n.failure.Load(); p != nil {
@@ -191,22 +160,24 @@ func (l *Log) Failure() error {
 	return l.unwritable()
 }
 
-// Configure brings the configuration to these members, one change after the other, and returns when it is applied here. The leader alone can:
-// drivers.ErrNotLeader. If the leader itself is to leave, it hands over the lead when nothing else is left to do, and the next one has it leave: so who
-// says that the change is agreed on stays until all have heard it. With the leader gone, and others down, those who have not might be too few to go on.
+// Configure changes the configuration to want, one member at a time, and waits until this member has applied it. On a follower it
+// returns drivers.ErrNotLeader.
+//
+// A leader does not remove itself. It makes the other changes, and then transfers the leadership. If it left before all members had
+// learned of the commit, the rest might lack a majority.
 func (l *Log) Configure(ctx context.Context, want []Member) error {
 	_, term, _, _ := l.Leader()
 	return l.ConfigureIn(ctx, term, want)
 }
 
-// ConfigureIn is Configure, for who has found out in a term that this server leads, and who the members are. In a later one they may be others.
+// ConfigureIn is like Configure, but proposes changes only in the given term. In a later term, want may be out of date.
 func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error {
 	n := l.node.Load()
 	if n == nil {
 		return drivers.ErrNotLeader
 	}
 	for {
-		confed, changed := n.confed.Next(), n.changed.Next()
+		confChanged, changed := n.confChanged.Next(), n.changed.Next()
 		var done bool
 		var err error
 		if derr := n.do(ctx, func() { done, err = n.change(term, want) }); derr != nil {
@@ -221,11 +192,11 @@ func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error
 		if done || err != nil {
 			return err
 		}
-		timer := time.NewTimer(configureAgain)
+		timer := time.NewTimer(configureRetryDelay)
 		select {
-		case <-confed:
+		case <-confChanged:
 		case <-changed:
-		case <-timer.C: // it was passed over, since another one was under way
+		case <-timer.C: // Raft ignores a change while another one is pending
 		case <-ctx.Done():
 		case <-n.done:
 		}
@@ -236,12 +207,12 @@ func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error
 	}
 }
 
-const configureAgain = 500 * time.Millisecond
+const configureRetryDelay = 500 * time.Millisecond
 
-// errLeaves says that all that is left to do is that the leader leaves, and that another one can see to it.
+// errLeaves means that the only remaining change removes the leader. The next leader must make it.
 var errLeaves = errors.New("raft: the leader is to leave")
 
-// change proposes the next change that leads to the members wanted.
+// change proposes the next change towards want.
 func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	cc := nextChange(n.conf.Load(), n.id, want)
 	if cc == nil {
@@ -260,7 +231,7 @@ func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	return false, err
 }
 
-// nextChange gives the next change on the way of a member's configuration to the members wanted, nil if none is left.
+// nextChange returns the next change from conf towards want, or nil if they match. It removes self last.
 func nextChange(conf *raftpb.ConfState, self uint64, want []Member) *raftpb.ConfChange {
 	have := members(conf)
 	for _, m := range want {
@@ -290,89 +261,7 @@ func confChange(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChange {
 	return &raftpb.ConfChange{Type: &t, NodeId: &id}
 }
 
-// Transfer has another voter take over the lead. It returns when that leads, or with drivers.ErrNoQuorum when it does not within an election timeout.
-func (l *Log) Transfer(ctx context.Context, to uint64) error {
-	n := l.node.Load()
-	if n == nil {
-		return drivers.ErrNotLeader
-	}
-	ctx, cancel := context.WithTimeout(ctx, l.opts.ElectionTimeout+l.opts.HeartbeatInterval)
-	defer cancel()
-	if err := n.do(ctx, func() { n.rn.TransferLeader(to) }); err != nil {
-		return err
-	}
-	for {
-		leader, _, _, changed := l.Leader()
-		if leader == to {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return fmt.Errorf("hand over the leadership: %w", drivers.ErrNoQuorum)
-		case <-n.done:
-			return n.ended()
-		}
-	}
-}
-
-// Resign hands over the lead, if this server has it, to the voter that is furthest of those that are fit. If none is, it does nothing.
-func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
-	s, err := l.Status(ctx)
-	if err != nil || s.ID == 0 || s.Leader != s.ID {
-		return err
-	}
-	var to uint64
-	for _, m := range s.Members {
-		if m.ID == s.ID || m.Learner || !fit(m.ID) {
-			continue
-		}
-		p, best := s.Progress[m.ID], s.Progress[to]
-		if to == 0 || p.Active && !best.Active || p.Active == best.Active && p.Match > best.Match {
-			to = m.ID
-		}
-	}
-	if to == 0 {
-		return nil
-	}
-	return l.Transfer(ctx, to)
-}
-
-// HandOn hands over the lead, if this server has it, to the next fit voter by id, after the last of them the first; if that does not take it, to the one
-// after it. It is for a reason that others may have too, unknown to this one: handed on for it by each, the lead comes to every fit voter before it comes back.
-func (l *Log) HandOn(ctx context.Context, fit func(id uint64) bool) error {
-	s, err := l.Status(ctx)
-	if err != nil || s.ID == 0 || s.Leader != s.ID {
-		return err
-	}
-	for _, id := range ring(s) {
-		if !fit(id) {
-			continue
-		}
-		if err = l.Transfer(ctx, id); !errors.Is(err, drivers.ErrNoQuorum) || ctx.Err() != nil {
-			return err
-		}
-	}
-	return err
-}
-
-// ring gives the other voters, those whose ids come after this member's first. Who needs a copy of the database cannot lead.
-func ring(s Status) []uint64 {
-	var after, before []uint64
-	for _, m := range s.Members {
-		switch {
-		case m.ID == s.ID || m.Learner || s.Progress[m.ID].Copying:
-		case m.ID > s.ID:
-			after = append(after, m.ID)
-		default:
-			before = append(before, m.ID)
-		}
-	}
-	return append(after, before...)
-}
-
-// Deliver takes in a message that another member has sent. It does not wait: if more comes than is taken in, the message is dropped, with ErrBusy if the sender's
-// Raft is to be told.
+// Deliver queues a message from another member, and never blocks. If the inbox is full, it drops the message; see ErrBusy.
 func (l *Log) Deliver(m *raftpb.Message) error {
 	n := l.node.Load()
 	if n == nil {
@@ -381,15 +270,15 @@ func (l *Log) Deliver(m *raftpb.Message) error {
 	return n.deliver(m)
 }
 
-// Unreachable says that a message to another member could not be sent.
+// Unreachable tells Raft that a message to a member could not be sent.
 func (l *Log) Unreachable(id uint64) {
 	if n := l.node.Load(); n != nil {
 		n.post(func() { n.rn.ReportUnreachable(id) })
 	}
 }
 
-// SnapshotLost says that another member may not have heard that it needs a copy of the database. One that fetches one here has: what it will need after that is kept
-// for it only as long as it counts as waiting.
+// SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching from this one.
+// Otherwise the leader would stop retaining the entries that follow the copy.
 func (l *Log) SnapshotLost(id uint64) {
 	n := l.node.Load()
 	if n == nil {

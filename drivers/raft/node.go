@@ -18,92 +18,91 @@ import (
 
 // Network carries messages to the other members of the cluster.
 type Network interface {
-	// Send sends messages, each to the member that it names, in order for each. It does not wait: what cannot be sent is dropped.
+	// Send sends messages, in order for each recipient. It must not block, and may drop messages.
 	Send([]*raftpb.Message)
-	// Copy fetches the rows of another member's log, as that member's ServeCopy gives them.
+	// Copy calls ServeCopy on another member, and passes the parts to receive.
 	Copy(ctx context.Context, from uint64, receive func(Part) error) error
 }
 
-// node is this server's part in the consensus. One goroutine, run, has all that has no lock or atomic of its own.
+// node drives Raft for this member. The loop (run) owns every field that is not atomic and has no lock.
 type node struct {
 	log      *Log
 	logger   *slog.Logger
 	id       uint64
 	rn       *raft.RawNode
 	wal      *wal.WAL
-	writeLog func(*raftpb.HardState, []*raftpb.Entry, bool) error // the Raft log's, or a test's
+	writeLog func(*raftpb.HardState, []*raftpb.Entry, bool) error // wal.Save, except in tests
 	net      Network
 
-	inbox *inbox
-	work  chan func()
-	stop  func()        // ends run
-	done  chan struct{} // closed when run has returned
-	turns turns
+	inbox    *inbox
+	work     chan func()
+	stop     func()        // ends run
+	done     chan struct{} // closed when run has returned
+	watchdog watchdog
 
 	state   raft.StateType
 	waiters map[drivers.BatchID]chan error
 	reads   reads
-	// conf is the configuration that is applied. The loop sets it, by setConf, and anybody may read it; what it points to does not change.
+	// conf is the applied configuration. Only setConf sets it. Any goroutine may read it, but must not modify it.
 	conf atomic.Pointer[raftpb.ConfState]
-	// confIndex is the index of the entry that gave conf.
+	// confIndex is the index of the entry that produced conf.
 	confIndex uint64
 	// appliedTerm is the term of the last entry applied since the start.
 	appliedTerm uint64
-	// stuck counts the ticks for which a member waits for a copy and fetches none.
+	// stuck counts, by member, the ticks during which the member needed a copy but was not fetching.
 	stuck map[uint64]int
-	// strangers are members whose log is another one.
-	strangers map[uint64]bool
-	// silent counts the ticks for which a leader has not heard of a member, beginning when Raft says so for the first time.
+	// divergent is the set of members whose log differs from this member's.
+	divergent map[uint64]bool
+	// silent counts, by member, the consecutive ticks during which Raft reported the member as inactive.
 	silent map[uint64]int
 	// hard is Raft's hard state; hardDirty is set while its commit index is newer than on disk.
 	hard      *raftpb.HardState
 	hardDirty bool
 
-	// localReads is set while this member has applied all acknowledged writes. Then ReadIndex asks nobody: see alone.go.
+	// localReads is set while this member has applied all acknowledged writes. ReadIndex then needs no messages.
 	localReads          atomic.Bool
 	onlyVoterSinceStart bool
 	tickless            bool // the loop's ticker is stopped
 
-	applied atomic.Uint64 // index of the last entry applied
-	term    atomic.Uint64
-	lead    atomic.Uint64 // 0: none is known
-	leading atomic.Bool
-	changed wake.Signal // term or lead
-	confed  wake.Signal // conf
-	// removed is closed when this member is in the configuration no more.
+	applied     atomic.Uint64 // index of the last entry applied
+	term        atomic.Uint64
+	leader      atomic.Uint64 // 0: none is known
+	leading     atomic.Bool
+	changed     wake.Signal // the term, the leader, a stall or a disk failure has changed
+	confChanged wake.Signal
+	// removed is closed when this member leaves the configuration.
 	removed   chan struct{}
 	isRemoved bool
-	member    bool // it has been in the configuration
+	member    bool // this member is or was in the configuration
 	failure   atomic.Pointer[error]
 	failed    chan struct{} // closed when failure is set
-	// fetched is the copy of another member's database that is beside this one's or on its way there, nil if there is none.
-	fetched *fetched
-	// placed is the index of the snapshot whose copy has taken the file's place, and that the Raft log does not have yet.
+	fetched   *fetched
+	// placed is the marker's index while install is half done: the database is replaced, but the Raft log is not reset.
 	placed uint64
-	// begins is the index of the marker that the Raft log began with when it was opened, or a copy was installed. If nothing is agreed on after it, as far as this
-	// member knows, the leader may not know that it has it. 0 once that was told again.
-	begins uint64
-	counts counts
+	// unackedMarker is the marker's index after Open or install. The leader may not know that this member has that marker.
+	// resendSnapshotAck sets it to 0.
+	unackedMarker uint64
+	counts        counts
 }
 
-// maxMessage bounds the bytes of entries in one message to another member, the other two the messages on the way to it. A larger entry goes alone.
+// maxMessage limits the bytes in one message; a larger entry is sent alone. The other limits apply to each recipient.
 const (
 	maxMessage       = 1 << 20
 	maxInflight      = 512
 	maxInflightBytes = 16 << 20
 )
 
-// maxDrained is how many calls the loop takes in at once.
+// maxDrained limits the functions that one call of drain runs.
 const maxDrained = 4096
 
 func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n := &node{
 		log: l, logger: l.logger, id: w.Identity().Member, wal: w, writeLog: w.Save, net: net,
 		inbox: newInbox(), work: make(chan func(), 64), done: make(chan struct{}),
-		waiters: make(map[drivers.BatchID]chan error), removed: make(chan struct{}), failed: make(chan struct{}), stuck: make(map[uint64]int), silent: make(map[uint64]int), strangers: make(map[uint64]bool),
+		waiters: make(map[drivers.BatchID]chan error), removed: make(chan struct{}), failed: make(chan struct{}), stuck: make(map[uint64]int), silent: make(map[uint64]int), divergent: make(map[uint64]bool),
 	}
-	n.turns.limit = l.opts.haltTicks()
-	n.turns.closed.Store(new(make(chan struct{})))
+	n.watchdog.limit = l.opts.stallTicks()
+	n.watchdog.closed.Store(new(make(chan struct{})))
 	snap, err := w.Snapshot()
 	if err != nil {
 		return nil, err
@@ -117,7 +116,7 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n.setConf(known.conf, known.confIndex)
 	n.member = isMember(known.conf, n.id)
 	n.hard = hs
-	n.begins = snap.GetMetadata().GetIndex()
+	n.unackedMarker = snap.GetMetadata().GetIndex()
 	n.counts.committed.Store(hs.GetCommit())
 	n.applied.Store(known.last.index)
 	n.term.Store(hs.GetTerm())
@@ -132,19 +131,19 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	return n, err
 }
 
-// run is the loop of the consensus, until ctx ends, or the server is stopping and a disk is full, or the log on disk fails for good.
+// run is the Raft loop. It returns when ctx ends, when the Raft log fails permanently, or when the server stops on a full disk.
 func (n *node) run(ctx context.Context) error {
 	defer close(n.done)
 	defer n.dropWaiters(drivers.ErrClosed)
 	tick := time.NewTicker(n.log.opts.HeartbeatInterval)
 	defer tick.Stop()
 	for {
-		n.turned()
+		n.progressed()
 		n.drain()
 		n.giveCopy()
 		for n.rn.HasReady() {
-			if err := n.ready(n.log.patience); err != nil {
-				if errors.Is(err, errImpatient) {
+			if err := n.ready(n.log.diskWaitCtx); err != nil {
+				if errors.Is(err, errStoppedWhileFull) {
 					return nil
 				}
 				n.fail(err)
@@ -152,7 +151,7 @@ func (n *node) run(ctx context.Context) error {
 			}
 		}
 		n.dropCopy()
-		n.pace(tick)
+		n.updateTicker(tick)
 		// The loop waits last: the only voter has begun its election before run, and must not wait for a tick.
 		select {
 		case <-ctx.Done():
@@ -166,9 +165,9 @@ func (n *node) run(ctx context.Context) error {
 	}
 }
 
-// drain takes what else has come, so that it goes to disk and out together.
+// drain handles the queued messages and functions, so that they share one sync and one send.
 func (n *node) drain() {
-	for _, m := range n.inbox.take() {
+	for _, m := range n.inbox.takeAll() {
 		n.step(m)
 	}
 	for range maxDrained {
@@ -181,19 +180,19 @@ func (n *node) drain() {
 	}
 }
 
-// step takes in a message of another member. A copy of the database comes before the message that says that it was needed.
+// step handles a message from another member. Raft sees a MsgSnap only after the copy was fetched.
 //
-// Where this member alone votes nobody else can lead, or stand for election, so a member that is not in the configuration has nothing to say to it. There is one
-// if a new cluster was forced beside others that run: that does not end by their leader's taking this member in again, nor by its answers' disturbing them.
+// The only voter ignores senders outside its configuration. They exist if a new cluster was forced while the old one runs. The old
+// leader must not take this member back, and this member's answers must not disturb the old cluster.
 func (n *node) step(m *raftpb.Message) {
-	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isStranger(m) {
+	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) {
 		return
 	}
 	switch m.GetType() {
 	case raftpb.MsgSnap:
-		n.offered(m)
+		n.handleSnapshot(m)
 	case raftpb.MsgReadIndex:
-		if !n.vouched(m) {
+		if !n.answerDirectly(m) {
 			n.pass(m)
 		}
 	default:
@@ -201,9 +200,8 @@ func (n *node) step(m *raftpb.Message) {
 	}
 }
 
-// pass gives a message to Raft.
 func (n *node) pass(m *raftpb.Message) {
-	// What it refuses is of no use: from a member that is not one, or of an old term.
+	// Rejected messages can be dropped: they are from an unknown member or an old term.
 	if err := n.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
 		n.logger.Debug("refused a message from another member", "from", fmt.Sprintf("%x", m.GetFrom()), "type", m.GetType(), "error", err)
 	}
@@ -211,23 +209,23 @@ func (n *node) pass(m *raftpb.Message) {
 
 func (n *node) tick() {
 	n.counts.tick(n, time.Now())
-	n.listen()
+	n.countSilence()
 	n.rn.Tick()
 	n.reads.tick(n)
-	n.unstick()
+	n.retrySnapshots()
 }
 
-// fail ends this server's part: its log on disk cannot be trusted any more.
+// fail records that the Raft log can no longer be trusted, and fails all pending reads.
 func (n *node) fail(err error) {
 	n.failure.Store(&err)
 	close(n.failed)
 	n.logger.Error("the Raft log failed; this member does not take part until it is restarted", "error", err)
-	n.setLead(0, false)
+	n.setLeader(0, false)
 	n.localReads.Store(false)
 	n.reads.failAll(err)
 }
 
-// do has the loop run fn, and waits for it.
+// do runs fn on the loop and waits for it.
 func (n *node) do(ctx context.Context, fn func()) error {
 	ran := make(chan struct{})
 	select {
@@ -247,7 +245,7 @@ func (n *node) do(ctx context.Context, fn func()) error {
 	}
 }
 
-// post has the loop run fn, if it is not too busy to be asked, and waits for nothing.
+// post queues fn for the loop without waiting. It drops fn if the queue is full.
 func (n *node) post(fn func()) {
 	select {
 	case n.work <- fn:
@@ -255,7 +253,7 @@ func (n *node) post(fn func()) {
 	}
 }
 
-// ended says why the loop is not running.
+// ended returns the reason why the loop has ended.
 func (n *node) ended() error {
 	if err := n.failure.Load(); err != nil {
 		return *err
@@ -263,7 +261,6 @@ func (n *node) ended() error {
 	return drivers.ErrClosed
 }
 
-// deliver takes in a message of another member.
 func (n *node) deliver(m *raftpb.Message) error {
 	select {
 	case <-n.done:
@@ -273,17 +270,16 @@ func (n *node) deliver(m *raftpb.Message) error {
 	}
 }
 
-// setLead publishes who leads.
-func (n *node) setLead(lead uint64, leading bool) {
-	if n.lead.Load() == lead && n.leading.Load() == leading {
+func (n *node) setLeader(leader uint64, leading bool) {
+	if n.leader.Load() == leader && n.leading.Load() == leading {
 		return
 	}
 	n.leading.Store(leading)
-	n.lead.Store(lead)
+	n.leader.Store(leader)
 	n.changed.All()
 }
 
-// dropWaiters tells those who wait for an append that its outcome is not known.
+// dropWaiters fails all pending appends with drivers.ErrUncertain.
 func (n *node) dropWaiters(why error) {
 	for id, w := range n.waiters {
 		delete(n.waiters, id)
@@ -291,7 +287,7 @@ func (n *node) dropWaiters(why error) {
 	}
 }
 
-// append has a command agreed on, and waits until it is applied here.
+// append proposes a command and waits until this member has applied it.
 func (n *node) append(after drivers.End, batch *drivers.Batch) error {
 	if !n.leading.Load() {
 		return n.notLeading()
@@ -300,7 +296,7 @@ func (n *node) append(after drivers.End, batch *drivers.Batch) error {
 	id, answer := batch.ID, make(chan error, 1)
 	term := batch.Term
 	propose := func() {
-		// Only here it is certain that the lead was not lost and won again since the author has looked.
+		// The member may have lost and regained the leadership. Only the loop can check that without a race.
 		if term != 0 && term != n.rn.BasicStatus().GetTerm() {
 			answer <- n.notLeading()
 			return

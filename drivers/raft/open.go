@@ -21,7 +21,7 @@ import (
 // Identity says which member of which cluster a Raft log belongs to.
 type Identity = wal.Identity
 
-// Clustered tells whether there is a Raft log in a directory. An empty one has none.
+// Clustered reports whether dir contains a Raft log.
 func Clustered(dir string) (bool, error) {
 	if entries, err := os.ReadDir(dir); err == nil && len(entries) == 0 {
 		return false, nil
@@ -29,20 +29,20 @@ func Clustered(dir string) (bool, error) {
 	return wal.Exists(dir)
 }
 
-// create makes a Raft log, in an empty directory too.
+// create creates a Raft log. The directory must be missing or empty.
 func create(o Options, id Identity, snap *raftpb.Snapshot) error {
-	_ = os.Remove(o.Dir) // if there is anything in it, it stays, and Create says so
+	_ = os.Remove(o.Dir) // fails if the directory is not empty, which Create reports
 	return wal.Create(o.wal(), id, snap)
 }
 
-// Bootstrap makes the Raft log of a founding member of a cluster. Every founder does so, with the same voters, and with a database that has the same
-// and ends at end: the zero End, but for what was restored. The identity gets the origin that this is.
+// Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. end is the
+// end of that database, which is zero except after a restore. Bootstrap derives id.Origin from end.
 func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	id.Origin = origin(end)
 	return create(o.withDefaults(), id, beginning(voters, end, 0))
 }
 
-// origin tells from other beginnings the log that a cluster begins with: 0 if it is empty. What is restored has batch ids that are made of all that is in it.
+// origin identifies a cluster's initial log, and is 0 for an empty one. A restored batch's ID is a hash of all data before it.
 func origin(end drivers.End) uint64 {
 	if end == (drivers.End{}) {
 		return 0
@@ -50,7 +50,7 @@ func origin(end drivers.End) uint64 {
 	return max(binary.BigEndian.Uint64(end.Batch[:]), 1)
 }
 
-// Join makes the Raft log of a member that was added to a cluster. It learns everything from the others, but for the origin, without which they do not let it in.
+// Join creates the empty Raft log of an added member. id must have the cluster's origin, or the other members refuse its calls.
 func Join(o Options, id Identity) error {
 	return create(o.withDefaults(), id, new(raftpb.Snapshot))
 }
@@ -60,18 +60,18 @@ func beginning(voters []uint64, end drivers.End, chain uint64) *raftpb.Snapshot 
 	return marker(entryID{1, 1}, &raftpb.ConfState{Voters: voters}, end, chain)
 }
 
-// Open opens the database, and the Raft log if there is one. It reads what is agreed on from both, down to the last acknowledged write of a server that is the only
-// member. From Start on the server takes part in its cluster; until then the log can only be read. It must be closed.
+// Open opens the database and, if it exists, the Raft log. It replays the committed entries. On a single server these include every
+// acknowledged write. The log is read-only until Start. The caller must close it.
 //
 // With Database.ReadOnly nothing on the disk changes, and Start is not possible.
 //
-// Errors: those of sqlite.Open; ErrCorrupt also if the Raft log is damaged, or the database lacks what the Raft log does not have any more.
+// Open returns the errors of sqlite.Open. It also returns ErrCorrupt if the Raft log is damaged or begins after the database ends.
 func Open(ctx context.Context, o Options) (*Log, error) {
-	l := &Log{opts: o.withDefaults(), born: rand.Uint64(), hurry: make(chan struct{}, 1), copying: semaphore.NewWeighted(allCopies)}
+	l := &Log{opts: o.withDefaults(), nonce: rand.Uint64(), saveRequests: make(chan struct{}, 1), copying: semaphore.NewWeighted(allCopies)}
 	l.logger = l.opts.Logger
 	l.raftLog.has, l.database.has = "the Raft log", "the database"
 	l.ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
-	l.patience, l.lose = context.WithCancel(l.ctx)
+	l.diskWaitCtx, l.cancelDiskWait = context.WithCancel(l.ctx)
 	l.copies.init()
 	var err error
 	if l.file, err = sqlite.Open(ctx, l.opts.Database); err != nil {
@@ -79,9 +79,9 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	}
 	l.file.OnSave(l.opts.Flushed)
 	l.file.HoldWhile(l.held)
-	l.fileCtx, l.fileEnds = context.WithCancel(l.ctx)
+	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
 	if !o.Database.ReadOnly {
-		l.removeCopy() // of before, if it was killed or stopped then
+		l.removeCopy() // left over from an interrupted fetch
 	}
 	end, mark := l.file.LastMark()
 	_, hash := decodeMark(mark)
@@ -103,21 +103,21 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 		return err
 	}
 	l.identity.Store(new(l.wal.Identity()))
-	l.known, err = l.recall(ctx)
+	l.known, err = l.recoverState(ctx)
 	if err == nil && l.opts.Database.ReadOnly {
 		err = l.known.diverged
 	}
 	return err
 }
 
-// Found makes the Raft log of a server that has a database and no Raft log yet, as the only member of its cluster. It comes before Start. The log is in the directory dir, or in
-// Options.Dir if that is empty.
+// Found creates a Raft log for the open database, with this server as the only member. Call it before Start. If dir is not empty, it
+// overrides Options.Dir.
 func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	l.opts.Dir = cmp.Or(dir, l.opts.Dir)
 	end, mark := l.fileEnd()
 	snap := beginning([]uint64{id.Member}, end, 0)
 	if entry, hash := decodeMark(mark); entry.index > 0 {
-		// There was a Raft log before. This one goes on behind it.
+		// The database had a Raft log before. Continue after its mark.
 		snap = marker(entryID{entry.index, entry.term + 1}, snap.GetMetadata().GetConfState(), end, hash)
 	}
 	if err := create(l.opts, id, snap); err != nil {
@@ -126,8 +126,8 @@ func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	return l.openRaftLog(ctx)
 }
 
-// Start has this server take part in its cluster, by a network that reaches the others. The only voter leads when it returns, unless its disk cannot be written.
-// ErrRemoved if the server's own data tell that it was removed.
+// Start starts Raft on the network that net returns. If this member is the only voter, Start waits until it leads or its disk fails.
+// Start returns ErrRemoved if the Raft log records the member's removal.
 func (l *Log) Start(net func(Identity) (Network, error)) error {
 	if _, err := os.Stat(l.forcing()); !l.forced && !errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(errForcing, err)
@@ -152,11 +152,11 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 	return nil
 }
 
-// Unbegun reports, from when Start asks for the network, whether this founding member of a cluster of several has never had an entry, as far as it knows: its Raft log is
-// what Bootstrap has made. Once it is not so, that is on disk.
+// Unbegun reports whether this member is one of several founders and has received no entry since Bootstrap. The result is valid once
+// Start calls net. After it turns false, it stays false across restarts.
 func (l *Log) Unbegun() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
-// isUnbegun reports that of a Raft log. Those that begin with entry 1 in term 1 are Bootstrap's, and Found's, where nobody else votes. It may have voted.
+// isUnbegun reports whether w has no entries since Bootstrap; votes do not count. Found also starts at entry 1, but with one voter.
 func isUnbegun(w *wal.WAL) (bool, error) {
 	snap, err := w.Snapshot()
 	if err != nil {
@@ -170,7 +170,7 @@ func isUnbegun(w *wal.WAL) (bool, error) {
 	return last == 1 && m.GetIndex() == 1 && m.GetTerm() == 1 && !onlyVoter(m.GetConfState(), w.Identity().Member), nil
 }
 
-// begin makes this server's part in the consensus as the Raft log says.
+// begin creates the node from the recovered state.
 func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 	w := l.wal
 	if w == nil {
@@ -193,34 +193,34 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 	}
 	n, err := newNode(l, w, network)
 	if err == nil && onlyVoter(l.known.conf, n.id) {
-		// Nobody else can lead, so nobody is waited for.
+		// No other member can lead, so skip the election timeout.
 		err = n.rn.Campaign()
 	}
 	return n, err
 }
 
-// launch begins to take part.
+// launch starts the background goroutines.
 func (l *Log) launch(n *node) {
 	l.watchOutsiders()
-	// The loop ends first, so that what it has applied goes to the file.
+	// The flusher stops after the loop, so that it flushes every applied batch.
 	flushing, stopFlushing := context.WithCancel(context.WithoutCancel(l.ctx))
 	running, stop := context.WithCancel(l.ctx)
 	n.stop = stop
 	l.background.Go(func() {
 		defer stopFlushing()
 		defer stop()
-		_ = n.run(running) // told by fail
+		_ = n.run(running) // node.fail reports the error
 	})
-	l.background.Go(n.watchTurns)
+	l.background.Go(n.runWatchdog)
 	l.background.Go(func() { _ = l.flusher(flushing, n) })
 	l.node.Store(n)
 	l.started.All()
 }
 
-// Run does the database's work in the background until ctx ends. Then this server is stopping: an append that waits for a full disk is uncertain from
-// then on, rather than keep it from that.
+// Run does the database's background work until ctx ends. After Run returns, an append that waits for a full disk fails with
+// drivers.ErrUncertain, so that the server can stop.
 func (l *Log) Run(ctx context.Context) error {
-	defer l.lose()
+	defer l.cancelDiskWait()
 	for {
 		replaced := l.replaced.Next()
 		l.fileMu.RLock()
@@ -231,7 +231,7 @@ func (l *Log) Run(ctx context.Context) error {
 		err := file.Run(runCtx)
 		end()
 		cancel()
-		if fileCtx.Err() == nil { // otherwise the error is of a file that was replaced
+		if fileCtx.Err() == nil { // ignore the error of a replaced database
 			return err
 		}
 		select {
@@ -244,7 +244,7 @@ func (l *Log) Run(ctx context.Context) error {
 	}
 }
 
-// Close ends this server's part, brings to the file what waits for it, and closes both logs.
+// Close stops Raft, flushes the tail, and closes the Raft log and the database.
 func (l *Log) Close() error {
 	l.closeOnce.Do(func() {
 		l.stop()

@@ -11,29 +11,29 @@ import (
 
 // Options configures a Log. Database and Dir are required.
 type Options struct {
-	// Database is how the SQLite file is kept.
+	// Database configures the SQLite database.
 	Database sqlite.Options
 	// Dir is the directory of the Raft log. Its parent must exist.
 	Dir string
-	// HeartbeatInterval is the time between a leader's heartbeats, and ElectionTimeout how long a follower waits for one before it
-	// stands for election. Defaults, etcd's: 100 ms and 1 s.
+	// HeartbeatInterval is the time between a leader's heartbeats. ElectionTimeout is how long a follower waits for a heartbeat before
+	// it starts an election. Defaults, as in etcd: 100 ms and 1 s.
 	HeartbeatInterval, ElectionTimeout time.Duration
-	// PreVote has a member ask whether it could win before it disturbs the others with an election.
+	// PreVote makes a member check that it could win before it starts an election.
 	PreVote bool
-	// The Raft log is cut after SnapshotCount entries. CatchUpEntries of them stay for members that are behind. A member that is further behind fetches a copy of the
-	// database. Defaults, etcd's: 10,000 and 5,000.
+	// The Raft log is cut after SnapshotCount entries. CatchUpEntries of them are retained for slow members. A member that is further
+	// behind fetches a copy of the database. Defaults, as in etcd: 10,000 and 5,000.
 	SnapshotCount, CatchUpEntries uint64
-	// Timeout is how long a question to the others may take. Default: 7 s.
+	// Timeout limits how long ReadIndex waits for a majority. Default: 7 s.
 	Timeout time.Duration
-	// CopyTimeout is how long a copy of the database may stand still on its way before it is broken off. Default: 30 s.
+	// CopyTimeout aborts a database copy that makes no progress for this long. Default: 30 s.
 	CopyTimeout time.Duration
-	// Synced is told how long each fsync of the Raft log took, and Flushed each save of the database. They must not wait. Optional.
+	// Synced is called after each fsync of the Raft log, and Flushed after each database save. Optional; they must not block.
 	Synced, Flushed func(took time.Duration)
-	// Written is told of the bytes of each write to the Raft log and how long it took, Marked how long it took to record a snapshot in it, and Copied how
-	// long it took to fetch a copy of another member's database and have it on disk. They must not wait. Optional.
+	// Written is called after each write to the Raft log, and Marked after a marker is recorded. Copied is called after a fetched copy
+	// is on disk. Optional; they must not block.
 	Written        func(bytes int, took time.Duration)
 	Marked, Copied func(took time.Duration)
-	// Logger gets what operators should know. Default: slog.Default().
+	// Logger receives messages for operators. Default: slog.Default().
 	Logger *slog.Logger
 }
 
@@ -52,7 +52,7 @@ func (o Options) withDefaults() Options {
 	if o.Flushed == nil {
 		o.Flushed = func(time.Duration) {}
 	}
-	o.Database.Lazy = true // the Raft log has what it lacks
+	o.Database.Lazy = true // the Raft log has the unsaved batches
 	if o.Marked == nil {
 		o.Marked = func(time.Duration) {}
 	}

@@ -30,7 +30,7 @@ func (c *cluster) restored(n int) (end drivers.End) {
 	return end
 }
 
-// unbegun starts a member whose network is asked for, and gives what the Log says then.
+// unbegun returns the result of Unbegun at the moment when Start creates the network.
 func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	c.t.Helper()
 	l, err := Open(c.t.Context(), c.options(id))
@@ -48,16 +48,16 @@ func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	return unbegun
 }
 
-// TestUnbegun: a founder has not begun until it has an entry on disk, however often it was started, and if it has voted too. Who has joined, or has always been alone, is no founder.
+// A founder is unbegun until it persists an entry, despite restarts and votes. Joining members and single servers never are.
 func TestUnbegun(t *testing.T) {
 	c := newCluster(t)
 	c.restored(3)
 	for range 2 {
 		if !c.unbegun(1) {
-			t.Fatal("it was never started, and has begun")
+			t.Fatal("before the first start: Unbegun = false, want true")
 		}
 	}
-	// It stands for election, and nobody hears it.
+	// The member starts an election while the others are down.
 	o := c.options(1)
 	o.PreVote = false
 	l, err := Open(t.Context(), o)
@@ -75,14 +75,14 @@ func TestUnbegun(t *testing.T) {
 		}
 	}
 	if !l.Unbegun() {
-		t.Error("it runs, and has begun without the others")
+		t.Error("running without the others: Unbegun = false, want true")
 	}
 	stop()
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if !c.unbegun(1) {
-		t.Error("it has voted for itself, and has begun")
+		t.Error("after voting: Unbegun = false, want true")
 	}
 	for id := range uint64(3) {
 		c.open(id + 1)
@@ -90,32 +90,32 @@ func TestUnbegun(t *testing.T) {
 	c.put(10)
 	for id := range uint64(3) {
 		if l := c.log(id + 1); l.Applied() > 1 && l.Unbegun() {
-			t.Errorf("member %d has an entry, and has not begun", id+1)
+			t.Errorf("member %d has an entry: Unbegun = true, want false", id+1)
 		}
 	}
 	_, leader := c.leader(0)
 	if leader.Unbegun() {
-		t.Error("the leader has not begun")
+		t.Error("leader: Unbegun = true, want false")
 	}
 	who, _ := c.leader(0)
 	c.close(who)
 	if c.unbegun(who) {
-		t.Error("the leader was stopped, and has not begun")
+		t.Error("restarted leader: Unbegun = true, want false")
 	}
 	if err := Join(c.options(4), Identity{Cluster: 7, Member: 4}); err != nil {
 		t.Fatal(err)
 	}
 	if c.unbegun(4) {
-		t.Error("who joins counts as a founder")
+		t.Error("joining member: Unbegun = true, want false")
 	}
 	alone := newCluster(t)
 	alone.found(1)
 	if alone.log(1).Unbegun() {
-		t.Error("it is alone, and has not begun")
+		t.Error("single server: Unbegun = true, want false")
 	}
 }
 
-// TestOrigin: what a cluster began with stays known, when the Raft log is cut, when a copy is installed, and when a new cluster is forced.
+// The origin survives a cut of the Raft log, an installed copy and ForceNew.
 func TestOrigin(t *testing.T) {
 	c := newCluster(t)
 	end := c.restored(3)
@@ -155,7 +155,7 @@ func TestOrigin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c.unbegun(away) {
-		t.Error("a new cluster was forced, and has not begun")
+		t.Error("after ForceNew: Unbegun = true, want false")
 	}
 	is("forced", c.open(away))
 }

@@ -16,19 +16,37 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// reads are the questions how far the log must be applied to have all that was acknowledged. One round of Raft's read index (thesis, 6.4) is under way
-// at a time, for all who had come when it began; who comes later waits for the next.
+// Reads in a cluster
+//
+// A linearizable read must see every write that was acknowledged before the read began. A member cannot know that by itself: a
+// follower may lag, and a leader may have been replaced. So Log.ReadIndex uses Raft's read index (Ongaro's thesis, 6.4):
+//
+//  1. The caller joins the queue for the next round (readIndex). The first caller in the queue wakes the loop.
+//  2. The loop starts a round: one request to the leader for all queued readers (send). One round runs at a time. A later reader
+//     waits for the next round, because the running one may miss a write that this reader must see.
+//  3. The leader notes its commit index. It confirms by heartbeats that a majority still follows it, and returns the index.
+//  4. The loop records the index (confirmed) and starts the next round, under load after a short pause (scheduleNext).
+//  5. Once this member has applied that index, the round's readers get the bounds of the log (applied).
+//
+// A round is repeated if it gets no answer or the leader changes (retry). No step trusts a clock, so reads stay correct after a
+// process was suspended.
+//
+// There are two shortcuts. The only voter skips all steps (updateLocalReads). And the leader skips the heartbeats if it forms a
+// majority with the asking follower, and both are in the same term (answerDirectly). Neither had voted in a later term when the
+// follower asked, so no newer leader existed. CLUSTER.md has the proof.
+
+// reads is the state of the rounds. mu guards next, and the loop owns all other fields.
 type reads struct {
 	mu sync.Mutex
-	// next are those who wait for the next round. Who finds nobody there has the loop know; the others only come. Guarded by mu, and all else is the loop's.
+	// next is the queue for the next round.
 	next []*reader
 
 	seq     uint64
 	current []*reader
 	id      []byte // of the current round
-	ticks   int    // for which it has lasted
+	ticks   int    // age of the current round
 	began   time.Time
-	// paused is set while the next round waits for its time.
+	// paused is set during the pause between two rounds.
 	paused bool
 	// answered are rounds whose index has not been applied here yet, in order.
 	answered []answeredRound
@@ -39,10 +57,9 @@ type answeredRound struct {
 	waiters []*reader
 }
 
-// reader is one who asks.
 type reader struct {
-	answer chan readAnswer // has room for one
-	gone   atomic.Bool     // nobody waits any more
+	answer chan readAnswer // capacity 1
+	gone   atomic.Bool     // the caller has returned
 }
 
 type readAnswer struct {
@@ -50,10 +67,10 @@ type readAnswer struct {
 	err    error
 }
 
-// askAgain is the number of ticks after which a round counts as lost.
-const askAgain = 5
+// retryTicks is how long a round waits for an answer.
+const retryTicks = 5
 
-// join adds one who waits, and tells whether it is the first, who is to see to it that the loop calls asked.
+// join queues w for the next round. If w is first, the caller must make the loop call beginIfIdle.
 func (r *reads) join(w *reader) (first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -61,8 +78,7 @@ func (r *reads) join(w *reader) (first bool) {
 	return len(r.next) == 1
 }
 
-// take gives all who wait for the next round, of whom there is none then.
-func (r *reads) take() []*reader {
+func (r *reads) takeAll() []*reader {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	next := r.next
@@ -70,23 +86,22 @@ func (r *reads) take() []*reader {
 	return next
 }
 
-// asked begins a round, if none is under way.
-func (r *reads) asked(n *node) {
+func (r *reads) beginIfIdle(n *node) {
 	if len(r.current) == 0 && !r.paused {
 		r.begin(n)
 	}
 }
 
-// Under load rounds follow on each other no faster than roundPause for each roundCrowd who wait, and maxPause: each costs every member some messages, however
-// many wait for it. A round that few waited for is followed at once.
+// Each round costs every member some messages, however many readers share it. So rounds are spaced by roundPause for every
+// roundCrowd readers, up to maxPause. A round with fewer readers causes no pause.
 const (
 	roundPause = 500 * time.Microsecond
 	roundCrowd = 8
 	maxPause   = 2 * time.Millisecond
 )
 
-// follow begins the next round, after a pause if there is a crowd.
-func (r *reads) follow(n *node, crowd int) {
+// scheduleNext starts the next round, now or after a pause. crowd is the number of readers in the previous round.
+func (r *reads) scheduleNext(n *node, crowd int) {
 	pause := min(time.Duration(crowd/roundCrowd)*roundPause, maxPause) - time.Since(r.began)
 	if pause <= 0 {
 		r.begin(n)
@@ -98,28 +113,28 @@ func (r *reads) follow(n *node, crowd int) {
 
 func (r *reads) resume(n *node) {
 	r.paused = false
-	r.asked(n)
+	r.beginIfIdle(n)
 }
 
 func (r *reads) begin(n *node) {
-	r.current = append(r.current, r.take()...)
+	r.current = append(r.current, r.takeAll()...)
 	if len(r.current) > 0 {
 		r.send(n)
 	}
 }
 
-// send asks under a new name, which says in what term. Answers to old names are passed over.
+// send requests a read index under a new ID, which includes the term. Answers to older IDs are ignored.
 func (r *reads) send(n *node) {
 	r.seq++
 	r.ticks, r.began = 0, time.Now()
 	r.id = nil
-	for _, part := range []uint64{n.id ^ uint64(n.log.born), r.seq, n.rn.BasicStatus().GetTerm()} {
+	for _, part := range []uint64{n.id ^ uint64(n.log.nonce), r.seq, n.rn.BasicStatus().GetTerm()} {
 		r.id = binary.BigEndian.AppendUint64(r.id, part)
 	}
 	n.rn.ReadIndex(r.id)
 }
 
-// termAsked gives the term in which a question was asked, and 0 for one that does not say so.
+// termAsked returns the term in the ID of a read request, or 0 if the ID has none.
 func termAsked(m *raftpb.Message) uint64 {
 	if len(m.GetEntries()) != 1 || len(m.GetEntries()[0].GetData()) != 3*8 {
 		return 0
@@ -127,13 +142,11 @@ func termAsked(m *raftpb.Message) uint64 {
 	return binary.BigEndian.Uint64(m.GetEntries()[0].GetData()[2*8:])
 }
 
-// vouched answers another member's question at once, if the question itself proves what a round of heartbeats would. A member that
-// asks in the leader's term had voted in no later one when it asked. If it and the leader are a majority, as any two of three are, nobody can have been elected since
-// whom this leader has not heard of: so what it has committed is all that was acknowledged before the question.
-func (n *node) vouched(m *raftpb.Message) bool {
+// answerDirectly answers a follower's read request without heartbeats, if that is safe. It reports whether it answered.
+func (n *node) answerDirectly(m *raftpb.Message) bool {
 	status := n.rn.BasicStatus()
 	term := status.GetTerm()
-	// Of an earlier leader's commits this one knows only when an entry of its own term is committed.
+	// The commit index covers the writes of earlier leaders only after an entry of this term is committed.
 	if status.RaftState != raft.StateLeader || n.appliedTerm != term || termAsked(m) != term || !isMajority(n.conf.Load(), n.id, m.GetFrom()) {
 		return false
 	}
@@ -145,21 +158,21 @@ func (n *node) vouched(m *raftpb.Message) bool {
 
 func (r *reads) tick(n *node) {
 	if r.paused {
-		r.resume(n) // if it was passed over
+		r.resume(n) // post may have dropped the timer's call
 	}
 	if len(r.current) == 0 {
-		r.begin(n) // if the first has gone and has not said that there are others
+		r.begin(n) // the first reader may have left without waking the loop
 		return
 	}
-	if r.ticks++; r.ticks >= askAgain {
+	if r.ticks++; r.ticks >= retryTicks {
 		n.counts.slowReads.Add(1)
-		r.again(n)
+		r.retry(n)
 	}
 }
 
-// again asks once more, who waits for the next round along with it.
-func (r *reads) again(n *node) {
-	r.current = slices.DeleteFunc(append(r.current, r.take()...), func(w *reader) bool { return w.gone.Load() })
+// retry repeats the current round, and adds the queued readers to it.
+func (r *reads) retry(n *node) {
+	r.current = slices.DeleteFunc(append(r.current, r.takeAll()...), func(w *reader) bool { return w.gone.Load() })
 	if len(r.current) > 0 {
 		r.send(n)
 	}
@@ -172,10 +185,10 @@ func (r *reads) confirmed(n *node, rs raft.ReadState) {
 	crowd := len(r.current)
 	r.answered = append(r.answered, answeredRound{rs.Index, r.current})
 	r.current = nil
-	r.follow(n, crowd)
+	r.scheduleNext(n, crowd)
 }
 
-// applied answers those whose index has been applied.
+// applied answers the readers of each round whose index has been applied.
 func (r *reads) applied(n *node) {
 	if len(r.answered) == 0 {
 		return
@@ -198,21 +211,21 @@ func (r *reads) applied(n *node) {
 }
 
 func (r *reads) failAll(err error) {
-	waiting := append(r.current, r.take()...)
+	readers := append(r.current, r.takeAll()...)
 	for _, round := range r.answered {
-		waiting = append(waiting, round.waiters...)
+		readers = append(readers, round.waiters...)
 	}
-	for _, w := range waiting {
+	for _, w := range readers {
 		w.answer <- readAnswer{err: err}
 	}
 	r.current, r.answered = nil, nil
 }
 
-// readIndex gives the bounds of the log as applied here, which has all that was acknowledged before the call.
+// readIndex waits until this member has applied all writes acknowledged before the call, and returns the bounds of the log.
 func (n *node) readIndex(ctx context.Context) (drivers.Bounds, error) {
-	halted := *n.turns.closed.Load()
+	stalled := *n.watchdog.closed.Load()
 	select {
-	case <-halted: // nobody would take those away who wait no more
+	case <-stalled: // a stalled loop never empties the queue, so do not join it
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoLeader)
 	default:
 	}
@@ -222,8 +235,8 @@ func (n *node) readIndex(ctx context.Context) (drivers.Bounds, error) {
 	defer limit.Stop()
 	if n.reads.join(r) {
 		select {
-		case n.work <- func() { n.reads.asked(n) }:
-		case <-halted:
+		case n.work <- func() { n.reads.beginIfIdle(n) }:
+		case <-stalled:
 			return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoLeader)
 		case <-limit.C: // the loop waits for its disk
 			return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoQuorum)
@@ -236,7 +249,7 @@ func (n *node) readIndex(ctx context.Context) (drivers.Bounds, error) {
 	select {
 	case a := <-r.answer:
 		return a.bounds, a.err
-	case <-halted:
+	case <-stalled:
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoLeader)
 	case <-limit.C:
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoQuorum)

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestReadOfAHungMember: a read is refused after its time, also if the member's loop is not there even to be asked.
+// A read times out even if the loop's work queue is full.
 func TestReadOfAHungMember(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -39,7 +39,7 @@ func TestReadOfAHungMember(t *testing.T) {
 	}
 }
 
-// TestFollowersRead: one message to the leader and one back is all that a read on a follower takes in a cluster of three, and it needs the third member for nothing.
+// In a cluster of three, a follower's read needs no heartbeats and no third member.
 func TestFollowersRead(t *testing.T) {
 	c := newCluster(t)
 	var rounds, questions atomic.Int64
@@ -57,29 +57,29 @@ func TestFollowersRead(t *testing.T) {
 	c.found(3)
 	end := c.put(10)
 	for asked := false; !asked; {
-		lead, l := c.leader(0)
+		leader, l := c.leader(0)
 		_, term, _, _ := l.Leader()
-		follower, third := lead%3+1, (lead+1)%3+1
+		follower, third := leader%3+1, (leader+1)%3+1
 		c.fabric.isolate(third, true)
 		before, came := rounds.Load(), questions.Load()
 		b, err := c.log(follower).ReadIndex(t.Context())
 		during, asks := rounds.Load()-before, questions.Load()-came
 		c.fabric.isolate(third, false)
-		if at, after, _, _ := c.log(follower).Leader(); at != lead || after != term {
-			continue // the lead has changed meanwhile
+		if at, after, _, _ := c.log(follower).Leader(); at != leader || after != term {
+			continue // the leader has changed
 		}
 		asked = true
 		if err != nil || b.End != end {
 			t.Fatalf("the log ends at %v, %v, want %v", b.End, err, end)
 		}
 		if asks == 0 || during > 0 {
-			t.Errorf("%d questions took %d rounds of heartbeats", asks, during)
+			t.Errorf("got %d requests and %d heartbeat rounds, want some requests and no rounds", asks, during)
 		}
 	}
 }
 
-// TestVouched: only a voter's question of the leader's own term is answered without the others.
-func TestVouched(t *testing.T) {
+// The leader answers directly only if the request is from a voter in the same term.
+func TestAnswerDirectly(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	c.put(10)
@@ -91,13 +91,13 @@ func TestVouched(t *testing.T) {
 		return b
 	}
 	for led := false; !led; {
-		lead, l := c.leader(0)
+		leader, l := c.leader(0)
 		n := l.node.Load()
-		vouched := func(from uint64, id []byte) bool {
-			return n.vouched(&raftpb.Message{Type: raftpb.MsgReadIndex.Enum(), From: &from, To: &n.id, Entries: []*raftpb.Entry{{Data: id}}})
+		answerDirectly := func(from uint64, id []byte) bool {
+			return n.answerDirectly(&raftpb.Message{Type: raftpb.MsgReadIndex.Enum(), From: &from, To: &n.id, Entries: []*raftpb.Entry{{Data: id}}})
 		}
 		err := n.do(t.Context(), func() {
-			term, other := n.rn.BasicStatus().GetTerm(), lead%3+1
+			term, other := n.rn.BasicStatus().GetTerm(), leader%3+1
 			if led = n.state == raft.StateLeader && n.appliedTerm == term; !led {
 				return
 			}
@@ -113,13 +113,13 @@ func TestVouched(t *testing.T) {
 				"of too many numbers": {other, id(1, 2, 3, term), false},
 				"of a stranger":       {99, id(1, 2, term), false},
 			} {
-				if got := vouched(c.from, c.id); got != c.want {
-					t.Errorf("a question %s: %v", what, got)
+				if got := answerDirectly(c.from, c.id); got != c.want {
+					t.Errorf("request %s: answerDirectly = %v, want the opposite", what, got)
 				}
 			}
 			n.appliedTerm--
-			if vouched(other, id(1, 2, term)) {
-				t.Error("a leader vouches before an entry of its term is committed")
+			if answerDirectly(other, id(1, 2, term)) {
+				t.Error("the leader answered before an entry of its term was committed")
 			}
 			n.appliedTerm++
 		})

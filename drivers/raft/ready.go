@@ -15,8 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// ready does what Raft asks for, in the order that it asks for it: what is to be on disk is there before anybody hears of it. The leader alone sends
-// first, since its own disk is one of those whose word is counted, and is counted later (Raft thesis, 10.2.1).
+// ready handles one raft.Ready. A follower persists before it sends. The leader sends first (R5; Raft thesis, 10.2.1).
 func (n *node) ready(ctx context.Context) error {
 	rd := n.rn.Ready()
 	if rd.SoftState != nil {
@@ -33,7 +32,7 @@ func (n *node) ready(ctx context.Context) error {
 	if err := n.persist(ctx, &rd); err != nil {
 		return err
 	}
-	n.turned()
+	n.progressed()
 	if !leading {
 		n.send(rd.Messages)
 	}
@@ -54,44 +53,43 @@ func (n *node) softState(s *raft.SoftState) {
 	n.state = s.RaftState
 	leading := s.RaftState == raft.StateLeader
 	if was != raft.StateLeader && leading {
-		n.log.copies.forget()
+		n.log.copies.resetBegun()
 	}
 	if was == raft.StateLeader && !leading {
 		n.dropWaiters(errors.New("this member is no longer the leader"))
 	}
-	if s.Lead != n.lead.Load() {
+	if s.Lead != n.leader.Load() {
 		n.logger.Info("the leader has changed", "leader", fmt.Sprintf("%x", s.Lead), "this_member", fmt.Sprintf("%x", n.id), "term", n.rn.BasicStatus().GetTerm())
 	}
-	if s.Lead != raft.None && s.Lead != n.lead.Load() {
+	if s.Lead != raft.None && s.Lead != n.leader.Load() {
 		n.counts.leaders.Add(1)
 	}
-	n.setLead(s.Lead, leading)
-	n.reads.again(n)
+	n.setLeader(s.Lead, leading)
+	n.reads.retry(n)
 }
 
-// persist brings to disk what must be there. On a full disk it tries until there is room: meanwhile this member is silent, and
-// the others do without it.
+// persist writes rd to the Raft log, and retries while the disk is full. The other members continue without this one meanwhile.
 func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 	if rd.HardState != nil {
 		n.hard, n.hardDirty = rd.HardState, true
 		n.counts.committed.Store(rd.HardState.GetCommit())
 	}
 	if rd.Snapshot != nil && !raft.IsEmptySnap(rd.Snapshot) {
-		if err := n.untilRoom(ctx, func() error { return n.install(rd.Snapshot) }); err != nil {
+		if err := n.retryWrite(ctx, func() error { return n.install(rd.Snapshot) }); err != nil {
 			return err
 		}
 	}
 	if len(rd.Entries) == 0 && !rd.MustSync {
-		// A commit index alone can be learned again: it goes with what comes next.
+		// A lost commit index can be learned again, so it waits for the next write.
 		return nil
 	}
-	return n.untilRoom(ctx, func() error {
+	return n.retryWrite(ctx, func() error {
 		var hs *raftpb.HardState
 		if n.hardDirty {
 			hs = n.hard
 		}
 		err := n.writeLog(hs, rd.Entries, rd.MustSync)
-		if n.passing(err) {
+		if n.retryable(err) {
 			n.refuse(rd.Entries, err)
 		}
 		n.hardDirty = n.hardDirty && err != nil
@@ -99,7 +97,7 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 	})
 }
 
-// persistCommitIndex keeps the commit index, so that the next start has all of the log at once.
+// persistCommitIndex syncs the commit index, so that the next Open can replay all committed entries.
 func (n *node) persistCommitIndex() error {
 	if !n.hardDirty {
 		return nil
@@ -107,37 +105,36 @@ func (n *node) persistCommitIndex() error {
 	return n.wal.Save(n.hard, nil, true)
 }
 
-// roomAgain is the pause before a full disk is tried again.
-const roomAgain = 500 * time.Millisecond
+// writeRetryDelay is the pause before a full disk is tried again.
+const writeRetryDelay = 500 * time.Millisecond
 
-func (n *node) untilRoom(ctx context.Context, fn func() error) error {
+func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 	for {
 		err := fn()
-		passing := n.passing(err)
-		if err == nil || passing {
-			n.log.noted(&n.log.raftLog, err)
+		retryable := n.retryable(err)
+		if err == nil || retryable {
+			n.log.setDiskError(&n.log.raftLog, err)
 		}
-		if !passing {
+		if !retryable {
 			return err
 		}
 		select {
-		case <-time.After(roomAgain):
+		case <-time.After(writeRetryDelay):
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", errImpatient, ctx.Err())
+			return fmt.Errorf("%w: %w", errStoppedWhileFull, ctx.Err())
 		}
 	}
 }
 
-// passing reports whether a disk may be tried again after an error: it is full, or, if there is nobody who could go on without this member, it has certainly written nothing.
-func (n *node) passing(err error) bool {
+// retryable reports whether a failed write may be retried. A full disk always allows that. A member that is alone has no substitute,
+// so it also retries after any error that certainly wrote nothing.
+func (n *node) retryable(err error) bool {
 	certain := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
 	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
 }
 
-// errImpatient says that a server which is stopping has not waited until there is room on a disk.
-var errImpatient = errors.New("the server stops while its disk is full")
+var errStoppedWhileFull = errors.New("the server stops while its disk is full")
 
-// applyAll gives committed entries to the state machine.
 func (n *node) applyAll(ctx context.Context, entries []*raftpb.Entry) error {
 	for _, e := range entries {
 		if err := n.apply(ctx, e); err != nil {
@@ -145,7 +142,7 @@ func (n *node) applyAll(ctx context.Context, entries []*raftpb.Entry) error {
 		}
 		n.applied.Store(e.GetIndex())
 		n.appliedTerm = e.GetTerm()
-		n.turned()
+		n.progressed()
 	}
 	return nil
 }
@@ -158,12 +155,12 @@ func (n *node) apply(ctx context.Context, e *raftpb.Entry) error {
 	case cc != nil:
 		return n.applyConf(cc, e.GetIndex())
 	case len(e.Data) == 0:
-		return nil // a new leader's first
+		return nil // the first entry of a new leader
 	}
 	return n.applyCommand(ctx, e)
 }
 
-// confChangeOf gives the change of the configuration that an entry is, nil if it is none.
+// confChangeOf returns the configuration change in e, or nil if there is none.
 func confChangeOf(e *raftpb.Entry) (cc raftpb.ConfChangeI, err error) {
 	switch e.GetType() {
 	case raftpb.EntryConfChange:
@@ -185,7 +182,7 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 		return err
 	}
 	var waiter chan error
-	err := n.log.take(e, func(id drivers.BatchID) (foreign bool) {
+	err := n.log.applyToTail(e, func(id drivers.BatchID) (foreign bool) {
 		waiter = n.waiters[id]
 		delete(n.waiters, id)
 		return waiter == nil
@@ -197,8 +194,8 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 		return nil
 	}
 	if err == nil && !n.log.marked {
-		// Whoever finds the database later is to know that a Raft log belongs to it.
-		err = n.untilRoom(ctx, func() error { return n.log.saveAll(ctx) })
+		// Save the first mark, so that a missing Raft log is detected (R2).
+		err = n.retryWrite(ctx, func() error { return n.log.saveAll(ctx) })
 		n.log.marked = err == nil
 	}
 	if err == nil && waiter != nil {
@@ -207,11 +204,9 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 	return err
 }
 
-// take is the state machine. A command whose end is the log's is appended, and any other one changes nothing: on every member alike. The error is drivers.ErrConflict then.
-//
-// After a copy was installed, what the database has may come once more. None of that is appended again: a command that was, or was refused, came after an end
-// before the database's, and its author had seen that end, which the database's last batch has passed (invariant R3).
-func (l *Log) take(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
+// applyToTail is the state machine. It appends the command's batch if the log ends where the command expects. Otherwise it returns
+// drivers.ErrConflict. So it also skips the commands that an installed copy already contains (R3).
+func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
 	c, err := decodeCommand(e.Data)
 	if err != nil {
 		return fmt.Errorf("entry %d: %w", e.GetIndex(), err)
@@ -220,7 +215,7 @@ func (l *Log) take(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
 	end, hash := l.tail.ends()
 	if c.after != end {
 		if c.after.Position >= end.Position {
-			// Its author has seen that end, so the log had it.
+			// The proposer saw an end that this log never had.
 			return fmt.Errorf("%w: entry %d of Raft's log comes after %x at position %d, and this member's log ends with %x at %d. Perhaps the cluster was founded again without this member, which may have the only copy of the data: keep its data directory. To go on with its data, stop the others and start it once with --force-new-cluster",
 				drivers.ErrDiverged, e.GetIndex(), c.after.Batch, c.after.Position, end.Batch, end.Position)
 		}
@@ -232,8 +227,8 @@ func (l *Log) take(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
 
 func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 	n.setConf(n.rn.ApplyConfChange(cc), index)
-	// A start is to know that this is agreed on, if nobody is left who could tell: by the configuration before, the vote of one that has been removed would be needed. And who is
-	// removed is to find it in its own data. If there is no room for that the others will tell, if there are any.
+	// Persist the commit now. Otherwise a restart would use the old configuration, and might need a removed member's vote. A removed
+	// member must also find its removal in its own Raft log. On a full disk, rely on the other members instead.
 	if err := n.persistCommitIndex(); err != nil && !errors.Is(err, drivers.ErrNoSpace) {
 		return err
 	}
@@ -244,18 +239,18 @@ func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 		n.isRemoved = true
 		close(n.removed)
 	}
-	n.confed.All()
+	n.confChanged.All()
 	return nil
 }
 
-// setConf takes note of the configuration that an entry gave. It is not changed afterwards.
+// setConf publishes the configuration of the entry at index. conf must not be modified afterwards.
 func (n *node) setConf(conf *raftpb.ConfState, index uint64) {
 	n.conf.Store(conf)
 	n.confIndex = index
 	n.updateLocalReads()
 }
 
-// isMajority reports whether members, each given once, are most of those who vote. While a change of several at a time is under way nobody is.
+// isMajority reports whether the distinct ids are a majority of the voters. It returns false for a joint configuration.
 func isMajority(conf *raftpb.ConfState, ids ...uint64) bool {
 	votes := 0
 	for _, id := range ids {
@@ -266,17 +261,14 @@ func isMajority(conf *raftpb.ConfState, ids ...uint64) bool {
 	return len(conf.GetVotersOutgoing()) == 0 && votes > len(conf.GetVoters())/2
 }
 
-// onlyVoter tells whether a member is the only voter.
 func onlyVoter(conf *raftpb.ConfState, id uint64) bool {
 	return len(conf.GetVotersOutgoing()) == 0 && slices.Equal(conf.GetVoters(), []uint64{id})
 }
 
 func isMember(conf *raftpb.ConfState, id uint64) bool {
 	for _, ids := range [][]uint64{conf.GetVoters(), conf.GetVotersOutgoing(), conf.GetLearners(), conf.GetLearnersNext()} {
-		for _, other := range ids {
-			if other == id {
-				return true
-			}
+		if slices.Contains(ids, id) {
+			return true
 		}
 	}
 	return false

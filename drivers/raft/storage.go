@@ -7,14 +7,14 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// storage is what Raft reads of its log. It is used by the loop alone.
+// storage implements raft.Storage. Only the loop uses it.
 type storage struct {
 	*wal.WAL
-	known recalled
+	known recovered
 	node  *node
 }
 
-// InitialState is as of the last entry that was recalled. That is agreed on, though the Raft log may not say so.
+// InitialState returns the state at the last replayed entry. That entry is committed even if the persisted commit index is lower.
 func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	hs, _, err := s.WAL.InitialState()
 	if hs != nil && hs.GetCommit() < s.known.last.index {
@@ -23,8 +23,8 @@ func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return hs, s.known.conf, err
 }
 
-// Snapshot gives the marker, one that has the newest configuration: a member that has just been added refuses one that it is not in. Raft
-// asks for it again later if there is none now, also because of the disk; it would end the process for any other error.
+// Snapshot returns a marker with the newest configuration, because a new member rejects a marker that does not list it. Disk errors
+// become ErrSnapshotTemporarilyUnavailable: Raft retries after that error, and panics on any other.
 func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 	snap, err := s.WAL.Snapshot()
 	if err != nil || snap.GetMetadata().GetIndex() >= s.node.confIndex {
@@ -35,7 +35,7 @@ func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 		s.node.logger.Error("a member waits for a copy of the database, but its start cannot be recorded, trying again", "error", err)
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	case index == 0:
-		s.node.log.hasten()
+		s.node.log.requestSave()
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
 	return s.WAL.Snapshot()

@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// TestNoMarker: a leader whose disk fails when a member needs a copy goes on without giving it one.
+// If the disk fails when a member needs a copy, Snapshot returns an error that Raft tolerates.
 func TestNoMarker(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -21,7 +21,7 @@ func TestNoMarker(t *testing.T) {
 	derr := n.do(t.Context(), func() {
 		n.confIndex = n.applied.Load()
 		if err = n.wal.Close(); err == nil {
-			_, err = storage{n.wal, recalled{}, n}.Snapshot()
+			_, err = storage{n.wal, recovered{}, n}.Snapshot()
 		}
 	})
 	if derr != nil || !errors.Is(err, raft.ErrSnapshotTemporarilyUnavailable) {

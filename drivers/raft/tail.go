@@ -10,15 +10,15 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// applied is a batch that the state machine has taken in.
+// applied is a batch in the tail.
 type applied struct {
 	after drivers.End
 	batch *drivers.Batch
-	// entry says of which entry of Raft's log it came, and chain is the hash of everything up to it.
+	// entry is the batch's Raft entry. chain is the hash of the log up to and including the batch.
 	entry entryID
 	chain uint64
 	bytes int
-	// foreign is set if no append of this process waits for it.
+	// foreign is set if no Append call of this process waits for the batch.
 	foreign bool
 }
 
@@ -26,38 +26,35 @@ func (a *applied) end() drivers.End {
 	return drivers.End{Position: a.after.Position + int64(len(a.batch.Entries)), Batch: a.batch.ID}
 }
 
-// entryID tells an entry of Raft's log.
+// entryID identifies a Raft entry.
 type entryID struct{ index, term uint64 }
 
-// keptBytes is how much of what is in the file already a tail keeps, for those who follow.
+// keptBytes is how much flushed data the tail retains for Follow.
 const keptBytes = 1 << 20
 
-// tail is the end of the log in memory: everything that is committed and not yet in the file, and some of what is. Batches are added by the
-// state machine at the end and leave at the front, when they are in the file.
+// tail is the end of the log, in memory. It has every committed batch that is not flushed yet, and some flushed ones.
 type tail struct {
 	mu sync.RWMutex
-	// batches follow on each other without gaps; the last ends at end. Those before flushed are in the file.
-	batches []*applied
-	flushed int
-	bytes   int // of all batches
-	waiting int // bytes of those not in the file
-	end     drivers.End
-	chain   uint64
+	// batches are contiguous, and the last one ends at end. batches[:flushed] are in the database.
+	batches      []*applied
+	flushed      int
+	bytes        int // of all batches
+	pendingBytes int // of the unflushed batches
+	end          drivers.End
+	chain        uint64
 	// foreign is the end of the last batch that was foreign.
 	foreign drivers.End
 
-	moved  wake.Signal // something was added
-	filled wake.Signal // the first batch waits for the file, or flushBytes do
-	other  wake.Signal // something foreign was added, or the whole tail replaced
-	room   wake.Signal // something went to the file
+	moved  wake.Signal // a batch was added
+	filled wake.Signal // the first batch is pending, or flushBytes are pending
+	other  wake.Signal // a foreign batch was added, or the tail was reset
+	room   wake.Signal // batches were flushed
 }
 
 func newTail(end drivers.End, chain uint64) *tail {
-	t := &tail{end: end, chain: chain, foreign: end}
-	return t
+	return &tail{end: end, chain: chain, foreign: end}
 }
 
-// add takes in a batch that comes after the end.
 func (t *tail) add(a *applied) {
 	for i := range a.batch.Entries {
 		a.bytes += len(a.batch.Entries[i].Meta) + len(a.batch.Entries[i].Value) + entryOverhead
@@ -65,12 +62,12 @@ func (t *tail) add(a *applied) {
 	t.mu.Lock()
 	t.batches = append(t.batches, a)
 	t.bytes += a.bytes
-	t.waiting += a.bytes
+	t.pendingBytes += a.bytes
 	t.end, t.chain = a.end(), a.chain
 	if a.foreign {
 		t.foreign = t.end
 	}
-	filled := t.waiting == a.bytes || t.waiting >= flushBytes
+	filled := t.pendingBytes == a.bytes || t.pendingBytes >= flushBytes
 	t.mu.Unlock()
 	t.moved.All()
 	if filled {
@@ -81,13 +78,13 @@ func (t *tail) add(a *applied) {
 	}
 }
 
-// entryOverhead is about what an entry takes beside its bytes.
+// entryOverhead estimates the memory of an entry without its meta and value.
 const entryOverhead = 72
 
-// reset empties the tail and has it end elsewhere, after the file was replaced.
+// reset empties the tail and sets its end.
 func (t *tail) reset(end drivers.End, chain uint64) {
 	t.mu.Lock()
-	t.batches, t.flushed, t.bytes, t.waiting = nil, 0, 0, 0
+	t.batches, t.flushed, t.bytes, t.pendingBytes = nil, 0, 0, 0
 	t.end, t.chain, t.foreign = end, chain, end
 	t.mu.Unlock()
 	t.moved.All()
@@ -101,8 +98,8 @@ func (t *tail) ends() (drivers.End, uint64) {
 	return t.end, t.chain
 }
 
-// unflushed gives batches that are not in the file, as many as a transaction should carry, and how many bytes wait.
-func (t *tail) unflushed(most int) (batches []*applied, waiting int) {
+// unflushed returns the oldest pending batches, up to about most bytes, and the size of all pending batches.
+func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	size, n := 0, t.flushed
@@ -110,18 +107,18 @@ func (t *tail) unflushed(most int) (batches []*applied, waiting int) {
 		size += t.batches[n].bytes
 		n++
 	}
-	return t.batches[t.flushed:n:n], t.waiting
+	return t.batches[t.flushed:n:n], t.pendingBytes
 }
 
-// flushedTo takes note that the first n batches of unflushed are in the file, and lets old ones go.
+// flushedTo marks the next n batches as flushed, and drops old batches beyond keptBytes.
 func (t *tail) flushedTo(n int) {
 	t.mu.Lock()
 	for _, a := range t.batches[t.flushed : t.flushed+n] {
-		t.waiting -= a.bytes
+		t.pendingBytes -= a.bytes
 	}
 	t.flushed += n
 	drop := 0
-	for drop < t.flushed && t.bytes > keptBytes+t.waiting {
+	for drop < t.flushed && t.bytes > keptBytes+t.pendingBytes {
 		t.bytes -= t.batches[drop].bytes
 		drop++
 	}
@@ -133,15 +130,14 @@ func (t *tail) flushedTo(n int) {
 	t.room.All()
 }
 
-// pending tells how many bytes are not in the file.
 func (t *tail) pending() int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.waiting
+	return t.pendingBytes
 }
 
-// since gives the batches that come after an end, and whether the tail goes back that far. If it does and the batch before is another one, the
-// log has another history.
+// since returns the batches that follow after. ok is false if the tail does not reach back that far. The error is
+// drivers.ErrDiverged if the log never had that end.
 func (t *tail) since(after drivers.End) (batches []*applied, ok bool, err error) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -160,21 +156,20 @@ func (t *tail) since(after drivers.End) (batches []*applied, ok bool, err error)
 	return t.batches[i:len(t.batches):len(t.batches)], true, nil
 }
 
-// movedByOthers tells whether something foreign has come after an end.
+// movedByOthers reports whether a foreign batch follows the given end, or the log ends before it.
 func (t *tail) movedByOthers(than drivers.End) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.foreign.Position > than.Position || t.end.Position < than.Position
 }
 
-// beyondFile gives the batches that are not in the file.
+// beyondFile returns all unflushed batches.
 func (t *tail) beyondFile() []*applied {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.batches[t.flushed:len(t.batches):len(t.batches)]
 }
 
-// entry gives the entry at a position, if the tail has it.
 func (t *tail) entry(position int64) (*drivers.Entry, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -186,7 +181,7 @@ func (t *tail) entry(position int64) (*drivers.Entry, bool) {
 	return &a.batch.Entries[position-a.after.Position-1], true
 }
 
-// cut forgets what is in the file already, so that nothing of it is given that was scrubbed there.
+// cut drops the flushed batches, so that the tail cannot return entries that are scrubbed from the database.
 func (t *tail) cut() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -197,8 +192,8 @@ func (t *tail) cut() {
 	t.flushed = 0
 }
 
-// cloned gives entries whose bytes are the caller's. Metas, which are read and forgotten, are in one piece; each value is one of its own: who keeps one
-// keeps no more than that.
+// cloned returns a deep copy of entries. The metas are short-lived and share one allocation. Each value has its own, so a caller
+// that keeps one value does not pin the others.
 func cloned(entries []drivers.Entry, values bool) []drivers.Entry {
 	size := 0
 	for i := range entries {
@@ -218,7 +213,6 @@ func cloned(entries []drivers.Entry, values bool) []drivers.Entry {
 	return out
 }
 
-// marked gives batches as the file takes them.
 func marked(batches []*applied) []sqlite.Marked {
 	out := make([]sqlite.Marked, len(batches))
 	for i, a := range batches {

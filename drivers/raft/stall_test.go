@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestHaltedLeader: a leader whose disk hangs is followed by another one, says that it stands still, and refuses reads. When the disk answers it goes on.
-func TestHaltedLeader(t *testing.T) {
+// A leader whose disk hangs is replaced, reports the stall and refuses reads. It resumes when the disk does.
+func TestStalledLeader(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	end := c.put(10)
@@ -30,20 +30,20 @@ func TestHaltedLeader(t *testing.T) {
 	}
 	batch, appended := newBatch(1, 10), make(chan error, 1)
 	go func() { appended <- l.Append(context.Background(), end, batch) }()
-	halted := l.Halted()
+	stalled := l.Halted()
 	waiting := make(chan error, 1)
 	go func() {
 		_, err := l.ReadIndex(context.Background())
-		for err == nil { // asked before the disk hung
+		for err == nil { // the disk does not hang yet
 			_, err = l.ReadIndex(context.Background())
 		}
 		waiting <- err
 	}()
 	other, _ := c.leader(id)
-	<-halted
+	<-stalled
 	_, err := l.ReadIndex(t.Context())
 	if waited := <-waiting; !errors.Is(err, drivers.ErrNoLeader) || !errors.Is(waited, drivers.ErrNoLeader) {
-		t.Errorf("a read gives %v, and one that waited %v", err, waited)
+		t.Errorf("new read: %v, pending read: %v, want ErrNoLeader for both", err, waited)
 	}
 	n.reads.mu.Lock()
 	kept := len(n.reads.next)
@@ -55,34 +55,34 @@ func TestHaltedLeader(t *testing.T) {
 	}
 	n.reads.mu.Lock()
 	if more := len(n.reads.next); more > kept {
-		t.Errorf("of 100 reads that were refused %d are kept", more-kept)
+		t.Errorf("%d of 100 refused reads are queued, want 0", more-kept)
 	}
 	n.reads.mu.Unlock()
-	if l.Halted() != halted {
-		t.Error("it goes on, and its disk still hangs")
+	if l.Halted() != stalled {
+		t.Error("the stall ended while the disk still hangs")
 	}
 	last := c.putOn(other, 10)
 	_, _, _, changed := l.Leader()
 	close(hang)
-	for l.Halted() == halted {
+	for l.Halted() == stalled {
 		<-changed
 		_, _, _, changed = l.Leader()
 	}
-	// Another leader had the first word, or the followers had this entry before.
+	// The append succeeds only if the followers received the entry before the election.
 	if err := <-appended; err != nil && !errors.Is(err, drivers.ErrUncertain) {
-		t.Errorf("its append gives %v", err)
+		t.Errorf("Append = %v, want nil or ErrUncertain", err)
 	}
 	c.same(other, id, last)
 	if _, err := l.ReadIndex(t.Context()); err != nil {
-		t.Errorf("it reads: %v", err)
+		t.Errorf("ReadIndex after the stall: %v", err)
 	}
 }
 
-// TestHaltTicks: a loop that stands still counts as halted after its time, if others can go on without this member; one that turns does not, however slowly.
-func TestHaltTicks(t *testing.T) {
+// A blocked loop counts as stalled only if the other members can continue without it. A slow loop never does.
+func TestStallTicks(t *testing.T) {
 	for name, test := range map[string]struct {
-		voters       int
-		turns, halts bool
+		voters        int
+		turns, stalls bool
 	}{
 		"three voters":        {3, false, true},
 		"two voters":          {2, false, false},
@@ -97,24 +97,24 @@ func TestHaltTicks(t *testing.T) {
 			}
 			n := &node{log: &Log{opts: o}, logger: o.Logger, state: raft.StateLeader}
 			n.conf.Store(conf)
-			n.turns.limit = o.haltTicks()
-			n.turns.closed.Store(new(make(chan struct{})))
-			n.turned()
-			var p lookout
-			for i := range 3 * o.haltTicks() {
-				if p.tick(n); i < o.haltTicks() && n.turns.halted.Load() {
-					t.Fatalf("halted after %d ticks", i)
+			n.watchdog.limit = o.stallTicks()
+			n.watchdog.closed.Store(new(make(chan struct{})))
+			n.progressed()
+			var p stallDetector
+			for i := range 3 * o.stallTicks() {
+				if p.tick(n); i < o.stallTicks() && n.watchdog.stalled.Load() {
+					t.Fatalf("stalled too early, after %d ticks", i)
 				}
-				if test.turns && (i+1)%o.haltTicks() == 0 {
-					n.turned()
+				if test.turns && (i+1)%o.stallTicks() == 0 {
+					n.progressed()
 				}
 			}
-			if got := n.turns.halted.Load(); got != test.halts {
-				t.Errorf("halted: %v", got)
+			if got := n.watchdog.stalled.Load(); got != test.stalls {
+				t.Errorf("stalled = %v, want the opposite", got)
 			}
-			n.turned()
-			if n.turns.halted.Load() {
-				t.Error("it turns, and is halted")
+			n.progressed()
+			if n.watchdog.stalled.Load() {
+				t.Error("still stalled after progress")
 			}
 		})
 	}

@@ -12,20 +12,20 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestFailuresAreLoggedAgain: while a disk fails or the loop stands still, that is logged once a minute.
+// A lasting disk failure or stall is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		logger := slog.New(slog.NewTextHandler(&log, nil))
 		l := &Log{logger: logger}
 		n := &node{log: l, logger: logger}
-		n.turns.limit = 1
-		n.turns.closed.Store(new(make(chan struct{})))
+		n.watchdog.limit = 1
+		n.watchdog.closed.Store(new(make(chan struct{})))
 		n.conf.Store(&raftpb.ConfState{Voters: []uint64{1, 2, 3}})
-		var seen lookout
+		var seen stallDetector
 		for _, reason := range []string{"full", "broken"} {
 			for range 120 {
-				l.noted(&l.database, errors.New(reason))
+				l.setDiskError(&l.database, errors.New(reason))
 				seen.tick(n)
 				time.Sleep(time.Second)
 			}

@@ -7,13 +7,13 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Members that lost their data can found the cluster again while a member with data is away. When it comes back, its log differs from theirs. Raft does not notice, because it
-// trusts that agreed entries are the same everywhere. Two things show it: a member has more agreed entries than the leader, which cannot be in one cluster (isStranger), or a
-// command comes after an end that the log does not have (take).
+// Members that lost their data can found the cluster again while a member with data is down. That member returns with a different
+// log. Raft does not notice, because it assumes that committed entries are equal everywhere. Two checks detect it: the member has
+// more committed entries than the leader (isDivergent), or a command expects an unknown end (applyToTail).
 
-// isStranger reports whether a member has another log than this leader, as a message proves or an earlier one did.
-func (n *node) isStranger(m *raftpb.Message) bool {
-	if n.strangers[m.GetFrom()] {
+// isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.
+func (n *node) isDivergent(m *raftpb.Message) bool {
+	if n.divergent[m.GetFrom()] {
 		return true
 	}
 	if n.state != raft.StateLeader || m.GetType() != raftpb.MsgAppResp || m.GetReject() || m.GetTerm() != n.rn.BasicStatus().GetTerm() {
@@ -22,17 +22,17 @@ func (n *node) isStranger(m *raftpb.Message) bool {
 	if last, err := n.wal.LastIndex(); err != nil || m.GetIndex() <= last {
 		return false
 	}
-	n.strangers[m.GetFrom()] = true
+	n.divergent[m.GetFrom()] = true
 	n.logger.Error("a member has writes that this cluster never had: the cluster was founded again without it, and that member may have the only copy of the data. It is ignored. Keep its data directory, and compare the keys of both", "member", fmt.Sprintf("%x", m.GetFrom()))
 	return true
 }
 
-// send sends messages, but for those to strangers.
+// send sends messages, except those to divergent members.
 func (n *node) send(messages []*raftpb.Message) {
-	if len(n.strangers) > 0 {
+	if len(n.divergent) > 0 {
 		known := make([]*raftpb.Message, 0, len(messages))
 		for _, m := range messages {
-			if !n.strangers[m.GetTo()] {
+			if !n.divergent[m.GetTo()] {
 				known = append(known, m)
 			}
 		}

@@ -8,9 +8,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestFoundedAnew: two of three members lose their data, and found the cluster again while the third is away. The third has the only copy of the data. It must not join
-// them, and --force-new-cluster must still work with its data.
-func TestFoundedAnew(t *testing.T) {
+// Two of three members lose their data and found the cluster again while the third is down. The third has the only copy of the data.
+// It must not join them, and --force-new-cluster must still recover its data.
+func TestRefoundedCluster(t *testing.T) {
 	for name, more := range map[string]int{"shorter": 3, "longer": 100} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t)
@@ -40,7 +40,7 @@ func TestFoundedAnew(t *testing.T) {
 			for noticed := false; !noticed; c.putWithout(3, 10) {
 				_, l := c.leader(3)
 				n := l.node.Load()
-				if err := n.do(t.Context(), func() { noticed = n.strangers[3] || errors.Is(third.Failure(), drivers.ErrDiverged) }); err != nil {
+				if err := n.do(t.Context(), func() { noticed = n.divergent[3] || errors.Is(third.Failure(), drivers.ErrDiverged) }); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -54,7 +54,7 @@ func TestFoundedAnew(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := third.Known().End; got != end {
-				t.Errorf("it ends at %v, want %v", got, end)
+				t.Errorf("the log ends at %v, want %v", got, end)
 			}
 		})
 	}

@@ -8,17 +8,14 @@ import (
 	"testing"
 )
 
-// TestInspect: a log that is opened for inspection has everything that was acknowledged before the server was killed, and no file changes.
+// After a kill, a read-only Open finds every acknowledged write and changes no file.
 func TestInspect(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	c.put(10)
 	end := c.put(10)
-	// The files as they are while the server runs are what a kill leaves.
-	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(c.dirs[1])); err != nil {
-		t.Fatal(err)
-	}
+	// Copying the files of a running server simulates a kill.
+	dir := copied(t, c.dirs[1])
 	c.dirs[2] = dir
 	before := files(t, dir)
 	o := c.options(2)
@@ -28,7 +25,7 @@ func TestInspect(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := l.Known().End; got != end {
-		t.Errorf("it ends at %v, want %v", got, end)
+		t.Errorf("the log ends at %v, want %v", got, end)
 	}
 	if err := l.Close(); err != nil {
 		t.Error(err)
@@ -38,7 +35,7 @@ func TestInspect(t *testing.T) {
 	}
 }
 
-// files lists the files under a directory with what is in them.
+// files lists the files under dir with their sizes and hashes.
 func files(t *testing.T, dir string) (list string) {
 	t.Helper()
 	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, d fs.DirEntry, err error) error {

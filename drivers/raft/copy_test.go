@@ -16,8 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// joining gives a cluster of one that has something, and a member that has a whole copy of it beside its empty database, and the marker that it is to be
-// installed with.
+// joining returns a cluster with data, a new member that has fetched a copy but not installed it, and the copy's marker.
 func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 	c = newCluster(t)
 	c.found(1)
@@ -41,7 +40,7 @@ func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 	return c, n, snap
 }
 
-// TestInstallAgain: a copy that has taken the database's place when the Raft log cannot be written, as on a full disk, is installed when that can be again.
+// install can be retried after it has replaced the database but failed to write the Raft log.
 func TestInstallAgain(t *testing.T) {
 	c, n, snap := joining(t)
 	dir := c.options(2).Dir
@@ -55,7 +54,7 @@ func TestInstallAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := try(); err == nil {
-		t.Fatal("it is installed without a Raft log")
+		t.Fatal("install succeeded without a Raft log")
 	}
 	if err := os.Rename(dir+".away", dir); err != nil {
 		t.Fatal(err)
@@ -64,11 +63,11 @@ func TestInstallAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b := n.log.Known(); b.End != c.log(1).Known().End {
-		t.Errorf("it ends at %v", b.End)
+		t.Errorf("the log ends at %v", b.End)
 	}
 }
 
-// TestInstallWithEntries: entries that come after a copy in one go with it may be agreed on already.
+// Committed entries may arrive in the same Ready as the marker.
 func TestInstallWithEntries(t *testing.T) {
 	_, n, snap := joining(t)
 	var err error
@@ -85,7 +84,7 @@ func TestInstallWithEntries(t *testing.T) {
 	}
 }
 
-// TestCopyOfAnEarlierState: a copy that ends before the member's own log, though not before the marker, is neither fetched nor installed.
+// A copy that covers the marker but ends before the member's log is neither fetched nor installed.
 func TestCopyOfAnEarlierState(t *testing.T) {
 	c, n, snap := joining(t)
 	end := c.log(1).Known().End
@@ -93,7 +92,7 @@ func TestCopyOfAnEarlierState(t *testing.T) {
 	if err := n.do(t.Context(), func() {
 		n.log.tail.reset(ahead, 0)
 		_, mark := c.log(1).fileEnd()
-		n.fetched = &fetched{snap: snap, stand: &Stand{End: end, Mark: mark}}
+		n.fetched = &fetched{snap: snap, header: &Stand{End: end, Mark: mark}}
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -103,14 +102,14 @@ func TestCopyOfAnEarlierState(t *testing.T) {
 		}
 	}
 	if got := n.log.Known().End; got != ahead {
-		t.Errorf("it ends at %v, want %v", got, ahead)
+		t.Errorf("the log ends at %v, want %v", got, ahead)
 	}
 	if _, err := n.log.fetchCopy(t.Context(), n.net, 1, snap); err == nil {
-		t.Error("it is fetched")
+		t.Error("fetchCopy succeeded, want an error")
 	}
 }
 
-// TestCopyIsRemoved: a copy that is of no use does not stay on the disk, nor does one that a start finds.
+// An obsolete copy is deleted. Open also deletes a leftover copy.
 func TestCopyIsRemoved(t *testing.T) {
 	c, n, snap := joining(t)
 	path := n.log.opts.Database.Path + copySuffix
@@ -120,9 +119,9 @@ func TestCopyIsRemoved(t *testing.T) {
 	}
 	_, mark := c.log(1).fileEnd()
 	if err := n.do(t.Context(), func() {
-		// What it has is ahead of the copy.
+		// Put the member ahead of the copy.
 		n.log.tail.reset(drivers.End{Position: c.log(1).Known().End.Position + 1}, 0)
-		n.fetched = &fetched{snap: snap, stand: &Stand{End: c.log(1).Known().End, Mark: mark}}
+		n.fetched = &fetched{snap: snap, header: &Stand{End: c.log(1).Known().End, Mark: mark}}
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +131,7 @@ func TestCopyIsRemoved(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("passed over, it is there: %v", err)
+		t.Errorf("obsolete copy: Stat = %v, want ErrNotExist", err)
 	}
 	c.close(2)
 	if err := os.WriteFile(path, data, 0o600); err != nil {
@@ -140,18 +139,18 @@ func TestCopyIsRemoved(t *testing.T) {
 	}
 	c.open(2)
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("after a start, it is there: %v", err)
+		t.Errorf("after Open: Stat = %v, want ErrNotExist", err)
 	}
 }
 
-// replacedBySame has it look as if a newer copy came in the file's place. The file must not be in use, but by who calls.
+// replacedBySame simulates a replacement of the database. No other goroutine may be using the database.
 func (l *Log) replacedBySame() {
-	l.fileEnds()
-	l.fileCtx, l.fileEnds = context.WithCancel(l.ctx)
+	l.cancelFileCtx()
+	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
 	l.epoch.Add(1)
 }
 
-// TestFollowEndsWhenReplaced: who ends following is not called again, though the file is replaced then.
+// Follow stops at the callback's first error, even if the database is replaced at that moment.
 func TestFollowEndsWhenReplaced(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -176,7 +175,7 @@ func TestFollowEndsWhenReplaced(t *testing.T) {
 	}
 }
 
-// TestLoadOfTwoEpochs: what was read of two files is no log as it was at one moment.
+// Load fails if the database is replaced meanwhile, because the result would be inconsistent.
 func TestLoadOfTwoEpochs(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -191,7 +190,7 @@ func TestLoadOfTwoEpochs(t *testing.T) {
 	}
 }
 
-// TestSlowCopy: a member that takes its time to fetch a copy keeps nobody from replacing the file, and a scrub waits for it no longer than it is told to.
+// A slow copy does not block a replacement of the database. A scrub that waits for the copy can be canceled.
 func TestSlowCopy(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -212,7 +211,7 @@ func TestSlowCopy(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if err := l.Scrub(ctx, []int64{1}); !errors.Is(err, context.Canceled) {
-			t.Errorf("a scrub beside a copy: %v", err)
+			t.Errorf("Scrub during a copy = %v, want Canceled", err)
 		}
 		return nil
 	})
@@ -224,8 +223,8 @@ func TestSlowCopy(t *testing.T) {
 	}
 }
 
-// TestSnapshotsInDisorder: the leader says again and again that a member is too far behind. The copy that is being installed stays.
-func TestSnapshotsInDisorder(t *testing.T) {
+// Repeated MsgSnap messages do not disturb the copy that is being installed.
+func TestRepeatedSnapshots(t *testing.T) {
 	c := newCluster(t)
 	var again sync.WaitGroup
 	t.Cleanup(again.Wait)
@@ -259,7 +258,7 @@ func TestSnapshotsInDisorder(t *testing.T) {
 	}
 }
 
-// fill appends more than a Raft log keeps, and has that of the leader cut.
+// fill appends more entries than a Raft log retains, and cuts the leader's Raft log.
 func (c *cluster) fill(leader *Log) (end drivers.End) {
 	c.t.Helper()
 	for range 150 {
@@ -269,7 +268,7 @@ func (c *cluster) fill(leader *Log) (end drivers.End) {
 	return end
 }
 
-// cut has a member's Raft log cut behind all that it has applied.
+// cut saves a member's database and cuts its Raft log.
 func (c *cluster) cut(l *Log) {
 	c.t.Helper()
 	if err := l.saveAll(c.t.Context()); err != nil {
@@ -281,7 +280,7 @@ func (c *cluster) cut(l *Log) {
 	}
 }
 
-// await waits until a leader sees a member so.
+// await waits until the member's Progress on the leader meets the condition.
 func (c *cluster) await(leader *Log, id uint64, so func(Progress) bool) {
 	c.t.Helper()
 	for {
@@ -296,7 +295,7 @@ func (c *cluster) await(leader *Log, id uint64, so func(Progress) bool) {
 	}
 }
 
-// held has the first copy wait: begun is closed when it begins, and it goes on when hold is closed. It counts the copies.
+// held counts copies and blocks the first one. begun is closed when that copy starts. Close hold to let it continue.
 func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	begun, hold, copies = make(chan struct{}), make(chan struct{}), new(atomic.Int64)
 	c.fabric.copying = func(ctx context.Context) {
@@ -311,14 +310,14 @@ func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	return begun, hold, copies
 }
 
-// behind has a member of three be too far behind to get the log of any other one, and waits until it begins to fetch a copy.
+// behind makes one of three members lag behind both other Raft logs, and waits until it starts to fetch a copy.
 func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 	c.t.Helper()
 	leader, l := c.leader(0)
 	behind = leader%3 + 1
 	c.await(l, behind, func(p Progress) bool { return p.Active })
 	c.fabric.isolate(behind, true)
-	// As long as the leader takes it for active it keeps what it lacks.
+	// The leader retains entries while the member counts as active.
 	c.await(l, behind, func(p Progress) bool { return !p.Active })
 	end := c.fill(l)
 	other := 6 - leader - behind
@@ -329,7 +328,7 @@ func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 	return leader, behind
 }
 
-// TestCopyTakesLong: who has fetched a copy gets the rest from the log, however much that has grown meanwhile.
+// After a slow copy the member catches up from the Raft log, without a second copy.
 func TestCopyTakesLong(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
@@ -340,12 +339,12 @@ func TestCopyTakesLong(t *testing.T) {
 	close(hold)
 	c.same(id, behind, end)
 	if n := copies.Load(); n != 1 {
-		t.Errorf("%d copies were made", n)
+		t.Errorf("got %d copies, want 1", n)
 	}
 }
 
-// TestCopyOutlivesLead: a copy is of use though another member leads when it is whole, and has offered markers since that it does not cover.
-func TestCopyOutlivesLead(t *testing.T) {
+// A copy stays usable when a new leader offers later markers during the fetch.
+func TestCopySurvivesLeaderChange(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
 	c.found(3)
@@ -364,11 +363,11 @@ func TestCopyOutlivesLead(t *testing.T) {
 	close(hold)
 	c.same(next, behind, end)
 	if n := copies.Load(); n != 1 {
-		t.Errorf("%d copies were made", n)
+		t.Errorf("got %d copies, want 1", n)
 	}
 }
 
-// TestSnapshotLostWhileFetched: a connection that breaks while a member fetches a copy does not make the copy useless.
+// A connection that breaks while a member fetches a copy does not make the copy useless.
 func TestSnapshotLostWhileFetched(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
@@ -384,11 +383,11 @@ func TestSnapshotLostWhileFetched(t *testing.T) {
 	close(hold)
 	c.same(id, behind, end)
 	if n := copies.Load(); n != 1 {
-		t.Errorf("%d copies were made", n)
+		t.Errorf("got %d copies, want 1", n)
 	}
 }
 
-// TestAnswerLost: that a copy was installed does not come through to the leader. It is told when it offers another one, and that is not made.
+// If the acknowledgement of an installed copy is lost, the member repeats it and fetches no second copy.
 func TestAnswerLost(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
@@ -408,32 +407,32 @@ func TestAnswerLost(t *testing.T) {
 	}
 }
 
-// TestCopyWithoutLead: a copy that is whole while nobody leads waits for who will.
-func TestCopyWithoutLead(t *testing.T) {
+// A copy that completes without a leader is installed once there is a leader.
+func TestCopyWithoutLeader(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
 	c.found(3)
 	id, behind := c.behind(begun)
 	n := c.log(behind).node.Load()
 	c.fabric.isolate(behind, true)
-	for _, _, _, changed := c.log(behind).Leader(); n.lead.Load() != 0; _, _, _, changed = c.log(behind).Leader() {
+	for _, _, _, changed := c.log(behind).Leader(); n.leader.Load() != 0; _, _, _, changed = c.log(behind).Leader() {
 		<-changed
 	}
 	close(hold)
 	for whole := false; !whole; {
-		if err := n.do(t.Context(), func() { whole = n.fetched != nil && n.fetched.stand != nil }); err != nil {
+		if err := n.do(t.Context(), func() { whole = n.fetched != nil && n.fetched.header != nil }); err != nil {
 			t.Fatal(err)
 		}
 	}
 	c.fabric.isolate(behind, false)
 	c.same(id, behind, c.put(100))
 	if n := copies.Load(); n != 1 {
-		t.Errorf("%d copies were made", n)
+		t.Errorf("got %d copies, want 1", n)
 	}
 }
 
-// TestCopyBesideAnother: a member that has not heard that it needs a copy is asked again while another one takes its time to fetch one.
-func TestCopyBesideAnother(t *testing.T) {
+// The leader repeats a lost MsgSnap even while another member is fetching a copy.
+func TestConcurrentCopies(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, _ := c.held()
 	defer close(hold)
@@ -456,7 +455,7 @@ func TestCopyBesideAnother(t *testing.T) {
 	}
 }
 
-// TestCopyFromAHungSource: a copy of which nothing comes is broken off, and another member's is fetched.
+// A copy whose source hangs is aborted, and the member fetches from another source.
 func TestCopyFromAHungSource(t *testing.T) {
 	c := newCluster(t)
 	c.copyTimeout = 500 * time.Millisecond
@@ -470,11 +469,11 @@ func TestCopyFromAHungSource(t *testing.T) {
 	}
 	c.same(next, behind, c.put(10))
 	if n := copies.Load(); n < 2 {
-		t.Errorf("%d copies were made", n)
+		t.Errorf("got %d copies, want at least 2", n)
 	}
 }
 
-// TestCopyToAHungMember: a copy of which nothing is taken is broken off. A scrub that waits for it keeps nobody else from the file.
+// A copy whose receiver hangs is aborted. A scrub that waits for it blocks no other copy or load.
 func TestCopyToAHungMember(t *testing.T) {
 	c := newCluster(t)
 	c.copyTimeout = time.Second
@@ -497,7 +496,7 @@ func TestCopyToAHungMember(t *testing.T) {
 	}()
 	<-begun
 	go func() { scrubbed <- l.Scrub(t.Context(), []int64{1}) }()
-	for range 10 { // of which the scrub comes before some
+	for range 10 { // repeat, so that some calls start after the scrub
 		if err := l.ServeCopy(t.Context(), 3, func(Part) error { return nil }); err != nil {
 			t.Errorf("another member's copy: %v", err)
 		}
@@ -505,23 +504,22 @@ func TestCopyToAHungMember(t *testing.T) {
 			t.Errorf("loading: %v", err)
 		}
 	}
-	if err := <-hung; !errors.Is(err, errStalled) {
-		t.Errorf("the copy that stands still: %v", err)
+	if err := <-hung; !errors.Is(err, errCopyTimeout) {
+		t.Errorf("hung copy: got %v, want errCopyTimeout", err)
 	}
 	if err := <-scrubbed; err != nil {
 		t.Errorf("the scrub: %v", err)
 	}
 	if l.copies.fetches(2) {
-		t.Error("it counts as fetched")
+		t.Error("the aborted copy still counts as running")
 	}
 }
 
-// TestCovers: what a copy is of use for.
 func TestCovers(t *testing.T) {
 	at := func(position int64) drivers.End {
 		return drivers.End{Position: position, Batch: drivers.BatchID{byte(position)}}
 	}
-	stand := Stand{End: at(20), Mark: encodeMark(entryID{7, 3}, 99)}
+	header := Stand{End: at(20), Mark: encodeMark(entryID{7, 3}, 99)}
 	for name, test := range map[string]struct {
 		marker *raftpb.Snapshot
 		covers bool
@@ -536,7 +534,7 @@ func TestCovers(t *testing.T) {
 		"a later end":                {marker(entryID{9, 3}, nil, at(30), 50), false},
 		"another batch there":        {marker(entryID{7, 3}, nil, drivers.End{Position: 20}, 99), false},
 	} {
-		if stand.covers(test.marker) != test.covers {
+		if header.covers(test.marker) != test.covers {
 			t.Errorf("%s: covered: %v", name, !test.covers)
 		}
 	}

@@ -13,36 +13,36 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// recalled is where the state machine stands after the agreed entries of the Raft log were read, before this server takes part in anything.
-type recalled struct {
-	// last is the last entry that was taken in.
+// recovered is the state after Open has replayed the committed Raft entries.
+type recovered struct {
+	// last is the last replayed entry.
 	last entryID
-	// conf is the configuration as of then, and confIndex the index of the entry that gave it.
+	// conf is the configuration at last. confIndex is the index of the entry that produced it.
 	conf      *raftpb.ConfState
 	confIndex uint64
-	// removed says that this member is not in the configuration any more.
+	// removed is set if this member has left the configuration.
 	removed bool
-	// diverged is why what follows in the Raft log is not of this log.
+	// diverged is set if the rest of the Raft log does not match the database.
 	diverged error
 }
 
-// recall takes in what the Raft log has and the database lacks, as far as it is agreed on: up to the commit index on disk, and as long as this member is the only voter all that
-// follows, since it is agreed on once it is on disk.
-func (l *Log) recall(ctx context.Context) (recalled, error) {
+// recoverState replays the Raft log up to the persisted commit index. While this member is the only voter, it also replays later
+// entries, because they were committed as soon as they were persisted.
+func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 	snap, err := l.wal.Snapshot()
 	if err != nil {
-		return recalled{}, err
+		return recovered{}, err
 	}
 	if err := l.beginTail(snap); err != nil {
-		return recalled{}, err
+		return recovered{}, err
 	}
 	m, self := snap.GetMetadata(), l.wal.Identity().Member
-	r := recalled{last: entryID{m.GetIndex(), m.GetTerm()}, conf: m.GetConfState(), confIndex: m.GetIndex()}
-	// A marker is never made before the member is in the configuration: a member that joins has none.
+	r := recovered{last: entryID{m.GetIndex(), m.GetTerm()}, conf: m.GetConfState(), confIndex: m.GetIndex()}
+	// A joining member has no marker. So a marker that lacks this member proves its removal.
 	r.removed = m.GetIndex() > 0 && !isMember(r.conf, self)
 	hs, _, err := l.wal.InitialState()
 	if err != nil {
-		return recalled{}, err
+		return recovered{}, err
 	}
 	err = l.replay(ctx, &r, func() bool { return r.last.index < hs.GetCommit() || onlyVoter(r.conf, self) })
 	if err == nil && r.diverged == nil && onlyVoter(r.conf, self) && l.aheadOf(snap, r.last) {
@@ -57,12 +57,12 @@ var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so 
 func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	end, mark := l.file.LastMark()
 	entry, _ := decodeMark(mark)
-	stood, _, err := decodeStand(snap.GetData())
-	return err == nil && end != stood && entry.index > last.index
+	markerEnd, _, err := decodeMarkerData(snap.GetData())
+	return err == nil && end != markerEnd && entry.index > last.index
 }
 
-// replay takes in entries of the Raft log after r.last, each as long as more says so before it.
-func (l *Log) replay(ctx context.Context, r *recalled, more func() bool) error {
+// replay applies the Raft entries after r.last. It calls more before each entry, and stops on false.
+func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error {
 	last, err := l.wal.LastIndex()
 	if err != nil {
 		return err
@@ -98,7 +98,7 @@ func (l *Log) replay(ctx context.Context, r *recalled, more func() bool) error {
 	return nil
 }
 
-func (l *Log) replayEntry(r *recalled, e *raftpb.Entry, inFile uint64) error {
+func (l *Log) replayEntry(r *recovered, e *raftpb.Entry, inFile uint64) error {
 	cc, err := confChangeOf(e)
 	switch {
 	case err != nil:
@@ -111,15 +111,15 @@ func (l *Log) replayEntry(r *recalled, e *raftpb.Entry, inFile uint64) error {
 			}
 		}
 	case len(e.Data) > 0 && e.GetIndex() > inFile:
-		err = l.take(e, func(drivers.BatchID) bool { return true })
+		err = l.applyToTail(e, func(drivers.BatchID) bool { return true })
 		if errors.Is(err, drivers.ErrConflict) {
-			return nil // as on every other member
+			return nil // every member skips this command
 		}
 	}
 	return err
 }
 
-// changed returns a configuration with a change. Only plain changes of one member are ever proposed.
+// changed returns a copy of conf with cc applied. It need not handle joint configurations, which are never proposed.
 func changed(conf *raftpb.ConfState, cc raftpb.ConfChangeI) *raftpb.ConfState {
 	out := proto.CloneOf(conf)
 	for _, c := range cc.AsV2().GetChanges() {
@@ -136,20 +136,20 @@ func changed(conf *raftpb.ConfState, cc raftpb.ConfChangeI) *raftpb.ConfState {
 	return out
 }
 
-// beginTail has the tail begin where the database ends.
+// beginTail checks the database against the marker, and resets the tail to the end of the database.
 func (l *Log) beginTail(snap *raftpb.Snapshot) error {
-	stood, chained, err := decodeStand(snap.GetData())
+	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {
 		return err
 	}
 	end, mark := l.file.LastMark()
 	entry, hash := decodeMark(mark)
 	switch {
-	case end.Position < stood.Position:
-		return fmt.Errorf("%w: the database ends at position %d, but the Raft log begins at %d. If one of them was put back from a copy, put back both. If other members have the data, remove this one from the cluster, empty its data directory and add it again", drivers.ErrCorrupt, end.Position, stood.Position)
-	case end.Position == stood.Position && end != stood:
+	case end.Position < markerEnd.Position:
+		return fmt.Errorf("%w: the database ends at position %d, but the Raft log begins at %d. If one of them was put back from a copy, put back both. If other members have the data, remove this one from the cluster, empty its data directory and add it again", drivers.ErrCorrupt, end.Position, markerEnd.Position)
+	case end.Position == markerEnd.Position && end != markerEnd:
 		return fmt.Errorf("%w: the database does not belong to this Raft log", drivers.ErrCorrupt)
-	case end == stood && entry.index == 0:
+	case end == markerEnd && entry.index == 0:
 		hash = chained
 	}
 	l.tail.reset(end, hash)

@@ -1,0 +1,119 @@
+package raft
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// Leader returns the leader's ID, the term, and whether this member is the leader. The ID is 0 before Start and while no leader is
+// known. The channel is closed when any of these values changes.
+func (l *Log) Leader() (leader, term uint64, leading bool, changed <-chan struct{}) {
+	started := l.started.Next() // before node is read, so that no start is missed
+	n := l.node.Load()
+	if n == nil {
+		return 0, 0, false, started
+	}
+	changed = n.changed.Next()
+	return n.leader.Load(), n.term.Load(), n.leading.Load(), changed
+}
+
+// AwaitLeader waits until there is a leader.
+func (l *Log) AwaitLeader(ctx context.Context) error {
+	for {
+		leader, _, leading, changed := l.Leader()
+		if leading || leader != 0 {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-l.ctx.Done():
+			return drivers.ErrClosed
+		}
+	}
+}
+
+// Transfer makes another voter the leader. It returns drivers.ErrNoQuorum if that takes longer than an election timeout.
+func (l *Log) Transfer(ctx context.Context, to uint64) error {
+	n := l.node.Load()
+	if n == nil {
+		return drivers.ErrNotLeader
+	}
+	ctx, cancel := context.WithTimeout(ctx, l.opts.ElectionTimeout+l.opts.HeartbeatInterval)
+	defer cancel()
+	if err := n.do(ctx, func() { n.rn.TransferLeader(to) }); err != nil {
+		return err
+	}
+	for {
+		leader, _, _, changed := l.Leader()
+		if leader == to {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return fmt.Errorf("hand over the leadership: %w", drivers.ErrNoQuorum)
+		case <-n.done:
+			return n.ended()
+		}
+	}
+}
+
+// Resign transfers the leadership to the most up-to-date voter that fit accepts, if any. On a follower it does nothing.
+func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
+	s, err := l.Status(ctx)
+	if err != nil || s.ID == 0 || s.Leader != s.ID {
+		return err
+	}
+	var to uint64
+	for _, m := range s.Members {
+		if m.ID == s.ID || m.Learner || !fit(m.ID) {
+			continue
+		}
+		p, best := s.Progress[m.ID], s.Progress[to]
+		if to == 0 || p.Active && !best.Active || p.Active == best.Active && p.Match > best.Match {
+			to = m.ID
+		}
+	}
+	if to == 0 {
+		return nil
+	}
+	return l.Transfer(ctx, to)
+}
+
+// HandOn transfers the leadership to the next voter that fit accepts, in cyclic order of IDs. If that fails, it tries the voter
+// after it. Use HandOn for a problem that other members may share: every fit voter gets a turn. On a follower it does nothing.
+func (l *Log) HandOn(ctx context.Context, fit func(id uint64) bool) error {
+	s, err := l.Status(ctx)
+	if err != nil || s.ID == 0 || s.Leader != s.ID {
+		return err
+	}
+	for _, id := range ring(s) {
+		if !fit(id) {
+			continue
+		}
+		if err = l.Transfer(ctx, id); !errors.Is(err, drivers.ErrNoQuorum) || ctx.Err() != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// ring returns the other voters in cyclic order, starting after this member. It omits voters that need a copy: they cannot lead.
+func ring(s Status) []uint64 {
+	var after, before []uint64
+	for _, m := range s.Members {
+		switch {
+		case m.ID == s.ID || m.Learner || s.Progress[m.ID].Copying:
+		case m.ID > s.ID:
+			after = append(after, m.ID)
+		default:
+			before = append(before, m.ID)
+		}
+	}
+	return append(after, before...)
+}

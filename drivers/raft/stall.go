@@ -1,0 +1,128 @@
+package raft
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/reminder"
+)
+
+// watchdog tells other goroutines whether the loop is stalled. A loop that waits for its disk reads no messages, so it may miss a
+// change of leader. The watchdog affects only the reported status, and how long calls wait.
+type watchdog struct {
+	// count increases whenever the loop makes progress.
+	count atomic.Uint64
+	// limit is the number of ticks without progress after which the loop is stalled.
+	limit int
+
+	mu      sync.Mutex // serializes changes of stalled and closed
+	stalled atomic.Bool
+	closed  atomic.Pointer[chan struct{}] // closed while stalled
+
+	reminder reminder.Reminder
+}
+
+// minStall is the shortest delay that counts as a stall. Even a healthy disk sometimes takes a second.
+const minStall = time.Second
+
+// stallTicks returns the watchdog's limit: two election timeouts. By then every follower without a leader has started an election. A
+// leader often survives a shorter hang without harm.
+func (o Options) stallTicks() int {
+	return max(2*o.electionTicks(), int(minStall/o.HeartbeatInterval))
+}
+
+func (n *node) progressed() {
+	n.watchdog.count.Add(1)
+	if n.watchdog.stalled.Load() {
+		n.resume()
+	}
+}
+
+// runWatchdog detects stalls until the loop ends. It counts ticks, not time, so a slow or suspended process is not stalled.
+func (n *node) runWatchdog() {
+	tick := time.NewTicker(n.log.opts.HeartbeatInterval)
+	defer tick.Stop()
+	var p stallDetector
+	for {
+		confChanged := n.confChanged.Next()
+		if !n.replaceable() {
+			tick.Stop()
+			select {
+			case <-confChanged:
+				tick.Reset(n.log.opts.HeartbeatInterval)
+				p = stallDetector{}
+			case <-n.done:
+				return
+			}
+			continue
+		}
+		select {
+		case <-tick.C:
+			p.tick(n)
+		case <-n.done:
+			return
+		}
+	}
+}
+
+// stallDetector has the last observed progress count, and the number of ticks since it changed.
+type stallDetector struct {
+	seen   uint64
+	missed int
+}
+
+func (p *stallDetector) tick(n *node) {
+	if now := n.watchdog.count.Load(); now != p.seen {
+		p.seen, p.missed = now, 0
+		return
+	}
+	if p.missed++; p.missed >= n.watchdog.limit && n.replaceable() {
+		n.markStalled(p.seen)
+	}
+}
+
+// replaceable reports whether the others can elect a leader without this member. If they cannot, callers should wait for it.
+func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
+
+// markStalled marks the loop as stalled, unless its progress count has moved past seen.
+func (n *node) markStalled(seen uint64) {
+	if n.watchdog.reminder.Due("") {
+		n.logger.Error("this member's Raft loop is blocked, perhaps by a disk that hangs or is full; until it runs again, the member has no leader")
+	}
+	if n.watchdog.stalled.Load() {
+		return
+	}
+	n.watchdog.mu.Lock()
+	n.watchdog.stalled.Store(true)
+	close(*n.watchdog.closed.Load())
+	n.watchdog.mu.Unlock()
+	n.changed.All()
+	if n.watchdog.count.Load() != seen {
+		n.resume()
+	}
+}
+
+// resume ends a stall.
+func (n *node) resume() {
+	n.watchdog.mu.Lock()
+	was := n.watchdog.stalled.Load()
+	if was {
+		n.watchdog.stalled.Store(false)
+		n.watchdog.closed.Store(new(make(chan struct{})))
+	}
+	n.watchdog.mu.Unlock()
+	if was {
+		n.watchdog.reminder.Over()
+		n.logger.Info("this member's Raft loop runs again")
+		n.changed.All()
+	}
+}
+
+// Halted implements drivers.Replica.
+func (l *Log) Halted() <-chan struct{} {
+	if n := l.node.Load(); n != nil {
+		return *n.watchdog.closed.Load()
+	}
+	return nil
+}
