@@ -17,8 +17,7 @@ func cpu(b *testing.B) int64 {
 	return u.Utime.Nano() + u.Stime.Nano()
 }
 
-// BenchmarkMessages sends MsgApps of one entry, so many at once, and waits for them: the processor time is that of both
-// sides.
+// BenchmarkMessages sends bursts of MsgApps with one entry each. The CPU time includes both sender and receiver.
 func BenchmarkMessages(b *testing.B) {
 	for _, size := range []int{128, 1 << 10, 64 << 10, 1 << 20} {
 		for _, burst := range []int{1, 16, 256} {

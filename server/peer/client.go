@@ -7,35 +7,34 @@ import (
 	"google.golang.org/grpc"
 )
 
-// unary puts the metadata on a call, and gives its error a meaning.
+// unary returns an interceptor that adds the caller's metadata and decodes refusals.
 func (n *Network) unary(who caller) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		return n.noted(who.to, next(n.says(who).attach(ctx), method, req, reply, conn, opts...))
+		return n.checkRefusal(who.to, next(n.withUnbegun(who).attach(ctx), method, req, reply, conn, opts...))
 	}
 }
 
 func (n *Network) stream(who caller) grpc.StreamClientInterceptor {
 	return func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-		s, err := next(n.says(who).attach(ctx), desc, conn, method, opts...)
+		s, err := next(n.withUnbegun(who).attach(ctx), desc, conn, method, opts...)
 		if err != nil {
-			return nil, n.noted(who.to, err)
+			return nil, n.checkRefusal(who.to, err)
 		}
-		return &notedStream{ClientStream: s, network: n, to: who.to}, nil
+		return &checkedStream{ClientStream: s, network: n, to: who.to}, nil
 	}
 }
 
-// says adds to who calls what is so now.
-func (n *Network) says(who caller) caller {
+func (n *Network) withUnbegun(who caller) caller {
 	who.unbegun = n.o.Unbegun()
 	return who
 }
 
-// noted gives an error its meaning, and reports that this member was removed, or has lost its data.
-func (n *Network) noted(to uint64, err error) error {
+// checkRefusal decodes a refusal in err. It also triggers the Removed or Begun callback.
+func (n *Network) checkRefusal(to uint64, err error) error {
 	if err == nil {
 		return nil
 	}
-	err = judged(err)
+	err = decodeRefusal(err)
 	switch {
 	case errors.Is(err, ErrRemoved):
 		n.reports.removedFrom(to)
@@ -45,13 +44,13 @@ func (n *Network) noted(to uint64, err error) error {
 	return err
 }
 
-// notedStream is a stream whose end is noted.
-type notedStream struct {
+// checkedStream passes receive errors through checkRefusal.
+type checkedStream struct {
 	grpc.ClientStream
 	network *Network
 	to      uint64
 }
 
-func (s *notedStream) RecvMsg(m any) error {
-	return s.network.noted(s.to, s.ClientStream.RecvMsg(m))
+func (s *checkedStream) RecvMsg(m any) error {
+	return s.network.checkRefusal(s.to, s.ClientStream.RecvMsg(m))
 }

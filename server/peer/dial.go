@@ -22,16 +22,15 @@ import (
 )
 
 const (
-	// A member that was restarted is found again soon, also after a long time.
+	// The backoff stays short, so that a restarted member is found soon even after a long outage.
 	firstBackoff, lastBackoff = 100 * time.Millisecond, time.Second
-	// defaultDialTimeout has the next SYN go out soon after a network is whole again: the kernel's own pauses double.
+	// defaultDialTimeout is short because the kernel doubles its pauses between SYNs. A new attempt finds a repaired network sooner.
 	defaultDialTimeout = 1500 * time.Millisecond
-	// greetTimeout bounds a connection with its TLS handshake and HTTP/2's SETTINGS. It is longer than a member may be silent, so that the error
-	// of one that says nothing is always that.
+	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It exceeds maxSilence, so a silent member
+	// always causes the same error.
 	greetTimeout = defaultDialTimeout + maxSilence + time.Second
 )
 
-// errNoTLS says that a member's URL wants TLS and there is none.
 var errNoTLS = errors.New("no TLS configuration for an https or unixs URL")
 
 const unixPrefix = "unix:"
@@ -39,7 +38,6 @@ const unixPrefix = "unix:"
 // secureKey marks an address with TLS.
 type secureKey struct{}
 
-// parseURL gives the address of a peer URL.
 func parseURL(text string) (resolver.Address, error) {
 	u, err := url.Parse(text)
 	if err != nil {
@@ -88,21 +86,21 @@ func parseURLs(urls []string) ([]resolver.Address, error) {
 	return list, nil
 }
 
-// fixed resolves to addresses that do not change.
-type fixed struct{ addresses []resolver.Address }
+// staticResolver resolves to a fixed list of addresses.
+type staticResolver struct{ addresses []resolver.Address }
 
 const scheme = "keelson-peer"
 
-func (f fixed) Scheme() string { return scheme }
+func (f staticResolver) Scheme() string { return scheme }
 
-func (f fixed) Build(_ resolver.Target, cc resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
+func (f staticResolver) Build(_ resolver.Target, cc resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
 	return f, cc.UpdateState(resolver.State{Addresses: f.addresses})
 }
 
-func (fixed) ResolveNow(resolver.ResolveNowOptions) {}
-func (fixed) Close()                                {}
+func (staticResolver) ResolveNow(resolver.ResolveNowOptions) {}
+func (staticResolver) Close()                                {}
 
-// dialer connects to an address of parseURL. Names are resolved at every attempt.
+// dialer returns a function that connects to an address from parseURL. It resolves names at every attempt.
 func (o dialOptions) dialer() func(context.Context, string) (net.Conn, error) {
 	unix := &net.Dialer{Timeout: o.timeout}
 	tcp := *unix
@@ -110,8 +108,8 @@ func (o dialOptions) dialer() func(context.Context, string) (net.Conn, error) {
 		tcp.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(o.local, 0))
 	}
 	return func(ctx context.Context, address string) (net.Conn, error) {
-		if o.may != nil {
-			if err := o.may(ctx); err != nil {
+		if o.beforeDial != nil {
+			if err := o.beforeDial(ctx); err != nil {
 				return nil, err
 			}
 		}
@@ -129,28 +127,28 @@ func (o dialOptions) dialer() func(context.Context, string) (net.Conn, error) {
 
 func (o dialOptions) watch(conn net.Conn) net.Conn {
 	if o.silence > 0 {
-		return &watched{conn, o.silence}
+		return &deadlineConn{conn, o.silence}
 	}
 	return conn
 }
 
-// watched is a connection that fails when nothing came for too long.
-type watched struct {
+// deadlineConn is a connection whose reads fail after too long a silence.
+type deadlineConn struct {
 	net.Conn
 	silence time.Duration
 }
 
-func (w *watched) Read(p []byte) (int, error) {
+func (w *deadlineConn) Read(p []byte) (int, error) {
 	if err := w.SetReadDeadline(time.Now().Add(w.silence)); err != nil {
 		return 0, err
 	}
 	return w.Conn.Read(p)
 }
 
-// chosen are credentials with TLS or without, as the address wants it. The configuration is asked for at each handshake.
-type chosen struct{ dialOptions }
+// schemeCredentials uses TLS if the URL's scheme requires it. It fetches the TLS configuration at each handshake.
+type schemeCredentials struct{ dialOptions }
 
-func (c chosen) ClientHandshake(ctx context.Context, name string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (c schemeCredentials) ClientHandshake(ctx context.Context, name string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, auth, err := c.handshake(ctx, name, raw)
 	if err != nil {
 		return nil, nil, err
@@ -158,7 +156,7 @@ func (c chosen) ClientHandshake(ctx context.Context, name string, raw net.Conn) 
 	return counted(conn, c.count), auth, nil
 }
 
-func (c chosen) handshake(ctx context.Context, name string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (c schemeCredentials) handshake(ctx context.Context, name string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	secure, _ := credentials.ClientHandshakeInfoFromContext(ctx).Attributes.Value(secureKey{}).(bool)
 	if !secure {
 		return insecure.NewCredentials().ClientHandshake(ctx, name, raw)
@@ -173,32 +171,31 @@ func (c chosen) handshake(ctx context.Context, name string, raw net.Conn) (net.C
 	return credentials.NewTLS(config).ClientHandshake(ctx, name, c.certified(ctx, raw, config))
 }
 
-func (chosen) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (schemeCredentials) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return nil, nil, errors.New("these credentials are a client's")
 }
 
-func (chosen) Info() credentials.ProtocolInfo            { return credentials.ProtocolInfo{} }
-func (c chosen) Clone() credentials.TransportCredentials { return c }
-func (chosen) OverrideServerName(string) error           { return errors.ErrUnsupported }
+func (schemeCredentials) Info() credentials.ProtocolInfo            { return credentials.ProtocolInfo{} }
+func (c schemeCredentials) Clone() credentials.TransportCredentials { return c }
+func (schemeCredentials) OverrideServerName(string) error           { return errors.ErrUnsupported }
 
-// dialOptions say how to connect to members.
 type dialOptions struct {
 	tls     func() *tls.Config
-	local   netip.Addr    // to connect from; its zero value: any
-	timeout time.Duration // of connecting to one address
-	silence time.Duration // after which a connection is given up; 0 means never
-	count   Counter       // of the bytes; nil: nobody
-	// may is asked before each attempt, which fails with its error. Nil: all may be made.
-	may func(context.Context) error
+	local   netip.Addr    // source address; zero means any
+	timeout time.Duration // for connecting to one address
+	silence time.Duration // closes a connection that receives nothing for this long; 0 means never
+	count   Counter       // optional
+	// beforeDial is called before each attempt. An error fails the attempt. Optional.
+	beforeDial func(context.Context) error
 }
 
-// dial makes a connection that connects when it is used.
+// dial returns a client that connects on first use.
 func (o dialOptions) dial(addresses []resolver.Address, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	pause := backoff.Config{BaseDelay: firstBackoff, Multiplier: 1.6, Jitter: 0.2, MaxDelay: lastBackoff}
 	all := append([]grpc.DialOption{
-		grpc.WithResolvers(fixed{addresses}),
+		grpc.WithResolvers(staticResolver{addresses}),
 		grpc.WithContextDialer(o.dialer()),
-		grpc.WithTransportCredentials(chosen{o}),
+		grpc.WithTransportCredentials(schemeCredentials{o}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pause, MinConnectTimeout: greetTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingTime, Timeout: pingTimeout, PermitWithoutStream: true}),
 		grpc.WithIdleTimeout(0),

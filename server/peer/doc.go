@@ -1,35 +1,32 @@
-// Package peer is how the members of a cluster talk to each other: the service that each serves on its peer port, and
-// the connections to the others.
+// Package peer connects the members of a cluster. It has the service on each member's peer port, and the client for that service. It
+// must not know what the messages mean, or where rows and leases come from.
 //
-// A member has three connections to every other one. Two carry Raft messages, one way: all MsgApps, and whatever has
-// entries, on one; everything else on the other, so that a heartbeat does not wait behind megabytes. All MsgApps share
-// a connection because one without entries that overtakes one with them would be refused by the follower. The third is
-// for calls: etcd's API forwarded to the leader, copies, renewals. Each has a stream on which the other member pulses
-// every second; a connection that is silent for five seconds is given up. (gRPC's own pings take fifteen.)
+// A member opens three connections to each other member:
 //
-// The connection for heartbeats is made first. While a member is away, only this connection tries to reach it. The other two follow when the member answers
-// (presence.go). As long as a member cannot be reached the reason is logged once a minute, in etcd's words (journal.go).
+//   - appends carries every MsgApp, and any other Raft message with entries. An empty MsgApp goes here too, because the follower
+//     would reject it if it overtook a full one.
+//   - control carries the other Raft messages, so that a heartbeat does not wait behind megabytes.
+//   - calls carries forwarded etcd requests, database copies and lease renewals.
 //
-// A member that has moved is reached where it was as long as the connections to there are whole. Answers go over connections of their own, so who was away while the others moved
-// must hear where they are before the log can come: a member says so itself, on the stream of the third connection, as the log has it, and at which position the log does.
+// Raft messages flow one way. The receiver sends a pulse on each connection every second. A connection is closed after five seconds
+// of silence; gRPC's own pings would take fifteen. Messages that cannot be sent soon are dropped and reported, because Raft repairs
+// losses and old messages are useless. An optional Counter records bytes, dropped messages and round trip times.
 //
-// Raft repairs what is lost, so messages that cannot be sent soon are dropped and reported, never kept: a message
-// to a member that is away would only be old when it comes back.
+// Only the control connection dials a member that is down. The other two follow when the member answers (presence.go). The reason
+// for an outage is logged once a minute, in etcd's words (healthlog.go).
 //
-// A Counter, if there is one, is told of the bytes of all connections, at both ends, of every message that is dropped, and of what a call each few seconds takes.
+// When a member's URLs change, the old connections are used until they break. A member that was down may have missed such a change.
+// It cannot catch up until it knows where to send its answers. So each member announces its own URLs on the calls connection, with
+// the log position that set them.
 //
-// Every call says of which cluster and member it comes, and for which member it is (metadata.go). The Guard refuses
-// what does not fit. It also says what the cluster began with, if that was not an empty log, and of a founder that it
-// has never had an entry, as long as that is so: then those refuse it that know better. That is against confusion, such as an address that was given to another cluster. Who
-// may come at all, TLS decides: as in etcd, whoever reaches a peer port that demands no client certificate may say
-// that it is any member.
+// Every call names its cluster, sender, recipient and origin (metadata.go). A founder also states if it has never had a Raft entry.
+// The Guard refuses calls that contradict its own knowledge. This protects against mistakes, such as an address that now belongs to
+// another cluster. Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
 //
 // Invariants:
 //
-//  1. Send takes locks that are held for moments only, and waits for no network.
-//  2. Messages of one connection arrive in the order of their sending, without gaps until the stream ends.
-//  3. No callback is called by Send, SetPeers or Conn: all come from one goroutine of the Network, one at a time.
-//  4. After Close has returned no goroutine of the Network is left.
-//
-// The package must not know what the messages are about, nor where rows and leases come from.
+//  1. Send holds locks only briefly, and never waits for the network.
+//  2. The messages of one connection arrive in order, without gaps until the stream ends.
+//  3. Send, SetPeers and Conn never run a reporting callback. One goroutine of the Network runs them, one at a time.
+//  4. No goroutine of the Network remains after Close returns.
 package peer

@@ -25,19 +25,19 @@ const (
 	testCluster = 0xc1
 	self        = 0xa
 	other       = 0xb
-	patience    = 20 * time.Second // after which a test has failed
+	testTimeout = 20 * time.Second
 )
 
-// service is a member's service that keeps what it is given.
+// service is a fake Service that records its input.
 type service struct {
 	got chan *raftpb.Message
-	// hold, if not nil, is asked for each message, and may wait.
+	// hold is called for each message, and may block. Optional.
 	hold func(m *raftpb.Message)
 	// answering, if not nil, is called for each forwarded call, and may wait.
 	answering func(*peerpb.Call)
-	// endless has a copy not end.
+	// endless makes Copy run until it is canceled.
 	endless bool
-	// located is where members say that they are.
+	// located receives the announced URLs.
 	located chan place
 }
 
@@ -103,7 +103,7 @@ func (s *service) Hashes(context.Context, []int64) ([]*peerpb.PositionHash, erro
 	return []*peerpb.PositionHash{{Position: 7, Hash: 1 << 63}}, nil
 }
 
-// cluster is etcd's service of a member.
+// cluster is a fake of etcd's Cluster service.
 type cluster struct{ pb.UnimplementedClusterServer }
 
 func (cluster) MemberList(context.Context, *pb.MemberListRequest) (*pb.MemberListResponse, error) {
@@ -119,14 +119,12 @@ type member struct {
 
 type memberOptions struct {
 	GuardOptions
-	url  string // to listen on; a port of the system's choice on 127.0.0.1 if empty
-	tls  *listen.TLS
-	hold func(*raftpb.Message)
-	// answering is called for each forwarded call.
+	url       string // listen URL; the default is a free port on 127.0.0.1
+	tls       *listen.TLS
+	hold      func(*raftpb.Message)
 	answering func(*peerpb.Call)
-	// endless has a copy not end.
-	endless bool
-	// busy has no message be taken in.
+	endless   bool
+	// busy makes Deliver reject every message.
 	busy bool
 }
 
@@ -182,16 +180,15 @@ func start(t testing.TB, o memberOptions) *member {
 	return m
 }
 
-// told is what a Network has reported.
-type told struct {
+// callbacks records the reports of a Network.
+type callbacks struct {
 	unreachable, snapshots chan uint64
 	removed                chan uint64
 }
 
-// network is this member's Network, with the reports that it makes.
-func network(t testing.TB, config func() *tls.Config, urls ...string) (*Network, *told) {
+func network(t testing.TB, config func() *tls.Config, urls ...string) (*Network, *callbacks) {
 	t.Helper()
-	r := &told{unreachable: make(chan uint64, 1<<16), snapshots: make(chan uint64, 1<<16), removed: make(chan uint64, 1<<16)}
+	r := &callbacks{unreachable: make(chan uint64, 1<<16), snapshots: make(chan uint64, 1<<16), removed: make(chan uint64, 1<<16)}
 	n := NewNetwork(NetworkOptions{
 		Cluster: testCluster, Self: self, TLS: config,
 		Unreachable:  func(id uint64) { r.unreachable <- id },
@@ -205,14 +202,14 @@ func network(t testing.TB, config func() *tls.Config, urls ...string) (*Network,
 	return n, r
 }
 
-// await gets from a channel, or fails the test.
+// await receives from c, or fails the test after a timeout.
 func await[T any](t testing.TB, c <-chan T, what string) T {
 	t.Helper()
 	select {
 	case v := <-c:
 		return v
-	case <-time.After(patience):
-		t.Fatalf("waited in vain for %s", what)
+	case <-time.After(testTimeout):
+		t.Fatalf("timed out waiting for %s", what)
 		panic("unreachable")
 	}
 }
@@ -234,7 +231,7 @@ func reach(t testing.TB, n *Network, m *member, term uint64) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	deadline := time.After(patience)
+	deadline := time.After(testTimeout)
 	for {
 		n.Send([]*raftpb.Message{heartbeat(term)})
 		select {
@@ -249,7 +246,7 @@ func reach(t testing.TB, n *Network, m *member, term uint64) {
 	}
 }
 
-// silent is an address where connections are taken and nothing is ever read or said.
+// silent returns a URL that accepts connections but never reads or writes.
 func silent(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -260,7 +257,7 @@ func silent(t testing.TB) string {
 	return "http://" + l.Addr().String()
 }
 
-// closedPort is an address where nobody listens.
+// closedPort returns a URL that refuses connections.
 func closedPort(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

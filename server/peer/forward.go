@@ -13,26 +13,24 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// What became of a forwarded call that has no answer.
 var (
-	// ErrNotSent: it did not leave this member.
+	// ErrNotSent means that a forwarded call never left this member.
 	ErrNotSent = errors.New("peer: the call was not sent")
-	// ErrLost: the connection broke, or the answer was given up, and it may have been done.
+	// ErrLost means that a forwarded call was sent but not answered. It may have been executed.
 	ErrLost = errors.New("peer: the connection broke before the answer")
 )
 
-// forwardBytes bounds the calls, or answers, of one message; a single one may be larger.
+// forwardBytes limits the bytes of calls or answers in one message. A single call or answer may be larger.
 const forwardBytes = 256 << 10
 
-// forwarder sends calls to a member over one stream, as many together as have come since the last message: with
-// many clients that costs a fraction of a gRPC call each.
+// forwarder sends calls to one member in batches, over one stream. Under load that is much cheaper than one gRPC call each.
 type forwarder struct {
 	conn *grpc.ClientConn
 
 	mu      sync.Mutex
 	seq     uint64
 	queue   []*peerpb.Call
-	waiting map[uint64]*forwarded
+	pending map[uint64]*forwarded
 	running bool
 	wake    chan struct{} // capacity 1
 }
@@ -45,15 +43,16 @@ type forwarded struct {
 }
 
 func newForwarder(conn *grpc.ClientConn) *forwarder {
-	return &forwarder{conn: conn, waiting: map[uint64]*forwarded{}, wake: make(chan struct{}, 1)}
+	return &forwarder{conn: conn, pending: map[uint64]*forwarded{}, wake: make(chan struct{}, 1)}
 }
 
-// Forward has another member answer a call. The request's bytes are not to be changed any more. Errors: ErrNotSent, ErrLost, ctx's.
+// Forward sends a call to another member and waits for the answer. The caller must not modify request afterwards. The error is
+// ErrNotSent, ErrLost or ctx.Err().
 func (n *Network) Forward(ctx context.Context, to uint64, method string, request []byte) (*peerpb.Answer, error) {
 	return n.ForwardCall(ctx, to, &peerpb.Call{Method: method, Request: request})
 }
 
-// ForwardCall is Forward for a call that says more than the method and the request. It sets the id.
+// ForwardCall is like Forward, but takes a whole Call. It sets c.Id.
 func (n *Network) ForwardCall(ctx context.Context, to uint64, c *peerpb.Call) (*peerpb.Answer, error) {
 	p := n.peer(to)
 	if p == nil {
@@ -62,7 +61,7 @@ func (n *Network) ForwardCall(ctx context.Context, to uint64, c *peerpb.Call) (*
 	return p.forward.call(ctx, n.ctx, c)
 }
 
-// GiveUp ends the calls that wait for an answer of a member, as when its connection breaks. What it answers later is passed over.
+// GiveUp fails the pending calls to a member, as if the connection had broken. Late answers are ignored.
 func (n *Network) GiveUp(id uint64) {
 	if p := n.peer(id); p != nil {
 		p.forward.giveUp()
@@ -74,7 +73,7 @@ func (f *forwarder) call(ctx, life context.Context, c *peerpb.Call) (*peerpb.Ans
 	f.mu.Lock()
 	f.seq++
 	c.Id = f.seq
-	f.waiting[c.Id] = w
+	f.pending[c.Id] = w
 	f.queue = append(f.queue, c)
 	if !f.running {
 		f.running = true
@@ -90,7 +89,7 @@ func (f *forwarder) call(ctx, life context.Context, c *peerpb.Call) (*peerpb.Ans
 		return w.answer, w.err
 	case <-ctx.Done():
 		f.mu.Lock()
-		delete(f.waiting, c.Id)
+		delete(f.pending, c.Id)
 		f.mu.Unlock()
 		return nil, ctx.Err()
 	}
@@ -99,7 +98,7 @@ func (f *forwarder) call(ctx, life context.Context, c *peerpb.Call) (*peerpb.Ans
 // idleStream is how long a stream without calls is kept.
 const idleStream = time.Minute
 
-// run has one stream, until it breaks or has had nothing to do for long.
+// run serves one stream until it breaks or has been idle for idleStream.
 func (f *forwarder) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -134,7 +133,7 @@ func (f *forwarder) run(ctx context.Context) {
 		}
 		idle.Reset(idleStream)
 		for {
-			calls := f.take()
+			calls := f.nextBatch()
 			if len(calls) == 0 {
 				break
 			}
@@ -148,14 +147,14 @@ func (f *forwarder) run(ctx context.Context) {
 	}
 }
 
-// take gives the calls of the next message.
-func (f *forwarder) take() []*peerpb.Call {
+// nextBatch dequeues the calls for the next message.
+func (f *forwarder) nextBatch() []*peerpb.Call {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n, size := 0, 0
 	for n < len(f.queue) && (n == 0 || size < forwardBytes) {
 		c := f.queue[n]
-		if w := f.waiting[c.GetId()]; w != nil {
+		if w := f.pending[c.GetId()]; w != nil {
 			w.sent = true
 		}
 		size += len(c.GetRequest())
@@ -170,33 +169,33 @@ func (f *forwarder) answered(answers []*peerpb.Answer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, a := range answers {
-		if w := f.waiting[a.GetId()]; w != nil {
-			delete(f.waiting, a.GetId())
+		if w := f.pending[a.GetId()]; w != nil {
+			delete(f.pending, a.GetId())
 			w.answer = a
 			close(w.done)
 		}
 	}
 }
 
-// end tells all who wait that the stream is gone. The next call begins another one.
+// end fails the pending calls after the stream has ended. The next call opens a new stream.
 func (f *forwarder) end() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.lose()
+	f.failPending()
 	f.running = false
 }
 
-// giveUp tells all who wait that there is no answer, and leaves the stream.
+// giveUp fails the pending calls, but keeps the stream.
 func (f *forwarder) giveUp() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.lose()
+	f.failPending()
 }
 
-// lose answers all who wait, and drops what was not sent. Called with mu held.
-func (f *forwarder) lose() {
-	for id, w := range f.waiting {
-		delete(f.waiting, id)
+// failPending fails the pending calls and empties the queue. mu must be held.
+func (f *forwarder) failPending() {
+	for id, w := range f.pending {
+		delete(f.pending, id)
 		if w.err = ErrNotSent; w.sent {
 			w.err = ErrLost
 		}
@@ -205,18 +204,18 @@ func (f *forwarder) lose() {
 	f.queue = nil
 }
 
-// endIdle ends a stream that nobody uses.
+// endIdle marks the stream as ended if no call is pending. It reports whether it did.
 func (f *forwarder) endIdle() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.waiting) > 0 || len(f.queue) > 0 {
+	if len(f.pending) > 0 || len(f.queue) > 0 {
 		return false
 	}
 	f.running = false
 	return true
 }
 
-// Forward answers each call on a goroutine of its own; what is answered while a message is sent goes with the next.
+// Forward handles each call in its own goroutine, and sends the answers in batches.
 func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.Answers]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	var running sync.WaitGroup
@@ -253,7 +252,7 @@ func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.An
 				})
 			}
 		case <-out.wake:
-			for all := out.take(); len(all) > 0; all = out.take() {
+			for all := out.nextBatch(); len(all) > 0; all = out.nextBatch() {
 				if err := stream.Send(&peerpb.Answers{Answers: all}); err != nil {
 					return err
 				}
@@ -261,10 +260,10 @@ func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.An
 		case <-failed:
 			return nil
 		case <-stopping:
-			// What is under way gets its answer; nothing else is begun.
+			// Answer the running calls, but start no new ones.
 			stopping = nil
 			running.Wait()
-			for all := out.take(); len(all) > 0; all = out.take() {
+			for all := out.nextBatch(); len(all) > 0; all = out.nextBatch() {
 				if err := stream.Send(&peerpb.Answers{Answers: all}); err != nil {
 					return err
 				}
@@ -274,7 +273,7 @@ func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.An
 	}
 }
 
-// answers are those that are due.
+// answers is the queue of unsent answers.
 type answers struct {
 	mu   sync.Mutex
 	all  []*peerpb.Answer
@@ -291,7 +290,7 @@ func (a *answers) add(one *peerpb.Answer) {
 	}
 }
 
-func (a *answers) take() []*peerpb.Answer {
+func (a *answers) nextBatch() []*peerpb.Answer {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	n, size := 0, 0

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// TestGiveUp: who waits for an answer that is given up hears of it at once, and the connection serves the next call.
+// GiveUp fails a pending call at once, and the connection still serves the next call.
 func TestGiveUp(t *testing.T) {
 	asked, release := make(chan string, 2), make(chan struct{})
 	m := start(t, memberOptions{answering: func(c *peerpb.Call) {
@@ -30,7 +30,7 @@ func TestGiveUp(t *testing.T) {
 	if err := await(t, lost, "the end of the call"); !errors.Is(err, ErrLost) {
 		t.Error(err)
 	}
-	n.GiveUp(self) // there is no connection to it
+	n.GiveUp(self) // an unknown peer is ignored
 	if a, err := n.Forward(t.Context(), other, "fast", nil); err != nil || string(a.GetResponse()) != "fast:" {
 		t.Errorf("the next call: %v, %v", a, err)
 	}

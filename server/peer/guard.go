@@ -12,26 +12,25 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// GuardOptions say whose calls are let in.
+// GuardOptions configures a Guard.
 type GuardOptions struct {
 	// Cluster and Self are this member's ids.
 	Cluster, Self uint64
-	// Origin is what this member's cluster began with; 0: an empty log.
+	// Origin identifies the cluster's initial log. It is 0 for an empty log.
 	Origin uint64
-	// Removed says of a member whether it was removed from the cluster. It is asked at every call and for every
-	// message, concurrently. A member that is not known here is not a removed one: it may have been added lately.
+	// Removed reports whether a member was removed from the cluster. It is called concurrently, for every call and message. It must
+	// return false for an unknown member, which may have just been added.
 	Removed func(id uint64) bool
-	// Begun says of a member whether it has had entries of the Raft log. It is asked at the calls of one that says that it has not. Optional.
+	// Begun reports whether a member is known to have had Raft entries. It is called if that member claims to have had none. Optional.
 	Begun func(id uint64) bool
-	// Count gives who counts what passes between this member and another one. Optional.
+	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter
-	// Seen is told when a member begins to send Raft messages, so it can be reached: see Network.Retry. It must
-	// not wait. Optional.
+	// Seen is called when a member opens a message stream; see Network.Retry. It must not block. Optional.
 	Seen func(id uint64)
 }
 
-// Guard lets members of the cluster call this one, and others find out who its members are. Its interceptors are for
-// every service of the peer port.
+// Guard admits calls from members of the cluster. Other callers may only list the members. Every service on the peer port must use
+// its interceptors.
 type Guard struct{ o GuardOptions }
 
 // NewGuard returns a Guard. It holds no resources.
@@ -51,7 +50,7 @@ func (g *Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 	return next(context.WithValue(ctx, callerKey{}, c), req)
 }
 
-// Stream is a grpc.StreamServerInterceptor. A stream of a member ends when it is removed and sends something.
+// Stream is a grpc.StreamServerInterceptor. A removed member's stream ends at its next message.
 func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	c, err := g.admit(ss.Context(), info.FullMethod)
 	if err != nil {
@@ -64,14 +63,14 @@ func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 }
 
 func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
-	c, says, err := readCaller(ctx)
+	c, identified, err := readCaller(ctx)
 	switch {
 	case err != nil:
 		return c, err
-	case !says && method == pb.Cluster_MemberList_FullMethodName:
-		// It may be one that is to join.
+	case !identified && method == pb.Cluster_MemberList_FullMethodName:
+		// The caller may be about to join, and needs the origin.
 		return c, grpc.SetHeader(ctx, metadata.Pairs(keyOrigin, hex(g.o.Origin)))
-	case !says:
+	case !identified:
 		return c, status.Errorf(codes.FailedPrecondition, "only members of the cluster may call %s here", method)
 	case c.cluster != g.o.Cluster:
 		return c, refuse(peerpb.Refusal_CLUSTER, "request cluster ID mismatch: got %x, want %x", c.cluster, g.o.Cluster)
@@ -80,7 +79,7 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	case c.from == 0 || c.from == g.o.Self:
 		return c, status.Errorf(codes.FailedPrecondition, "a request from the member %x to %x", c.from, c.to)
 	}
-	if err := g.current(c.from); err != nil {
+	if err := g.checkRemoved(c.from); err != nil {
 		return c, err
 	}
 	if c.origin != g.o.Origin {
@@ -93,15 +92,14 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	return c, nil
 }
 
-// current refuses a member that was removed.
-func (g *Guard) current(from uint64) error {
+func (g *Guard) checkRemoved(from uint64) error {
 	if from != 0 && g.o.Removed != nil && g.o.Removed(from) {
 		return refuse(peerpb.Refusal_REMOVED, "%v: %x", ErrRemoved, from)
 	}
 	return nil
 }
 
-// guarded is a stream that looks at its caller again whenever it receives.
+// guarded is a stream that checks after each message whether the caller was removed.
 type guarded struct {
 	grpc.ServerStream
 	guard *Guard
@@ -115,5 +113,5 @@ func (s *guarded) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	return s.guard.current(s.from)
+	return s.guard.checkRemoved(s.from)
 }

@@ -21,7 +21,7 @@ import (
 // awaitCall calls until the member answers.
 func awaitCall(t *testing.T, c peerpb.PeerClient) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	resp, err := c.Renew(ctx, &peerpb.RenewRequest{Lease: 3}, grpc.WaitForReady(true))
 	if err != nil || resp.GetTtl() != 30 || resp.GetPosition() != self {
@@ -70,7 +70,7 @@ func TestCalls(t *testing.T) {
 	}
 }
 
-// TestRefused: who is of another cluster, calls another member, or was removed, is told so.
+// Each kind of refusal reaches the caller as its own error.
 func TestRefused(t *testing.T) {
 	for _, c := range []struct {
 		guard GuardOptions
@@ -100,7 +100,7 @@ func TestRefused(t *testing.T) {
 		}
 		await(t, r.unreachable, "a report")
 		if errors.Is(c.want, ErrRemoved) {
-			for range 2 { // and again
+			for range 2 { // the report is repeated
 				if by := await(t, r.removed, "the removal"); by != other {
 					t.Errorf("removed by %x", by)
 				}
@@ -114,7 +114,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestRemovedLater: a member with an open stream is told when it next sends something.
+// A member that is removed while its stream is open is refused at its next message.
 func TestRemovedLater(t *testing.T) {
 	var removed atomic.Bool
 	seen := make(chan uint64, 16)
@@ -136,7 +136,7 @@ func TestRemovedLater(t *testing.T) {
 	}
 }
 
-// TestOrigin: members of one origin talk to each other, and those of another one, or of none, are refused.
+// The Guard admits only members with the same origin.
 func TestOrigin(t *testing.T) {
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Origin: 0xd1}})
 	for _, origin := range []uint64{0xd1, 0, 0xd2} {
@@ -150,12 +150,12 @@ func TestOrigin(t *testing.T) {
 	}
 }
 
-// TestUnbegun: one that says that it has never had an entry is refused where it is known that it had, and is told so; it is let in elsewhere, and when it says so no more.
+// A caller is refused with ErrBegun only if it claims to be unbegun and the peer knows otherwise.
 func TestUnbegun(t *testing.T) {
 	var unbegun, begun atomic.Bool
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Begun: func(id uint64) bool { return id == self && begun.Load() }}})
-	told := make(chan uint64, 1<<16)
-	n := NewNetwork(NetworkOptions{Cluster: testCluster, Self: self, Unbegun: unbegun.Load, Begun: func(by uint64) { told <- by }})
+	reported := make(chan uint64, 1<<16)
+	n := NewNetwork(NetworkOptions{Cluster: testCluster, Self: self, Unbegun: unbegun.Load, Begun: func(by uint64) { reported <- by }})
 	defer n.Close()
 	n.SetPeers(map[uint64][]string{other: {m.url}})
 	for _, c := range []struct{ unbegun, begun bool }{{false, false}, {false, true}, {true, false}, {true, true}, {false, true}} {
@@ -164,20 +164,20 @@ func TestUnbegun(t *testing.T) {
 		_, err := client(t, n).Hashes(t.Context(), &peerpb.HashesRequest{}, grpc.WaitForReady(true))
 		if refused := c.unbegun && c.begun; refused && !errors.Is(err, ErrBegun) || !refused && err != nil {
 			t.Errorf("%+v: %v", c, err)
-		} else if refused && await(t, told, "the report") != other {
-			t.Error("another one is said to have told it")
+		} else if refused && await(t, reported, "the report") != other {
+			t.Error("Begun was called with the wrong member")
 		}
 	}
 }
 
-// bare is a connection that puts no metadata on calls.
+// bare returns a connection that adds no metadata to calls.
 func bare(t *testing.T, m *member) *grpc.ClientConn {
 	t.Helper()
 	addresses, err := parseURLs([]string{m.url})
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := dialOptions{timeout: patience}.dial(addresses)
+	conn, err := dialOptions{timeout: testTimeout}.dial(addresses)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -229,8 +229,8 @@ func TestMetadata(t *testing.T) {
 	}
 }
 
-// TestForged: what a client has put into the metadata of a request that is forwarded does not count.
-func TestForged(t *testing.T) {
+// A client cannot forge the member IDs in a forwarded request.
+func TestForgedMetadata(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, _ := network(t, nil, m.url)
 	ctx := metadata.AppendToOutgoingContext(t.Context(), keyFrom, "ff", keyCluster, "1", "token", "kept")
@@ -240,7 +240,7 @@ func TestForged(t *testing.T) {
 	}
 }
 
-// TestMessages: a stream carries what Raft sends to this member, and nothing else.
+// A stream accepts only valid Raft messages from the caller to this member.
 func TestMessages(t *testing.T) {
 	m := start(t, memberOptions{})
 	conn := bare(t, m)
@@ -289,7 +289,7 @@ func TestMessages(t *testing.T) {
 	}
 }
 
-// TestStop: open streams do not keep a member from stopping.
+// Open streams do not keep a member from stopping.
 func TestStop(t *testing.T) {
 	m := start(t, memberOptions{endless: true})
 	n, _ := network(t, nil, m.url)

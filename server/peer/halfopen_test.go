@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// relay passes connections on, until it loses those that it has: they stay open, and nothing gets through any more.
+// relay is a TCP proxy. After blackhole, its existing connections stay open but pass no data.
 type relay struct {
 	listener net.Listener
 	target   string
 
 	mu   sync.Mutex
-	lost chan struct{} // closed for the connections that are lost
+	lost chan struct{} // closed by blackhole
 }
 
 func newRelay(t *testing.T, target string) *relay {
@@ -41,7 +41,7 @@ func newRelay(t *testing.T, target string) *relay {
 	return r
 }
 
-func (r *relay) lose() {
+func (r *relay) blackhole() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	close(r.lost)
@@ -68,7 +68,7 @@ func (r *relay) relay(ctx context.Context, a net.Conn) {
 		for {
 			n, err := from.Read(buf)
 			select {
-			case <-lost: // what comes is taken, and goes nowhere
+			case <-lost:
 				io.Copy(io.Discard, from)
 				return
 			default:
@@ -84,14 +84,14 @@ func (r *relay) relay(ctx context.Context, a net.Conn) {
 	<-ctx.Done()
 }
 
-// TestHalfOpen: connections that are dead without a word are given up, and new ones made.
+// Connections that die silently are closed and replaced.
 func TestHalfOpen(t *testing.T) {
 	t.Parallel()
 	m := start(t, memberOptions{})
 	r := newRelay(t, m.url[len("http://"):])
 	n, reports := network(t, nil, "http://"+r.listener.Addr().String())
 	reach(t, n, m, 1)
-	r.lose()
+	r.blackhole()
 	began := time.Now()
 	await(t, reports.unreachable, "the loss to be noticed")
 	reach(t, n, m, 2)

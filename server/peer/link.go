@@ -13,44 +13,43 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// common is what the connections to one member share.
+// common is the state that the three links to a member share.
 type common struct {
-	id       uint64
-	reports  *reports
-	journal  *journal
-	presence *presence
+	id        uint64
+	reports   *reports
+	healthLog *healthLog
+	presence  *presence
 }
 
-// link is one connection to one member, with a stream on it that carries Raft messages, or just shows that the
-// connection lives.
+// link is one connection to a member. Its stream carries Raft messages or, on the calls link, only pulses and peer URLs.
 type link struct {
-	carries string // what the log calls it
-	gone    func() // called when a stream has ended that the member had accepted; nil: nobody
-	conn    *grpc.ClientConn
-	queue   *queue
+	name         string // "control", "appends" or "calls"
+	onDisconnect func() // called when an accepted stream ends; optional
+	conn         *grpc.ClientConn
+	queue        *queue
 	common
-	leads bool   // this is the control connection, which finds out for all three whether the member answers
-	back  func() // of the control connection: called when the member answers again
-	broke func() // called after a stream has ended
-	// at gives where this member is reached, for the other one to hear when a stream begins, and when telling has a token. Nil if another link tells.
-	at      func() *peerpb.Whereabouts
-	telling chan struct{}
+	isControl   bool   // the control link probes the member for all three links
+	back        func() // called by the control link when the member answers again
+	onStreamEnd func() // called after a stream has ended
+	// at returns this member's URLs. They are sent when a stream opens and after announce. Only the calls link sets it.
+	at            func() *peerpb.Whereabouts
+	announcements chan struct{}
 
-	// active is since for others to see, in nanoseconds; 0 while there is no stream.
+	// active is a copy of the field since for other goroutines, in Unix nanoseconds. It is 0 without a stream.
 	active atomic.Int64
 
-	// Of the goroutine of run alone:
+	// Only run's goroutine uses these fields.
 	since time.Time     // when the member accepted the stream; zero before that
-	pause time.Duration // before the next stream, where the connection is not what fails
-	fails int           // in a row
+	pause time.Duration // backoff before the next stream, if the connection itself works
+	fails int           // consecutive failures
 }
 
-func (l *link) send(m *raftpb.Message) { l.reports.lost(l.id, l.queue.push(m)) }
+func (l *link) send(m *raftpb.Message) { l.reports.reportLoss(l.id, l.queue.push(m)) }
 
-// tell has the other member told where this one is reached.
-func (l *link) tell() {
+// announce makes the link send this member's URLs.
+func (l *link) announce() {
 	select {
-	case l.telling <- struct{}{}:
+	case l.announcements <- struct{}{}:
 	default:
 	}
 }
@@ -63,15 +62,15 @@ func (l *link) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if active != 0 && l.gone != nil {
-			l.gone()
+		if active != 0 && l.onDisconnect != nil {
+			l.onDisconnect()
 		}
-		l.reports.lost(l.id, l.queue.drop())
+		l.reports.reportLoss(l.id, l.queue.drop())
 		if err == nil {
 			err = errEnded
 		}
-		l.judge(err)
-		l.broke()
+		l.recordFailure(err)
+		l.onStreamEnd()
 		if l.await(ctx) != nil {
 			return
 		}
@@ -81,45 +80,45 @@ func (l *link) run(ctx context.Context) {
 	}
 }
 
-// errEnded says that the other member ended a stream without a reason.
+// errEnded means that the other member ended a stream without an error.
 var errEnded = errors.New("the member has ended the stream")
 
-// judge records why the last stream ended or could not be opened, and logs it unless another connection does.
-func (l *link) judge(err error) {
-	l.journal.lacks(l.carries)
-	if l.held() {
+// recordFailure records why a stream ended or failed to open. It logs the reason unless the control link will.
+func (l *link) recordFailure(err error) {
+	l.healthLog.streamDown(l.name)
+	if l.wasStable() {
 		l.fails = 0
 	}
 	l.fails++
 	switch {
-	case !l.leads && (l.fails < 3 || !l.presence.answers()):
-		// If the member is away, the control connection logs the reason. It has noticed by the third attempt of this one.
+	case !l.isControl && (l.fails < 3 || !l.presence.answers()):
+		// If the member is down, the control link notices before this link's third attempt, and logs the reason.
 	case l.since.IsZero():
-		l.journal.failed(l.carries, "prober detected unhealthy status", err)
+		l.healthLog.failed(l.name, "prober detected unhealthy status", err)
 	default:
-		l.journal.failed(l.carries, "lost TCP streaming connection with remote peer", err)
+		l.healthLog.failed(l.name, "lost TCP streaming connection with remote peer", err)
 	}
 }
 
-// held reports whether the last stream lasted long enough to count as working.
-func (l *link) held() bool { return !l.since.IsZero() && time.Since(l.since) > lastBackoff }
+// wasStable reports whether the last stream lasted long enough to count as working.
+func (l *link) wasStable() bool { return !l.since.IsZero() && time.Since(l.since) > lastBackoff }
 
 // tried records the result of an attempt to open a stream.
 func (l *link) tried(err error) {
-	if l.leads && l.presence.set(err) {
+	if l.isControl && l.presence.set(err) {
 		l.back()
 	}
 }
 
-// await waits before the next attempt to open a stream. If there is a connection it pauses, for longer each time while the member ends streams at once. If there is
-// none it waits for one, for a second at most: the next attempt then fails at once, and tells the current reason.
+// await waits before the next attempt to open a stream. With a working connection, it backs off exponentially. Otherwise it waits up
+// to a second for a connection. If none comes, the next attempt fails at once and yields the current reason.
 func (l *link) await(ctx context.Context) error {
 	if state := l.conn.GetState(); state == connectivity.TransientFailure {
 		// gRPC stays in this state, through all attempts, until it has a connection.
 		l.pause = 0
-		waiting, cancel := context.WithTimeout(ctx, lastBackoff)
+		waitCtx, cancel := context.WithTimeout(ctx, lastBackoff)
 		defer cancel()
-		l.conn.WaitForStateChange(waiting, state)
+		l.conn.WaitForStateChange(waitCtx, state)
 		return ctx.Err()
 	}
 	timer := time.NewTimer(l.pause)
@@ -144,7 +143,7 @@ func (l *link) stream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	l.queue.accept() // the connection may have come after run looked for it; without this the stream would carry nothing until it ends
+	l.queue.accept() // run leaves the queue closed if the connection was not ready yet
 	began, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		if header, err := s.Header(); err == nil && len(header.Get(keyFrom)) > 0 {
@@ -162,38 +161,38 @@ func (l *link) stream(ctx context.Context) error {
 	if errors.Is(err, errSend) {
 		err = <-ended
 	}
-	if l.leads && l.conn.GetState() != connectivity.Ready {
-		l.presence.doubt()
+	if l.isControl && l.conn.GetState() != connectivity.Ready {
+		l.presence.invalidate()
 	}
-	if l.held() {
+	if l.wasStable() {
 		l.pause = 0
 	}
 	return err
 }
 
-// errSend says that a message could not be sent; why, the stream's end tells.
+// errSend means that Send failed. Recv returns the reason.
 var errSend = errors.New("the stream has ended")
 
 func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Message, peerpb.Pulse], began <-chan struct{}, ended chan error) error {
 	var batch []*raftpb.Message
-	var holds <-chan time.Time
+	var streamUp <-chan time.Time
 	if l.at != nil {
-		l.tell()
+		l.announce()
 	}
 	for {
 		select {
 		case <-l.queue.wake:
-		case <-l.telling:
+		case <-l.announcements:
 			if at := l.at(); at != nil && s.Send(&peerpb.Message{At: at}) != nil {
 				return errSend
 			}
 			continue
 		case <-began:
 			began = nil
-			holds = l.begun()
+			streamUp = l.begun()
 			continue
-		case <-holds:
-			l.journal.holds(l.carries)
+		case <-streamUp:
+			l.healthLog.streamUp(l.name)
 			continue
 		case err := <-ended:
 			return err
@@ -201,7 +200,7 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 			return errSend
 		}
 		for {
-			if batch = l.queue.take(batch[:0]); len(batch) == 0 {
+			if batch = l.queue.nextBatch(batch[:0]); len(batch) == 0 {
 				break
 			}
 			if s.Send(&peerpb.Message{Raft: batch}) != nil {
@@ -214,12 +213,12 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 	}
 }
 
-// begun records that the member has accepted the stream. The channel that it returns says when the stream counts as working: at once, or after a second if there was
-// trouble before, since the member may end this stream soon, too.
+// begun records that the member has accepted the stream. The returned channel fires when the stream counts as working. After an
+// outage that takes a second, because this stream may also end soon.
 func (l *link) begun() <-chan time.Time {
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())
-	if l.journal.troubled() {
+	if l.healthLog.troubled() {
 		return time.After(lastBackoff)
 	}
 	return time.After(0)

@@ -15,34 +15,33 @@ import (
 	"google.golang.org/grpc/resolver"
 )
 
-// membersTimeout bounds the question to one URL.
+// membersTimeout limits the request to one URL.
 const membersTimeout = 3 * time.Second
 
-// Known is what a member tells of its cluster.
+// Known is one member's view of its cluster.
 type Known struct {
-	// Cluster is its id, and Origin what it began with; 0: an empty log.
+	// Cluster is the cluster's ID. Origin identifies its initial log, and is 0 for an empty log.
 	Cluster, Origin uint64
 	Members         []*pb.Member
 }
 
 // Dialing says how to connect to members.
 type Dialing struct {
-	// TLS gives the configuration for https and unixs URLs, at each handshake. Nil if there is none.
+	// TLS returns the configuration for https and unixs URLs. It is called at each handshake. Optional.
 	TLS func() *tls.Config
-	// LocalAddr is the address to connect from, which members compare with the certificate. Its zero value leaves it to the system.
+	// LocalAddr is the source address, which members compare with the certificate. If it is zero, the system chooses.
 	LocalAddr netip.Addr
 }
 
-// Members asks an existing cluster for its id and its members, at one peer URL after the other until one
-// answers. The answer is that member's own: it may not have heard of the last changes.
+// Members returns the ID and members of an existing cluster, from the first URL that answers. The answer may be out of date.
 func (d Dialing) Members(ctx context.Context, urls []string) (*Known, error) {
 	errs := []error{errors.New("no peer URL of the cluster has answered")}
 	for _, text := range urls {
-		var told metadata.MD
-		resp, err := d.membersAt(ctx, text, grpc.Header(&told))
+		var header metadata.MD
+		resp, err := d.membersAt(ctx, text, grpc.Header(&header))
 		if err == nil {
 			k := &Known{Cluster: resp.GetHeader().GetClusterId(), Members: resp.GetMembers()}
-			if k.Origin, err = readOrigin(told.Get(keyOrigin)); err == nil {
+			if k.Origin, err = readOrigin(header.Get(keyOrigin)); err == nil {
 				return k, nil
 			}
 		}
@@ -54,7 +53,7 @@ func (d Dialing) Members(ctx context.Context, urls []string) (*Known, error) {
 	return nil, errors.Join(errs...)
 }
 
-// MembersAt asks whoever is at a peer URL for the members of its cluster. The header says who it is.
+// MembersAt requests the member list from one peer URL. The response header identifies the member that answered.
 func (d Dialing) MembersAt(ctx context.Context, text string) (*pb.MemberListResponse, error) {
 	return d.membersAt(ctx, text)
 }
@@ -82,7 +81,7 @@ func (n *Network) AsksForPasswords(ctx context.Context, id uint64) (bool, error)
 	}
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
-	var told metadata.MD
-	_, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, grpc.Header(&told))
-	return slices.Contains(told.Get(keyAbilities), abilityAuth), err
+	var header metadata.MD
+	_, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, grpc.Header(&header))
+	return slices.Contains(header.Get(keyAbilities), abilityAuth), err
 }

@@ -9,22 +9,22 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// What a call says about itself. Ids are in hex.
+// The metadata keys of a call. IDs are in hex.
 const (
 	keyCluster = "keelson-cluster-id"
 	keyFrom    = "keelson-from"
 	keyTo      = "keelson-to"
 	keyOrigin  = "keelson-origin"  // left out if it is 0
-	keyUnbegun = "keelson-unbegun" // there if it is so
+	keyUnbegun = "keelson-unbegun" // present if the caller has never had a Raft entry
 )
 
-// What a member says about itself in the headers of its answer to MemberList: the names of what it can do and older members cannot.
+// A header of the MemberList response lists the member's features that older versions lack.
 const (
 	keyAbilities = "keelson-abilities"
-	abilityAuth  = "auth" // it asks clients for passwords, if authentication is on
+	abilityAuth  = "auth" // the member enforces authentication when it is enabled
 )
 
-// caller is who calls whom.
+// caller is the metadata of a call between members.
 type caller struct {
 	cluster, from, to uint64
 	origin            uint64
@@ -33,8 +33,7 @@ type caller struct {
 
 func hex(id uint64) string { return strconv.FormatUint(id, 16) }
 
-// attach puts the metadata on a call. It takes the place of what is there under the same keys, which a
-// forwarded request may have brought along from a client.
+// attach adds the metadata to ctx. It overwrites existing values, which may come from the client of a forwarded request.
 func (c caller) attach(ctx context.Context) context.Context {
 	md, _ := metadata.FromOutgoingContext(ctx) // a copy
 	if md == nil {
@@ -54,7 +53,7 @@ func (c caller) attach(ctx context.Context) context.Context {
 	return metadata.NewOutgoingContext(ctx, md)
 }
 
-// readCaller reads what a call says about itself; false if it says nothing.
+// readCaller parses the metadata of an incoming call. It returns false if the call has no IDs.
 func readCaller(ctx context.Context) (caller, bool, error) {
 	var c caller
 	missing := 0
@@ -81,7 +80,7 @@ func readCaller(ctx context.Context) (caller, bool, error) {
 	return c, true, status.Errorf(codes.InvalidArgument, "a call between members needs %s, %s and %s", keyCluster, keyFrom, keyTo)
 }
 
-// readOrigin reads what a cluster's log began with, from the values of keyOrigin. Who does not say is of a cluster that began with nothing.
+// readOrigin parses the values of keyOrigin. A missing origin is 0.
 func readOrigin(values []string) (origin uint64, err error) {
 	if len(values) == 0 {
 		return 0, nil
@@ -94,7 +93,7 @@ func readOrigin(values []string) (origin uint64, err error) {
 
 type callerKey struct{}
 
-// From gives the member that a call comes from, which the Guard has read; 0 if it did not say.
+// From returns the ID of the calling member, as read by the Guard. It returns 0 for an anonymous call.
 func From(ctx context.Context) uint64 {
 	c, _ := ctx.Value(callerKey{}).(caller)
 	return c.from

@@ -19,48 +19,45 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// NetworkOptions say who this member is, and who wants to know what becomes of its messages.
+// NetworkOptions configures a Network.
 type NetworkOptions struct {
 	// Cluster and Self are this member's ids.
 	Cluster, Self uint64
-	// Origin is what this member's cluster began with; 0: an empty log.
+	// Origin identifies the cluster's initial log. It is 0 for an empty log.
 	Origin uint64
-	// TLS gives the configuration for https and unixs URLs, at each handshake. Nil if there is none.
+	// TLS returns the configuration for https and unixs URLs. It is called at each handshake. Optional.
 	TLS func() *tls.Config
-	// LocalAddr is the address to connect from. Its zero value leaves it to the system.
+	// LocalAddr is the source address. If it is zero, the system chooses.
 	LocalAddr netip.Addr
-	// Count gives who counts what passes between this member and another one, always the same for a member. Optional.
+	// Count returns the Counter for the traffic with a member. It must always return the same Counter for an ID. Optional.
 	Count func(id uint64) Counter
-	// Logger hears of connections that come and go. Nil discards.
+	// Logger receives connection events. Optional.
 	Logger *slog.Logger
-	// Unreachable is told that messages to a member were lost, once for each loss that follows on something sent,
-	// and perhaps once for each of the connections to it. Optional.
+	// Unreachable is called when messages to a member are lost. Each connection reports once until it sends again. Optional.
 	Unreachable func(id uint64)
-	// SnapshotLost is told that a MsgSnap did not reach the member, or may not have: its stream broke some
-	// time after it. Raft waits for a snapshot until it is told. Optional.
+	// SnapshotLost is called when a MsgSnap was dropped, or its stream broke later. Raft would otherwise keep waiting. Optional.
 	SnapshotLost func(id uint64)
-	// Removed is told that another member says that this one was removed, and again as long as it says so. Optional.
+	// Removed is called whenever another member refuses a call with ErrRemoved. Optional.
 	Removed func(by uint64)
-	// Unbegun tells whether this member has never had an entry of the Raft log. It is asked at each call. Optional.
+	// Unbegun reports whether this member has never had a Raft entry. It is called for each outgoing call. Optional.
 	Unbegun func() bool
-	// Begun is told that another member knows this one, while Unbegun, as one that had. Optional.
+	// Begun is called when another member refuses a call with ErrBegun. Optional.
 	Begun func(by uint64)
 	// DialTimeout bounds one attempt to connect to one address; 0 means 1.5 s.
 	DialTimeout time.Duration
-	// repeat is the pause between two lines of the log that say why a member is not reached; 0 means a minute.
+	// repeat is the interval between log lines about an unreachable member; 0 means a minute.
 	repeat time.Duration
 }
 
-// Network is the connections of a member to the others. Its methods may be called concurrently.
-//
-// A callback may call anything but Close, which waits for it.
+// Network manages a member's connections to the other members. It is safe for concurrent use. A callback must not call Close,
+// because Close waits for callbacks.
 type Network struct {
 	o       NetworkOptions
 	reports *reports
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	at      atomic.Pointer[peerpb.Whereabouts] // nil: not known
+	at      atomic.Pointer[peerpb.Whereabouts] // this member's URLs; nil until Located
 
 	mu     sync.RWMutex
 	peers  map[uint64]*peer
@@ -70,7 +67,7 @@ type Network struct {
 // peer is another member.
 type peer struct {
 	urls []string // sorted
-	// next are where the member is said to be now, while there are connections to where it was. Nil: it has not moved. Guarded by Network.mu.
+	// next has the member's new URLs while the old connections still work, and is nil otherwise. Network.mu guards it.
 	next    []string
 	cancel  context.CancelFunc
 	appends *link
@@ -112,8 +109,8 @@ func NewNetwork(o NetworkOptions) *Network {
 	return n
 }
 
-// SetPeers says who the other members are and where. Connections to those that are gone are closed; calls on them fail. Those to
-// a member that has moved stay as long as one of them is whole: its URLs are changed before it is started again to listen there. It does not wait for anything.
+// SetPeers sets the other members and their URLs, without blocking. It closes the connections to removed members, which fails their
+// calls. A member listens on new URLs only after a restart, so its old connections are kept while any of them works.
 func (n *Network) SetPeers(urls map[uint64][]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -139,7 +136,7 @@ func (n *Network) SetPeers(urls map[uint64][]string) {
 	}
 }
 
-// Located takes note of where this member is reached, as the log says at a position, and tells the others. What it said at an earlier position has no effect.
+// Located announces this member's URLs, as set by the log entry at position. It ignores a position that is not newer than the last.
 func (n *Network) Located(urls []string, position int64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -148,11 +145,11 @@ func (n *Network) Located(urls []string, position int64) {
 	}
 	n.at.Store(&peerpb.Whereabouts{PeerUrls: urls, Position: position})
 	for _, p := range n.peers {
-		p.calls.tell()
+		p.calls.announce()
 	}
 }
 
-// add begins to connect to a member. The mutex is held.
+// add starts to connect to a member. n.mu must be held.
 func (n *Network) add(id uint64, urls []string) {
 	p, err := n.connect(id, urls)
 	if err != nil {
@@ -162,8 +159,8 @@ func (n *Network) add(id uint64, urls []string) {
 	n.peers[id] = p
 }
 
-// follow goes after a member that has moved, if the last connection to where it was has broken. One of several may have by itself, and comes back there.
-func (n *Network) follow(id uint64, p *peer) {
+// switchURLs connects to a member's new URLs once all old connections are broken. A single broken one redials the old URLs.
+func (n *Network) switchURLs(id uint64, p *peer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.closed || n.peers[id] != p || p.next == nil || p.connected() {
@@ -181,8 +178,8 @@ func (n *Network) connect(id uint64, urls []string) (*peer, error) {
 		return nil, err
 	}
 	p := &peer{urls: slices.Sorted(slices.Values(urls))}
-	c := common{id: id, reports: n.reports, journal: newJournal(&n.o, id, p.urls), presence: newPresence()}
-	// Heartbeats and votes are to pass first when a member comes back.
+	c := common{id: id, reports: n.reports, healthLog: newHealthLog(&n.o, id, p.urls), presence: newPresence()}
+	// The control link is first, because heartbeats and votes are most urgent when a member returns.
 	if p.control, err = n.link(c, "control", addresses); err == nil {
 		if p.appends, err = n.link(c, "appends", addresses); err == nil {
 			p.calls, err = n.link(c, "calls", addresses)
@@ -193,7 +190,7 @@ func (n *Network) connect(id uint64, urls []string) (*peer, error) {
 		return nil, err
 	}
 	p.control.back = p.retry
-	p.calls.queue.told = true // nothing can be lost there, so its end is no loss
+	p.calls.queue.lossReported = true // this link has no Raft messages, so never report a loss
 	p.calls.at = n.at.Load
 	p.forward = newForwarder(p.calls.conn)
 	ctx, cancel := context.WithCancel(n.ctx)
@@ -202,23 +199,23 @@ func (n *Network) connect(id uint64, urls []string) (*peer, error) {
 		for _, l := range p.links() {
 			l.queue.dropped = of.SendFailed
 		}
-		p.calls.gone = of.Disconnected
+		p.calls.onDisconnect = of.Disconnected
 		n.running.Go(func() { probe(ctx, p.control.conn, of) })
 	}
 	for _, l := range p.links() {
-		l.broke = func() { n.follow(id, p) }
+		l.onStreamEnd = func() { n.switchURLs(id, p) }
 		n.running.Go(func() { l.run(ctx) })
 	}
 	return p, nil
 }
 
-// link makes one connection to a member, with what all of them have in common. The control connection leads.
-func (n *Network) link(c common, carries string, addresses []resolver.Address) (*link, error) {
-	l := &link{common: c, carries: carries, leads: carries == "control", queue: newQueue(), telling: make(chan struct{}, 1)}
-	l.journal.lacks(carries)
+// link creates one of the three connections to a member.
+func (n *Network) link(c common, name string, addresses []resolver.Address) (*link, error) {
+	l := &link{common: c, name: name, isControl: name == "control", queue: newQueue(), announcements: make(chan struct{}, 1)}
+	l.healthLog.streamDown(name)
 	o := dialOptions{tls: n.o.TLS, local: n.o.LocalAddr, timeout: n.o.DialTimeout, silence: maxSilence, count: n.counter(l.id)}
-	if !l.leads {
-		o.may = l.presence.wait
+	if !l.isControl {
+		o.beforeDial = l.presence.wait
 	}
 	who := caller{cluster: n.o.Cluster, from: n.o.Self, to: l.id, origin: n.o.Origin}
 	var err error
@@ -229,7 +226,7 @@ func (n *Network) link(c common, carries string, addresses []resolver.Address) (
 	return l, nil
 }
 
-// counter gives who counts for a member, nil if nobody does.
+// counter returns the Counter for a member, or nil.
 func (n *Network) counter(id uint64) Counter {
 	if n.o.Count == nil {
 		return nil
@@ -239,12 +236,11 @@ func (n *Network) counter(id uint64) Counter {
 
 func (p *peer) links() []*link { return []*link{p.control, p.appends, p.calls} }
 
-// connected tells whether any of the connections is whole.
 func (p *peer) connected() bool {
 	return slices.ContainsFunc(p.links(), func(l *link) bool { return l.active.Load() != 0 })
 }
 
-// close lets the goroutines end; Network.running waits for them.
+// close stops the peer's goroutines. It does not wait for them; Network.Close does.
 func (p *peer) close() {
 	p.cancel()
 	p.closeConns()
@@ -264,8 +260,8 @@ func (n *Network) peer(id uint64) *peer {
 	return n.peers[id]
 }
 
-// Send sends messages to their members, or drops them; it never waits. The order of those to one member is kept among
-// the MsgApps, and among the others. The messages must not be changed any more.
+// Send queues or drops each message, and never blocks. Order is kept within each connection; see the package comment. The caller
+// must not modify the messages afterwards.
 func (n *Network) Send(messages []*raftpb.Message) {
 	for _, m := range messages {
 		p := n.peer(m.GetTo())
@@ -274,7 +270,7 @@ func (n *Network) Send(messages []*raftpb.Message) {
 			if of := n.counter(m.GetTo()); of != nil {
 				of.SendFailed(1)
 			}
-			n.reports.lost(m.GetTo(), loss{unreachable: true, snapshot: m.GetType() == raftpb.MsgSnap})
+			n.reports.reportLoss(m.GetTo(), loss{unreachable: true, snapshot: m.GetType() == raftpb.MsgSnap})
 		case m.GetType() == raftpb.MsgApp || len(m.GetEntries()) > 0:
 			p.appends.send(m)
 		default:
@@ -283,8 +279,7 @@ func (n *Network) Send(messages []*raftpb.Message) {
 	}
 }
 
-// Conn gives the connection for calls to a member, which stays the Network's. Calls fail at once while the
-// member cannot be reached.
+// Conn returns the calls connection to a member. Do not close it. Calls fail at once while the member is unreachable.
 func (n *Network) Conn(id uint64) (*grpc.ClientConn, error) {
 	p := n.peer(id)
 	if p == nil {
@@ -293,7 +288,7 @@ func (n *Network) Conn(id uint64) (*grpc.ClientConn, error) {
 	return p.calls.conn, nil
 }
 
-// ActiveSince gives the time from which on a member has been connected without a break, the zero time if it is not.
+// ActiveSince returns when the current connection to a member was established, or the zero time if there is none.
 func (n *Network) ActiveSince(id uint64) time.Time {
 	if p := n.peer(id); p != nil {
 		if t := p.calls.active.Load(); t != 0 {
@@ -303,17 +298,16 @@ func (n *Network) ActiveSince(id uint64) time.Time {
 	return time.Time{}
 }
 
-// Retry tries now to connect to a member that shows that it is there, instead of when the next attempt is due.
+// Retry reconnects to a member without waiting for the backoff. Call it when the member is known to be up.
 func (n *Network) Retry(id uint64) {
 	if p := n.peer(id); p != nil {
 		p.retry()
 	}
 }
 
-// retry ends the pauses between attempts to connect.
 func (p *peer) retry() {
 	for _, l := range p.links() {
-		// What is not waiting for that has nothing to be told. And gRPC goes through its transports here without a lock, so this must not be while it makes them.
+		// Only this state has a backoff. In other states the reset can race with gRPC's creation of transports.
 		if l.conn.GetState() == connectivity.TransientFailure {
 			l.conn.ResetConnectBackoff()
 		}

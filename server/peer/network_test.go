@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// TestOrder: what is sent arrives, in order among the MsgApps and among the others, with what it carries.
+// MsgApps arrive in order, and so do heartbeats.
 func TestOrder(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, r := network(t, nil, m.url)
@@ -52,7 +52,7 @@ func TestOrder(t *testing.T) {
 	}
 }
 
-// TestBeforeConnected: what is sent while the first connection is being made is not lost.
+// A message that is sent before the first connection is ready is not lost.
 func TestBeforeConnected(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, _ := network(t, nil, m.url)
@@ -60,7 +60,7 @@ func TestBeforeConnected(t *testing.T) {
 	await(t, m.got, "the message")
 }
 
-// TestJustConnected: a stream carries messages also if there was no connection when its link looked last.
+// A new stream carries messages even if a failed attempt has closed the queue.
 func TestJustConnected(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, _ := network(t, nil)
@@ -68,7 +68,7 @@ func TestJustConnected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := n.link(common{id: other, reports: n.reports, journal: newJournal(&n.o, other, nil), presence: newPresence()}, "control", addresses)
+	l, err := n.link(common{id: other, reports: n.reports, healthLog: newHealthLog(&n.o, other, nil), presence: newPresence()}, "control", addresses)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func TestJustConnected(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- l.stream(ctx) }()
-	for deadline := time.Now().Add(patience); l.active.Load() == 0 && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(testTimeout); l.active.Load() == 0 && time.Now().Before(deadline); {
 		time.Sleep(time.Millisecond)
 	}
 	l.send(heartbeat(1))
@@ -86,8 +86,8 @@ func TestJustConnected(t *testing.T) {
 	<-ended
 }
 
-// TestAway sends to members that are not there, are not known, or say nothing.
-func TestAway(t *testing.T) {
+// Messages to members that are down, unknown or silent are reported as lost.
+func TestSendToUnreachable(t *testing.T) {
 	for what, urls := range map[string][]string{
 		"closed port": {closedPort(t)}, "silent": {silent(t)}, "no such socket": {"unix://" + filepath.Join(t.TempDir(), "none")},
 		"not known": {}, "no URL": {"ftp://nowhere"},
@@ -107,7 +107,7 @@ func TestAway(t *testing.T) {
 	}
 }
 
-// TestReportedOnce: a member that stays away is not reported for each message.
+// A member that stays away is not reported for each message.
 func TestReportedOnce(t *testing.T) {
 	n, r := network(t, nil, closedPort(t))
 	await(t, r.unreachable, "a report")
@@ -115,12 +115,12 @@ func TestReportedOnce(t *testing.T) {
 		n.Send([]*raftpb.Message{appendOf(1, 1), heartbeat(1)})
 	}
 	n.Close()
-	if got := len(r.unreachable); got > 1 { // the other stream's
+	if got := len(r.unreachable); got > 1 { // the second stream may report too
 		t.Errorf("%d reports", got)
 	}
 }
 
-// TestHeartbeatsPass: heartbeats arrive while the member takes in no MsgApps and the queue of those overflows.
+// Heartbeats arrive even while MsgApps are blocked and their queue overflows.
 func TestHeartbeatsPass(t *testing.T) {
 	release := make(chan struct{})
 	m := start(t, memberOptions{hold: func(m *raftpb.Message) {
@@ -140,7 +140,7 @@ func TestHeartbeatsPass(t *testing.T) {
 		}
 	}
 	close(release)
-	for index := uint64(0); index < 63; { // what fits into the queue at least, since each takes a bit more than a MiB there: in order
+	for index := uint64(0); index < 63; { // the queue holds at least 63 messages of just over 1 MiB
 		got := await(t, m.got, "a MsgApp")
 		if got.GetType() != raftpb.MsgApp {
 			continue
@@ -174,7 +174,7 @@ func TestReconnect(t *testing.T) {
 	}
 }
 
-// TestSnapshotOnBrokenStream: Raft is told of a snapshot that may not have arrived.
+// Raft is told of a snapshot that may not have arrived.
 func TestSnapshotOnBrokenStream(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, r := network(t, nil, m.url)
@@ -186,7 +186,7 @@ func TestSnapshotOnBrokenStream(t *testing.T) {
 	await(t, r.snapshots, "a report")
 }
 
-// TestTwoURLs: one of a member's URLs is enough.
+// One of a member's URLs is enough.
 func TestTwoURLs(t *testing.T) {
 	m := start(t, memberOptions{})
 	for what, urls := range map[string][]string{
@@ -199,7 +199,7 @@ func TestTwoURLs(t *testing.T) {
 	}
 }
 
-// TestRetryWhileConnecting: a member shows that it is there while the connections to it are being made.
+// Retry is safe while connections are being created.
 func TestRetryWhileConnecting(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, _ := network(t, nil)
@@ -219,7 +219,7 @@ func TestRetryWhileConnecting(t *testing.T) {
 	showing.Wait()
 }
 
-// TestMoveWhileReconnecting: a member is to move while one of the connections to it is being made anew, in vain at first. The others stay until the last of them is broken, too.
+// A member's URLs change while one connection is broken. The old URLs stay in use until all connections are broken.
 func TestMoveWhileReconnecting(t *testing.T) {
 	a, b := start(t, memberOptions{}), start(t, memberOptions{})
 	n, _ := network(t, nil, a.url)
@@ -230,16 +230,16 @@ func TestMoveWhileReconnecting(t *testing.T) {
 	}
 	p.control.active.Store(0)
 	n.SetPeers(map[uint64][]string{other: {b.url}})
-	p.control.broke()
+	p.control.onStreamEnd()
 	if n.peer(other) != p {
-		t.Error("all connections were given up for one")
+		t.Error("one broken connection closed the others")
 	}
 	reach(t, n, a, 2)
 	a.stop()
 	reach(t, n, b, 3)
 }
 
-// TestSetPeers: a member moves, and is reached where it was until it is not there any more; it goes; others keep their connections.
+// A moved member is reached at its old URL until it stops. Other members keep their connections. Removed members are dropped.
 func TestSetPeers(t *testing.T) {
 	a, b := start(t, memberOptions{}), start(t, memberOptions{})
 	third := start(t, memberOptions{GuardOptions: GuardOptions{Self: 0xd}})
@@ -271,7 +271,7 @@ func TestSetPeers(t *testing.T) {
 	}
 }
 
-// TestLocated: a member says where it is reached when a stream begins, and when that changes. URLs that nobody can connect to are not passed on.
+// A member announces its URLs when a stream opens and when they change. Invalid URLs are ignored.
 func TestLocated(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, _ := network(t, nil, m.url)
@@ -294,7 +294,7 @@ func TestLocated(t *testing.T) {
 	await(third)
 }
 
-// TestClose leaves no goroutine, whatever is going on.
+// Close leaves no goroutine, whatever state the connections are in.
 func TestClose(t *testing.T) {
 	release := make(chan struct{})
 	defer close(release)
@@ -312,7 +312,7 @@ func TestClose(t *testing.T) {
 	}
 	for _, name := range []string{"peer.(*link)", "peer.(*reports)", "peer.(*Network)"} {
 		if strings.Contains(stacks.String(), name) {
-			t.Errorf("%s goes on:\n%s", name, stacks.String())
+			t.Errorf("%s still runs after Close:\n%s", name, stacks.String())
 		}
 	}
 	n.Close()

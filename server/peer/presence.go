@@ -6,18 +6,18 @@ import (
 	"sync"
 )
 
-// presence records whether a member answers. The control connection finds that out. The other two connections dial only while the member answers, so a
-// member that is away is probed by one connection instead of three.
+// presence records whether a member answers on the control connection. The other two connections dial only while it does. So a
+// member that is down is probed by one connection instead of three.
 type presence struct {
 	mu      sync.Mutex
 	known   chan struct{} // closed while it is known whether the member answers
-	decided bool          // reports whether known is closed
+	decided bool          // known is closed
 	away    error         // why the member does not answer; nil if it does
 }
 
 func newPresence() *presence { return &presence{known: make(chan struct{})} }
 
-// set records the result of an attempt to connect: nil if the member answered. It reports whether the member was away before and has come back.
+// set records the result of an attempt to connect. It reports whether the member was down and is now back.
 func (p *presence) set(err error) (back bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -33,8 +33,8 @@ func (p *presence) set(err error) (back bool) {
 	return back
 }
 
-// doubt is called when the control connection has broken. The caller must connect again and call set with the result: until then wait waits.
-func (p *presence) doubt() {
+// invalidate is called when the control connection breaks. Calls of wait then block until the caller reconnects and calls set.
+func (p *presence) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.decided && p.away == nil {
@@ -49,8 +49,8 @@ func (p *presence) answers() bool {
 	return p.decided && p.away == nil
 }
 
-// wait returns nil if the member may be dialed, or else the reason why it cannot be reached. It waits only from when the connection broke to the end of the first
-// attempt after that. So calls to a member that is away fail at once.
+// wait returns nil if the member may be dialed, or else the reason why it is unreachable. It blocks only during the first attempt
+// after a break. So calls to a member that is down fail at once.
 func (p *presence) wait(ctx context.Context) error {
 	p.mu.Lock()
 	known := p.known

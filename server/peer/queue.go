@@ -7,25 +7,25 @@ import (
 )
 
 const (
-	// A queue is full when it has maxQueued messages, or about this many bytes of them. One message is always let in.
+	// The limits of a queue. An empty queue accepts a message of any size.
 	maxQueued      = 4096
 	maxQueuedBytes = 64 << 20
-	// As many messages go into one of gRPC's.
+	// The limits of one gRPC message.
 	maxBatch      = 64
 	maxBatchBytes = 1 << 20
 )
 
-// queue holds the messages that wait for one stream. It never makes anybody wait.
+// queue holds the outgoing messages of one stream. It never blocks, and drops messages when it is full.
 type queue struct {
-	wake    chan struct{}      // has a token when there may be something to take
-	dropped func(messages int) // is told of what is lost; it must not wait
+	wake    chan struct{}      // signaled after a push
+	dropped func(messages int) // counts dropped messages; must not block
 
-	mu      sync.Mutex
-	waiting []sized
-	bytes   int
-	refuses bool // there is no stream, and none is about to be
-	told    bool // a loss was reported, and nothing was sent since
-	marker  bool // a snapshot was let in since the last break
+	mu           sync.Mutex
+	messages     []sized
+	bytes        int
+	refuses      bool // no stream is open or being opened
+	lossReported bool // a loss was reported, and nothing was sent since
+	hasSnapshot  bool // a MsgSnap was queued since the stream last broke
 }
 
 type sized struct {
@@ -35,7 +35,7 @@ type sized struct {
 
 func newQueue() *queue { return &queue{wake: make(chan struct{}, 1), dropped: func(int) {}} }
 
-// sizeOf is about what a message takes. It is not the exact size, which is not worth its price here.
+// sizeOf estimates the size of m. The exact size costs too much to compute.
 func sizeOf(m *raftpb.Message) int {
 	size := 64 + len(m.GetContext()) + len(m.GetSnapshot().GetData())
 	for _, e := range m.GetEntries() {
@@ -47,20 +47,20 @@ func sizeOf(m *raftpb.Message) int {
 // loss says what must be reported after messages were dropped.
 type loss struct{ unreachable, snapshot bool }
 
-// push lets a message in, or drops it.
+// push queues or drops m.
 func (q *queue) push(m *raftpb.Message) loss {
 	s := sized{m, sizeOf(m)}
 	snapshot := m.GetType() == raftpb.MsgSnap
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	full := len(q.waiting) >= maxQueued || len(q.waiting) > 0 && q.bytes+s.size > maxQueuedBytes
+	full := len(q.messages) >= maxQueued || len(q.messages) > 0 && q.bytes+s.size > maxQueuedBytes
 	if q.refuses || full {
 		q.dropped(1)
-		return loss{unreachable: q.tell(), snapshot: snapshot}
+		return loss{unreachable: q.firstLoss(), snapshot: snapshot}
 	}
-	q.waiting = append(q.waiting, s)
+	q.messages = append(q.messages, s)
 	q.bytes += s.size
-	q.marker = q.marker || snapshot
+	q.hasSnapshot = q.hasSnapshot || snapshot
 	select {
 	case q.wake <- struct{}{}:
 	default:
@@ -68,45 +68,45 @@ func (q *queue) push(m *raftpb.Message) loss {
 	return loss{}
 }
 
-// tell says whether a loss is to be reported. The mutex is held.
-func (q *queue) tell() bool {
-	first := !q.told
-	q.told = true
+// firstLoss records a loss, and reports whether it is the first since the last send. q.mu must be held.
+func (q *queue) firstLoss() bool {
+	first := !q.lossReported
+	q.lossReported = true
 	return first
 }
 
-// take moves the messages of the next batch to the end of batch.
-func (q *queue) take(batch []*raftpb.Message) []*raftpb.Message {
+// nextBatch dequeues the next messages and appends them to batch.
+func (q *queue) nextBatch(batch []*raftpb.Message) []*raftpb.Message {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	n, bytes := 0, 0
-	for n < len(q.waiting) && n < maxBatch && (n == 0 || bytes+q.waiting[n].size <= maxBatchBytes) {
-		batch = append(batch, q.waiting[n].message)
-		bytes += q.waiting[n].size
+	for n < len(q.messages) && n < maxBatch && (n == 0 || bytes+q.messages[n].size <= maxBatchBytes) {
+		batch = append(batch, q.messages[n].message)
+		bytes += q.messages[n].size
 		n++
 	}
-	left := copy(q.waiting, q.waiting[n:])
-	clear(q.waiting[left:])
-	q.waiting = q.waiting[:left]
+	left := copy(q.messages, q.messages[n:])
+	clear(q.messages[left:])
+	q.messages = q.messages[:left]
 	q.bytes -= bytes
 	return batch
 }
 
-// sent notes that messages went out.
+// sent records a successful send, so that the next loss is reported again.
 func (q *queue) sent() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.told = false
+	q.lossReported = false
 }
 
-// drop empties the queue after a break. Until accept nothing is let in.
+// drop empties the queue after the stream broke. The queue then refuses messages until accept is called.
 func (q *queue) drop() loss {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.dropped(len(q.waiting))
-	q.waiting, q.bytes, q.refuses = nil, 0, true
-	l := loss{unreachable: q.tell(), snapshot: q.marker}
-	q.marker = false
+	q.dropped(len(q.messages))
+	q.messages, q.bytes, q.refuses = nil, 0, true
+	l := loss{unreachable: q.firstLoss(), snapshot: q.hasSnapshot}
+	q.hasSnapshot = false
 	return l
 }
 

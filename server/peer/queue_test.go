@@ -9,15 +9,15 @@ import (
 func TestQueueBounds(t *testing.T) {
 	q := newQueue()
 	if l := q.push(appendOf(0, maxQueuedBytes+1)); l != (loss{}) {
-		t.Error("one message is always let in")
+		t.Error("an empty queue dropped a large message")
 	}
 	if l := q.push(heartbeat(1)); !l.unreachable {
-		t.Error("let in beyond the bound on bytes")
+		t.Error("no loss was reported above maxQueuedBytes")
 	}
 	if l := q.push(heartbeat(1)); l != (loss{}) {
 		t.Error("a loss was reported twice")
 	}
-	if batch := q.take(nil); len(batch) != 1 || q.bytes != 0 {
+	if batch := q.nextBatch(nil); len(batch) != 1 || q.bytes != 0 {
 		t.Errorf("%d messages, %d bytes left", len(batch), q.bytes)
 	}
 	q.sent()
@@ -27,10 +27,10 @@ func TestQueueBounds(t *testing.T) {
 		}
 	}
 	if l := q.push(heartbeat(1)); !l.unreachable {
-		t.Error("let in beyond the bound on messages, or not told")
+		t.Error("no loss was reported above maxQueued")
 	}
 	next := uint64(0)
-	for batch := q.take(nil); len(batch) > 0; batch = q.take(batch[:0]) {
+	for batch := q.nextBatch(nil); len(batch) > 0; batch = q.nextBatch(batch[:0]) {
 		if len(batch) > maxBatch {
 			t.Errorf("%d messages in a batch", len(batch))
 		}
@@ -51,18 +51,18 @@ func TestQueueBatchBytes(t *testing.T) {
 	for range 4 {
 		q.push(appendOf(1, maxBatchBytes/2))
 	}
-	if got := len(q.take(nil)); got != 1 {
-		t.Errorf("%d messages in a batch, want 1: two with what surrounds them are too much", got)
+	if got := len(q.nextBatch(nil)); got != 1 {
+		t.Errorf("got %d messages in a batch, want 1: two exceed maxBatchBytes with their overhead", got)
 	}
 }
 
 func TestQueueBreak(t *testing.T) {
 	q := newQueue()
 	q.push(&raftpb.Message{Type: raftpb.MsgSnap.Enum()})
-	q.take(nil)
+	q.nextBatch(nil)
 	q.sent()
 	if l := q.drop(); l != (loss{unreachable: true, snapshot: true}) {
-		t.Errorf("%+v", l)
+		t.Errorf("drop = %+v, want both losses", l)
 	}
 	if l := q.push(&raftpb.Message{Type: raftpb.MsgSnap.Enum()}); l != (loss{snapshot: true}) {
 		t.Errorf("%+v while there is no stream", l)
@@ -71,7 +71,7 @@ func TestQueueBreak(t *testing.T) {
 		t.Errorf("%+v at the second failure", l)
 	}
 	q.accept()
-	if l := q.push(heartbeat(1)); l != (loss{}) || len(q.take(nil)) != 1 {
-		t.Errorf("%+v", l)
+	if l := q.push(heartbeat(1)); l != (loss{}) || len(q.nextBatch(nil)) != 1 {
+		t.Errorf("push after accept = %+v, want the message queued", l)
 	}
 }

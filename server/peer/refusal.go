@@ -11,17 +11,17 @@ import (
 )
 
 var (
-	// ErrRemoved says that the member called considers this one removed from the cluster.
+	// ErrRemoved means that the peer considers this member removed from the cluster.
 	ErrRemoved = errors.New("the member has been permanently removed from the cluster")
-	// ErrOtherCluster says that the address is one of another cluster.
+	// ErrOtherCluster means that the address belongs to another cluster.
 	ErrOtherCluster = errors.New("the peer is of another cluster")
-	// ErrOtherMember says that the address is another member's.
+	// ErrOtherMember means that the address belongs to another member.
 	ErrOtherMember = errors.New("the peer is another member")
-	// ErrOtherOrigin says that the cluster of the member called began with another log than this one's.
+	// ErrOtherOrigin means that the peer and this member started from different logs.
 	ErrOtherOrigin = errors.New("the peer was restored from another snapshot than this member, or only one of the two was restored: restore the same file with the same program and flags on all members")
-	// ErrBegun says that this member, which has never had an entry of the Raft log, is known to the member called as one that had: it has lost its data.
+	// ErrBegun means that this member has lost its data: it has no Raft entries, but the peer knows that it had some.
 	ErrBegun = errors.New("the peer knows this member as one that was there before")
-	// ErrUnknownPeer says that there are no addresses of a member.
+	// ErrUnknownPeer means that the Network has no URLs for the member.
 	ErrUnknownPeer = errors.New("no such peer")
 )
 
@@ -34,7 +34,7 @@ func refuse(reason peerpb.Refusal_Reason, format string, args ...any) error {
 	return s.Err()
 }
 
-// refusedError is a call's error that says, to errors.Is, why it was refused.
+// refusedError is the gRPC status of a refused call. It unwraps to one of the errors above.
 type refusedError struct {
 	reason error
 	status *status.Status
@@ -50,8 +50,8 @@ func isRefused(err error) bool {
 	return errors.As(err, &r)
 }
 
-// judged gives an error its meaning, if it is a Guard's.
-func judged(err error) error {
+// decodeRefusal converts a Guard's refusal to a refusedError. It returns other errors unchanged.
+func decodeRefusal(err error) error {
 	if err == nil || status.Code(err) != codes.FailedPrecondition {
 		return err
 	}

@@ -5,8 +5,7 @@ import (
 	"sync"
 )
 
-// reports calls the callbacks of a Network, from one goroutine. What is reported several times before
-// that goroutine comes to it is reported once.
+// reports runs the callbacks of a Network on one goroutine. Equal pending reports are merged.
 type reports struct {
 	o    *NetworkOptions
 	wake chan struct{}
@@ -14,16 +13,15 @@ type reports struct {
 	mu          sync.Mutex
 	unreachable map[uint64]bool
 	snapshots   map[uint64]bool
-	removed     map[uint64]bool // who say so
-	begun       map[uint64]bool // who say so
+	removed     map[uint64]bool // peers that returned ErrRemoved
+	begun       map[uint64]bool // peers that returned ErrBegun
 }
 
 func newReports(o *NetworkOptions) *reports {
 	return &reports{o: o, wake: make(chan struct{}, 1), unreachable: map[uint64]bool{}, snapshots: map[uint64]bool{}, removed: map[uint64]bool{}, begun: map[uint64]bool{}}
 }
 
-// lost reports messages to a member that were dropped.
-func (r *reports) lost(id uint64, l loss) {
+func (r *reports) reportLoss(id uint64, l loss) {
 	if l == (loss{}) {
 		return
 	}
@@ -38,7 +36,6 @@ func (r *reports) lost(id uint64, l loss) {
 	r.signal()
 }
 
-// removedFrom reports that the member id considers this one removed.
 func (r *reports) removedFrom(id uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -46,7 +43,6 @@ func (r *reports) removedFrom(id uint64) {
 	r.signal()
 }
 
-// begunFor reports that the member id knows this one, which has no data, as one that had.
 func (r *reports) begunFor(id uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -19,59 +19,57 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// Service is what a member does for the others. Its methods are called concurrently; From tells for whom. Their errors
-// go to the caller, so they should be ones of package status.
+// Service handles the calls of other members. Its methods are called concurrently, and From returns the calling member. Errors are
+// sent to the caller, so they should be gRPC status errors.
 type Service interface {
-	// Deliver takes in one Raft message, and owns it. The messages of one connection come one after the
-	// other; a member has two connections. What waits here makes everything behind it wait, heartbeats too. An
-	// error ends the stream: a message that Raft ignores is none.
+	// Deliver takes ownership of one Raft message. Calls are sequential for each of a member's two Raft connections. Blocking delays
+	// all later messages, including heartbeats. An error ends the stream, so return nil if Raft merely ignores the message.
 	Deliver(ctx context.Context, m *raftpb.Message) error
-	// Copy sends a copy of the rows, as of a moment after the call came. send waits for the receiver.
+	// Copy sends the rows of the database, as of some time after the call began. send blocks while the receiver is slow.
 	Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) error
-	// Renew renews a lease, as the leader, and says where the renewal stands.
+	// Renew renews a lease on the leader. It returns the TTL and the renewal's position in the log.
 	Renew(ctx context.Context, lease int64) (ttl, position int64, err error)
-	// Answer answers a call of a client of the caller's, all but its id. Its error ends the stream.
+	// Answer executes a forwarded client request. It need not set the answer's ID. An error becomes the answer's status.
 	Answer(ctx context.Context, c *peerpb.Call) (*peerpb.Answer, error)
-	// Publish records, as the leader, what the caller is called and where clients reach it.
+	// Publish records the caller's name and client URLs on the leader.
 	Publish(ctx context.Context, name string, clientURLs []string) error
-	// Hashes gives the hashes of the log up to those of some positions that it has in memory.
+	// Hashes returns the hashes of the log at the given positions. It omits positions that are not in memory.
 	Hashes(ctx context.Context, positions []int64) ([]*peerpb.PositionHash, error)
 }
 
-// Locator is a Service that wants to know where members say that they are reached.
+// Locator is an optional interface of a Service. It receives the peer URLs that members announce.
 type Locator interface {
-	// Located hears it of the caller: its peer URLs, as the log says at a position. They can be connected to, and whether there is anybody is not known. It must not wait.
+	// Located receives the caller's URLs, and the log position that set them. The URLs are valid but untested. It must not block.
 	Located(ctx context.Context, urls []string, position int64)
 }
 
-// Register puts the service on a gRPC server that has a Guard's interceptors. Once stopping is closed the streams
-// of Raft messages end, which otherwise end with their connections only. It may be nil.
+// Register registers svc with g, which must have a Guard's interceptors. Closing stopping ends the open streams. If stopping is nil,
+// message streams end only with their connections.
 func Register(g *grpc.Server, svc Service, stopping <-chan struct{}) {
 	peerpb.RegisterPeerServer(g, &server{svc: svc, stopping: stopping})
 }
 
 const (
-	// streamWindow and connWindow are how much may be on its way before it is taken in.
+	// streamWindow and connWindow are the flow control windows of HTTP/2.
 	streamWindow = 8 << 20
 	connWindow   = 16 << 20
 	// bufferSize is how much one system call reads or writes at most.
 	bufferSize = 32 << 10
-	// A connection on which nothing came for maxSilence is dead. Somebody pulses on each.
+	// The server sends a pulse every pulseTime. The client closes a connection that is silent for maxSilence.
 	pulseTime  = time.Second
 	maxSilence = 5 * time.Second
-	// pingTime and pingTimeout are for the side that does not expect pulses. gRPC pings no oftener.
+	// The server receives no pulses, so it relies on gRPC's pings. gRPC allows clients no shorter pingTime.
 	pingTime    = 10 * time.Second
 	pingTimeout = 5 * time.Second
 )
 
-// ServerOptions are what a gRPC server on a peer port needs for what a Network sends: no limits on sizes and streams, windows that
-// fill a fast network, and patience with pings.
+// ServerOptions returns the gRPC options for a peer port: no limits on sizes and streams, large windows, and frequent pings.
 func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.MaxRecvMsgSize(math.MaxInt32),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.MaxConcurrentStreams(math.MaxUint32),
-		grpc.NumStreamWorkers(0), // streams are few here, and last
+		grpc.NumStreamWorkers(0), // streams are few and long-lived
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.ReadBufferSize(bufferSize),
@@ -89,14 +87,13 @@ type server struct {
 
 var errStopping = status.Error(codes.Unavailable, "the member is stopping")
 
-// Messages delivers in the handler's goroutine, which gRPC waits for when it stops, while the next message is
-// read and decoded in another.
+// Messages delivers on the handler's goroutine, so that a stopping gRPC server waits for it. Another goroutine reads ahead.
 func (s *server) Messages(stream messages) error {
 	c, ok := stream.Context().Value(callerKey{}).(caller)
 	if !ok || c.from == 0 {
 		return status.Error(codes.FailedPrecondition, "messages without a sender")
 	}
-	// The header tells the caller that it was let in.
+	// The header tells the caller that the stream was accepted.
 	if err := stream.SendHeader(metadata.Pairs(keyFrom, hex(c.to))); err != nil {
 		return err
 	}
@@ -129,8 +126,7 @@ func (s *server) Messages(stream messages) error {
 
 type messages = grpc.BidiStreamingServer[peerpb.Message, peerpb.Pulse]
 
-// pulse shows the caller that the connection lives, whatever becomes of its messages here. It ends soon after done:
-// so little is sent that sending does not wait.
+// pulse shows the caller that the connection is alive, even while Deliver blocks. Pulses are tiny, so Send does not block.
 func pulse(stream messages, done <-chan struct{}) {
 	ticker := time.NewTicker(pulseTime)
 	defer ticker.Stop()
@@ -146,7 +142,7 @@ func pulse(stream messages, done <-chan struct{}) {
 	}
 }
 
-// receive ends with the stream, which the end of its handler ends.
+// receive reads messages until the stream ends, at the latest when the handler returns.
 func receive(stream messages, received chan<- *peerpb.Message, failed chan<- error) {
 	for {
 		m, err := stream.Recv()
@@ -162,7 +158,7 @@ func receive(stream messages, received chan<- *peerpb.Message, failed chan<- err
 	}
 }
 
-// locate passes on where the caller says that it is reached.
+// locate passes the caller's announced URLs to the Locator, if they are valid.
 func (s *server) locate(ctx context.Context, at *peerpb.Whereabouts) {
 	l, ok := s.svc.(Locator)
 	if at == nil || !ok {
@@ -185,9 +181,9 @@ func (s *server) deliver(ctx context.Context, c caller, messages []*raftpb.Messa
 	return nil
 }
 
-// checkMessage refuses what Raft never sends to another member, and what is another member's.
+// checkMessage rejects local and unknown message types, and messages with the wrong sender or recipient.
 func checkMessage(c caller, m *raftpb.Message) error {
-	// A transfer of leadership that is passed on to the leader names the next leader as its sender.
+	// A forwarded MsgTransferLeader names the next leader as its sender.
 	foreign := m.GetFrom() != c.from && m.GetType() != raftpb.MsgTransferLeader
 	_, known := raftpb.MessageType_name[int32(m.GetType())]
 	switch {

@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// certified returns a connection from an address that this member's certificate names. If the machine has no such address it returns the given connection.
+// certified returns a connection whose source address is in this member's certificate. If that is impossible, it returns raw.
 //
-// Members refuse a certificate that does not name the address it comes from, and on a machine with several addresses the system may choose another one. etcd needs
-// only one of the two directions to work, since it answers on connections of either side. Keelson needs both.
+// Members refuse a certificate that lacks the source address, and a machine with several addresses may choose the wrong one. etcd
+// tolerates that in one direction, because it answers on connections from either side. Keelson needs both directions.
 func (o dialOptions) certified(ctx context.Context, raw net.Conn, config *tls.Config) net.Conn {
 	from, ok := raw.LocalAddr().(*net.TCPAddr)
 	if !ok || o.local.IsValid() || config.GetClientCertificate == nil {

@@ -105,15 +105,15 @@ func clientTLS(t *testing.T, o listen.TLSOptions, unverified bool) func() *tls.C
 	return c
 }
 
-// TestTLS connects members with certificates of one authority, and none else.
+// Members connect only if each trusts the other's certificate.
 func TestTLS(t *testing.T) {
 	a, b := newAuthority(t), newAuthority(t)
 	a.issue(t, "server")
 	a.issue(t, "client")
 	b.issue(t, "client")
-	mixed := a.options("client") // trusts the server, is not trusted
+	mixed := a.options("client") // the server does not trust this client
 	mixed.CertFile, mixed.KeyFile = b.file("client.crt"), b.file("client.key")
-	blind := b.options("client") // trusted, does not trust
+	blind := b.options("client") // this client does not trust the server
 	blind.CertFile, blind.KeyFile = a.file("client.crt"), a.file("client.key")
 	nothing := listen.TLSOptions{TrustedCAFile: a.file("ca.crt")}
 	named := a.options("client")
@@ -152,7 +152,7 @@ func TestTLS(t *testing.T) {
 	plain.Close()
 }
 
-// TestRotation has the authority of a whole cluster replaced: connections that are made then use it.
+// After the certificate authority is replaced, new connections use the new certificates.
 func TestRotation(t *testing.T) {
 	a := newAuthority(t)
 	a.issue(t, "server")
@@ -174,7 +174,6 @@ func TestRotation(t *testing.T) {
 	reach(t, n, m, 2)
 }
 
-// TestSelfSigned connects members that have signed for themselves.
 func TestSelfSigned(t *testing.T) {
 	pair, err := listen.SelfSigned(t.TempDir(), []url.URL{{Scheme: "https", Host: "192.0.2.1:2380"}}, 1)
 	if err != nil {
@@ -189,7 +188,7 @@ func TestSelfSigned(t *testing.T) {
 	strict.Close()
 }
 
-// TestCertifiedSource: a member on a machine with several addresses connects from the one that its certificate names, which the others demand. Here the system would choose 127.0.0.1.
+// A member connects from the address in its certificate, although the system would choose 127.0.0.1.
 func TestCertifiedSource(t *testing.T) {
 	a := newAuthority(t)
 	a.issue(t, "server")
@@ -207,7 +206,6 @@ func TestCertifiedSource(t *testing.T) {
 	lost.Close()
 }
 
-// TestLocalAddr connects from the address that is given.
 func TestLocalAddr(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -239,7 +237,7 @@ func TestUnixSockets(t *testing.T) {
 	}
 }
 
-// TestMembers asks for the members of a cluster, of which one URL answers.
+// Members skips URLs that are invalid or do not answer.
 func TestMembers(t *testing.T) {
 	a := newAuthority(t)
 	a.issue(t, "server")

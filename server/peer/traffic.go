@@ -14,25 +14,25 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// Counter counts what passes between this member and another one, for metrics. Its methods are called concurrently, and must not wait.
+// Counter records metrics of the traffic with one member. Its methods are called concurrently, and must not block.
 type Counter interface {
-	// Sent and Received are told of bytes, at every write and read of a socket.
+	// Sent and Received are called for each write and read on a socket.
 	Sent(bytes int)
 	Received(bytes int)
-	// SendFailed is told of Raft messages that were dropped, ReceiveFailed of one that has come and was not taken in.
+	// SendFailed counts dropped outgoing Raft messages. ReceiveFailed counts a rejected incoming one.
 	SendFailed(messages int)
 	ReceiveFailed()
-	// Disconnected is told that a connection to the member has broken: the one for calls, as ActiveSince says it.
+	// Disconnected is called when the calls connection breaks.
 	Disconnected()
-	// RoundTrip is told how long a question to the member took that costs it nothing.
+	// RoundTrip records the duration of a probe.
 	RoundTrip(took time.Duration)
 }
 
-// countedConn is a connection whose bytes are counted: for a member, once it is known which one it is of.
+// countedConn counts the bytes of a connection. It reports them once the member at the other end is known.
 type countedConn struct {
 	net.Conn
 	of             atomic.Pointer[Counter]
-	received, sent atomic.Int64 // not told yet
+	received, sent atomic.Int64 // not reported yet
 }
 
 func (c *countedConn) Read(p []byte) (int, error) {
@@ -53,7 +53,6 @@ func (c *countedConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// counted gives a connection to a member with its bytes counted.
 func counted(conn net.Conn, of Counter) net.Conn {
 	if of == nil {
 		return conn
@@ -63,7 +62,7 @@ func counted(conn net.Conn, of Counter) net.Conn {
 	return c
 }
 
-// Credentials gives a server's credentials that do what these do, and count the bytes of each connection for the member that a Guard finds it to be of.
+// Credentials wraps a server's credentials to count each connection's bytes. A Guard attributes them to the calling member.
 func Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
 	return counting{c}
 }
@@ -91,7 +90,7 @@ type countedAuth struct {
 	conn *countedConn
 }
 
-// count has the connection of a call counted for the member that calls.
+// count attributes the call's connection to the member from.
 func (g *Guard) count(ctx context.Context, from uint64) {
 	p, ok := grpcpeer.FromContext(ctx)
 	if !ok || g.o.Count == nil {
@@ -103,7 +102,7 @@ func (g *Guard) count(ctx context.Context, from uint64) {
 	}
 }
 
-// receiveFailed tells who counts for the member that calls.
+// receiveFailed counts a rejected message of the calling member.
 func receiveFailed(ctx context.Context) {
 	if p, ok := grpcpeer.FromContext(ctx); ok {
 		if a, ok := p.AuthInfo.(countedAuth); ok {
@@ -114,14 +113,13 @@ func receiveFailed(ctx context.Context) {
 	}
 }
 
-// probeTime is the pause between two questions to a member for the round trip, as in etcd; probeTimeout bounds one.
+// probeTime is the pause between two probes, as in etcd. probeTimeout limits one probe.
 const (
 	probeTime    = 4 * time.Second
 	probeTimeout = 10 * time.Second
 )
 
-// probe tells of round trips to a member until ctx ends, as long as there is a connection: the one on which heartbeats go. The question is for no hashes, which
-// every member answers at once.
+// probe measures round trips on the control connection until ctx ends. It sends an empty Hashes request, which needs no work.
 func probe(ctx context.Context, conn *grpc.ClientConn, of Counter) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// tally counts for a member.
+// tally is a Counter for tests.
 type tally struct {
 	sent, received, sendFailed, receiveFailed, disconnected, trips atomic.Int64
 }
@@ -23,17 +23,17 @@ func (c *tally) ReceiveFailed()          { c.receiveFailed.Add(1) }
 func (c *tally) Disconnected()           { c.disconnected.Add(1) }
 func (c *tally) RoundTrip(time.Duration) { c.trips.Add(1) }
 
-// until waits until something is so, or fails the test.
+// until waits for a condition, or fails the test after a timeout.
 func until(t *testing.T, what string, so func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !so(); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); !so(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// TestTraffic: both ends of the connections count the same bytes, what cannot be sent is counted by the message, and a break, too.
+// Both ends count the same bytes. Dropped messages and broken connections are counted too.
 func TestTraffic(t *testing.T) {
 	var here, there tally
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Count: func(id uint64) Counter {
@@ -66,7 +66,7 @@ func TestTraffic(t *testing.T) {
 	if there.received.Load() < size {
 		t.Errorf("%d bytes sent, of which %d came", here.sent.Load(), there.received.Load())
 	}
-	// Package listen greets each of the three connections with empty SETTINGS, before anybody counts.
+	// Package listen sends an uncounted, empty SETTINGS frame on each of the three connections.
 	const greetings = 3 * 9
 	// A write counts when it has returned. The other side may have read it by then.
 	until(t, "no more bytes received than sent", func() bool {
@@ -77,18 +77,18 @@ func TestTraffic(t *testing.T) {
 		return here.sendFailed.Load() > failed
 	})
 	if there.disconnected.Load() != 0 || here.receiveFailed.Load() != 0 {
-		t.Errorf("%d breaks there, %d messages not taken in here", there.disconnected.Load(), here.receiveFailed.Load())
+		t.Errorf("got %d remote disconnects and %d local receive failures, want 0", there.disconnected.Load(), here.receiveFailed.Load())
 	}
 }
 
-// busy takes in nothing.
+// busy is a Service that rejects every message.
 type busy struct{ *service }
 
 func (busy) Deliver(context.Context, *raftpb.Message) error {
 	return status.Error(codes.ResourceExhausted, "busy")
 }
 
-// TestReceiveFailed: a message that is not taken in counts, and one that is refused since it is no message between members, too.
+// A message that Deliver rejects is counted.
 func TestReceiveFailed(t *testing.T) {
 	var there tally
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Count: func(uint64) Counter { return &there }}, busy: true})
@@ -99,7 +99,7 @@ func TestReceiveFailed(t *testing.T) {
 	})
 }
 
-// TestQueueCounts: every message that is lost is counted, reported or not.
+// Every dropped message is counted, even if the loss is not reported.
 func TestQueueCounts(t *testing.T) {
 	q := newQueue()
 	lost := 0
@@ -107,22 +107,22 @@ func TestQueueCounts(t *testing.T) {
 	for range 3 {
 		q.push(heartbeat(1))
 	}
-	if q.take(nil); lost != 0 {
-		t.Errorf("%d of those that were taken are lost", lost)
+	if q.nextBatch(nil); lost != 0 {
+		t.Errorf("dropped %d, want 0", lost)
 	}
 	q.push(heartbeat(1))
 	q.push(heartbeat(1))
 	if q.drop(); lost != 2 {
-		t.Errorf("%d of two are lost", lost)
+		t.Errorf("dropped %d, want 2", lost)
 	}
 	for range 3 {
 		q.push(heartbeat(1))
 	}
 	if lost != 5 {
-		t.Errorf("%d of five are lost", lost)
+		t.Errorf("dropped %d, want 5", lost)
 	}
 	q.accept()
 	if q.push(heartbeat(1)); lost != 5 {
-		t.Error("a message that was let in is lost")
+		t.Error("a queued message was counted as dropped")
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// logged is this member's Network with a log that repeats itself at every attempt.
+// logged returns a Network that logs every failed attempt, and its log.
 func logged(t *testing.T, config func() *tls.Config, url string) (*Network, *lines) {
 	log := newLines()
 	n := NewNetwork(NetworkOptions{Cluster: testCluster, Self: self, TLS: config, Logger: slog.New(log), repeat: time.Nanosecond})
@@ -21,15 +21,15 @@ func logged(t *testing.T, config func() *tls.Config, url string) (*Network, *lin
 	return n, log
 }
 
-// TestReasons: why a member is not reached is in the log for as long as that lasts.
-func TestReasons(t *testing.T) {
+// The reason why a member is unreachable is logged repeatedly.
+func TestOutageReasonsAreLogged(t *testing.T) {
 	t.Parallel()
 	a, b := newAuthority(t), newAuthority(t)
 	a.issue(t, "server")
 	a.issue(t, "client")
 	b.issue(t, "client")
 	secure := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, a.options("server"))}).url
-	blind := b.options("client") // trusted, does not trust
+	blind := b.options("client") // the server trusts this client, but the client does not trust the server
 	blind.CertFile, blind.KeyFile = a.file("client.crt"), a.file("client.key")
 	late := func() *tls.Config {
 		c := clientTLS(t, a.options("client"), false)()
@@ -54,15 +54,15 @@ func TestReasons(t *testing.T) {
 			_, log := logged(t, c.config, c.url)
 			for _, line := range log.await(t, 3, c.want) {
 				if !strings.Contains(line, c.want) {
-					t.Errorf("the log says %q, too", line)
+					t.Errorf("unexpected log line %q", line)
 				}
 			}
 		})
 	}
 }
 
-// TestFailing: a member that accepts a stream and ends it at the first message is in trouble, too, also if it does so with one of the three only.
-func TestFailing(t *testing.T) {
+// A member that ends a stream at its first message is logged, even if the other streams work.
+func TestFailingStreamIsLogged(t *testing.T) {
 	t.Parallel()
 	for stream, message := range map[string]*raftpb.Message{"control": heartbeat(1), "appends": appendOf(1, 1)} {
 		t.Run(stream, func(t *testing.T) {
@@ -86,8 +86,8 @@ func TestFailing(t *testing.T) {
 	}
 }
 
-// TestOneProbes: only one connection tries to reach a member that is away. The others follow when it answers, and the log says that it is back.
-func TestOneProbes(t *testing.T) {
+// Only one connection dials a member that is down. The others follow when it answers, and its return is logged.
+func TestOnlyControlLinkProbes(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -95,7 +95,7 @@ func TestOneProbes(t *testing.T) {
 	}
 	url := "http://" + l.Addr().String()
 	var accepted atomic.Int64
-	go func() { // takes connections and says nothing
+	go func() { // accepts connections but never answers
 		for {
 			conn, err := l.Accept()
 			if err != nil {
@@ -116,7 +116,7 @@ func TestOneProbes(t *testing.T) {
 	log.await(t, 1, "peer became active")
 	for _, l := range n.peer(other).links() {
 		if l.active.Load() == 0 {
-			t.Errorf("the member is back, and there is no stream for %s", l.carries)
+			t.Errorf("the member is back, and there is no stream for %s", l.name)
 		}
 	}
 }

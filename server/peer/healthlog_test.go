@@ -13,12 +13,12 @@ import (
 	"time"
 )
 
-// lines is a handler that keeps what is logged: the message, and the error if there is one.
+// lines is a slog.Handler that records each message and its error.
 type lines struct {
 	slog.Handler
 	mu   sync.Mutex
 	all  []string
-	more chan struct{} // has a token when there is something new
+	more chan struct{} // signaled after each line
 }
 
 func newLines() *lines {
@@ -45,8 +45,8 @@ func (l *lines) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// take returns the lines that have come since the last call.
-func (l *lines) take() []string {
+// drain returns the lines since the last call.
+func (l *lines) drain() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	all := l.all
@@ -54,11 +54,11 @@ func (l *lines) take() []string {
 	return all
 }
 
-// awaitLines waits until there are n lines with this text, and returns all that came until then.
+// await waits for n lines that contain text, and returns all lines so far.
 func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 	t.Helper()
 	for {
-		all = append(all, l.take()...)
+		all = append(all, l.drain()...)
 		found := 0
 		for _, line := range all {
 			if strings.Contains(line, text) {
@@ -72,46 +72,46 @@ func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 	}
 }
 
-// TestJournal: the current reason is in the log once a minute, a new one at once, and the end in one line.
-func TestJournal(t *testing.T) {
+// A lasting reason is logged once a minute, a new reason at once, and the recovery once.
+func TestHealthLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLines()
-		j := newJournal(&NetworkOptions{Logger: slog.New(log), repeat: defaultRepeat}, other, []string{"http://b:2380"})
+		j := newHealthLog(&NetworkOptions{Logger: slog.New(log), repeat: defaultRepeat}, other, []string{"http://b:2380"})
 		expect := func(when string, want ...string) {
 			t.Helper()
-			if got := log.take(); !slices.Equal(got, want) {
+			if got := log.drain(); !slices.Equal(got, want) {
 				t.Errorf("%s: %q, want %q", when, got, want)
 			}
 		}
-		// fail has attempts fail each second.
+		// fail simulates one failed attempt per second.
 		fail := func(seconds int, reasons ...string) {
 			for i := range seconds {
-				j.lacks("control")
+				j.streamDown("control")
 				j.failed("control", "away", errors.New(reasons[i%len(reasons)]))
 				time.Sleep(time.Second)
 			}
 		}
-		j.lacks("control")
-		j.holds("control")
+		j.streamDown("control")
+		j.streamUp("control")
 		expect("connected", "peer became active")
 		time.Sleep(time.Hour)
 		fail(150, "refused")
 		expect("150 s", "away: refused", "away: refused", "away: refused")
 		fail(1, "timeout")
 		expect("another reason", "away: timeout")
-		j.holds("control")
+		j.streamUp("control")
 		expect("back", "peer became active")
 		time.Sleep(time.Hour)
-		j.lacks("calls")
-		j.holds("calls")
+		j.streamDown("calls")
+		j.streamUp("calls")
 		expect("a break that nobody tells of")
 		fail(1, "timeout")
 		expect("away again", "away: timeout")
-		j.holds("control")
+		j.streamUp("control")
 		expect("back again", "peer became active")
-		for range 60 { // it comes for a moment, over and over
+		for range 60 { // the connection flaps
 			fail(1, "busy")
-			j.holds("control")
+			j.streamUp("control")
 		}
 		expect("coming and going", "away: busy", "peer became active")
 		time.Sleep(time.Hour)
@@ -123,8 +123,8 @@ func TestJournal(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		fail(59, texts...)
-		if got := log.take(); len(got) != maxReasons {
-			t.Errorf("%d lines in a minute of other texts", len(got))
+		if got := log.drain(); len(got) != maxReasons {
+			t.Errorf("got %d lines in a minute, want maxReasons", len(got))
 		}
 	})
 }
