@@ -38,18 +38,17 @@ func aliases() []alias {
 	)
 }
 
-// older is the flag of an alias. It keeps the text until it is known whether the successor was given too, which
-// then wins.
-type older struct {
+// aliasValue is the flag.Value of an alias. It only stores the text, because the successor wins if both are set.
+type aliasValue struct {
 	alias
-	yes  bool
-	text string
+	isBool bool
+	text   string
 }
 
-func (v *older) String() string   { return v.text }
-func (v *older) IsBoolFlag() bool { return v.yes }
+func (v *aliasValue) String() string   { return v.text }
+func (v *aliasValue) IsBoolFlag() bool { return v.isBool }
 
-func (v *older) Set(text string) error {
+func (v *aliasValue) Set(text string) error {
 	if v.gate != "" {
 		if _, err := strconv.ParseBool(text); err != nil {
 			return errParse
@@ -62,17 +61,16 @@ func (v *older) Set(text string) error {
 // aliases defines the older names. They are not shown in the help, which would double in length.
 func (f *flags) aliases() {
 	for _, a := range aliases() {
-		v := &older{alias: a, yes: a.gate != ""}
+		v := &aliasValue{alias: a, isBool: a.gate != ""}
 		if a.flag != "" {
 			b, ok := f.Lookup(a.flag).Value.(interface{ IsBoolFlag() bool })
-			v.yes = ok && b.IsBoolFlag()
+			v.isBool = ok && b.IsBoolFlag()
 		}
 		f.Var(v, a.old, "")
 	}
 }
 
-// applyAliases hands the values of older names on to their successors, which win where both are given. It adds
-// to given what it sets.
+// applyAliases copies each alias's value to its successor, unless the successor is set. It adds the flags it sets to given.
 func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 	gates := f.Lookup("feature-gates").Value.(Gates)
 	var warnings []Warning

@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// answer is what etcd 3.7.4 says to a command line that it refuses: the exit code and the error. The peers test
-// asks a real one the same.
+// answer is the exit code and error of etcd 3.7.4 for an invalid command line. peers_test.go checks it against a real etcd.
 type answer struct {
 	args string
 	exit int
@@ -74,7 +73,7 @@ func answers() []answer {
 		{"--pre-vote=perhaps", 2, `invalid boolean value "perhaps" for -pre-vote: parse error`},
 		{"--cors nowhere", 2, `invalid value "nowhere" for flag -cors: URL scheme must be http, https, unix, or unixs: nowhere`},
 
-		// What etcd finds in the initial cluster of a member without data.
+		// etcd checks the initial cluster only for a member without data.
 		{"--initial-cluster a=http://127.0.0.1:1", 1, `couldn't find local name "default" in the initial cluster configuration`},
 		{"--initial-cluster=", 1, `couldn't find local name "default" in the initial cluster configuration`},
 		{"--initial-cluster default", 1, "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: "},
@@ -108,7 +107,7 @@ func TestRefusesWhatEtcdRefuses(t *testing.T) {
 	}
 }
 
-// TestRefusesMore are command lines that etcd takes, or takes for something else, and that are refused here.
+// TestRefusesMore covers invalid command lines that etcd's validation accepts.
 func TestRefusesMore(t *testing.T) {
 	for _, c := range []struct{ args, says string }{
 		// etcd panics.
@@ -117,13 +116,13 @@ func TestRefusesMore(t *testing.T) {
 		{"--auto-compaction-mode revision --auto-compaction-retention 5m", `error parsing CompactionRetention: "5m" is not a number of revisions`},
 		{"--auto-compaction-mode revision --auto-compaction-retention -5", `error parsing CompactionRetention: "-5" is not a number of revisions`},
 		{"--auto-compaction-retention -5m", "error parsing CompactionRetention: -5m0s is negative"},
-		// etcd has them in its help alone.
+		// These flags exist only in etcd's help text.
 		{"--discovery http://127.0.0.1:1", ErrDiscovery.Error()},
 		{"--discovery-proxy http://127.0.0.1:1", ErrDiscovery.Error()},
-		// etcd ignores the password, and asks for ever without a timeout.
+		// etcd ignores the password. With a timeout of 0 it retries forever.
 		{"--discovery-endpoints http://me:s3cret@127.0.0.1:1 --discovery-token t", "--discovery-endpoints must not contain a user name or a password: use --discovery-user and --discovery-password"},
 		{"--discovery-endpoints 127.0.0.1:1 --discovery-token t --discovery-request-timeout 0", "--discovery-request-timeout must be >0 (set to 0s)"},
-		// etcd finds these when it listens.
+		// etcd fails only when it opens the listeners.
 		{"--listen-client-http-urls http://localhost:2379", "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url http://localhost:2379"},
 		{"--listen-peer-urls https://127.0.0.1:1", "cannot listen on TLS for https://127.0.0.1:1: KeyFile and CertFile are not presented"},
 		{"--peer-cert-allowed-cn a --peer-cert-allowed-hostname b", `AllowedCNs and AllowedHostnames are mutually exclusive (cns=["a"], hostnames=["b"])`},

@@ -2,7 +2,7 @@ package config
 
 import "errors"
 
-// validateBackups refuses what is of no use without the rest. Whether a schedule can be read, and a directory be written, is seen when they are opened.
+// validateBackups rejects incomplete backup options. The schedule and the directory are checked later, on first use.
 func (o *Options) validateBackups() error {
 	if o.BackupSchedule == "" {
 		for _, f := range []struct {
@@ -24,7 +24,7 @@ func (o *Options) validateBackups() error {
 	return o.ValidateBackupTarget()
 }
 
-// ValidateBackupTarget refuses all but one place for backups, and what to keep there that cannot be. Validate includes it if there is a schedule.
+// ValidateBackupTarget requires exactly one backup target and valid retention limits. Validate calls it if there is a schedule.
 func (o *Options) ValidateBackupTarget() error {
 	switch {
 	case o.BackupDir == "" && o.BackupS3Bucket == "":

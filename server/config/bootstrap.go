@@ -3,14 +3,15 @@ package config
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"sort"
 	"strings"
 )
 
-// VerifyBootstrap refuses an initial cluster that this member is not in as it advertises itself. It is for a
-// member that has no data yet; one that has knows better. Names in URLs are resolved if they must be.
+// VerifyBootstrap checks that the initial cluster lists this member with its advertised peer URLs.
+// It resolves host names if necessary. Call it only for a member without data: stored members override the flags.
 func (o *Options) VerifyBootstrap(ctx context.Context) error {
 	c, err := o.initial()
 	if err != nil {
@@ -38,23 +39,14 @@ func (o *Options) initial() (cluster, error) {
 	return parseCluster(o.InitialCluster)
 }
 
-// Others gives the names of the other members that the initial cluster has, in order.
+// Others returns the sorted names of the other members of the initial cluster.
 func (o *Options) Others() ([]string, error) {
-	c, err := o.initial()
-	if err != nil {
-		return nil, fmt.Errorf("error setting up initial cluster: %w", err)
-	}
-	var others []string
-	for name := range c {
-		if name != o.Name {
-			others = append(others, name)
-		}
-	}
-	sort.Strings(others)
-	return others, nil
+	c, err := o.Founders()
+	delete(c, o.Name)
+	return slices.Sorted(maps.Keys(c)), err
 }
 
-// Founders gives the initial cluster: the peer URLs by member name.
+// Founders returns the initial cluster: the peer URLs by member name.
 func (o *Options) Founders() (map[string]URLs, error) {
 	c, err := o.initial()
 	if err != nil {
@@ -82,7 +74,7 @@ func (o *Options) advertiseMatches(ctx context.Context, initial URLs) error {
 	return fmt.Errorf("failed to resolve %s to match --initial-cluster=%s (%w)", strings.Join(advertised, ","), own, why)
 }
 
-// sameURLs says why two lists do not name the same places, if they do not.
+// sameURLs returns an error unless both lists resolve to the same addresses.
 func sameURLs(ctx context.Context, a, b URLs) error {
 	if len(a) != len(b) {
 		return fmt.Errorf("len(%q) != len(%q)", a.Strings(), b.Strings())
@@ -112,7 +104,7 @@ func differing(a, b URLs) int {
 	return -1
 }
 
-// canonicalHost writes an address in the one way that Go does.
+// canonicalHost returns hostport with its IP address in canonical form.
 func canonicalHost(hostport string) string {
 	host, port, err := net.SplitHostPort(hostport)
 	if err != nil {
@@ -124,7 +116,7 @@ func canonicalHost(hostport string) string {
 	return hostport
 }
 
-// resolved replaces host names by addresses, but for localhost and sockets.
+// resolved replaces host names by IP addresses. It skips localhost and Unix sockets.
 func resolved(ctx context.Context, urls URLs) (URLs, error) {
 	result := slices.Clone(urls)
 	for i, u := range urls {
@@ -149,7 +141,7 @@ func without(list, other []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return slices.Contains(other, s) })
 }
 
-// Indistinct tells whether the flags found the same cluster as those of every other server that is started alone with the default peer URL and token.
+// Indistinct reports whether the peer URL and the token are the defaults. All such single servers have the same cluster ID.
 func (o *Options) Indistinct() bool {
 	d := Default()
 	return slices.Equal(o.AdvertisePeerURLs.Strings(), d.AdvertisePeerURLs.Strings()) && o.InitialClusterToken == d.InitialClusterToken

@@ -18,12 +18,12 @@ func load(t *testing.T, in Input) (Options, []Warning) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o.ConfigFile = "" // tests compare what is in it
+	o.ConfigFile = "" // tests compare the options, not the path
 	return o, warnings
 }
 
-// about returns the warnings without the one that every server without a name gets.
-func about(warnings []Warning) []string {
+// warnedFlags returns the flags that caused warnings, except for --name.
+func warnedFlags(warnings []Warning) []string {
 	var names []string
 	for _, w := range warnings {
 		if w.Flag != "name" {
@@ -42,7 +42,7 @@ func writeFile(t *testing.T, text string) string {
 	return path
 }
 
-func TestToldNothing(t *testing.T) {
+func TestDefaults(t *testing.T) {
 	o, warnings := load(t, Input{})
 	want := Default()
 	want.DataDir = "default.etcd"
@@ -61,7 +61,7 @@ func TestToldNothing(t *testing.T) {
 	}
 }
 
-// TestKubeadm takes the flags of kubeadm's static pod as 1.37 writes them, and as older ones did.
+// TestKubeadm loads the flags of kubeadm's static pod, from version 1.37 and from older versions.
 func TestKubeadm(t *testing.T) {
 	args := strings.Fields(`--advertise-client-urls=https://10.0.0.5:2379
 		--cert-file=/etc/kubernetes/pki/etcd/server.crt --client-cert-auth=true --data-dir=/var/lib/etcd
@@ -76,11 +76,11 @@ func TestKubeadm(t *testing.T) {
 	older := append(slices.Clone(args), "--experimental-initial-corrupt-check=true", "--experimental-watch-progress-notify-interval=5s")
 
 	a, warnings := load(t, Input{Args: newer})
-	if got := about(warnings); len(got) > 0 {
+	if got := warnedFlags(warnings); len(got) > 0 {
 		t.Errorf("warnings of a newer one: %v", warnings)
 	}
 	b, warnings := load(t, Input{Args: older})
-	if got := about(warnings); !slices.Equal(got, []string{"experimental-watch-progress-notify-interval", "experimental-initial-corrupt-check"}) {
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"experimental-watch-progress-notify-interval", "experimental-initial-corrupt-check"}) {
 		t.Errorf("warnings of an older one: %v", warnings)
 	}
 	if !reflect.DeepEqual(a, b) {
@@ -104,7 +104,7 @@ func TestEnvironment(t *testing.T) {
 	if o.Name != "here" || o.DataDir != "/there" || o.PreVote || o.Metrics != MetricsBasic {
 		t.Errorf("options: %+v", o)
 	}
-	if got := about(warnings); !slices.Equal(got, []string{"ETCD_VERSION", "ETCD_SERVICE_HOST"}) {
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_VERSION", "ETCD_SERVICE_HOST"}) {
 		t.Errorf("warnings: %v", warnings)
 	}
 }
@@ -120,7 +120,7 @@ func TestEnvironmentErrors(t *testing.T) {
 	}
 }
 
-func TestHelpAndVersionAreNoServers(t *testing.T) {
+func TestHelpAndVersionFlags(t *testing.T) {
 	for args, want := range map[string]error{"-h": ErrHelp, "--help": ErrHelp, "--version": ErrVersion, "-version": ErrVersion} {
 		if _, _, err := Load(Input{Args: []string{args}}); !errors.Is(err, want) {
 			t.Errorf("%s: %v", args, err)
@@ -154,7 +154,7 @@ datastore: postgres://db/kine
 `)
 	// The file wins over the arguments, and over the environment as a whole.
 	o, warnings := load(t, Input{Args: []string{"--config-file", path, "--name=other"}, Environ: []string{"ETCD_DATA_DIR=/other", "ETCD_FOO=1"}})
-	if got := about(warnings); !slices.Equal(got, []string{"ETCD_DATA_DIR"}) {
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_DATA_DIR"}) {
 		t.Errorf("warnings: %v", warnings)
 	}
 	want := Default()
@@ -208,7 +208,7 @@ client-transport-security: {crl-file: misplaced.crl}
 		"experimental-memory-mlock", "experimental-peer-skip-client-san-verification", "experimental-snapshot-catch-up-entries",
 		"experimental-initial-corrupt-check", "experimental-enable-lease-checkpoint", "feature-gates",
 	}
-	if got := about(warnings); !slices.Equal(got, want) {
+	if got := warnedFlags(warnings); !slices.Equal(got, want) {
 		t.Errorf("warnings:\n got %v\nwant %v", got, want)
 	}
 	if o.WatchProgressNotifyInterval != 5*time.Second || o.SnapshotCatchUpEntries != 7 ||
@@ -241,7 +241,7 @@ func TestFileErrors(t *testing.T) {
 	}
 }
 
-// TestAliases gives each older name a value by flag, and expects it at its successor.
+// TestAliases checks that each alias sets its successor.
 func TestAliases(t *testing.T) {
 	for _, a := range aliases() {
 		o := Default()
@@ -300,22 +300,22 @@ func TestInertFlagsWarnOnce(t *testing.T) {
 			text = "gone"
 		}
 		_, warnings := load(t, Input{Args: []string{"--" + in.name + "=" + text}})
-		if got := about(warnings); !slices.Equal(got, []string{in.name}) {
+		if got := warnedFlags(warnings); !slices.Equal(got, []string{in.name}) {
 			t.Errorf("%s: %v", in.name, warnings)
 		}
 	}
 }
 
-func TestForgottenFlagsSayNothing(t *testing.T) {
+func TestObsoleteFlagsDoNotWarn(t *testing.T) {
 	_, warnings := load(t, Input{Args: []string{"-v", "--snapshot", "--cluster-active-size=3"}})
-	if got := about(warnings); len(got) != 0 {
+	if got := warnedFlags(warnings); len(got) != 0 {
 		t.Errorf("warnings: %v", got)
 	}
 }
 
 func TestBcryptCost(t *testing.T) {
 	for cost, want := range map[string][]string{"3": {"bcrypt-cost"}, "4": nil, "31": nil, "32": {"bcrypt-cost"}} {
-		if _, warnings := load(t, Input{Args: []string{"--bcrypt-cost=" + cost}}); !slices.Equal(about(warnings), want) {
+		if _, warnings := load(t, Input{Args: []string{"--bcrypt-cost=" + cost}}); !slices.Equal(warnedFlags(warnings), want) {
 			t.Errorf("cost %s: %v", cost, warnings)
 		}
 	}
@@ -339,7 +339,7 @@ func TestAutoCompaction(t *testing.T) {
 	}
 }
 
-// TestAdvertise is what etcd does with names and addresses that were left open.
+// TestAdvertise checks that unset names and addresses get etcd's defaults.
 func TestAdvertise(t *testing.T) {
 	o, _ := load(t, Input{Args: []string{"--name=abc"}})
 	if o.InitialCluster != "abc=http://localhost:2380" || o.DataDir != "abc.etcd" {
@@ -364,7 +364,7 @@ func TestVerifyBootstrap(t *testing.T) {
 		"": true,
 		// One address, written in two ways.
 		"--initial-cluster=default=http://[::1]:1 --initial-advertise-peer-urls=http://[0:0:0:0:0:0:0:1]:1": true,
-		// Who joins need not advertise what the cluster knows it by.
+		// A joining member may advertise other URLs than the initial cluster lists.
 		"--initial-cluster=default=http://127.0.0.1:1,b=http://127.0.0.1:2 --initial-cluster-state=existing": true,
 		"--initial-cluster=b=http://127.0.0.1:2 --initial-cluster-state=existing":                            false,
 	} {
@@ -388,7 +388,7 @@ func TestGates(t *testing.T) {
 	}
 }
 
-// TestHelp looks for each flag, once, and for lines that do not fit a terminal.
+// TestHelp checks that each flag appears once and that the lines fit a terminal.
 func TestHelp(t *testing.T) {
 	text := &strings.Builder{}
 	if err := Help(text); err != nil {
@@ -408,8 +408,8 @@ func TestHelp(t *testing.T) {
 				n++
 			}
 		}
-		_, old := fl.Value.(*older)
-		_, gone := fl.Value.(forgotten)
+		_, old := fl.Value.(*aliasValue)
+		_, gone := fl.Value.(obsolete)
 		if want := 1; !old && !gone && n != want || (old || gone) && n != 0 {
 			t.Errorf("--%s is shown %d times", fl.Name, n)
 		}
@@ -428,7 +428,7 @@ func TestVersion(t *testing.T) {
 	}
 }
 
-// TestBackups: what is asked for must be whole, and comes from flags, environment and file alike.
+// TestBackups loads the backup options from flags, variables and a file. Incomplete options must be rejected.
 func TestBackups(t *testing.T) {
 	want := Default()
 	want.BackupSchedule, want.BackupS3Bucket, want.BackupKeep, want.BackupKeepFor = "0 2 * * *", "b", 7, 720*time.Hour
@@ -441,7 +441,7 @@ func TestBackups(t *testing.T) {
 		{Args: []string{"--config-file", writeFile(t, "backup-schedule: 0 2 * * *\nbackup-s3-bucket: b\nbackup-keep: 7\nbackup-keep-for: 720h\n")}},
 	} {
 		o, warnings := load(t, in)
-		if !reflect.DeepEqual(o, want) || len(about(warnings)) > 0 {
+		if !reflect.DeepEqual(o, want) || len(warnedFlags(warnings)) > 0 {
 			t.Errorf("%+v: warnings %v, options %+v", in, warnings, o)
 		}
 	}
@@ -461,7 +461,7 @@ func TestBackups(t *testing.T) {
 	}
 }
 
-// TestDeprecatedFlags: etcd's words about flags that it is about to drop are there, since scripts look for them.
+// TestDeprecatedFlags checks for etcd's deprecation notices, because scripts search for them.
 func TestDeprecatedFlags(t *testing.T) {
 	for args, says := range map[string]string{
 		"--max-snapshots=3":     "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",

@@ -31,12 +31,12 @@ type Discovery struct {
 	MaxSendBytes    int
 	MaxReceiveBytes int
 
-	// CertFile and KeyFile are the client certificate, TrustedCAFile the authorities for the server's. Any of them, or
-	// ServerName, turns TLS on.
+	// CertFile and KeyFile are the client certificate. TrustedCAFile holds the CAs that verify the server.
+	// Setting any of them, or ServerName, turns TLS on.
 	CertFile      string
 	KeyFile       string
 	TrustedCAFile string
-	// ServerName is the name that the server's certificate must have, if not that of the endpoint.
+	// ServerName is the name that the server's certificate must have. The default is the endpoint's host.
 	ServerName string
 	// InsecureTransport allows plaintext.
 	InsecureTransport bool
@@ -46,7 +46,7 @@ type Discovery struct {
 	// Username is a name, or name:password if there is no Password. EnsureDefaults separates them.
 	Username string
 	Password string
-	// AuthToken takes the place of both.
+	// AuthToken replaces Username and Password.
 	AuthToken string
 }
 
@@ -92,7 +92,7 @@ type discoveryAuth struct {
 	Token    *string `json:"token"`
 }
 
-// UnmarshalJSON reads the section of a configuration file. What it leaves out stays as it is.
+// UnmarshalJSON reads the section of a configuration file. Missing keys keep their values.
 func (d *Discovery) UnmarshalJSON(data []byte) error {
 	return json.Unmarshal(data, &discoverySection{
 		Token: &d.Token,
@@ -117,8 +117,8 @@ func (f *flags) discovery(o *Options) {
 	f.duration(&d.RequestTimeout, "discovery-request-timeout", "How long any other request there may take before it is tried again.")
 	f.duration(&d.KeepAliveTime, "discovery-keepalive-time", "The interval between two pings to that etcd.")
 	f.duration(&d.KeepAliveTimeout, "discovery-keepalive-timeout", "How long that etcd may take to answer a ping.")
-	f.yes(&d.InsecureTransport, "discovery-insecure-transport", "Allow connections without TLS. https URLs and the next flags use TLS anyway.")
-	f.yes(&d.InsecureSkipVerify, "discovery-insecure-skip-tls-verify", "Accept any certificate of that etcd. For tests only.")
+	f.boolean(&d.InsecureTransport, "discovery-insecure-transport", "Allow connections without TLS. https URLs and the next flags use TLS anyway.")
+	f.boolean(&d.InsecureSkipVerify, "discovery-insecure-skip-tls-verify", "Accept any certificate of that etcd. For tests only.")
 	f.text(&d.CertFile, "discovery-cert", "The client certificate for that etcd.")
 	f.text(&d.KeyFile, "discovery-key", "The key of that certificate.")
 	f.text(&d.TrustedCAFile, "discovery-cacert", "The authorities whose certificates are accepted from that etcd.")
@@ -145,7 +145,7 @@ func (o *Options) discoveryDefaults() {
 	}
 }
 
-// validateDiscovery comes after the checks of what else may name the members. No error shows an endpoint, which may have a password in it.
+// validateDiscovery runs after the other bootstrap checks. Its errors omit the endpoints, which may contain passwords.
 func (o *Options) validateDiscovery() error {
 	d := &o.Discovery
 	if (d.Token != "") != (len(d.Endpoints) > 0) {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// TestDiscovery: flags, variables and a configuration file with etcd's keys say the same.
+// TestDiscovery checks that flags, variables and a configuration file produce the same options.
 func TestDiscovery(t *testing.T) {
 	want := Default()
 	want.Name, want.InitialCluster = "m1", ""
@@ -46,7 +46,7 @@ discovery-config:
 	for _, in := range []Input{{Args: args}, {Environ: environ}, {Args: []string{"--config-file", file}}} {
 		o, warnings := load(t, in)
 		want.ConfigFile = o.ConfigFile
-		if !reflect.DeepEqual(o, want) || len(about(warnings)) > 0 {
+		if !reflect.DeepEqual(o, want) || len(warnedFlags(warnings)) > 0 {
 			t.Errorf("%+v: warnings %v\n got %+v\nwant %+v", in, warnings, o, want)
 		}
 		// Until the others are found, the initial cluster is this member.
@@ -59,7 +59,7 @@ discovery-config:
 	}
 }
 
-// TestDiscoveryFile: what a file leaves out has its default, and what is wrong in it is named.
+// TestDiscoveryFile checks the defaults of missing keys and the errors for invalid ones.
 func TestDiscoveryFile(t *testing.T) {
 	const head = "discovery-config:\n  token: t\n  client:\n    endpoints: [a]\n"
 	want := defaultDiscovery()
@@ -68,7 +68,7 @@ func TestDiscoveryFile(t *testing.T) {
 	if !reflect.DeepEqual(o.Discovery, want) {
 		t.Errorf("got  %+v\nwant %+v", o.Discovery, want)
 	}
-	if got := about(warnings); !slices.Equal(got, []string{"discovery-config.client.cacert", "discovery-config.client.secure.cert-file", "discovery-config.endpoints"}) {
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"discovery-config.client.cacert", "discovery-config.client.secure.cert-file", "discovery-config.endpoints"}) {
 		t.Errorf("warnings: %v", warnings)
 	}
 	for text, want := range map[string]string{
@@ -84,10 +84,10 @@ func TestDiscoveryFile(t *testing.T) {
 	}
 }
 
-// TestDiscoveryUser: a name alone logs nobody in.
+// TestDiscoveryUser expects a warning for a user without a password.
 func TestDiscoveryUser(t *testing.T) {
 	for user, want := range map[string][]string{"me": {"discovery-user"}, "me:pw": nil} {
-		if _, warnings := load(t, Input{Args: []string{"--discovery-endpoints=a:1", "--discovery-token=t", "--discovery-user=" + user}}); !slices.Equal(about(warnings), want) {
+		if _, warnings := load(t, Input{Args: []string{"--discovery-endpoints=a:1", "--discovery-token=t", "--discovery-user=" + user}}); !slices.Equal(warnedFlags(warnings), want) {
 			t.Errorf("%s: %v", user, warnings)
 		}
 	}

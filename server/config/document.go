@@ -14,17 +14,16 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// document is a configuration file, its values not yet read. Its keys are in lower case.
+// document is a configuration file with undecoded values. Its keys are in lower case.
 type document map[string]json.RawMessage
 
-// What can be wrong with a file as a whole.
 var (
 	errNotAMapping = errors.New("expected a mapping of keys to values, such as \"name: m1\", with a space after each colon")
 	errTab         = errors.New("YAML is indented with spaces, not with tabs")
 	errEncoding    = errors.New("the file is not text in UTF-8: save it as UTF-8")
 )
 
-// parseDocument reads YAML, of which JSON is a part. A byte-order mark says whether it is in UTF-8 or UTF-16.
+// parseDocument parses YAML, which includes JSON. A byte-order mark selects UTF-8 or UTF-16.
 func parseDocument(data []byte) (document, []Warning, error) {
 	plain, err := yaml.YAMLToJSON(data)
 	if err != nil {
@@ -50,7 +49,7 @@ func parseDocument(data []byte) (document, []Warning, error) {
 	return doc, warnings, nil
 }
 
-// explain says what is wrong with a file that is no YAML, where the parser's own words do not.
+// explain returns a clearer cause for a YAML parser error, or nil if it knows none.
 func explain(data []byte, err error) error {
 	marked := bytes.HasPrefix(data, []byte("\xff\xfe")) || bytes.HasPrefix(data, []byte("\xfe\xff"))
 	switch {
@@ -64,7 +63,7 @@ func explain(data []byte, err error) error {
 
 var duplicateKey = regexp.MustCompile(`line (\d+): key "(.*?)" already set in map`)
 
-// duplicates warns of keys that are there twice. etcd takes the last without a word.
+// duplicates returns a warning for each repeated key. etcd silently uses the last one.
 func duplicates(data []byte) []Warning {
 	_, err := yaml.YAMLToJSONStrict(data)
 	if err == nil {
@@ -77,7 +76,7 @@ func duplicates(data []byte) []Warning {
 	return warnings
 }
 
-// read sets the options that the document has.
+// read decodes the document into o.
 func (doc document) read(o *Options) error {
 	fields := reflect.ValueOf(o).Elem()
 	for i := range fields.NumField() {
@@ -127,7 +126,7 @@ func readValue(key string, raw json.RawMessage, into any) error {
 	return fmt.Errorf("%s: expected %s, but found %s", key, expected(wrong.Type), found(wrong.Value))
 }
 
-// textOf says how the text is written that a key takes in the place of a mapping or a list.
+// textOf describes the text format of a key, for a user who wrote a mapping or a list instead.
 func textOf(key string, into any) string {
 	switch into.(type) {
 	case *URLs, *List:
@@ -144,7 +143,7 @@ func textOf(key string, into any) string {
 	return "text"
 }
 
-// found says which form a value has.
+// found describes the actual JSON type of a value, for an error message.
 func found(value string) string {
 	if form := map[string]string{"object": "a mapping", "array": "a list", "number": "a number", "string": "text", "bool": "true or false"}[value]; form != "" {
 		return form
@@ -152,7 +151,7 @@ func found(value string) string {
 	return "the " + value // such as "number 1.5"
 }
 
-// expected says which form a value must have.
+// expected describes the required type of a value, for an error message.
 func expected(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.String:

@@ -11,7 +11,7 @@ import (
 	"unicode/utf16"
 )
 
-// TestFileNamesTheKey: whatever is wrong with a value, the error says which key has it, and what is expected.
+// TestFileNamesTheKey checks that the error for a bad value names the key and the expected format.
 func TestFileNamesTheKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"feature-gates: {InitialCorruptCheck: true}":   "feature-gates: expected text with name=value pairs, separated by commas, but found a mapping",
@@ -43,7 +43,7 @@ func TestFileNamesTheKey(t *testing.T) {
 	}
 }
 
-// TestEveryKeyNamesItself gives each key of the file a mapping of lists, which none of them takes.
+// TestEveryKeyNamesItself sets each key to an invalid nested list. The error must name the key.
 func TestEveryKeyNamesItself(t *testing.T) {
 	for key := range keysOf(reflect.TypeFor[Options]()) {
 		_, _, err := Load(Input{Args: []string{"--config-file", writeFile(t, key+": [[{a: [b]}]]")}})
@@ -53,8 +53,8 @@ func TestEveryKeyNamesItself(t *testing.T) {
 	}
 }
 
-// TestFileAsSaved: how an editor saves the file changes nothing.
-func TestFileAsSaved(t *testing.T) {
+// TestFileEncodings checks that encoding, line endings and the case of keys do not matter.
+func TestFileEncodings(t *testing.T) {
 	plain := "name: m1\npeer-transport-security:\n  auto-tls: true\n"
 	wide := func(order binary.ByteOrder) string {
 		var b bytes.Buffer
@@ -72,7 +72,7 @@ func TestFileAsSaved(t *testing.T) {
 		"upper case":         strings.ReplaceAll(plain, "name", "Name"),
 		"nothing for a key":  plain + "cors:\ndata-dir:\nclient-transport-security:\n",
 	} {
-		if o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, text)}}); !reflect.DeepEqual(o, want) || len(about(warnings)) > 0 {
+		if o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, text)}}); !reflect.DeepEqual(o, want) || len(warnedFlags(warnings)) > 0 {
 			t.Errorf("%s: %+v, %v", name, o, warnings)
 		}
 	}
@@ -80,7 +80,7 @@ func TestFileAsSaved(t *testing.T) {
 
 func TestEmptyFile(t *testing.T) {
 	for _, text := range []string{"", "# nothing\n"} {
-		if _, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, text)}}); !slices.Equal(about(warnings), []string{"config-file"}) {
+		if _, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, text)}}); !slices.Equal(warnedFlags(warnings), []string{"config-file"}) {
 			t.Errorf("%q: %v", text, warnings)
 		}
 	}
@@ -91,12 +91,12 @@ func TestDuplicateKeys(t *testing.T) {
 	if o.WALDir != "b" || o.DataDir != "d" || o.PeerTLS.AutoTLS {
 		t.Errorf("%+v", o)
 	}
-	if got := about(warnings); !slices.Equal(got, []string{"wal-dir", "auto-tls", "Data-dir"}) {
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"wal-dir", "auto-tls", "Data-dir"}) {
 		t.Errorf("warnings: %v", warnings)
 	}
 }
 
-// TestLevels are the words that etcd's logger takes, which the peers test asks a real one.
+// TestLevels checks etcd's log levels. peers_test.go checks the same list against a real etcd.
 func TestLevels(t *testing.T) {
 	for word, want := range levels() {
 		for _, w := range []string{word, strings.ToUpper(word)} {

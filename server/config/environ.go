@@ -15,10 +15,10 @@ const (
 	ownPrefix  = "KEELSON_"
 )
 
-// Variables returns the environment variables that a flag can be given by. The first that is set counts.
+// Variables returns the environment variables that set a flag, in order of precedence.
 //
-// A flag of etcd's has etcd's variable. A flag that etcd does not have has one that begins with KEELSON_, since other
-// programs use names such as ETCD_BACKUP_DIR for themselves. Its ETCD_ name is the older one and still works.
+// etcd's flags have etcd's variables. Keelson's own flags use the prefix KEELSON_, because other programs use names such as
+// ETCD_BACKUP_DIR. Their older ETCD_ names still work.
 func Variables(name string) []string {
 	o := Default()
 	return newFlags(&o).variables(name)
@@ -47,11 +47,11 @@ func environ(list []string) map[string]string {
 	return env
 }
 
-// parseEnviron sets the flags that the arguments left alone from their variables. An empty variable says
-// nothing, but beside its flag even that is refused. Values stay out of the warnings: one may be a password.
+// parseEnviron sets flags from environment variables. An empty variable sets nothing, but still conflicts with its flag.
+// Warnings omit the values, which may be passwords.
 //
-// Unknown names that begin with ETCD_ are warned of, as in etcd. Those that begin with KEELSON_ are not: Kubernetes sets
-// some in every pod beside a Service named keelson.
+// Unknown ETCD_ variables cause a warning, as in etcd.
+// Unknown KEELSON_ variables do not: Kubernetes sets some in every pod if a Service is named keelson.
 func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	var warnings []Warning
 	if env["ETCD_VERSION"] != "" {
@@ -91,7 +91,7 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	return warnings, errors.Join(append(errs, err)...)
 }
 
-// set sets a flag from a variable. For a flag that etcd does not have, the error says what it takes; for the others it is etcd's.
+// set sets a flag from a variable. Errors for etcd's flags match etcd's. Errors for Keelson's flags add the expected format.
 func (f *flags) set(name, value string) error {
 	err := f.Set(name, value)
 	if err == nil || !f.own(name) {
@@ -108,13 +108,13 @@ func (f *flags) set(name, value string) error {
 	return err
 }
 
-// ignored warns of the flags and variables that would count if there were no configuration file.
+// ignored returns a warning for each flag and variable that is ignored because of the configuration file.
 func (f *flags) ignored(env map[string]string) (warnings []Warning) {
 	const why = "ignored, because a configuration file is used"
 	given := f.given()
 	byFlag := given[configFile]
 	f.VisitAll(func(fl *flag.Flag) {
-		if _, gone := fl.Value.(forgotten); gone {
+		if _, gone := fl.Value.(obsolete); gone {
 			return
 		}
 		if given[fl.Name] && fl.Name != configFile {
@@ -129,30 +129,30 @@ func (f *flags) ignored(env map[string]string) (warnings []Warning) {
 	return warnings
 }
 
-// flagOf is the flag that an ETCD_ variable is for, if there is one.
+// flagOf returns the flag name for an ETCD_ variable.
 func flagOf(variable string) string {
 	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, etcdPrefix), "_", "-"))
 }
 
-// parseOlder sets flags that etcd does not have from their ETCD_ variables. One of these may be meant for another program,
-// such as a backup script in the same pod. If its value makes no sense here, it is ignored with a warning.
+// parseOlder sets Keelson's own flags from their older ETCD_ variables. Such a variable may be meant for another program, such as
+// a backup script in the same pod. So an invalid value is ignored with a warning.
 //
-// Two cases still stop the start. With a backup schedule every error does, so that no backups are lost in silence. And a
-// bad ETCD_DATASTORE does: without it the server would begin an empty store.
+// There are two exceptions. With a backup schedule every invalid value is an error, so backups never stop silently.
+// An invalid ETCD_DATASTORE is an error too, because the server would otherwise start with an empty store.
 func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Warning, err error) {
 	given := f.given()
 	strict := given[backupSchedule] || env[variable(etcdPrefix, backupSchedule)] != ""
-	placed := given[backupDir] || given[backupBucket]
+	hasTarget := given[backupDir] || given[backupBucket]
 	for _, name := range names {
 		old, now := variable(etcdPrefix, name), variable(ownPrefix, name)
-		if given[name] || placed && (name == backupDir || name == backupBucket) {
+		if given[name] || hasTarget && (name == backupDir || name == backupBucket) {
 			warnings = append(warnings, Warning{old, "ignored: a flag or a variable that begins with " + ownPrefix + " overrides it"})
 			continue
 		}
-		// What was wrong before is not this variable's fault, and with a schedule Validate sees the whole.
-		judge := !strict && f.options.validateOwn() == nil
+		// Do not blame this variable for earlier errors. With a schedule, Validate checks all options later.
+		validate := !strict && f.options.validateOwn() == nil
 		why := f.set(name, env[old])
-		if why == nil && judge {
+		if why == nil && validate {
 			why = f.options.validateOwn()
 		}
 		switch {

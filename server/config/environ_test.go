@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestVariablesOfOtherPrograms: a backup script in the same pod has variables of its own, which used to stop the server.
+// TestVariablesOfOtherPrograms checks that the variables of a backup script in the same pod do not stop the server.
 func TestVariablesOfOtherPrograms(t *testing.T) {
 	for _, environ := range []string{
 		"ETCD_BACKUP_DIR=/backups",
@@ -25,7 +25,7 @@ func TestVariablesOfOtherPrograms(t *testing.T) {
 	} {
 		o, warnings := load(t, Input{Environ: []string{environ}})
 		name, value, _ := strings.Cut(environ, "=")
-		if got := about(warnings); !slices.Equal(got, []string{name}) {
+		if got := warnedFlags(warnings); !slices.Equal(got, []string{name}) {
 			t.Errorf("%s: warnings about %v", environ, warnings)
 		}
 		for _, w := range warnings {
@@ -34,12 +34,12 @@ func TestVariablesOfOtherPrograms(t *testing.T) {
 			}
 		}
 		if o.BackupDir != "" || o.BackupKeep != 0 || o.BackupKeepFor != 0 || o.BackupS3Bucket != "" || o.HistoryRetention != 0 || o.DatastorePasswordFile != "" {
-			t.Errorf("%s: it counts: %+v", environ, o)
+			t.Errorf("%s: the variable was applied, want it ignored: %+v", environ, o)
 		}
 	}
 }
 
-// TestOlderVariablesStop: where backups or the database itself would be lost in silence, a senseless value stops the start.
+// TestOlderVariablesStop checks that an invalid value is fatal if ignoring it would lose backups or the database.
 func TestOlderVariablesStop(t *testing.T) {
 	for environ, says := range map[string]string{
 		"ETCD_BACKUP_SCHEDULE=@daily":                                           "--backup-schedule needs a place for the backups",
@@ -58,23 +58,23 @@ func TestOlderVariablesStop(t *testing.T) {
 	}
 }
 
-// TestOwnVariables: which of several values counts.
+// TestOwnVariables checks the precedence of flags, KEELSON_ variables and ETCD_ variables.
 func TestOwnVariables(t *testing.T) {
 	schedule := []string{"KEELSON_BACKUP_SCHEDULE=@daily"}
 	for _, c := range []struct {
 		args, environ string
 		dir, bucket   string
-		about         []string
+		warnedFlags   []string
 	}{
 		{environ: "KEELSON_BACKUP_DIR=a", dir: "a"},
 		{environ: "ETCD_BACKUP_DIR=b", dir: "b"},
-		{environ: "KEELSON_BACKUP_DIR=a ETCD_BACKUP_DIR=b", dir: "a", about: []string{"ETCD_BACKUP_DIR"}},
+		{environ: "KEELSON_BACKUP_DIR=a ETCD_BACKUP_DIR=b", dir: "a", warnedFlags: []string{"ETCD_BACKUP_DIR"}},
 		{environ: "KEELSON_BACKUP_DIR= ETCD_BACKUP_DIR=b", dir: "b"},
-		{args: "--backup-dir=c", environ: "ETCD_BACKUP_DIR=b", dir: "c", about: []string{"ETCD_BACKUP_DIR"}},
-		{environ: "KEELSON_BACKUP_S3_BUCKET=a ETCD_BACKUP_DIR=b", bucket: "a", about: []string{"ETCD_BACKUP_DIR"}},
+		{args: "--backup-dir=c", environ: "ETCD_BACKUP_DIR=b", dir: "c", warnedFlags: []string{"ETCD_BACKUP_DIR"}},
+		{environ: "KEELSON_BACKUP_S3_BUCKET=a ETCD_BACKUP_DIR=b", bucket: "a", warnedFlags: []string{"ETCD_BACKUP_DIR"}},
 	} {
 		o, warnings := load(t, Input{Args: strings.Fields(c.args), Environ: append(strings.Fields(c.environ), schedule...)})
-		if o.BackupDir != c.dir || o.BackupS3Bucket != c.bucket || !slices.Equal(about(warnings), c.about) {
+		if o.BackupDir != c.dir || o.BackupS3Bucket != c.bucket || !slices.Equal(warnedFlags(warnings), c.warnedFlags) {
 			t.Errorf("%+v: dir %q, bucket %q, %v", c, o.BackupDir, o.BackupS3Bucket, warnings)
 		}
 	}
@@ -87,10 +87,10 @@ func TestOwnVariables(t *testing.T) {
 	}
 }
 
-// kubernetesNames are the variables that Kubernetes sets for Services whose names begin with keelson, or are etcd's: keelson, keelson-backup, …
+// kubernetesNames matches the variables that Kubernetes sets for Services such as keelson or keelson-backup.
 var kubernetesNames = regexp.MustCompile(`^KEELSON(_.*)?_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)$|^KEELSON_(SERVICE|PORT)(_|$)`)
 
-// TestVariablesOfKubernetes: no flag may ever have a variable that Kubernetes sets by itself, and those are ignored in silence.
+// TestVariablesOfKubernetes checks that the variables set by Kubernetes match no flag and cause no warning.
 func TestVariablesOfKubernetes(t *testing.T) {
 	environ := []string{
 		"KEELSON_PORT=tcp://10.0.0.1:2379", "KEELSON_SERVICE_HOST=10.0.0.1", "KEELSON_SERVICE_PORT=2379", "KEELSON_SERVICE_PORT_CLIENT=2379",
@@ -102,7 +102,7 @@ func TestVariablesOfKubernetes(t *testing.T) {
 			t.Errorf("the pattern does not know %s", name)
 		}
 	}
-	if _, warnings := load(t, Input{Environ: append(environ, "KEELSON_ANYTHING=1")}); len(about(warnings)) > 0 {
+	if _, warnings := load(t, Input{Environ: append(environ, "KEELSON_ANYTHING=1")}); len(warnedFlags(warnings)) > 0 {
 		t.Errorf("warnings: %v", warnings)
 	}
 	o := Default()

@@ -10,8 +10,7 @@ import (
 	"strings"
 )
 
-// parseFile reads a configuration file, YAML or JSON, with etcd's keys. What it leaves out has etcd's defaults:
-// arguments and environment count for nothing beside a file.
+// parseFile reads a YAML or JSON file with etcd's keys. Missing keys get etcd's defaults, whatever flags and variables say.
 func parseFile(path string) (Options, []Warning, error) {
 	o := Default()
 	data, err := os.ReadFile(path)
@@ -52,8 +51,7 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	return append(warnings, inertWarnings(given)...), nil
 }
 
-// unknown warns of keys that nobody will read. etcd passes over them in silence, and so a certificate that was
-// named at the wrong place goes unnoticed.
+// unknown returns a warning for each unknown key. etcd ignores them silently, which can hide a misplaced certificate.
 func (doc document) unknown() []Warning {
 	warnings := unknownIn(doc, "", fileKeys())
 	for section, fields := range map[string]reflect.Type{
@@ -68,7 +66,7 @@ func (doc document) unknown() []Warning {
 	return warnings
 }
 
-// unknownInSection looks at the sections within a section too.
+// unknownInSection returns warnings for the unknown keys of a section and its subsections.
 func unknownInSection(section json.RawMessage, prefix string, fields reflect.Type) []Warning {
 	doc := document{}
 	if json.Unmarshal(section, &doc) != nil {
@@ -94,7 +92,7 @@ func unknownIn(doc document, prefix string, known map[string]bool) []Warning {
 	return warnings
 }
 
-// fileKeys are the keys that a file may have at its top.
+// fileKeys returns the valid top-level keys.
 func fileKeys() map[string]bool {
 	keys := keysOf(reflect.TypeFor[Options]())
 	for _, in := range inertFlags() {
@@ -158,7 +156,7 @@ func (doc document) applyAliases() ([]Warning, error) {
 	return warnings, nil
 }
 
-// skipPeerSAN moves the one key that has gone from the top of the file into a section.
+// skipPeerSAN moves the old top-level key into peer-transport-security. No other key has changed its section.
 func (doc document) skipPeerSAN(value json.RawMessage) error {
 	section := map[string]json.RawMessage{"skip-client-san-verification": value}
 	var own map[string]json.RawMessage

@@ -11,15 +11,14 @@ import (
 type group struct {
 	title  string
 	flags  []string
-	own    bool // etcd does not have them
-	unused bool // they change nothing
+	own    bool // the flags exist only in Keelson
+	unused bool // the flags have no effect
 }
 
-// flags is the command line of one server: the flags of the standard library, so that -name and --name and
-// --name=value are the same as for etcd, and the order in which the help shows them.
+// flags holds a server's flags and their order in the help. Package flag parses -name, --name and --name=value as etcd does.
 type flags struct {
 	*flag.FlagSet
-	options *Options // what they set
+	options *Options // filled by parsing
 	groups  []group
 	file    string
 	show    bool
@@ -40,7 +39,7 @@ func newFlags(o *Options) *flags {
 	f.Usage = func() {}
 	f.begin("General")
 	f.text(&f.file, configFile, "A YAML file with the options, under etcd's keys. All other flags and variables are then ignored. A duration in it is a text such as 24h, or a number of nanoseconds as in etcd.")
-	f.yes(&f.show, "version", "Print the version of Keelson, and of the etcd that it is compatible with.")
+	f.boolean(&f.show, "version", "Print the version of Keelson, and of the etcd that it is compatible with.")
 	f.member(o)
 	f.limits(o)
 	f.clustering(o)
@@ -56,7 +55,7 @@ func newFlags(o *Options) *flags {
 	f.backups(o)
 	f.inert()
 	f.aliases()
-	f.forgotten()
+	f.obsolete()
 	return f
 }
 
@@ -77,26 +76,35 @@ func (f *flags) given() map[string]bool {
 	return given
 }
 
-func (f *flags) shown(name string) {
+func (f *flags) addToGroup(name string) {
 	last := &f.groups[len(f.groups)-1]
 	last.flags = append(last.flags, name)
 }
 
-func (f *flags) value(v flag.Value, name, usage string) { f.Var(v, name, usage); f.shown(name) }
+func (f *flags) value(v flag.Value, name, usage string) { f.Var(v, name, usage); f.addToGroup(name) }
 
-func (f *flags) text(p *string, name, usage string) { f.StringVar(p, name, *p, usage); f.shown(name) }
+func (f *flags) text(p *string, name, usage string) {
+	f.StringVar(p, name, *p, usage)
+	f.addToGroup(name)
+}
 
-func (f *flags) yes(p *bool, name, usage string) { f.BoolVar(p, name, *p, usage); f.shown(name) }
+func (f *flags) boolean(p *bool, name, usage string) {
+	f.BoolVar(p, name, *p, usage)
+	f.addToGroup(name)
+}
 
-func (f *flags) uint(p *uint, name, usage string) { f.UintVar(p, name, *p, usage); f.shown(name) }
+func (f *flags) uint(p *uint, name, usage string) { f.UintVar(p, name, *p, usage); f.addToGroup(name) }
 
-func (f *flags) int(p *int, name, usage string) { f.IntVar(p, name, *p, usage); f.shown(name) }
+func (f *flags) int(p *int, name, usage string) { f.IntVar(p, name, *p, usage); f.addToGroup(name) }
 
-func (f *flags) uint64(p *uint64, name, usage string) { f.Uint64Var(p, name, *p, usage); f.shown(name) }
+func (f *flags) uint64(p *uint64, name, usage string) {
+	f.Uint64Var(p, name, *p, usage)
+	f.addToGroup(name)
+}
 
 func (f *flags) duration(p *time.Duration, name, usage string) {
 	f.DurationVar(p, name, *p, usage)
-	f.shown(name)
+	f.addToGroup(name)
 }
 
 func (f *flags) member(o *Options) {
@@ -108,9 +116,9 @@ func (f *flags) member(o *Options) {
 	f.value(&o.ListenClientHTTPURLs, "listen-client-http-urls",
 		"URLs to serve HTTP on. --listen-client-urls then serves gRPC only.")
 	f.value(&o.ListenPeerURLs, "listen-peer-urls", "URLs to serve the other members on.")
-	f.yes(&o.EnableGRPCGateway, "enable-grpc-gateway", "Serve the API as JSON under /v3/.")
-	f.yes(&o.SocketOptions.ReusePort, "socket-reuse-port", "Allow several processes to listen on one port (SO_REUSEPORT).")
-	f.yes(&o.SocketOptions.ReuseAddress, "socket-reuse-address", "Listen on an address that is still in TIME_WAIT (SO_REUSEADDR).")
+	f.boolean(&o.EnableGRPCGateway, "enable-grpc-gateway", "Serve the API as JSON under /v3/.")
+	f.boolean(&o.SocketOptions.ReusePort, "socket-reuse-port", "Allow several processes to listen on one port (SO_REUSEPORT).")
+	f.boolean(&o.SocketOptions.ReuseAddress, "socket-reuse-address", "Listen on an address that is still in TIME_WAIT (SO_REUSEADDR).")
 	f.value(o.FeatureGates, "feature-gates",
 		"etcd's feature gates, as name=true|false, separated by commas. InitialCorruptCheck: a member compares its data with the other members before it "+
 			"serves. CompactHashCheck: the leader compares all members after compactions. SetMemberLocalAddr: a member connects to the others from the address "+
@@ -121,7 +129,7 @@ func (f *flags) limits(o *Options) {
 	f.begin("Limits")
 	f.Int64Var(&o.QuotaBackendBytes, "quota-backend-bytes", o.QuotaBackendBytes,
 		"The largest size of the store, in bytes. Beyond it writes are refused, and the NOSPACE alarm is raised. 0: 2 GiB. A negative number: no limit.")
-	f.shown("quota-backend-bytes")
+	f.addToGroup("quota-backend-bytes")
 	f.uint(&o.BootstrapDefragThreshold, "bootstrap-defrag-threshold-megabytes", "Defragment the store before serving if at least so many megabytes are free. 0: never.")
 	f.uint(&o.MaxTxnOps, "max-txn-ops", "The largest number of operations in a transaction.")
 	f.uint(&o.MaxRequestBytes, "max-request-bytes", "The largest request, in bytes.")
@@ -145,11 +153,11 @@ func (f *flags) clustering(o *Options) {
 	f.value(choice{&o.ClusterState, []string{ClusterStateNew, ClusterStateExisting}}, "initial-cluster-state",
 		"'new' to start a new cluster, 'existing' to join one. Read only if this member has no data.")
 	f.text(&o.InitialClusterToken, "initial-cluster-token", "A text that distinguishes this cluster from others.")
-	f.yes(&o.StrictReconfigCheck, "strict-reconfig-check", "Refuse changes of members that would lose the quorum.")
+	f.boolean(&o.StrictReconfigCheck, "strict-reconfig-check", "Refuse changes of members that would lose the quorum.")
 	f.int(&o.MaxLearners, "max-learners", "The largest number of learners in a cluster.")
 	f.uint(&o.HeartbeatInterval, "heartbeat-interval", "Milliseconds between two heartbeats of the leader.")
 	f.uint(&o.ElectionTimeout, "election-timeout", "Milliseconds without a heartbeat before a member starts an election.")
-	f.yes(&o.PreVote, "pre-vote", "Start an election only if it can be won.")
+	f.boolean(&o.PreVote, "pre-vote", "Start an election only if it can be won.")
 	f.uint64(&o.SnapshotCount, "snapshot-count", "The number of Raft entries after which the Raft log is cut.")
 	f.uint64(&o.SnapshotCatchUpEntries, "snapshot-catchup-entries", "The number of Raft entries that stay for slow followers when the Raft log is cut.")
 	f.text(&o.WALDir, "wal-dir", "A separate directory for the Raft log, for example on another disk.")
@@ -164,9 +172,9 @@ func (f *flags) security(o *Options) {
 	f.begin("TLS for clients")
 	f.text(&t.CertFile, "cert-file", "The server's certificate. Every file named here is read again when it changes.")
 	f.text(&t.KeyFile, "key-file", "The key of that certificate.")
-	f.yes(&t.AutoTLS, "auto-tls", "Create a self-signed certificate if none is given.")
+	f.boolean(&t.AutoTLS, "auto-tls", "Create a self-signed certificate if none is given.")
 	f.uint(&o.SelfSignedCertValidity, "self-signed-cert-validity", "How many years a self-signed certificate is valid.")
-	f.yes(&t.ClientCertAuth, "client-cert-auth", "Require a client certificate, signed by an authority in --trusted-ca-file. Without that file, the system's authorities count.")
+	f.boolean(&t.ClientCertAuth, "client-cert-auth", "Require a client certificate, signed by an authority in --trusted-ca-file. Without that file, the system's authorities count.")
 	f.text(&t.TrustedCAFile, "trusted-ca-file", "The authorities whose client certificates are accepted.")
 	f.text(&t.CRLFile, "client-crl-file", "A revocation list for client certificates.")
 	f.value(words{&t.AllowedHostnames}, "client-cert-allowed-hostname", "Host names, separated by commas. A client certificate must have one of them.")
@@ -184,13 +192,13 @@ func (f *flags) peerSecurity(o *Options) {
 	f.begin("TLS between members")
 	f.text(&t.CertFile, "peer-cert-file", "This member's certificate for connections between members.")
 	f.text(&t.KeyFile, "peer-key-file", "The key of that certificate.")
-	f.yes(&t.AutoTLS, "peer-auto-tls", "Create a self-signed certificate if none is given.")
-	f.yes(&t.ClientCertAuth, "peer-client-cert-auth", "Require of other members a certificate that an authority in --peer-trusted-ca-file has signed.")
+	f.boolean(&t.AutoTLS, "peer-auto-tls", "Create a self-signed certificate if none is given.")
+	f.boolean(&t.ClientCertAuth, "peer-client-cert-auth", "Require of other members a certificate that an authority in --peer-trusted-ca-file has signed.")
 	f.text(&t.TrustedCAFile, "peer-trusted-ca-file", "The authorities whose certificates are accepted from other members.")
 	f.text(&t.CRLFile, "peer-crl-file", "A revocation list for certificates of members.")
 	f.value(words{&t.AllowedCNs}, "peer-cert-allowed-cn", "Common names, separated by commas. A member's certificate must have one of them.")
 	f.value(words{&t.AllowedHostnames}, "peer-cert-allowed-hostname", "Host names, separated by commas. A member's certificate must have one of them.")
-	f.yes(&t.SkipClientSANVerify, "peer-skip-client-san-verification", "Accept a member's certificate from any address.")
+	f.boolean(&t.SkipClientSANVerify, "peer-skip-client-san-verification", "Accept a member's certificate from any address.")
 	f.text(&t.ClientCertFile, "peer-client-cert-file", "The certificate for connections to other members. --peer-cert-file if empty.")
 	f.text(&t.ClientKeyFile, "peer-client-key-file", "The key of that certificate.")
 }
@@ -204,7 +212,7 @@ func (f *flags) auth(o *Options) {
 
 func (f *flags) monitoring(o *Options) {
 	f.begin("Profiling and monitoring")
-	f.yes(&o.EnablePprof, "enable-pprof", "Serve Go's profiles under /debug/pprof/ on the client URLs.")
+	f.boolean(&o.EnablePprof, "enable-pprof", "Serve Go's profiles under /debug/pprof/ on the client URLs.")
 	f.text(&o.Metrics, "metrics", "'basic', or 'extensive' to add histograms of the RPCs.")
 	f.value(&o.ListenMetricsURLs, "listen-metrics-urls",
 		"More URLs for /metrics, /health, /livez and /readyz. https URLs use the certificates for clients.")
@@ -216,7 +224,7 @@ func (f *flags) logging(o *Options) {
 	f.text(&o.LogLevel, "log-level", "debug, info, warn (or warning), error, panic or fatal.")
 	f.text(&o.LogFormat, "log-format", "json or console.")
 	f.value(set{&o.LogOutputs}, "log-outputs", "stderr, stdout, systemd/journal or paths of files, separated by commas. stderr if empty.")
-	f.yes(&o.EnableLogRotation, "enable-log-rotation", "Rotate the log file. --log-outputs must name exactly one file.")
+	f.boolean(&o.EnableLogRotation, "enable-log-rotation", "Rotate the log file. --log-outputs must name exactly one file.")
 	f.text(&o.LogRotationJSON, "log-rotation-config-json",
 		"How to rotate: maxsize in MB, maxage in days, maxbackups (0: no limit), localtime, compress.")
 }
@@ -232,8 +240,8 @@ func (f *flags) compaction(o *Options) {
 
 func (f *flags) unsafe(o *Options) {
 	f.begin("Unsafe")
-	f.yes(&o.ForceNewCluster, "force-new-cluster", "Remove all other members, and go on as a cluster of one. For a rescue only.")
-	f.yes(&o.UnsafeNoFsync, "unsafe-no-fsync", "No effect: nothing is acknowledged before it is durable.")
+	f.boolean(&o.ForceNewCluster, "force-new-cluster", "Remove all other members, and go on as a cluster of one. For a rescue only.")
+	f.boolean(&o.UnsafeNoFsync, "unsafe-no-fsync", "No effect: nothing is acknowledged before it is durable.")
 }
 
 func (f *flags) ours(o *Options) {

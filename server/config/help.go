@@ -61,15 +61,15 @@ func wrap(w *strings.Builder, text string) {
 	fmt.Fprintln(w, strings.TrimRight(line, " "))
 }
 
-// Build is what a binary knows of its making.
+// Build describes how the binary was built.
 type Build struct {
-	// Version is Keelson's own.
+	// Version is Keelson's version.
 	Version string
 	// Commit is the commit that it was built from, if known.
 	Commit string
 }
 
-// EtcdVersion is the version of etcd whose behaviour and API this server has.
+// EtcdVersion returns the etcd version whose behaviour and API this server implements.
 func EtcdVersion() string { return version.Version }
 
 // Version writes etcd's lines, which scripts read, and then Keelson's own.

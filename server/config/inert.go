@@ -2,7 +2,7 @@ package config
 
 import "time"
 
-// An inert flag is one of etcd's that cannot mean anything here. Its value is checked and forgotten.
+// An inertFlag is an etcd flag that has no effect in Keelson. Its value is checked and discarded.
 type inertFlag struct {
 	name string
 	why  string
@@ -13,7 +13,7 @@ type inertKind int
 
 const (
 	kindText inertKind = iota
-	kindYes
+	kindBool
 	kindUint
 	kindInt
 	kindDuration
@@ -33,11 +33,11 @@ func inertFlags() []inertFlag {
 		{"backend-bbolt-freelist-type", bbolt, kindText},
 		{"backend-batch-interval", "requests that wait are committed together, without a timer", kindDuration},
 		{"backend-batch-limit", "requests that wait are committed together, without a timer", kindInt},
-		{"memory-mlock", "Keelson does not map its database into memory", kindYes},
-		{"initial-election-tick-advance", "elections have no ticks to skip", kindYes},
+		{"memory-mlock", "Keelson does not map its database into memory", kindBool},
+		{"initial-election-tick-advance", "elections have no ticks to skip", kindBool},
 		{"downgrade-check-time", "there is no downgrade to monitor", kindDuration},
 		{"v2-deprecation", v2, kindV2Deprecation},
-		{"enable-distributed-tracing", tracing, kindYes},
+		{"enable-distributed-tracing", tracing, kindBool},
 		{"distributed-tracing-address", tracing, kindText},
 		{"distributed-tracing-service-name", tracing, kindText},
 		{"distributed-tracing-instance-id", tracing, kindText},
@@ -52,8 +52,8 @@ func (f *flags) inert() {
 		switch in.kind {
 		case kindText:
 			f.text(new(string), in.name, usage)
-		case kindYes:
-			f.yes(new(bool), in.name, usage)
+		case kindBool:
+			f.boolean(new(bool), in.name, usage)
 		case kindUint:
 			f.uint(new(uint), in.name, usage)
 		case kindInt:
@@ -66,7 +66,7 @@ func (f *flags) inert() {
 	}
 }
 
-// deprecated has what etcd says at the start about flags that it is about to drop, and which scripts look for.
+// deprecated returns etcd's deprecation notice for a flag, if there is one. Scripts search for these texts.
 func deprecated(flag string) string {
 	switch flag {
 	case "max-snapshots":
@@ -77,7 +77,6 @@ func deprecated(flag string) string {
 	return ""
 }
 
-// inertWarnings are the warnings for the inert flags among those that were given.
 func inertWarnings(given map[string]bool) []Warning {
 	var ws []Warning
 	for _, in := range inertFlags() {
@@ -88,19 +87,19 @@ func inertWarnings(given map[string]bool) []Warning {
 	return ws
 }
 
-// forgotten are flags so old that etcd takes them without a word.
-func (f *flags) forgotten() {
+// obsolete defines very old flags, which etcd accepts silently.
+func (f *flags) obsolete() {
 	for _, name := range []string{
 		"cluster-active-size", "cluster-remove-delay", "cluster-sync-interval", "config", "force",
 		"max-result-buffer", "max-retry-attempts", "peer-heartbeat-interval", "peer-election-timeout",
 		"retry-interval", "snapshot", "v", "vv", "test.coverprofile", "test.outputdir",
 	} {
-		f.Var(forgotten{}, name, "")
+		f.Var(obsolete{}, name, "")
 	}
 }
 
-type forgotten struct{}
+type obsolete struct{}
 
-func (forgotten) String() string   { return "" }
-func (forgotten) Set(string) error { return nil }
-func (forgotten) IsBoolFlag() bool { return true }
+func (obsolete) String() string   { return "" }
+func (obsolete) Set(string) error { return nil }
+func (obsolete) IsBoolFlag() bool { return true }

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Options is everything an operator can decide about one server. The names in the tags are those of the
-// configuration file; the flags are named alike unless the file nests them (TLS, socket and discovery options).
+// Options configures one server. The tags are the keys of the configuration file.
+// The flags have the same names, except for the nested sections (TLS, socket and discovery options).
 //
 // Durations in a configuration file are whole nanoseconds, as in etcd, or texts such as "24h".
 type Options struct {
@@ -19,41 +19,41 @@ type Options struct {
 	Name string `json:"name"`
 	// DataDir is where the server keeps its files; empty means "<name>.etcd" in the working directory.
 	DataDir string `json:"data-dir"`
-	// WALDir is a directory of its own for the Raft log. Of use to a cluster only.
+	// WALDir is a separate directory for the Raft log.
 	WALDir string `json:"wal-dir"`
-	// Datastore is the URL of the database that holds the log; empty means SQLite under DataDir. Keelson's own,
-	// as are the next two.
+	// Datastore is the URL of the database that holds the log; empty means SQLite under DataDir.
+	// The Datastore options exist only in Keelson.
 	Datastore string `json:"datastore"`
-	// DatastoreName sets the logs in one database apart.
+	// DatastoreName distinguishes several logs in one database.
 	DatastoreName string `json:"datastore-name"`
-	// DatastorePasswordFile is a file with the database's password, which then is neither in the URL nor in a list of processes.
+	// DatastorePasswordFile holds the database's password. It keeps the password out of the URL and the process list.
 	DatastorePasswordFile string `json:"datastore-password-file"`
-	// SnapshotDir is where a snapshot's file is while it is sent; empty means under DataDir, or, with Datastore, where temporary files are.
+	// SnapshotDir holds snapshots while they are sent. Empty means under DataDir, or TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
 
-	// HistoryRetention is how long what was superseded stays in the log after a compaction, for history and rewind. Keelson's own.
+	// HistoryRetention is how long superseded values survive compaction, for history and rewind. Keelson only.
 	HistoryRetention time.Duration `json:"history-retention"`
 
-	// BackupSchedule says when scheduled backups are on, as crontab(5) has it; empty means never. Keelson's own, as is all that begins with Backup.
+	// BackupSchedule is a crontab(5) schedule; empty means no backups. The Backup options exist only in Keelson.
 	BackupSchedule string `json:"backup-schedule"`
-	// BackupDir is the directory that they go to, unless there is a bucket.
+	// BackupDir is the directory for backups, if no bucket is used.
 	BackupDir string `json:"backup-dir"`
-	// BackupS3Bucket is the bucket that they go to, and the next three say where it is: the store's URL, the region, the folder in it.
+	// BackupS3Bucket is the bucket for backups. The next three fields are its URL, its region and a folder in it.
 	BackupS3Bucket   string `json:"backup-s3-bucket"`
 	BackupS3Endpoint string `json:"backup-s3-endpoint"`
 	BackupS3Region   string `json:"backup-s3-region"`
 	BackupS3Prefix   string `json:"backup-s3-prefix"`
-	// BackupS3CredentialsFile is AWS's file of credentials; empty means the environment, as AWS_ACCESS_KEY_ID.
+	// BackupS3CredentialsFile is an AWS credentials file; empty means variables such as AWS_ACCESS_KEY_ID.
 	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
-	// BackupS3CAFile has certificates of authorities that vouch for the store.
+	// BackupS3CAFile holds additional CAs that verify the S3 server.
 	BackupS3CAFile string `json:"backup-s3-trusted-ca-file"`
-	// BackupKeep is how many backups stay, BackupKeepFor those of what age do. What either is for stays; all do if both are 0.
+	// A backup is retained if it is among the newest BackupKeep, or not older than BackupKeepFor. Both 0: retain all.
 	BackupKeep    int           `json:"backup-keep"`
 	BackupKeepFor time.Duration `json:"backup-keep-for"`
 
 	// ListenClientURLs are where gRPC is served, and HTTP too unless ListenClientHTTPURLs is set.
 	ListenClientURLs URLs `json:"listen-client-urls"`
-	// ListenClientHTTPURLs are where HTTP alone is served; set, ListenClientURLs serve gRPC alone.
+	// ListenClientHTTPURLs serve only HTTP. If they are set, ListenClientURLs serve only gRPC.
 	ListenClientHTTPURLs URLs `json:"listen-client-http-urls"`
 	// ListenPeerURLs are where the other members reach this one.
 	ListenPeerURLs URLs `json:"listen-peer-urls"`
@@ -61,32 +61,32 @@ type Options struct {
 	ListenMetricsURLs URLs `json:"listen-metrics-urls"`
 	// AdvertiseClientURLs is what MemberList tells clients about this member.
 	AdvertiseClientURLs URLs `json:"advertise-client-urls"`
-	// AdvertisePeerURLs is what the member is known by among members; the member id derives from it.
+	// AdvertisePeerURLs identify this member to the others. The member ID derives from them.
 	AdvertisePeerURLs URLs `json:"initial-advertise-peer-urls"`
 
 	// InitialCluster is the membership to begin with, as name=url[,name=url...].
 	InitialCluster string `json:"initial-cluster"`
-	// ClusterState is ClusterStateNew or ClusterStateExisting: found a cluster, or join one.
+	// ClusterState is ClusterStateNew to create a cluster, or ClusterStateExisting to join one.
 	ClusterState string `json:"initial-cluster-state"`
-	// InitialClusterToken sets apart clusters that have the same members; ids derive from it.
+	// InitialClusterToken distinguishes clusters that have the same members. The IDs derive from it.
 	InitialClusterToken string `json:"initial-cluster-token"`
 	// StrictReconfigCheck refuses membership changes that would cost the quorum.
 	StrictReconfigCheck bool `json:"strict-reconfig-check"`
 	// MaxLearners bounds the learners in a cluster.
 	MaxLearners int `json:"max-learners"`
-	// ForceNewCluster makes this member a cluster of its own, whatever its data say. Unsafe.
+	// ForceNewCluster removes all other members from the stored cluster. It is unsafe.
 	ForceNewCluster bool `json:"force-new-cluster"`
-	// DNSCluster is the domain whose SRV records name the initial cluster, DNSClusterServiceName a suffix of the records' names.
+	// DNSCluster is the domain whose SRV records list the initial cluster. DNSClusterServiceName is a suffix of their names.
 	DNSCluster            string `json:"discovery-srv"`
 	DNSClusterServiceName string `json:"discovery-srv-name"`
 	// Discovery is how the initial cluster is found through another etcd.
 	Discovery Discovery `json:"discovery-config"`
 
-	// HeartbeatInterval and ElectionTimeout are Raft's, in milliseconds. ElectionTimeout also bounds how long a
-	// request may take, in a server of one member too (RequestTimeout).
+	// HeartbeatInterval and ElectionTimeout configure Raft, in milliseconds.
+	// RequestTimeout derives from ElectionTimeout, also on a single server.
 	HeartbeatInterval uint `json:"heartbeat-interval"`
 	ElectionTimeout   uint `json:"election-timeout"`
-	// PreVote has a candidate ask whether it could win before it disturbs the leader.
+	// PreVote makes a candidate check that it can win before it starts an election.
 	PreVote bool `json:"pre-vote"`
 	// SnapshotCount is how many entries Raft applies between two snapshots.
 	SnapshotCount uint64 `json:"snapshot-count"`
@@ -99,9 +99,9 @@ type Options struct {
 	// ClientTLS is for the client and metrics URLs, PeerTLS for the peer URLs.
 	ClientTLS TLS `json:"client-transport-security"`
 	PeerTLS   TLS `json:"peer-transport-security"`
-	// SelfSignedCertValidity is the life in years of the certificates that AutoTLS makes.
+	// SelfSignedCertValidity is the lifetime of AutoTLS certificates, in years.
 	SelfSignedCertValidity uint `json:"self-signed-cert-validity"`
-	// CipherSuites are Go's names of the suites to offer below TLS 1.3; none leaves it to Go.
+	// CipherSuites lists the suites for TLS 1.2, by their Go names. Empty means Go's defaults.
 	CipherSuites []string `json:"cipher-suites"`
 	// TLSMinVersion and TLSMaxVersion are "TLS1.2", "TLS1.3" or empty for Go's default.
 	TLSMinVersion string `json:"tls-min-version"`
@@ -111,16 +111,17 @@ type Options struct {
 	// HostWhitelist are the host names that plaintext HTTP requests may carry; "*" or none means all.
 	HostWhitelist List `json:"host-whitelist"`
 
-	// QuotaBackendBytes is the size of the store beyond which the NOSPACE alarm goes up; negative means none.
+	// QuotaBackendBytes is the store size that raises the NOSPACE alarm. A negative value means no limit.
 	QuotaBackendBytes int64 `json:"quota-backend-bytes"`
-	// BootstrapDefragThreshold is how much free space, in megabytes, a server gives back before it serves; 0: it does so while it serves.
+	// BootstrapDefragThreshold is the free space, in megabytes, that triggers a defragmentation at startup.
+	// With 0, space is released only while serving.
 	BootstrapDefragThreshold uint `json:"bootstrap-defrag-threshold-megabytes"`
 	// MaxTxnOps bounds the operations of a transaction, MaxRequestBytes the size of a request.
 	MaxTxnOps       uint `json:"max-txn-ops"`
 	MaxRequestBytes uint `json:"max-request-bytes"`
 	// MaxConcurrentStreams bounds the streams of one connection.
 	MaxConcurrentStreams uint32 `json:"max-concurrent-streams"`
-	// GRPCKeepAliveMinTime is how often a client may ping at most before it is sent away.
+	// GRPCKeepAliveMinTime is the shortest allowed interval between a client's pings. Faster clients are disconnected.
 	GRPCKeepAliveMinTime time.Duration `json:"grpc-keepalive-min-time"`
 	// GRPCKeepAliveInterval and GRPCKeepAliveTimeout are for the server's own pings; 0 sends none.
 	GRPCKeepAliveInterval time.Duration `json:"grpc-keepalive-interval"`
@@ -134,24 +135,22 @@ type Options struct {
 	// read: as a duration (a bare number counts hours), or as a number of revisions. "0" compacts nothing.
 	AutoCompactionMode      string `json:"auto-compaction-mode"`
 	AutoCompactionRetention string `json:"auto-compaction-retention"`
-	// CompactionBatchLimit and CompactionSleepInterval pace the deletion of what compaction freed: how many
-	// revisions a slice deletes, and the pause between slices.
+	// CompactionBatchLimit is the number of revisions scrubbed per batch. CompactionSleepInterval is the pause between batches.
 	CompactionBatchLimit    int           `json:"compaction-batch-limit"`
 	CompactionSleepInterval time.Duration `json:"compaction-sleep-interval"`
 	// CompactHashCheckTime and CorruptCheckTime are how often members compare their hashes.
 	CompactHashCheckTime time.Duration `json:"compact-hash-check-time"`
 	CorruptCheckTime     time.Duration `json:"corrupt-check-time"`
-	// WatchProgressNotifyInterval is how often an idle watch that asked for it is told the revision.
+	// WatchProgressNotifyInterval is the interval of progress notifications, for idle watches that request them.
 	WatchProgressNotifyInterval time.Duration `json:"watch-progress-notify-interval"`
-	// WarningApplyDuration and WarningUnaryRequestDuration are how long a commit and a request may take before
-	// a warning is logged.
+	// A commit slower than WarningApplyDuration logs a warning, as does a request slower than WarningUnaryRequestDuration.
 	WarningApplyDuration        time.Duration `json:"warning-apply-duration"`
 	WarningUnaryRequestDuration time.Duration `json:"warning-unary-request-duration"`
-	// UnsafeNoFsync asks to answer before data are durable. It is not done; a server says so when it starts.
+	// UnsafeNoFsync has no effect: writes are always durable before the response. The server logs that at startup.
 	UnsafeNoFsync bool `json:"unsafe-no-fsync"`
 
-	// AuthToken is "simple" or "jwt,...", AuthTokenTTL the life of a simple token in seconds, BcryptCost the
-	// cost of hashing a password.
+	// AuthToken is "simple" or "jwt,...". AuthTokenTTL is the lifetime of a simple token in seconds.
+	// BcryptCost is the cost of hashing a password.
 	AuthToken    string `json:"auth-token"`
 	AuthTokenTTL uint   `json:"auth-token-ttl"`
 	BcryptCost   uint   `json:"bcrypt-cost"`
@@ -160,9 +159,9 @@ type Options struct {
 	EnablePprof bool `json:"enable-pprof"`
 	// Metrics is MetricsBasic or MetricsExtensive; the latter adds histograms of the RPCs.
 	Metrics string `json:"metrics"`
-	// Logger is what etcd calls its logger: "zap", and no other. Checked and not used.
+	// Logger must be "zap", the name of etcd's logger. It has no effect.
 	Logger string `json:"logger"`
-	// LogLevel is what Level reads.
+	// LogLevel is parsed by Level.
 	LogLevel string `json:"log-level"`
 	// LogFormat is LogJSON or LogConsole.
 	LogFormat string `json:"log-format"`
@@ -176,29 +175,29 @@ type Options struct {
 	FeatureGates Gates `json:"feature-gates"`
 }
 
-// TLS names the files and rules of one side's TLS. The zero value means plaintext.
+// TLS configures TLS for clients or for peers. The zero value means plaintext.
 type TLS struct {
 	// CertFile and KeyFile are the server's certificate and key.
 	CertFile string `json:"cert-file"`
 	KeyFile  string `json:"key-file"`
-	// ClientCertFile and ClientKeyFile are what this server shows where it is the client; CertFile if empty.
+	// ClientCertFile and ClientKeyFile are used for outgoing connections. They default to CertFile and KeyFile.
 	ClientCertFile string `json:"client-cert-file"`
 	ClientKeyFile  string `json:"client-key-file"`
-	// ClientCertAuth demands a client certificate that TrustedCAFile vouches for. So does a TrustedCAFile alone.
+	// ClientCertAuth requires a client certificate signed by a CA in TrustedCAFile. Setting TrustedCAFile implies it.
 	ClientCertAuth bool   `json:"client-cert-auth"`
 	TrustedCAFile  string `json:"trusted-ca-file"`
 	// CRLFile lists certificates that are no longer valid.
 	CRLFile string `json:"-"`
 	// AutoTLS makes a self-signed certificate where none is given.
 	AutoTLS bool `json:"auto-tls"`
-	// AllowedCNs and AllowedHostnames, only one of them, narrow down which client certificates will do.
+	// AllowedCNs and AllowedHostnames restrict the accepted client certificates. At most one of them may be set.
 	AllowedCNs       []string `json:"allowed-cn"`
 	AllowedHostnames []string `json:"allowed-hostname"`
-	// SkipClientSANVerify accepts a peer's certificate from whatever address it comes.
+	// SkipClientSANVerify accepts a peer's certificate from any address.
 	SkipClientSANVerify bool `json:"skip-client-san-verification"`
 }
 
-// Empty says that no server certificate is named.
+// Empty reports whether no server certificate is configured.
 func (t TLS) Empty() bool { return t.CertFile == "" && t.KeyFile == "" }
 
 // SocketOptions are options of TCP listeners.
@@ -209,7 +208,7 @@ type SocketOptions struct {
 	ReuseAddress bool `json:"reuse-address"`
 }
 
-// The values that some options are limited to.
+// Allowed values of the enumerated options.
 const (
 	ClusterStateNew      = "new"
 	ClusterStateExisting = "existing"
@@ -238,7 +237,7 @@ const (
 	defaultLogRotation    = `{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}`
 )
 
-// Default returns the options of a server that was told nothing, as etcd has them.
+// Default returns etcd's default options.
 func Default() Options {
 	return Options{
 		Name:                        defaultName,
@@ -292,18 +291,18 @@ func Default() Options {
 // DatastoreMemory is the Datastore that keeps all data in memory.
 const DatastoreMemory = "memory:"
 
-// InMemory reports whether the data end with the process.
+// InMemory reports whether the data are kept only in memory.
 func (o *Options) InMemory() bool {
 	return strings.EqualFold(strings.TrimSuffix(o.Datastore, "//"), DatastoreMemory)
 }
 
-// RequestTimeout is how long a request may take: etcd's 5 s, and two elections.
+// RequestTimeout returns how long a request may take: 5 s plus two election timeouts, as in etcd.
 func (o *Options) RequestTimeout() time.Duration {
 	return 5*time.Second + 2*time.Duration(o.ElectionTimeout)*time.Millisecond
 }
 
-// EnsureDefaults fills in what follows from other options: the data directory and the initial cluster from the
-// name, the host to advertise where the server listens on every address, and etcd's meaning of zeroes.
+// EnsureDefaults replaces zero values by etcd's defaults. It derives the data directory and the initial cluster from the name.
+// If the server listens on all addresses, it also chooses the host to advertise.
 func (o *Options) EnsureDefaults() {
 	o.advertiseHost()
 	o.discoveryDefaults()
@@ -335,7 +334,7 @@ func (o *Options) EnsureDefaults() {
 	}
 }
 
-// raftTimeoutFloor is what etcd raises shorter timeouts between members to.
+// raftTimeoutFloor is the minimum timeout between members. Shorter values are raised to it, as in etcd.
 const raftTimeoutFloor = 5 * time.Second
 
 func setDefault[T comparable](field *T, value T) {
@@ -345,8 +344,7 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// Level reads LogLevel as etcd does: debug, info, warn or warning, error, dpanic, panic or fatal, in upper or lower case.
-// There is nothing above an error here.
+// Level parses LogLevel as etcd does, ignoring case. The levels dpanic, panic and fatal mean error.
 func (o *Options) Level() (slog.Level, error) {
 	switch strings.ToLower(o.LogLevel) {
 	case "debug":
@@ -361,5 +359,5 @@ func (o *Options) Level() (slog.Level, error) {
 	return 0, fmt.Errorf("unrecognized level: %q", o.LogLevel)
 }
 
-// Pprof tells whether Go's profiles are served: at level debug too, as etcd does.
+// Pprof reports whether Go's profiles are served. As in etcd, log level debug enables them too.
 func (o *Options) Pprof() bool { return o.EnablePprof || o.LogLevel == "debug" }

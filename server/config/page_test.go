@@ -9,11 +9,11 @@ import (
 	"testing"
 )
 
-var writePage = flag.Bool("write", false, "write the page on flags anew")
+var writePage = flag.Bool("write", false, "regenerate docs/flags.md")
 
 const flagsPage = "../../docs/flags.md"
 
-// TestFlagsPage holds the page on flags against the code. make docs writes it.
+// TestFlagsPage compares docs/flags.md with the code. "make docs" regenerates the page.
 func TestFlagsPage(t *testing.T) {
 	want := flagsText()
 	if *writePage {
@@ -26,7 +26,7 @@ func TestFlagsPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(got) != want {
-		t.Error("docs/flags.md is not what the flags are: run make docs")
+		t.Error("docs/flags.md is out of date: run make docs")
 	}
 }
 
@@ -67,12 +67,12 @@ func cell(value string) string {
 	return "`" + value + "`"
 }
 
-// escape returns a text as it stands in a cell of a table: a bar would end the cell, and a placeholder would be a tag.
+// escape escapes s for a Markdown table. A bar would end the cell, and < would start a tag.
 func escape(s string) string {
 	return strings.NewReplacer("|", `\|`, "<", "&lt;").Replace(s)
 }
 
-// TestFlagsShown: each flag that means anything is on the page.
+// TestFlagsShown checks that the page lists every flag that has a usage text.
 func TestFlagsShown(t *testing.T) {
 	o := Default()
 	f := newFlags(&o)

@@ -7,12 +7,12 @@ import (
 )
 
 var (
-	// ErrHelp says that help was asked for, not a server.
+	// ErrHelp is returned for --help.
 	ErrHelp = flag.ErrHelp
-	// ErrVersion says that the version was asked for, not a server.
+	// ErrVersion is returned for --version.
 	ErrVersion = errors.New("version asked for")
-	// ErrUsage wraps what is wrong with the command line itself: an unknown flag, or a value that cannot be read.
-	// etcd prints it with a line on its usage and exits with 2; every other error exits with 1.
+	// ErrUsage marks an unknown flag or a malformed value. For these errors etcd prints a usage line and exits with 2.
+	// All other errors exit with 1.
 	ErrUsage = errors.New("usage")
 	// ErrShadowedEnv says that a flag and its environment variable are both set, which etcd refuses.
 	ErrShadowedEnv = errors.New("conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag)")
@@ -20,11 +20,10 @@ var (
 	errParse = errors.New("parse error")
 )
 
-// Warning is something that the operator should read and that does not stop the server.
+// Warning is a message for the operator. It does not stop the server.
 type Warning struct {
-	// Flag is the flag, environment variable or key of the configuration file that it is about.
+	// Flag is the affected flag, environment variable or configuration key.
 	Flag string
-	// Text says what about it.
 	Text string
 }
 
@@ -36,8 +35,7 @@ type Input struct {
 	Environ []string
 }
 
-// Load parses the options, fills in what follows from them, and validates the whole. The warnings are of use
-// with an error too.
+// Load parses the options, fills in the defaults and validates the result. It may return warnings together with an error.
 func Load(in Input) (Options, []Warning, error) {
 	o, warnings, err := Parse(in)
 	if err != nil {
@@ -96,7 +94,7 @@ func Parse(in Input) (Options, []Warning, error) {
 	return o, append(warnings, inertWarnings(given)...), nil
 }
 
-// usageError is an error with the flag package's own text that is also ErrUsage.
+// usageError matches ErrUsage but keeps the text from package flag.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() []error { return []error{e.error, ErrUsage} }

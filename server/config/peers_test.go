@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// etcd is the real one, as `make peers` builds it.
+// etcd returns the path of the etcd binary built by "make peers".
 func etcd(t *testing.T) string {
 	path, err := filepath.Abs("../../.build/bin/etcd")
 	if err != nil {
@@ -27,7 +27,7 @@ func etcd(t *testing.T) string {
 	return path
 }
 
-// run starts etcd in a directory of its own and returns its exit code and output. One that does start is ended.
+// run runs etcd in a temporary directory for at most 10 s. It returns the exit code and the output.
 func run(t *testing.T, args ...string) (int, string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -41,7 +41,7 @@ func run(t *testing.T, args ...string) (int, string) {
 	return cmd.ProcessState.ExitCode(), string(output)
 }
 
-// TestEtcdSaysSo proves the table of answers on a real etcd.
+// TestEtcdSaysSo checks the table of answers against a real etcd.
 func TestEtcdSaysSo(t *testing.T) {
 	for _, a := range answers() {
 		t.Run(a.args, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestEtcdSaysSo(t *testing.T) {
 	}
 }
 
-// TestEtcdTakesLevels: etcd panics over a level that it does not know, and exits with 1 over a URL, at which it looks later.
+// TestEtcdTakesLevels relies on the order of etcd's checks. An unknown level panics before the bad URL causes exit code 1.
 func TestEtcdTakesLevels(t *testing.T) {
 	for word := range levels() {
 		for _, w := range []string{word, strings.ToUpper(word)} {
@@ -71,11 +71,11 @@ func TestEtcdTakesLevels(t *testing.T) {
 		}
 	}
 	if exit, _ := run(t, "--log-level=trace", "--listen-peer-urls=http://foo:1"); exit == 1 {
-		t.Error("etcd takes any level")
+		t.Error("etcd accepted an unknown level")
 	}
 }
 
-// TestEveryFlagOfEtcd takes the flags from etcd's own help.
+// TestEveryFlagOfEtcd checks that every flag in etcd's help exists.
 func TestEveryFlagOfEtcd(t *testing.T) {
 	_, help := run(t, "--help")
 	o := Default()

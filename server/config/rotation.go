@@ -9,20 +9,18 @@ import (
 
 // Rotation is how a log file is rotated.
 type Rotation struct {
-	// Path is the file.
 	Path string `json:"-"`
 	// MaxSize is the size in megabytes at which a new file is begun; 0 means 100.
 	MaxSize int `json:"maxsize"`
-	// MaxAge is how many days, and MaxBackups how many, old files are kept; 0 sets no limit.
+	// MaxAge limits the age of old files, in days. MaxBackups limits their number. 0 means no limit.
 	MaxAge     int `json:"maxage"`
 	MaxBackups int `json:"maxbackups"`
 	// LocalTime names old files by local time rather than UTC.
 	LocalTime bool `json:"localtime"`
-	// Compress compresses old files.
-	Compress bool `json:"compress"`
+	Compress  bool `json:"compress"`
 }
 
-// LogRotation reads LogRotationJSON, and finds the one file that it is for among LogOutputs.
+// LogRotation parses LogRotationJSON and finds the single file among LogOutputs.
 func (o *Options) LogRotation() (Rotation, error) {
 	var r Rotation
 	named := []string{LogOutputDefault, LogOutputStderr, LogOutputStdout}

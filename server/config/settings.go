@@ -7,29 +7,29 @@ import (
 	"strings"
 )
 
-// Setting is what is in force for a flag, from wherever it comes.
+// Setting is the effective value of a flag.
 type Setting struct {
 	Flag  string
 	Value any // a bool, a number, a time.Duration, a string or a []string
 }
 
-// Settings returns what is in force for every flag that means something here, to be logged. No secret is among it.
+// Settings returns the values of all flags that have an effect, for logging. Secrets are removed.
 func (o *Options) Settings() []Setting {
 	now := *o
 	settings := []Setting{{configFile, o.ConfigFile}}
-	f := newFlags(&now) // whose defaults are the options as they are
+	f := newFlags(&now) // the flags take their values from now
 	for _, g := range f.groups {
 		for _, name := range g.flags {
 			if !g.unused && name != configFile && name != "version" && name != discoveryPassword {
-				settings = append(settings, Setting{name, shown(name, f.Lookup(name).Value)})
+				settings = append(settings, Setting{name, redacted(name, f.Lookup(name).Value)})
 			}
 		}
 	}
 	return settings
 }
 
-// shown returns the value of a flag without its secrets.
-func shown(name string, v flag.Value) any {
+// redacted returns the value of a flag without its secrets.
+func redacted(name string, v flag.Value) any {
 	switch name {
 	case "datastore", "backup-s3-endpoint":
 		return withoutSecrets(v.String())
@@ -56,7 +56,7 @@ func shown(name string, v flag.Value) any {
 	return v.String()
 }
 
-// ShownArguments returns a command line without the secrets in it: /debug/vars and /debug/pprof/cmdline show the command line to everybody.
+// ShownArguments returns args without secrets. Anyone can read the command line at /debug/vars and /debug/pprof/cmdline.
 func ShownArguments(args []string) []string {
 	out := slices.Clone(args)
 	next := false
@@ -76,12 +76,12 @@ func ShownArguments(args []string) []string {
 	return out
 }
 
-// secretFlags are the flags, of commands too, whose values may have secrets.
+// secretFlags returns the server and subcommand flags whose values may contain secrets.
 func secretFlags() []string {
 	return []string{"datastore", "discovery-endpoints", "discovery-user", "discovery-password", "backup-s3-endpoint", "user", "password", "to-user", "endpoint", "s3-access-key", "s3-secret-key", "s3-session-token"}
 }
 
-// withoutSecrets shows of a URL who asks what of whom. Its parameters may have passwords, as may what is no URL.
+// withoutSecrets returns only the scheme, user, host and path of a URL. Parameters and non-URL text may contain passwords.
 func withoutSecrets(text string) string {
 	if text == "" || text == DatastoreMemory {
 		return text

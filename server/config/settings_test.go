@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestIgnoredBesideAFile: with a configuration file nothing else counts, which is said of each flag and variable by its name.
-func TestIgnoredBesideAFile(t *testing.T) {
+// TestFileOverridesFlags expects a warning for each flag and variable that a configuration file overrides.
+func TestFileOverridesFlags(t *testing.T) {
 	path := writeFile(t, "name: m1")
 	args := strings.Fields("--quota-backend-bytes=77777777 --experimental-max-learners=2 -v")
 	environ := []string{"ETCD_NAME=x", "ETCD_DATA_DIR=", "KEELSON_BACKUP_DIR=x", "ETCD_BACKUP_KEEP=7d", "ETCD_FOO=1", "KEELSON_PORT=1", "ETCD_VERSION=3"}
@@ -25,7 +25,7 @@ func TestIgnoredBesideAFile(t *testing.T) {
 			want = append(want, "ETCD_CONFIG_FILE")
 		}
 		o, warnings, err := Load(in)
-		got := about(warnings)
+		got := warnedFlags(warnings)
 		slices.Sort(got)
 		slices.Sort(want)
 		if err != nil || o.ConfigFile != path || !slices.Equal(got, want) {
@@ -60,7 +60,6 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-// TestSettingsHaveNoSecrets gives passwords at every place at which one may stand.
 func TestSettingsHaveNoSecrets(t *testing.T) {
 	for _, args := range [][]string{
 		{"--datastore=postgres://me:s3cret@db/etcd"},
@@ -86,8 +85,7 @@ func TestSettingsHaveNoSecrets(t *testing.T) {
 	}
 }
 
-// TestShownArguments: no secret is left, in whichever form it is given.
-func TestShownArguments(t *testing.T) {
+func TestShownArgumentsHideSecrets(t *testing.T) {
 	got := ShownArguments([]string{
 		"keelson", "--name=a", "--datastore=postgres://u:secret@h/d", "-datastore", "secret", "--user", "ann:secret", "--listen-client-urls=http://h:1",
 		"postgres://u:secret@h/d", "--discovery-password=secret", "--password=",

@@ -2,18 +2,18 @@ package config
 
 import "slices"
 
-// tlsSide is one of the two kinds of listeners, as far as its TLS goes.
+// tlsSide is the TLS configuration of the client listeners or of the peer listeners.
 type tlsSide struct {
 	tls    TLS
 	urls   URLs
-	more   URLs   // with the same TLS, and without it on purpose
+	more   URLs   // share the TLS settings, but may be plaintext on purpose
 	name   string // "client" or "peer", as in the names of most flags
-	prefix string // of the other flags
-	cn     string // the option of AllowedCNs
+	prefix string // prefix of the remaining flags
+	cn     string // name of the option that sets AllowedCNs
 	plain  string // the schemes without TLS, as etcd calls them
 }
 
-// tlsAdvice returns a warning for each option that protects less than its name says, in etcd's words where etcd warns too.
+// tlsAdvice warns about options that protect less than their names suggest. It uses etcd's message if there is one.
 func (o *Options) tlsAdvice() []Warning {
 	var ws []Warning
 	for _, s := range []tlsSide{
@@ -50,7 +50,7 @@ func (s tlsSide) unused() []Warning {
 // authentication warns where more certificates are accepted than the options seem to say.
 func (s tlsSide) authentication() []Warning {
 	auth, ca := s.prefix+"client-cert-auth", s.prefix+"trusted-ca-file"
-	// Members that sign for themselves verify nobody, which the server says when it makes their certificates.
+	// With self-signed certificates, members verify no peers. The server logs that when it creates the certificates.
 	selfSigned := s.name == "peer" && s.tls.AutoTLS && s.tls.Empty()
 	if slices.ContainsFunc(slices.Concat(s.urls, s.more), secure) && !selfSigned {
 		switch {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestTLSAdvice holds the warnings about certificates that are not used, or keep out fewer than they seem to. Those with a URL are etcd's own.
+// TestTLSAdvice checks the warnings about unused or ineffective TLS options. The warnings with a URL are etcd's.
 func TestTLSAdvice(t *testing.T) {
 	const (
 		https     = "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1 --cert-file=a --key-file=b "
@@ -28,7 +28,7 @@ func TestTLSAdvice(t *testing.T) {
 		{peerHTTPS + "--peer-client-cert-auth", []string{"no --peer-trusted-ca-file: any certificate that this system trusts lets a peer in"}},
 		{"--auto-tls --listen-metrics-urls=https://127.0.0.1:3 --client-cert-auth", []string{unasked + "2379", "no --trusted-ca-file"}},
 		{https + "--client-cert-auth --trusted-ca-file=c --client-crl-file=d --client-cert-allowed-hostname=e", nil},
-		{https + "--trusted-ca-file=c", nil}, // which demands certificates too
+		{https + "--trusted-ca-file=c", nil}, // implies --client-cert-auth
 		{peerHTTPS + "--peer-trusted-ca-file=c --peer-crl-file=d --peer-cert-allowed-cn=e", nil},
 
 		{"--client-crl-file=a", []string{"option has no effect: client certificates"}},

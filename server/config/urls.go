@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// URLs is a list of URLs to listen on or to advertise, sorted, of the schemes http, https, unix and unixs.
+// URLs is a sorted list of listen or advertise URLs. The schemes are http, https, unix and unixs.
 type URLs []url.URL
 
 // ParseURLs reads a comma-separated list, with etcd's errors.
@@ -151,8 +151,8 @@ func clusterOf(name string, urls URLs) string {
 	return strings.Join(pairs, ",")
 }
 
-// advertiseHost replaces the default host to advertise by the machine's own where the server listens on every
-// address: "localhost" would send the others astray. A machine without a default route keeps the default.
+// advertiseHost replaces the default advertised host by the machine's address if the server listens on 0.0.0.0.
+// Other machines could not reach "localhost". A machine without a default route keeps the default.
 func (o *Options) advertiseHost() {
 	for _, pair := range []struct {
 		listen    URLs
@@ -173,8 +173,7 @@ func (o *Options) advertiseHost() {
 	}
 }
 
-// defaultHost is the address that the machine's default route leaves from. A UDP socket that is connected and
-// never written to makes the kernel choose it without a packet on the wire.
+// defaultHost returns the source address of the default route. Connecting a UDP socket selects it without sending a packet.
 func defaultHost() (string, error) {
 	conn, err := net.Dial("udp", "198.51.100.1:9")
 	if err != nil {

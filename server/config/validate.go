@@ -13,12 +13,12 @@ import (
 	"time"
 )
 
-// What can be wrong with options that have a name in etcd. The other errors are told by their text.
+// These errors have names in etcd too. Other validation errors differ only in their text.
 var (
 	ErrUnsetAdvertiseClientURLs = errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly")
 	ErrConflictBootstrapFlags   = errors.New(`multiple discovery or bootstrap flags are set. Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"`)
 	ErrLogRotationOutput        = errors.New("--log-outputs requires a single file path when --log-rotate-config-json is defined")
-	// ErrDiscovery says that version 2 of etcd's discovery was asked for, which etcd 3.7 does not have either.
+	// ErrDiscovery rejects version 2 of etcd's discovery. etcd 3.7 does not support it either.
 	ErrDiscovery = errors.New("--discovery and --discovery-proxy are not supported: use --discovery-endpoints and --discovery-token, or name the members in --initial-cluster")
 )
 
@@ -32,7 +32,7 @@ const (
 	maxElectionTimeout = 50000
 )
 
-// Validate refuses options that contradict each other or cannot be, in etcd's words and etcd's order.
+// Validate rejects invalid or conflicting options, with etcd's messages and in etcd's order.
 func (o *Options) Validate() error {
 	for _, check := range []func() error{
 		o.validateLogging, o.ValidateDatastore, o.validateURLs, o.validateBootstrap, o.validateRaft, o.validateAdvertise,
@@ -45,7 +45,7 @@ func (o *Options) Validate() error {
 	return nil
 }
 
-// validateOwn refuses what is wrong with the options that etcd does not have. Validate includes it.
+// validateOwn checks only Keelson's own options. Validate runs the same checks.
 func (o *Options) validateOwn() error {
 	return errors.Join(o.ValidateDatastore(), o.validateHistory(), o.validateBackups())
 }
@@ -57,7 +57,7 @@ func (o *Options) validateHistory() error {
 	return nil
 }
 
-// ValidateDatastore refuses databases that are not known; Validate includes it. It shows no URL, which may have a password in it.
+// ValidateDatastore rejects unsupported databases. Validate calls it. Errors omit the URL, which may contain a password.
 func (o *Options) ValidateDatastore() error {
 	if o.InMemory() {
 		return nil
@@ -78,7 +78,7 @@ func (o *Options) ValidateDatastore() error {
 	return nil
 }
 
-// showsPassword tells whether arguments have a password in a database's URL, where every user of the machine can read it.
+// showsPassword reports whether the --datastore argument contains a password. Every user of the machine can read arguments.
 func showsPassword(args []string) bool {
 	for i, a := range args {
 		name, value, ok := strings.Cut(strings.TrimLeft(a, "-"), "=")
@@ -228,11 +228,11 @@ func (o *Options) validateCompaction() error {
 	return err
 }
 
-// Compaction is how much history the server keeps by itself. All zero, it keeps everything.
+// Compaction is how much history automatic compaction retains. The zero value retains everything.
 type Compaction struct {
-	// Period is for how long, in mode periodic.
+	// Period is the retention in mode periodic.
 	Period time.Duration
-	// Revisions is how many, in mode revision.
+	// Revisions is the retention in mode revision.
 	Revisions int64
 }
 
@@ -271,7 +271,7 @@ func (o *Options) validateFeatures() error {
 	return nil
 }
 
-// TLSVersion turns "TLS1.2", "TLS1.3" or "", which leaves it to Go, into Go's number for it.
+// TLSVersion returns the crypto/tls constant for "TLS1.2" or "TLS1.3". For "" it returns 0, which selects Go's default.
 func TLSVersion(name string) (uint16, error) {
 	switch name {
 	case "":
@@ -284,7 +284,7 @@ func TLSVersion(name string) (uint16, error) {
 	return 0, fmt.Errorf("unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", name)
 }
 
-// CipherSuiteIDs are the numbers of the cipher suites, in the order given.
+// CipherSuiteIDs returns the IDs of CipherSuites, in the same order.
 func (o *Options) CipherSuiteIDs() ([]uint16, error) {
 	ids := map[string]uint16{
 		"TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305":   tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -333,7 +333,7 @@ func (o *Options) validateTLS() error {
 	return nil
 }
 
-// validateListeners refuses URLs that want a certificate where there is none, and one URL for two kinds of traffic.
+// validateListeners rejects TLS URLs without a certificate, and a URL that is listed for both gRPC and HTTP.
 func (o *Options) validateListeners() error {
 	withTLS := !o.ClientTLS.Empty() || o.ClientTLS.AutoTLS
 	for _, u := range slices.Concat(o.ListenClientURLs, o.ListenClientHTTPURLs) {
@@ -358,7 +358,7 @@ func (o *Options) validateListeners() error {
 
 func secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
-// advice is what an operator should know of options that are valid.
+// advice returns warnings about valid but questionable options.
 func (o *Options) advice() []Warning {
 	var ws []Warning
 	if o.Name == defaultName {

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sort"
 	"strconv"
@@ -37,7 +36,7 @@ func (l *List) UnmarshalJSON(data []byte) error {
 	return l.Set(list)
 }
 
-// Has says whether the word, or "*", is in the list, or the list is empty: etcd's rule for origins and hosts.
+// Has reports whether the list is empty or contains word or "*". This is etcd's rule for origins and hosts.
 func (l List) Has(word string) bool {
 	return len(l) == 0 || slices.Contains(l, "*") || slices.Contains(l, word)
 }
@@ -108,7 +107,7 @@ func (v choice) Set(word string) error {
 	return nil
 }
 
-// choices is the flag of a comma-separated list of words that must be of a closed set. Its value is not kept.
+// choices is a flag.Value that checks each word of a comma-separated list, and then discards the list.
 type choices struct{ of []string }
 
 func (v choices) String() string { return "" }
@@ -122,7 +121,6 @@ func (v choices) Set(list string) error {
 	return nil
 }
 
-// uint32Value is the flag of a uint32.
 type uint32Value struct{ value *uint32 }
 
 func (v uint32Value) String() string {
@@ -139,149 +137,4 @@ func (v uint32Value) Set(text string) error {
 	n, err := strconv.ParseUint(text, 0, 32)
 	*v.value = uint32(n)
 	return err
-}
-
-// Gates are the feature gates that were set. A gate that was not set has etcd's default.
-type Gates map[string]bool
-
-type stage string
-
-const (
-	alpha stage = "ALPHA"
-	beta  stage = "BETA"
-
-	allAlpha = "AllAlpha"
-	allBeta  = "AllBeta"
-)
-
-type gate struct {
-	name  string
-	stage stage
-	on    bool
-}
-
-// knownGates are etcd 3.7's. Most switch parts of etcd's implementation, which this server does not have: see inert.
-func knownGates() []gate {
-	return []gate{
-		{allAlpha, alpha, false},
-		{allBeta, beta, false},
-		{"CompactHashCheck", alpha, false},
-		{"FastLeaseKeepAlive", beta, true},
-		{"InitialCorruptCheck", alpha, false},
-		{"LeaseCheckpoint", alpha, false},
-		{"LeaseCheckpointPersist", alpha, false},
-		{"PriorityRequest", alpha, false},
-		{"SetMemberLocalAddr", alpha, false},
-		{"StopGRPCServiceOnDefrag", alpha, false},
-		{"TxnModeWriteWithSharedBuffer", beta, true},
-	}
-}
-
-// inert gives the gates that were set and change nothing here.
-func (g Gates) inert() Gates {
-	inert := maps.Clone(g)
-	delete(inert, "InitialCorruptCheck")
-	delete(inert, "CompactHashCheck")
-	delete(inert, "SetMemberLocalAddr")
-	return inert
-}
-
-// Feature is a feature gate that switches something here.
-type Feature struct {
-	Name, Stage string
-	Enabled     bool
-}
-
-// Features returns the gates that switch something here, as they are set.
-func (g Gates) Features() (features []Feature) {
-	for _, known := range knownGates() {
-		if _, inert := (Gates{known.name: true}).inert()[known.name]; !inert {
-			features = append(features, Feature{known.name, string(known.stage), g.Enabled(known.name)})
-		}
-	}
-	return features
-}
-
-func gateNamed(name string) (gate, bool) {
-	all := knownGates()
-	i := slices.IndexFunc(all, func(g gate) bool { return g.name == name })
-	if i < 0 {
-		return gate{}, false
-	}
-	return all[i], true
-}
-
-// String returns the gates that were set as a comma-separated list of name=bool.
-func (g Gates) String() string {
-	pairs := make([]string, 0, len(g))
-	for name, on := range g {
-		pairs = append(pairs, fmt.Sprintf("%s=%t", name, on))
-	}
-	sort.Strings(pairs)
-	return strings.Join(pairs, ",")
-}
-
-// Set reads a comma-separated list of name=bool. AllAlpha and AllBeta set the gates of their stage that are not
-// set on their own.
-func (g Gates) Set(list string) error {
-	given := map[string]bool{}
-	for pair := range strings.SplitSeq(list, ",") {
-		if pair == "" {
-			continue
-		}
-		name, value, found := strings.Cut(pair, "=")
-		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
-		if !found {
-			return fmt.Errorf("missing bool value for %s", name)
-		}
-		on, err := strconv.ParseBool(value)
-		if err != nil {
-			return fmt.Errorf("invalid value of %s=%s, err: %w", name, value, err)
-		}
-		if _, ok := gateNamed(name); !ok {
-			return fmt.Errorf("unrecognized feature gate: %s", name)
-		}
-		given[name] = on
-	}
-	for name, on := range given {
-		g[name] = on
-	}
-	g.spread(given)
-	return nil
-}
-
-// spread gives the gates of a stage the value of AllAlpha or AllBeta, unless they have one of their own.
-func (g Gates) spread(given map[string]bool) {
-	for all, stage := range map[string]stage{allAlpha: alpha, allBeta: beta} {
-		on, ok := given[all]
-		if !ok {
-			continue
-		}
-		for _, known := range knownGates() {
-			if _, own := g[known.name]; !own && known.stage == stage {
-				g[known.name] = on
-			}
-		}
-	}
-}
-
-// UnmarshalJSON reads the comma-separated list that a configuration file has.
-func (g *Gates) UnmarshalJSON(data []byte) error {
-	var list string
-	if err := json.Unmarshal(data, &list); err != nil {
-		return err
-	}
-	if *g == nil {
-		*g = Gates{}
-	}
-	return g.Set(list)
-}
-
-// Enabled says whether a gate of etcd's is on, set or by default.
-func (g Gates) Enabled(name string) bool {
-	if on, ok := g[name]; ok {
-		return on
-	}
-	known, _ := gateNamed(name)
-	return known.on
 }
