@@ -12,7 +12,7 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// bubble is a shared connection whose transport is the test, in a synctest bubble.
+// bubble is a shared connection in a synctest bubble. The test acts as the transport.
 type bubble struct {
 	*shared
 	client *http2.Framer
@@ -22,16 +22,15 @@ type bubble struct {
 func newBubble(t *testing.T, handler http.HandlerFunc) *bubble {
 	near, far := net.Pipe()
 	b := &bubble{client: http2.NewFramer(far, far), far: far}
-	b.shared = newShared(&conn{Conn: near, release: func() {}}, sharedOptions{handler: handler, maxRequests: 9, linger: time.Second, late: t.Context()})
+	b.shared = newShared(&conn{Conn: near, release: func() {}}, sharedOptions{handler: handler, maxRequests: 9, linger: time.Second, stopDeadline: t.Context()})
 	t.Cleanup(func() { far.Close() })
 	go io.Copy(io.Discard, struct{ io.Reader }{b.shared})
 	io.WriteString(far, http2.ClientPreface)
 	return b
 }
 
-// TestNothingIsLeft has requests wait for all that a client can withhold when it vanishes, or when the transport closes the
-// connection. A goroutine that stays fails the test.
-func TestNothingIsLeft(t *testing.T) {
+// TestNoGoroutineLeak closes the connection from either side while handlers are blocked. A leaked goroutine fails the test.
+func TestNoGoroutineLeak(t *testing.T) {
 	for _, vanishes := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			ended := 0
@@ -76,8 +75,8 @@ func TestNothingIsLeft(t *testing.T) {
 	}
 }
 
-// TestFirstAnswerKeepsToSettings has an answer ready before the client's first settings are acknowledged. It must say
-// that it uses a smaller HPACK table than usual.
+// TestFirstAnswerKeepsToSettings prepares a response before the client's SETTINGS are acknowledged.
+// The response must still announce the smaller HPACK table.
 func TestFirstAnswerKeepsToSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("x")) })
@@ -94,14 +93,14 @@ func TestFirstAnswerKeepsToSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		const sizeUpdate = 0x20 // to 0
+		const sizeUpdate = 0x20 // sets the table size to 0
 		if h, ok := f.(*http2.HeadersFrame); !ok || h.HeaderBlockFragment()[0] != sizeUpdate {
 			t.Errorf("got %v", f)
 		}
 	})
 }
 
-// TestNothingIsServedAfterGoAway has a request come that the client will send again elsewhere.
+// TestNothingIsServedAfterGoAway checks that a stream after GOAWAY is refused, because the client will retry it elsewhere.
 func TestNothingIsServedAfterGoAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { t.Error("served") })
@@ -133,8 +132,7 @@ func TestNothingIsServedAfterGoAway(t *testing.T) {
 	})
 }
 
-// TestTransportHasItsTurn has gRPC's transport write while answers to other requests have no end. The client opens its window
-// far enough for all of them.
+// TestTransportHasItsTurn checks that endless responses do not starve the transport. The client's window never limits them.
 func TestTransportHasItsTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) {
@@ -178,8 +176,7 @@ func TestTransportHasItsTurn(t *testing.T) {
 	})
 }
 
-// TestUnreadWindowUpdates has a client send a body in small pieces, and read nothing. What it does not read must not fill
-// the memory.
+// TestUnreadWindowUpdates sends a body in tiny pieces and reads nothing. The queued window updates must stay small.
 func TestUnreadWindowUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body) })
@@ -190,14 +187,14 @@ func TestUnreadWindowUpdates(t *testing.T) {
 		const pieces = 10_000
 		for range pieces {
 			if b.client.WriteData(1, false, []byte("x")) != nil {
-				return // sent away
+				return // disconnected
 			}
 			synctest.Wait() // the handler has read it
 		}
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		if len(b.answers) > pieces {
-			t.Errorf("%d bytes wait for a client that has sent %d", len(b.answers), pieces)
+		if len(b.outbox) > pieces {
+			t.Errorf("%d bytes wait for a client that has sent %d", len(b.outbox), pieces)
 		}
 	})
 }

@@ -42,7 +42,7 @@ func newAuthority(t *testing.T) *authority {
 	return a
 }
 
-// expire has the authority's certificate be over.
+// expire replaces the CA certificate by an expired one.
 func (a *authority) expire() {
 	a.t.Helper()
 	template := *a.cert
@@ -78,7 +78,7 @@ func (a *authority) template(name string) *x509.Certificate {
 
 func (a *authority) write(path, kind string, der []byte) {
 	a.t.Helper()
-	// By renaming, as whoever rotates certificates does.
+	// Replace the file by renaming, as certificate rotation does.
 	if err := os.WriteFile(path+".new", pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
 		a.t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func (a *authority) revoke(path string, serials ...*big.Int) {
 	a.write(path, "X509 CRL", der)
 }
 
-// options are those of a server with the certificate "server".
+// options issues the certificate "server" and returns options that use it.
 func (a *authority) options() TLSOptions {
 	a.issue("server", "127.0.0.1", "::1", "localhost")
 	return TLSOptions{CertFile: a.file("server.crt"), KeyFile: a.file("server.key")}
@@ -142,7 +142,7 @@ func (a *authority) tls(o TLSOptions) *TLS {
 	return t
 }
 
-// client is a client's configuration that trusts the authority and shows the named certificate, if any.
+// client returns a configuration that trusts the authority and presents the named certificate, if any.
 func (a *authority) client(name string) *tls.Config {
 	a.t.Helper()
 	pool := x509.NewCertPool()

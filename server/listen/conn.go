@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// conn is a connection of which a part was read to see what it is. The part is read again by whom it is for.
+// conn is a connection that replays the bytes that were read to detect its protocol.
 type conn struct {
 	net.Conn                      // the TLS connection if there is TLS
 	state    *tls.ConnectionState // nil without TLS
@@ -43,7 +43,7 @@ func (c *conn) Close() error {
 	return err
 }
 
-// fill reads once more, and keeps it to be read again. It returns what is kept so far.
+// fill reads one chunk and appends it to at. It stores the result as the replay buffer and returns it.
 func (c *conn) fill(at []byte) ([]byte, error) {
 	buf := make([]byte, sniffChunk)
 	n, err := c.Conn.Read(buf)
@@ -77,7 +77,7 @@ func (q *queue) Accept() (net.Conn, error) {
 	}
 }
 
-// offer hands a connection over, or says that nobody takes any more.
+// offer passes c to Accept. It fails if the queue is closed or ctx ends.
 func (q *queue) offer(ctx context.Context, c net.Conn) error {
 	select {
 	case q.conns <- c:
@@ -96,15 +96,15 @@ func (q *queue) Close() error {
 
 func (q *queue) Addr() net.Addr { return q.addr }
 
-// Credentials are what a gRPC server needs (grpc.Creds) so that a peer's TLS, whose handshake was done here, is
-// found in the peer's AuthInfo as credentials.TLSInfo.
-func Credentials() credentials.TransportCredentials { return passed{} }
+// Credentials returns the value for grpc.Creds. This package does the TLS handshake itself.
+// The credentials only expose the result in the peer's AuthInfo, as credentials.TLSInfo.
+func Credentials() credentials.TransportCredentials { return passthrough{} }
 
-type passed struct{}
+type passthrough struct{}
 
 var errServerOnly = errors.New("these credentials are a server's")
 
-func (passed) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (passthrough) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	if c, ok := raw.(interface{ tlsState() *tls.ConnectionState }); ok && c.tlsState() != nil {
 		return raw, credentials.TLSInfo{
 			State:          *c.tlsState(),
@@ -114,14 +114,14 @@ func (passed) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, err
 	return insecure.NewCredentials().ServerHandshake(raw)
 }
 
-func (passed) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (passthrough) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return nil, nil, errServerOnly
 }
 
-func (passed) Info() credentials.ProtocolInfo {
+func (passthrough) Info() credentials.ProtocolInfo {
 	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
 }
 
-func (p passed) Clone() credentials.TransportCredentials { return p }
+func (p passthrough) Clone() credentials.TransportCredentials { return p }
 
-func (passed) OverrideServerName(string) error { return errServerOnly }
+func (passthrough) OverrideServerName(string) error { return errServerOnly }

@@ -8,14 +8,12 @@ import (
 	"github.com/keelson-io/keelson/internal/pemfile"
 )
 
-// NewClientTLS is for who dials listeners with TLS: the members of a cluster each other. The options are read from that
-// side: CertFile and KeyFile, which may be empty, are shown to a server that asks; TrustedCAFile has the authorities of
-// servers, the system's if empty; the revocation list and the allowed names are about servers.
+// NewClientTLS returns a function that provides the TLS configuration for dialing other members.
+// The function reloads changed files, and keeps the last good configuration if that fails. It may be called concurrently.
 //
-// unverified accepts every server, as is needed where all have certificates that they signed themselves.
-//
-// The function that it returns gives the configuration by the files as they are now, or as they last could be used. It
-// may be called concurrently.
+// CertFile and KeyFile are the optional client certificate. TrustedCAFile, the revocation list and the allowed names apply to
+// servers. An empty TrustedCAFile means the system's CAs. unverified accepts every server, which self-signed certificates
+// require.
 func NewClientTLS(o TLSOptions, unverified bool) (func() *tls.Config, error) {
 	if (o.CertFile == "") != (o.KeyFile == "") {
 		return nil, fmt.Errorf("%w[key: %v, cert: %v]", ErrNoKeyPair, o.KeyFile, o.CertFile)
@@ -23,7 +21,7 @@ func NewClientTLS(o TLSOptions, unverified bool) (func() *tls.Config, error) {
 	if err := o.checkAllowed(); err != nil {
 		return nil, err
 	}
-	files, err := follow(o, func(files tlsFiles) (*tls.Config, error) { return o.clientConfig(files, unverified) })
+	files, err := newReloader(o, func(files tlsFiles) (*tls.Config, error) { return o.clientConfig(files, unverified) })
 	if err != nil {
 		return nil, err
 	}
@@ -38,12 +36,12 @@ func (o TLSOptions) clientConfig(files tlsFiles, unverified bool) (*tls.Config, 
 		if err != nil {
 			return nil, err
 		}
-		// Unlike Certificates, this shows it whatever authorities the server says it trusts.
+		// Unlike Certificates, this sends the certificate even if the server does not list its CA.
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	}
 	var err error
 	if config.RootCAs, err = files.authorities(x509.ExtKeyUsageServerAuth); err != nil {
 		return nil, err
 	}
-	return config, o.judgeBy(config, files)
+	return config, o.setPeerCheck(config, files)
 }

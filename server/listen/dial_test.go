@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// TestClientTLSFollowsFiles: who dials refuses a server whose certificate was revoked, or whose authority is trusted
-// no more, from the next connection on.
+// TestClientTLSFollowsFiles checks that a revocation or a changed CA applies to the next outgoing connection.
 func TestClientTLSFollowsFiles(t *testing.T) {
 	a := newAuthority(t)
 	o := a.options()
@@ -42,6 +41,6 @@ func TestClientTLSFollowsFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := dial(); err == nil {
-		t.Error("an authority is accepted that is trusted no more")
+		t.Error("accepted a certificate of a removed CA")
 	}
 }

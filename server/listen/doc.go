@@ -1,16 +1,15 @@
-// Package listen opens a server's sockets and brings each connection to whom it is for.
+// Package listen opens a server's sockets and dispatches each connection by protocol.
 //
-// A client URL carries three protocols: gRPC, HTTP/1.1 and HTTP/2, with TLS or without, or both on one port. A
-// connection's first bytes tell whether it has TLS, and then whether it is HTTP/1.1 or HTTP/2. net/http serves the
-// former. gRPC's own transport serves the latter, because it is faster than net/http's; requests that are not gRPC may
-// come on the same connection, as reverse proxies send them, and go to the http.Handler (see shared). A connection that
-// has not said what it is has a time limit and a goroutine of its own, so it costs nobody else anything.
+// A client URL carries gRPC, HTTP/1.1 and HTTP/2. One port may serve both TLS and plaintext. The first bytes of a connection show
+// whether it uses TLS, and which HTTP version. Detection has a timeout and its own goroutine, so a silent client delays nobody.
 //
-// TLS files, the client authorities and the revocation list among them, are read anew when they change; files that
-// cannot be used, as while they are written, leave the old ones in use.
+// net/http serves HTTP/1.1. gRPC's transport serves HTTP/2, because it is faster.
+// Reverse proxies mix gRPC calls and other requests on one connection. Those other requests go to the http.Handler: see shared.
 //
-// The package must not know what is served, nor what the options are called.
+// TLS files, including CAs and the revocation list, are reloaded when they change.
+// If the new files are unusable, for example half written, the old ones stay in use.
 //
-// Concurrency: Open binds the sockets and starts nothing. Server.Run starts everything, and returns when all of it
-// has ended. A TLS may be shared by any number of listeners.
+// The package must not know what is served, or the names of the flags.
+//
+// Concurrency: Open only binds the sockets. Server.Run starts all goroutines and waits for them. Listeners may share a TLS.
 package listen

@@ -17,35 +17,34 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// maxUnread bounds the part of a request's body that is kept in memory. gRPC's transport sets the windows, and never gives
-// a stream a larger one.
+// maxUnread bounds the buffered part of a request body. gRPC's transport never grants a stream a larger window.
 const maxUnread = 16 << 20
 
-// minUpdate is how much of a body is read before the client may send as much again. Small pieces would cause more bytes of
-// window updates than they have. It is far less than the smallest window of a stream, so the client never waits for it.
+// minUpdate is how many body bytes are read before a window update is sent. Updates for tiny reads would outweigh the data.
+// The value is far below the smallest stream window, so it never blocks the client.
 const minUpdate = 4 << 10
 
-// exchange is a request on a shared connection that is not gRPC, with its answer. It implements the request's Body.
+// exchange is a non-gRPC request on a shared connection, with its response. It implements the request's Body.
 type exchange struct {
 	s      *shared
 	stream uint32
 	cancel context.CancelFunc
 
 	// The shared connection's lock guards the rest.
-	body   *sync.Cond // signals a change of unread, whole, closed or gone. Many streams may wait long for their bodies.
-	window int64      // bytes of DATA that the client takes of this stream now
-	unread []byte     // the part of the body that has come and was not read
-	whole  bool       // the client has sent the whole body
-	closed bool       // the handler has closed the body
-	gone   bool       // the stream was reset, by either side
-	length int64      // bytes of the body that are still to come; below 0 if the client has not said
-	taken  int        // bytes that were read and that the client does not know of
+	body      *sync.Cond // signals changes of unread, bodyEnded, closed and wasReset. Per stream, as many may wait for long.
+	window    int64      // the stream's send window, in bytes
+	unread    []byte     // body bytes received but not yet read
+	bodyEnded bool       // the client has sent the whole body
+	closed    bool       // the handler has closed the body
+	wasReset  bool       // the stream was reset, by either side
+	length    int64      // body bytes still expected; negative if unknown
+	unacked   int        // bytes read since the last window update
 }
 
 // begin starts to serve a request, or refuses it.
 func (s *shared) begin(h header, fields []hpack.HeaderField) error {
 	ctx, cancel := context.WithCancel(s.ctx)
-	r := &exchange{s: s, stream: h.stream, cancel: cancel, body: sync.NewCond(&s.mu), whole: h.flags.Has(http2.FlagHeadersEndStream)}
+	r := &exchange{s: s, stream: h.stream, cancel: cancel, body: sync.NewCond(&s.mu), bodyEnded: h.flags.Has(http2.FlagHeadersEndStream)}
 	req, err := r.decode(ctx, fields)
 	if err != nil {
 		cancel()
@@ -91,7 +90,7 @@ func (r *exchange) decode(ctx context.Context, fields []hpack.HeaderField) (*htt
 		Proto: "HTTP/2.0", ProtoMajor: 2, RemoteAddr: r.s.RemoteAddr().String(), TLS: r.s.state,
 		Body: r, ContentLength: r.length,
 	}
-	if r.whole {
+	if r.bodyEnded {
 		req.Body, req.ContentLength = http.NoBody, 0
 	}
 	if req.Host == "" {
@@ -118,7 +117,7 @@ func split(fields []hpack.HeaderField) (map[string]string, http.Header, error) {
 			pseudo[f.Name] = f.Value
 			continue
 		case f.Name != strings.ToLower(f.Name), !httpguts.ValidHeaderFieldName(f.Name), !httpguts.ValidHeaderFieldValue(f.Value),
-			f.Name == "te" && f.Value != "trailers", slices.Contains(ofConnection, f.Name):
+			f.Name == "te" && f.Value != "trailers", slices.Contains(connectionFields, f.Name):
 			return nil, nil, errMalformed
 		}
 		header.Add(f.Name, f.Value)
@@ -126,11 +125,10 @@ func split(fields []hpack.HeaderField) (map[string]string, http.Header, error) {
 	return pseudo, header, nil
 }
 
-// serve answers the request.
 func (r *exchange) serve(req *http.Request) {
-	defer r.forget()
+	defer r.finish()
 	defer func() {
-		if recover() != nil { // as with net/http, a handler's panic ends its request alone
+		if recover() != nil { // as in net/http, a handler's panic ends only its own request
 			r.abort(http2.ErrCodeInternal)
 		}
 	}()
@@ -146,19 +144,19 @@ func (r *exchange) serve(req *http.Request) {
 	}
 }
 
-// A client sends a small body whatever the answer is, and some take a reset for an error although the answer is whole. So the end of a body of up to
-// restBytes is waited for, up to restTime.
+// Clients finish sending a small body even after the response. Some treat a reset as an error, although the response is complete.
+// So the server waits up to restTime for the last restBytes of a body.
 const (
 	restBytes = 32 << 10
 	restTime  = time.Second
 )
 
-// awaitEnd reports whether the client has sent the whole body.
+// awaitEnd waits for the rest of a small body. It reports whether the client has sent the whole body.
 func (r *exchange) awaitEnd() bool {
 	r.s.mu.Lock()
 	defer r.s.mu.Unlock()
-	if r.whole || r.length < 0 || r.length > restBytes {
-		return r.whole
+	if r.bodyEnded || r.length < 0 || r.length > restBytes {
+		return r.bodyEnded
 	}
 	r.closed, r.unread = true, nil
 	late := false
@@ -169,18 +167,18 @@ func (r *exchange) awaitEnd() bool {
 		r.body.Broadcast()
 	})
 	defer timer.Stop()
-	for !r.whole && !r.gone && !late && r.s.ctx.Err() == nil {
+	for !r.bodyEnded && !r.wasReset && !late && r.s.ctx.Err() == nil {
 		r.body.Wait()
 	}
-	return r.whole
+	return r.bodyEnded
 }
 
-// abort resets the stream, unless that has happened.
+// abort resets the stream, unless it is already reset.
 func (r *exchange) abort(code http2.ErrCode) {
 	r.s.mu.Lock()
 	defer r.s.mu.Unlock()
-	if !r.gone {
-		r.gone = true
+	if !r.wasReset {
+		r.wasReset = true
 		r.body.Broadcast()
 		r.s.add(resetFrame(r.stream, code))
 	}
@@ -191,7 +189,7 @@ func (r *exchange) reset() {
 	r.cancel()
 	r.s.mu.Lock()
 	defer r.s.mu.Unlock()
-	r.gone = true
+	r.wasReset = true
 	r.body.Broadcast()
 	r.s.changed.Broadcast()
 }
@@ -202,30 +200,29 @@ func (r *exchange) refuse(code http2.ErrCode) error {
 	return r.s.reply(resetFrame(r.stream, code))
 }
 
-// forget is called when the request has been served. It closes the connection if that only waited for this request.
-func (r *exchange) forget() {
+// finish is called when the request has been served. It closes a draining connection after the last request.
+func (r *exchange) finish() {
 	r.cancel()
 	r.s.mu.Lock()
 	delete(r.s.requests, r.stream)
-	over := r.s.over()
+	closable := r.s.closable()
 	r.s.mu.Unlock()
-	if over {
+	if closable {
 		r.s.end()
 	}
 }
 
-// send sends a header if there are fields, and then a part of the body. It waits for the client's windows. last ends the
-// answer.
+// send sends the header fields, if any, and then p. It blocks on the client's windows. last ends the response.
 func (r *exchange) send(fields []hpack.HeaderField, p []byte, last bool) error {
 	s := r.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(fields) > 0 || len(p) > 0 || last {
 		// The client's settings must be acknowledged first. Frames that wait to be written must not pile up.
-		wait := len(s.settings) > 0 || len(s.answers) >= maxFrame
+		wait := len(s.settings) > 0 || len(s.outbox) >= maxFrame
 		n := min(int64(len(p)), s.window, r.window, maxFrame)
 		switch {
-		case r.gone || s.ctx.Err() != nil:
+		case r.wasReset || s.ctx.Err() != nil:
 			return errGone
 		case !wait && len(fields) > 0:
 			ends := last && len(p) == 0
@@ -249,7 +246,7 @@ func (r *exchange) send(fields []hpack.HeaderField, p []byte, last bool) error {
 	return nil
 }
 
-// receive takes a DATA frame.
+// receive handles a DATA frame.
 func (r *exchange) receive(h header, payload []byte) error {
 	data, err := unpad(h, payload)
 	if err != nil {
@@ -258,9 +255,9 @@ func (r *exchange) receive(h header, payload []byte) error {
 	s := r.s
 	s.mu.Lock()
 	if s.draining && len(payload) > 0 {
-		s.add(windowFrame(0, len(payload))) // the transport no longer does
+		s.add(windowFrame(0, len(payload))) // the transport has stopped sending window updates
 	}
-	late, full := r.whole, len(r.unread)+len(data) > maxUnread
+	late, full := r.bodyEnded, len(r.unread)+len(data) > maxUnread
 	ends, announced := h.flags.Has(http2.FlagDataEndStream), r.length >= 0
 	r.length -= int64(len(data))
 	wrong := announced && (r.length < 0 || ends && r.length > 0)
@@ -268,7 +265,7 @@ func (r *exchange) receive(h header, payload []byte) error {
 		if !r.closed {
 			r.unread = append(r.unread, data...)
 		}
-		r.whole = ends
+		r.bodyEnded = ends
 		r.body.Broadcast()
 	}
 	s.mu.Unlock()
@@ -285,24 +282,24 @@ func (r *exchange) receive(h header, payload []byte) error {
 	return nil
 }
 
-// Read reads the request's body. The client may send as much again, and is told so from time to time.
+// Read reads the request body. It sends a window update after every minUpdate bytes.
 func (r *exchange) Read(p []byte) (int, error) {
 	s := r.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for len(r.unread) == 0 && !r.whole && !r.closed && !r.gone && s.ctx.Err() == nil {
+	for len(r.unread) == 0 && !r.bodyEnded && !r.closed && !r.wasReset && s.ctx.Err() == nil {
 		r.body.Wait()
 	}
 	n := copy(p, r.unread)
 	if r.unread = r.unread[n:]; len(r.unread) == 0 {
 		r.unread = nil
 	}
-	if r.taken += n; r.taken >= minUpdate && !r.whole {
-		s.add(windowFrame(r.stream, r.taken))
-		r.taken = 0
+	if r.unacked += n; r.unacked >= minUpdate && !r.bodyEnded {
+		s.add(windowFrame(r.stream, r.unacked))
+		r.unacked = 0
 	}
 	switch {
-	case n == 0 && len(p) > 0 && r.whole:
+	case n == 0 && len(p) > 0 && r.bodyEnded:
 		return 0, io.EOF
 	case n == 0 && len(p) > 0:
 		return 0, errGone

@@ -10,8 +10,7 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// TestStopBeforeGreeting: the gRPC server gets no connection of a client that has not begun, which it would wait for
-// before it stops.
+// TestStopBeforeGreeting checks that the gRPC server gets no connection with an incomplete greeting. That would block its stop.
 func TestStopBeforeGreeting(t *testing.T) {
 	for _, only := range []bool{true, false} {
 		for _, said := range []string{"", "PRI *", http2.ClientPreface, http2.ClientPreface + "\x00\x00", http2.ClientPreface + "\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00"} {
@@ -28,7 +27,7 @@ func TestStopBeforeGreeting(t *testing.T) {
 			}
 			defer conn.Close()
 			io.WriteString(conn, said)
-			// It is sent away when it was silent for too long.
+			// The server closes the connection after the timeout.
 			if _, err := io.Copy(io.Discard, conn); err != nil && !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("%q: %v", said, err)
 			}
@@ -39,7 +38,7 @@ func TestStopBeforeGreeting(t *testing.T) {
 	}
 }
 
-// TestStopWhileGreeting: a client that has not begun does not keep a gRPC server from stopping.
+// TestStopWhileGreeting checks that an incomplete greeting does not block the stop.
 func TestStopWhileGreeting(t *testing.T) {
 	for _, only := range []bool{true, false} {
 		listeners := open(t, Options{}, "http://127.0.0.1:0")
@@ -54,7 +53,7 @@ func TestStopWhileGreeting(t *testing.T) {
 		}
 		defer conn.Close()
 		io.WriteString(conn, http2.ClientPreface)
-		// Another one shows that the server goes on beside it.
+		// Other clients must still be served.
 		if err := check(t, listeners[0], nil); err != nil {
 			t.Fatal(err)
 		}

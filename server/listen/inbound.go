@@ -18,31 +18,31 @@ var (
 )
 
 const (
-	// maxHeaders bounds a request's header: a block as it is sent, and the fields in it.
+	// maxHeaders bounds the size of a request header, both encoded and decoded.
 	maxHeaders = 1 << 20
 	// maxBlockFrames bounds the frames of a header block.
 	maxBlockFrames = 256
-	// minRead is the least that Read asks the connection for.
+	// minRead is the smallest buffer that Read passes to the connection.
 	minRead = 512
 	// keptFields and keptBytes bound the memory that is kept from one header to the next.
 	keptFields, keptBytes = 64, 256
 )
 
-// inbound sorts the frames that the client of a shared connection sends. Most frames pass as they come. Some must be
-// looked at, and for that they must be whole.
+// inbound is the read state of a shared connection. Most frames pass straight to the transport.
+// The others are buffered until they are complete, and then inspected.
 type inbound struct {
-	skip   int    // bytes still to come of a frame that passes
-	held   []byte // the beginning of a frame that must be looked at
-	want   int    // how long held must be before another look helps
+	skip   int    // remaining bytes of a frame that is passed through
+	held   []byte // the beginning of a frame that needs inspection
+	want   int    // length that held must reach before parsing continues
 	ready  []byte // what the transport reads next
 	mixed  bool   // the client has sent a request that is not gRPC
 	newest uint32 // highest stream that a HEADERS frame has opened
 
 	decoder *hpack.Decoder
-	fields  []hpack.HeaderField // of the header block being decoded
-	size    uint32              // of the fields
-	// plain is the last header block, if it belongs to a gRPC call and consists of references to HPACK's tables. It does
-	// not change the tables, so when the same bytes come next, they mean the same and need not be decoded.
+	fields  []hpack.HeaderField // decoded from the current header block
+	size    uint32              // total size of fields
+	// plain caches the last gRPC header block if it contains only references to HPACK tables.
+	// Such a block does not change the tables, so an identical next block needs no decoding.
 	plain []byte
 }
 
@@ -51,7 +51,7 @@ func (s *shared) Read(p []byte) (int, error) {
 	in := &s.in
 	for len(in.ready) == 0 {
 		buf, old := p, len(in.held)
-		large := old > keptBytes || len(p) < in.want+minRead // p is no place to collect the frame
+		large := old > keptBytes || len(p) < in.want+minRead // collect the frame in held instead of p
 		if large {
 			buf = slices.Grow(in.held, max(minRead, in.want-old))
 			buf = buf[:cap(buf)]
@@ -60,7 +60,7 @@ func (s *shared) Read(p []byte) (int, error) {
 		}
 		n, err := s.conn.Read(buf[old:])
 		if n == 0 {
-			s.lost()
+			s.readEnded()
 			return 0, err
 		}
 		if large && old+n < in.want {
@@ -70,9 +70,9 @@ func (s *shared) Read(p []byte) (int, error) {
 		if in.held, in.want = in.held[:0], 0; large || cap(in.held) > keptBytes {
 			in.held = nil
 		}
-		same, err := s.sort(buf[:old+n])
+		same, err := s.demux(buf[:old+n])
 		if err != nil {
-			s.lost()
+			s.readEnded()
 			return 0, err
 		}
 		if same > 0 && !large {
@@ -87,34 +87,34 @@ func (s *shared) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// lost is called when the client sends no more.
-func (s *shared) lost() {
+// readEnded is called when no more can be read from the client.
+func (s *shared) readEnded() {
 	s.mu.Lock()
 	s.broken = true
-	over := s.over()
+	closable := s.closable()
 	s.mu.Unlock()
-	if over {
+	if closable {
 		s.end()
 	}
 }
 
-// sort goes through the frames in b. The transport gets the first same bytes of b, and then what sort has added to ready.
-// ready stays empty unless a frame was changed or taken out.
-func (s *shared) sort(b []byte) (same int, err error) {
+// demux processes the frames in b. The result same is the length of the prefix of b that passes to the transport unchanged.
+// After the first changed or removed frame, the transport's bytes go to in.ready instead.
+func (s *shared) demux(b []byte) (same int, err error) {
 	in := &s.in
 	for i := 0; i < len(b); {
 		if in.skip == 0 {
-			size, look := s.next(b[i:])
+			size, inspect := s.next(b[i:])
 			if size < 0 {
 				return 0, errHeaders
 			}
-			if look && size > len(b)-i {
+			if inspect && size > len(b)-i {
 				in.held, in.want = append(in.held, b[i:]...), size
 				return same, nil
 			}
-			if look {
+			if inspect {
 				frame := b[i : i+size]
-				instead, err := s.look(frame)
+				instead, err := s.inspect(frame)
 				if err != nil {
 					return 0, err
 				}
@@ -140,9 +140,9 @@ func (s *shared) sort(b []byte) (same int, err error) {
 	return same, nil
 }
 
-// next returns the size of the frame that b begins with, and whether it must be looked at. The frames of a header block
-// count as one. If b is too short to tell, size is the length that b must have. It is negative if the block is not allowed.
-func (s *shared) next(b []byte) (size int, look bool) {
+// next returns the size of the first frame in b, and whether it needs inspection. A header block counts as one frame.
+// If b is too short to decide, size is the length needed. A negative size means an invalid header block.
+func (s *shared) next(b []byte) (size int, inspect bool) {
 	if len(b) < frameHeader {
 		return frameHeader, true
 	}
@@ -178,8 +178,8 @@ func (s *shared) next(b []byte) (size int, look bool) {
 	return size, false
 }
 
-// look handles a frame. It returns what the transport gets: the frame itself, another one or nothing.
-func (s *shared) look(frame []byte) ([]byte, error) {
+// inspect handles a frame. It returns the bytes for the transport: the same frame, a replacement or nil.
+func (s *shared) inspect(frame []byte) ([]byte, error) {
 	h, payload := headerOf(frame), frame[frameHeader:]
 	switch h.kind {
 	case http2.FrameHeaders:
@@ -208,7 +208,7 @@ func (s *shared) look(frame []byte) ([]byte, error) {
 	case http2.FrameData, http2.FrameRSTStream:
 		r := s.exchange(h.stream)
 		switch {
-		case r == nil: // the transport's, or one that has ended
+		case r == nil: // a gRPC stream, or a finished request
 		case h.kind == http2.FrameRSTStream:
 			r.reset()
 		default:
@@ -228,7 +228,7 @@ func (s *shared) exchange(stream uint32) *exchange {
 	return s.requests[stream]
 }
 
-// windowUpdate handles a window update. The transport gets it without the part that repays what answers have borrowed.
+// windowUpdate handles a WINDOW_UPDATE. It subtracts the borrowed bytes before the transport sees the update (invariant 3).
 func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -253,7 +253,7 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(frame[:frameHeader]), uint32(more-kept))
 }
 
-// headers handles a header block. That of a gRPC call is for the transport. Any other begins a request or ends its body.
+// headers handles a header block. gRPC headers go to the transport. Other blocks start a request or end its body.
 func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in
 	block, err := blockOf(frames)
@@ -281,8 +281,8 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 		in.mixed, in.plain = true, nil
 		return nil, s.begin(h, in.fields)
 	case in.mixed && !opens:
-		// Trailers of a request that was answered before it was whole. The transport would close the connection, as it
-		// knows no trailers of clients. If the stream is the transport's after all, this ends it.
+		// These are trailers of a request that was answered early. The transport does not support client trailers and would close the
+		// connection. It gets a reset instead, which also ends the stream if it is a gRPC call.
 		reset := resetFrame(h.stream, http2.ErrCodeStreamClosed)
 		return reset, s.reply(reset)
 	case in.mixed:
@@ -294,7 +294,6 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	return frames, nil
 }
 
-// decode decodes a header block into fields.
 func (in *inbound) decode(block []byte) error {
 	if in.fields = in.fields[:0]; cap(in.fields) > keptFields {
 		in.fields = nil
@@ -356,7 +355,7 @@ func blockOf(frames []byte) ([]byte, error) {
 
 // unpad returns the payload of a DATA or HEADERS frame without its padding.
 func unpad(h header, payload []byte) ([]byte, error) {
-	if !h.flags.Has(http2.FlagDataPadded) { // the same bit in both
+	if !h.flags.Has(http2.FlagDataPadded) { // DATA and HEADERS use the same bit
 		return payload, nil
 	}
 	if len(payload) == 0 || int(payload[0]) >= len(payload) {

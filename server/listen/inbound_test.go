@@ -13,7 +13,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// cutConn is a connection whose reads return as many bytes as the cuts say, over and over.
+// cutConn is a connection that returns short reads. It cycles through cuts for their sizes.
 type cutConn struct {
 	net.Conn
 	rest []byte
@@ -40,8 +40,8 @@ func (c *cutConn) Write(p []byte) (int, error) { return len(p), nil }
 func (c *cutConn) Close() error                { return nil }
 func (c *cutConn) RemoteAddr() net.Addr        { return inProcess{} }
 
-// script writes the frames of an HTTP/2 client, as many as there are pairs of bytes. It returns them, the fields of the
-// gRPC calls in them, and whether there are other requests too.
+// script turns each pair of bytes into an HTTP/2 client frame.
+// It also returns the header fields of the gRPC calls, and whether there are non-gRPC requests.
 func script(pairs []byte) (frames []byte, calls [][]hpack.HeaderField, mixed bool) {
 	var out, block bytes.Buffer
 	out.WriteString(http2.ClientPreface)
@@ -78,7 +78,7 @@ func script(pairs []byte) (frames []byte, calls [][]hpack.HeaderField, mixed boo
 				calls = append(calls, fields)
 			}
 			block.Reset()
-			if table >= 0 { // Go's decoder takes one change in a header
+			if table >= 0 { // Go's decoder accepts only one size update per header block
 				encoder.SetMaxDynamicTableSize(uint32(table))
 				table = -1
 			}
@@ -86,7 +86,7 @@ func script(pairs []byte) (frames []byte, calls [][]hpack.HeaderField, mixed boo
 				encoder.WriteField(f)
 			}
 			stream += 2
-			first := block.Next(min(1+n*100, maxFrame-3)) // with the padding
+			first := block.Next(min(1+n*100, maxFrame-3)) // leave room for the padding
 			framer.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: first, PadLength: kind / 8 % 3, EndHeaders: block.Len() == 0})
 			for block.Len() > 0 {
 				fragment := block.Next(maxFrame)
@@ -97,8 +97,7 @@ func script(pairs []byte) (frames []byte, calls [][]hpack.HeaderField, mixed boo
 	return out.Bytes(), calls, mixed
 }
 
-// FuzzSort reads a client's frames in pieces. The transport gets them as they are if there are gRPC calls alone, and
-// otherwise all the calls with their fields.
+// FuzzSort reads client frames in pieces. Pure gRPC traffic must pass unchanged. In mixed traffic, each call must keep its fields.
 func FuzzSort(f *testing.F) {
 	calls := []byte("\x06\x01\x00\x03\x06\x01\x00\x50\x06\x01\x03\x00\x01\x00\x07\x00\x07\x09\x02\x07\x05\x00\x06\xff\x05\x07\x06\xff\x06\xff\x04\x00\x01\x01\x07\xff\x00\xff")
 	others := bytes.ReplaceAll(calls, []byte("\x07"), []byte("\xc7"))
@@ -110,17 +109,17 @@ func FuzzSort(f *testing.F) {
 	f.Fuzz(func(t *testing.T, pairs, cuts []byte, size uint16) {
 		frames, calls, mixed := script(pairs[:min(len(pairs), 100)])
 		if len(frames) > 100_000 && size < minRead {
-			size += minRead // it would take long
+			size += minRead // tiny reads would be too slow
 		}
 		s := newShared(&conn{Conn: &cutConn{rest: frames, cuts: cuts}, release: func() {}},
-			sharedOptions{handler: http.NotFoundHandler(), maxRequests: 1000, late: t.Context()})
+			sharedOptions{handler: http.NotFoundHandler(), maxRequests: 1000, stopDeadline: t.Context()})
 		defer s.end()
 		var got bytes.Buffer
 		if _, err := io.CopyBuffer(struct{ io.Writer }{&got}, struct{ io.Reader }{s}, make([]byte, max(size, 1))); err != nil {
 			t.Fatal(err)
 		}
 		if !mixed && !bytes.Equal(got.Bytes(), frames) {
-			t.Fatalf("%d bytes became %d others", len(frames), got.Len())
+			t.Fatalf("frames were changed: sent %d bytes, got %d", len(frames), got.Len())
 		}
 		got.Next(len(http2.ClientPreface))
 		framer := http2.NewFramer(nil, &got)

@@ -62,7 +62,7 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// answerMixed sends a body back, or as many bytes as the query says without a look at the body.
+// answerMixed echoes the body. If the query is a number, it sends that many bytes and ignores the body.
 func answerMixed(w http.ResponseWriter, r *http.Request) {
 	if size, err := strconv.Atoi(r.URL.RawQuery); err == nil {
 		w.Write(pattern(size))
@@ -71,7 +71,7 @@ func answerMixed(w http.ResponseWriter, r *http.Request) {
 	io.Copy(w, r.Body)
 }
 
-// pattern returns bytes of which no part looks like the one before.
+// pattern returns size bytes that do not repeat.
 func pattern(size int) []byte {
 	b := make([]byte, 0, size+8)
 	for i := uint64(0); len(b) < size; i++ {
@@ -95,7 +95,7 @@ func (c *mixedClient) one(ctx context.Context, r *rand.Rand) error {
 		return c.exchange(ctx, http.MethodPost, "/?"+strconv.Itoa(size), pattern(r.IntN(200_000)), pattern(size))
 	case 2:
 		return c.exchange(ctx, http.MethodPost, "/", pattern(size), pattern(size))
-	case 3: // the client changes its mind
+	case 3: // the client cancels
 		ctx, cancel := context.WithTimeout(ctx, time.Duration(r.IntN(3000))*time.Microsecond)
 		defer cancel()
 		path := []string{"/", "/a/call"}[r.IntN(2)]
@@ -123,7 +123,7 @@ func messages(r *rand.Rand, size int) []byte {
 	return b
 }
 
-// exchange sends a request, which is a gRPC call if the path is a method's, and compares the answer unless want is nil.
+// exchange sends a request and compares the response with want, unless want is nil. The path /a/call makes it a gRPC call.
 func (c *mixedClient) exchange(ctx context.Context, method, path string, body, want []byte) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+path, bytes.NewReader(body))
 	if err != nil {

@@ -17,10 +17,10 @@ import (
 // keepAlive is the interval of TCP's own probes.
 const keepAlive = 30 * time.Second
 
-// ErrNoTLS says that a URL wants TLS and there is none.
+// ErrNoTLS means that a URL requires TLS but Options.TLS is nil.
 var ErrNoTLS = errors.New("no TLS key and certificate")
 
-// Options are how to listen.
+// Options configures Open.
 type Options struct {
 	// TLS is for https and unixs URLs. It may be nil if there are none.
 	TLS *TLS
@@ -28,15 +28,15 @@ type Options struct {
 	ReusePort, ReuseAddress bool
 }
 
-// Listener is a bound socket. It serves plaintext, TLS, or both, told apart by the first byte.
+// Listener is a bound socket. It serves plaintext, TLS or both. The first byte of a connection decides.
 type Listener struct {
 	socket net.Listener
-	tls    *TLS // for connections with TLS
-	plain  bool // takes connections without
-	secure bool // takes connections with
+	tls    *TLS
+	plain  bool // accepts plaintext connections
+	secure bool // accepts TLS connections
 }
 
-// Addr is the address that was bound, the port chosen by the system if it was 0.
+// Addr returns the bound address. If the URL had port 0, the address has the port that the system chose.
 func (l *Listener) Addr() net.Addr { return l.socket.Addr() }
 
 // URL returns where a client on this machine reaches the listener.
@@ -54,7 +54,7 @@ func (l *Listener) URL() url.URL {
 	return u
 }
 
-// Close gives up a socket that no Server has run. It may be called again.
+// Close releases a socket that no Server has served. It is idempotent.
 func (l *Listener) Close() error {
 	err := l.socket.Close()
 	if errors.Is(err, net.ErrClosed) {
@@ -63,9 +63,8 @@ func (l *Listener) Close() error {
 	return err
 }
 
-// Open binds the URLs: http and https ones to TCP, unix and unixs ones to a socket file. URLs with one address and
-// different schemes share a socket. The listeners come in the order of the addresses' first URLs. If one cannot be
-// bound, none is.
+// Open binds http and https URLs to TCP ports, and unix and unixs URLs to socket files.
+// URLs with the same address share a listener. Listeners are returned in the order of the URLs. On error, all sockets are closed.
 func Open(urls []url.URL, o Options) ([]*Listener, error) {
 	var listeners []*Listener
 	byAddress := map[string]*Listener{}
@@ -138,8 +137,7 @@ func (o *Options) control(_, _ string, socket syscall.RawConn) error {
 	return errors.Join(err, failed)
 }
 
-// removeStale removes the socket file that a server left which was killed. One that somebody listens to, and any other
-// file, stays.
+// removeStale removes a socket file left by a killed server. It fails if the socket is in use or path is not a socket.
 func removeStale(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -157,7 +155,7 @@ func removeStale(path string) error {
 		conn.Close()
 		return fmt.Errorf("%s: %w", path, syscall.EADDRINUSE)
 	case !errors.Is(err, syscall.ECONNREFUSED):
-		// A server that has too many waiting, or one that we may not ask.
+		// The server may be alive: its backlog is full, or we lack permission.
 		return err
 	}
 	return os.Remove(path)

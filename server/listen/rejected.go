@@ -11,12 +11,12 @@ import (
 	"time"
 )
 
-// rejections logs connections whose TLS handshake failed, in etcd's words. Everybody who reaches the port can cause any number of them,
-// so there are at most maxRejections lines in each rejectionPeriod. The next line after that says how many are missing.
+// rejections limits the logging of failed TLS handshakes, because anyone who reaches the port can cause them.
+// It allows maxRejections lines per rejectionPeriod. The next line reports how many were suppressed.
 type rejections struct {
 	mu      sync.Mutex
 	since   time.Time // when the period began
-	lines   int       // in it
+	lines   int       // lines logged in this period
 	missing int
 }
 
@@ -25,7 +25,7 @@ const (
 	rejectionPeriod = 10 * time.Second
 )
 
-// admit reports whether a line may be written now, and how many were not since the last one.
+// admit reports whether a line may be logged now, and how many lines were suppressed before it.
 func (r *rejections) admit(now time.Time) (missing int, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -41,7 +41,7 @@ func (r *rejections) admit(now time.Time) (missing int, ok bool) {
 	return missing, true
 }
 
-// logRejected logs a failed handshake. That a client has gone, as port scans and probes do, is nothing to warn of.
+// logRejected logs a failed handshake with etcd's message. Mere disconnects, as from port scans and probes, use level debug.
 func (s *Server) logRejected(remote net.Addr, state tls.ConnectionState, err error) {
 	ctx, level, missing := context.Background(), slog.LevelWarn, 0
 	if errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) {

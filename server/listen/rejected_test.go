@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// logLines is a log whose lines can be waited for.
+// logLines returns a logger, and a function that waits for its next line.
 func logLines(t *testing.T) (*slog.Logger, func() map[string]any) {
 	t.Helper()
 	r, w := io.Pipe()
@@ -27,7 +27,7 @@ func logLines(t *testing.T) (*slog.Logger, func() map[string]any) {
 	}
 }
 
-// TestRejectedConnections compares what is logged of connections that are refused with etcd's lines, for which people's scripts look.
+// TestRejectedConnections checks that rejected connections are logged with etcd's messages. Scripts search for them.
 func TestRejectedConnections(t *testing.T) {
 	a := newAuthority(t)
 	a.issue("elsewhere", "192.0.2.1", "nowhere.invalid")
@@ -51,7 +51,7 @@ func TestRejectedConnections(t *testing.T) {
 	for _, c := range []struct {
 		what, error string
 		client      *tls.Config
-		ips, names  int // of the certificate; -1: there is none in the line
+		ips, names  int // expected list lengths; -1: the line has no such list
 		change      func(*TLSOptions)
 	}{
 		{"no certificate", "tls: client didn't provide a certificate", a.client(""), -1, -1, nil},
@@ -88,7 +88,6 @@ func TestRejectedConnections(t *testing.T) {
 	}
 }
 
-// TestRejectionsAreBounded has somebody knock without end.
 func TestRejectionsAreBounded(t *testing.T) {
 	var r rejections
 	now := time.Now()

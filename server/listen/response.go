@@ -15,7 +15,7 @@ import (
 type response struct {
 	r        *exchange
 	head     bool        // the request is HEAD
-	header   http.Header // what the handler changes
+	header   http.Header // modified by the handler
 	status   int         // 0 until the handler has set it
 	fields   http.Header // a copy of header from the moment when the status was set
 	sent     bool        // the header is sent
@@ -78,7 +78,7 @@ func (w *response) write(fields []hpack.HeaderField, body []byte, last bool) {
 	}
 }
 
-// complete adds the fields that a handler need not set.
+// complete adds the default header fields and records the declared trailers.
 func (w *response) complete(body []byte, whole bool) {
 	h := w.fields
 	if h.Get("Content-Length") == "" && whole && (len(body) > 0 || !w.head) && w.status != http.StatusNoContent && w.status != http.StatusNotModified {
@@ -97,7 +97,7 @@ func (w *response) complete(body []byte, whole bool) {
 	}
 }
 
-// after returns the fields that follow the body: those that the Trailer field names, and those with http.TrailerPrefix.
+// after returns the trailers: the fields declared in the Trailer header or prefixed with http.TrailerPrefix.
 func (w *response) after() []hpack.HeaderField {
 	h := http.Header{}
 	for name, values := range w.header {
@@ -116,7 +116,7 @@ func fieldsOf(status int, h http.Header) []hpack.HeaderField {
 	}
 	for name, values := range h {
 		name = strings.ToLower(name)
-		if slices.Contains(ofConnection, name) || strings.HasPrefix(name, "trailer:") {
+		if slices.Contains(connectionFields, name) || strings.HasPrefix(name, "trailer:") {
 			continue
 		}
 		for _, v := range values {
@@ -126,5 +126,5 @@ func fieldsOf(status int, h http.Header) []hpack.HeaderField {
 	return fields
 }
 
-// ofConnection are the fields that HTTP/2 forbids.
-var ofConnection = []string{"connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade"}
+// connectionFields are the header fields that HTTP/2 forbids.
+var connectionFields = []string{"connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade"}

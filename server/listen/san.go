@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// checkRemote refuses a client that does not come from a host that its certificate names, in etcd's words. A certificate that names none
-// is good from everywhere, as is a connection without an address.
+// checkRemote checks that a client connects from a host named in its certificate. The errors are etcd's.
+// Certificates without host names and non-TCP connections always pass.
 func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) error {
 	addr, ok := remote.(*net.TCPAddr)
 	if !ok || len(cert.IPAddresses) == 0 && len(cert.DNSNames) == 0 {
@@ -35,7 +35,7 @@ func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) e
 	return fmt.Errorf("tls: %q does not match any of DNSNames %q", host, cert.DNSNames)
 }
 
-// comesFrom asks the resolver for the names of the address, and for the addresses of the names. The error is the last one of the resolver.
+// comesFrom reports whether host matches one of names, by reverse or forward lookup. err is the resolver's last error.
 func comesFrom(ctx context.Context, host string, names []string) (ok bool, err error) {
 	found, err := net.DefaultResolver.LookupAddr(ctx, host)
 	for _, name := range found {

@@ -18,14 +18,13 @@ import (
 	"time"
 )
 
-// ErrNoValidity says that a certificate was to be made that is never valid.
+// ErrNoValidity is returned by SelfSigned if years is 0.
 var ErrNoValidity = errors.New("selfSignedCertValidity is invalid,it should be greater than 0")
 
 // KeyPair names a certificate and its key.
 type KeyPair struct{ CertFile, KeyFile string }
 
-// SelfSigned returns a certificate for the hosts of the URLs that it signs itself, kept in dir. One that is there
-// and has not expired is used again.
+// SelfSigned returns a self-signed certificate for the hosts of urls, stored in dir. It reuses an unexpired certificate.
 func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
 	if years == 0 {
 		return KeyPair{}, ErrNoValidity

@@ -1,6 +1,7 @@
 package listen
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -20,56 +21,54 @@ import (
 
 // ServerOptions say what a Server serves.
 type ServerOptions struct {
-	// Listeners are served, and closed in the end.
+	// Listeners are closed when the Server stops.
 	Listeners []*Listener
-	// GRPC gets the gRPC calls. It should have Credentials. The Server stops it. If nil, all is HTTP.
+	// GRPC serves the gRPC calls and should use Credentials. The Server stops it. If nil, only HTTP is served.
 	GRPC *grpc.Server
-	// HTTP gets every other request, also those on connections that carry gRPC calls. If nil, all is gRPC.
+	// HTTP serves all other requests, also on connections that carry gRPC calls. If nil, only gRPC is served.
 	HTTP http.Handler
-	// Name is what the log calls the endpoint: "client", "peer", "metrics".
+	// Name identifies the endpoint in log lines: "client", "peer" or "metrics".
 	Name string
 	// HandshakeTimeout bounds a TLS handshake; 0 means 10 s.
 	HandshakeTimeout time.Duration
-	// FirstRequestTimeout bounds what comes then: until the protocol is known, and an HTTP request's header; 0
-	// means a minute.
+	// FirstRequestTimeout bounds protocol detection and the reading of an HTTP request header; 0 means a minute.
 	FirstRequestTimeout time.Duration
-	// StopTimeout is how long requests that are being served may take to end when the Server stops; 0 means 5 s.
+	// StopTimeout is how long running requests may continue when the Server stops; 0 means 5 s.
 	StopTimeout time.Duration
-	// MaxConnections bounds the open connections; more wait to be accepted. 0 means what the limit on file
-	// descriptors allows, less some for files.
+	// MaxConnections bounds the open connections; further ones wait. 0 means the file descriptor limit minus a reserve.
 	MaxConnections int
-	// MaxConcurrentStreams bounds the HTTP/2 requests of one connection that are not gRPC; 0 means no bound.
+	// MaxConcurrentStreams bounds the concurrent non-gRPC requests of an HTTP/2 connection; 0 means no limit.
 	MaxConcurrentStreams uint32
-	// Log hears of rejected connections. Nil discards.
+	// Log records rejected connections. It may be nil.
 	Log *slog.Logger
 }
 
-// Server brings the connections of some listeners to a gRPC server and an http.Handler.
+// Server dispatches connections to a gRPC server and an http.Handler.
 type Server struct {
-	o     ServerOptions
-	grpc  *queue
-	http  *queue
-	slots chan struct{}   // one token for each open connection
-	late  context.Context // ends when no request may take any longer
-	hurry context.CancelFunc
+	o             ServerOptions
+	grpc          *queue
+	http          *queue
+	slots         chan struct{}   // one token for each open connection
+	stopDeadline  context.Context // ends when all remaining requests must be aborted
+	abortRequests context.CancelFunc
 
 	mu      sync.Mutex
-	pending map[net.Conn]struct{} // connections of which it is not known what they are
+	pending map[net.Conn]struct{} // connections whose protocol is not yet known
 	stopped bool
 
 	rejected rejections
 }
 
-// reservedFiles is how many file descriptors etcd keeps from its clients, for its files and peers.
+// reservedFiles is the number of file descriptors reserved for files and peers, as in etcd.
 const reservedFiles = 150
 
 // NewServer returns a Server that does nothing until it is Run.
 func NewServer(o ServerOptions) *Server {
-	setDefault(&o.HandshakeTimeout, 10*time.Second)
-	setDefault(&o.FirstRequestTimeout, time.Minute)
-	setDefault(&o.StopTimeout, 5*time.Second)
-	setDefault(&o.MaxConnections, fileLimit())
-	setDefault(&o.MaxConcurrentStreams, math.MaxInt32)
+	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 10*time.Second)
+	o.FirstRequestTimeout = cmp.Or(o.FirstRequestTimeout, time.Minute)
+	o.StopTimeout = cmp.Or(o.StopTimeout, 5*time.Second)
+	o.MaxConnections = cmp.Or(o.MaxConnections, fileLimit())
+	o.MaxConcurrentStreams = cmp.Or(o.MaxConcurrentStreams, math.MaxInt32)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
@@ -84,18 +83,11 @@ func NewServer(o ServerOptions) *Server {
 		slots:   make(chan struct{}, o.MaxConnections),
 		pending: map[net.Conn]struct{}{},
 	}
-	s.late, s.hurry = context.WithCancel(context.Background())
+	s.stopDeadline, s.abortRequests = context.WithCancel(context.Background())
 	return s
 }
 
-func setDefault[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
-}
-
-// maxSlots keeps the bound on connections where it takes no memory to speak of: a slot is nothing but a count.
+// maxSlots caps the default connection limit. A slot is only a count and takes no memory.
 const maxSlots = 1 << 20
 
 func fileLimit() int {
@@ -106,8 +98,8 @@ func fileLimit() int {
 	return max(int(limit.Cur)-reservedFiles, 1)
 }
 
-// Run serves until ctx ends, and then stops: it takes no more connections, lets the requests that are being served
-// end for StopTimeout, and closes what is left. It returns an error if a listener failed.
+// Run serves until ctx ends. It then stops accepting, waits up to StopTimeout for running requests, and closes all connections.
+// It returns an error if a listener failed.
 func (s *Server) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	web := s.webServer()
@@ -138,14 +130,14 @@ func unlessStopped(err error) error {
 func (s *Server) webServer() *http.Server {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
-	// TLS is over when a connection gets here: as far as net/http can see, HTTP/2 is unencrypted.
+	// This package terminates TLS, so net/http sees unencrypted HTTP/2.
 	protocols.SetUnencryptedHTTP2(true)
 	return &http.Server{
 		Handler:           restoreTLS(s.o.HTTP),
 		ReadHeaderTimeout: s.o.FirstRequestTimeout,
 		Protocols:         protocols,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: int(min(s.o.MaxConcurrentStreams, math.MaxInt32))},
-		ErrorLog:          log.New(io.Discard, "", 0), // clients' errors
+		ErrorLog:          log.New(io.Discard, "", 0), // these errors are caused by clients
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, c)
 		},
@@ -154,7 +146,7 @@ func (s *Server) webServer() *http.Server {
 
 type connKey struct{}
 
-// restoreTLS gives requests the TLS state that net/http would have found, had it done the handshake.
+// restoreTLS sets Request.TLS. net/http cannot, because it did not do the handshake.
 func restoreTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connKey{}).(*conn); ok && c.state != nil {
@@ -180,20 +172,20 @@ func (s *Server) stop(web *http.Server) {
 	})
 	if s.o.GRPC != nil {
 		// GracefulStop waits for streams, which may have no end; Stop interrupts it.
-		punctual := context.AfterFunc(ctx, func() {
-			s.hurry()
+		cancelAbort := context.AfterFunc(ctx, func() {
+			s.abortRequests()
 			s.o.GRPC.Stop()
 		})
 		s.o.GRPC.GracefulStop()
-		punctual()
+		cancelAbort()
 	}
 	wg.Wait()
-	s.hurry()
+	s.abortRequests()
 	s.grpc.Close()
 	s.http.Close()
 }
 
-// accept takes connections until the listener is closed. Each is looked at in a goroutine of its own.
+// accept accepts connections until the listener is closed. It starts a goroutine to identify each one.
 func (s *Server) accept(ctx context.Context, l *Listener) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -231,7 +223,7 @@ func (s *Server) accept(ctx context.Context, l *Listener) error {
 	}
 }
 
-// isTemporary says that connections may be accepted again when others have been closed.
+// isTemporary reports whether Accept may succeed later, for example after other connections have closed.
 func isTemporary(err error) bool {
 	for _, errno := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM, syscall.ECONNABORTED, syscall.EINTR} {
 		if errors.Is(err, errno) {
@@ -241,7 +233,7 @@ func isTemporary(err error) bool {
 	return false
 }
 
-// receive finds out what a connection is and hands it over, or closes it.
+// receive identifies and dispatches a connection. It closes the connection on failure.
 func (s *Server) receive(ctx context.Context, l *Listener, c *conn) {
 	if !s.addPending(c) {
 		c.Close()
@@ -253,13 +245,13 @@ func (s *Server) receive(ctx context.Context, l *Listener, c *conn) {
 		c.Close()
 		return
 	}
-	if s.hand(ctx, known, kind) != nil {
+	if s.dispatch(ctx, known, kind) != nil {
 		known.Close()
 	}
 }
 
-// hand gives a connection to the server that its protocol is for. gRPC's has HTTP/2 connections whatever is in them.
-func (s *Server) hand(ctx context.Context, c *conn, kind traffic) error {
+// dispatch passes a connection to the server for its protocol. The gRPC server, if any, gets all HTTP/2 connections.
+func (s *Server) dispatch(ctx context.Context, c *conn, kind traffic) error {
 	switch {
 	case kind == trafficHTTP1 || s.o.GRPC == nil:
 		return s.http.offer(ctx, c)
@@ -267,16 +259,15 @@ func (s *Server) hand(ctx context.Context, c *conn, kind traffic) error {
 		return s.grpc.offer(ctx, c)
 	}
 	return s.grpc.offer(ctx, newShared(c, sharedOptions{
-		handler:     s.o.HTTP,
-		maxRequests: s.o.MaxConcurrentStreams,
-		answerPings: c.state != nil,
-		linger:      s.o.StopTimeout,
-		late:        s.late,
+		handler:      s.o.HTTP,
+		maxRequests:  s.o.MaxConcurrentStreams,
+		answerPings:  c.state != nil,
+		linger:       s.o.StopTimeout,
+		stopDeadline: s.stopDeadline,
 	}))
 }
 
-// identify does the TLS handshake, if there is one, and finds out what the connection carries. The connection that
-// it returns takes the place of the one that it was given.
+// identify does the TLS handshake, if any, and detects the protocol. The returned connection replaces c.
 func (s *Server) identify(ctx context.Context, l *Listener, c *conn) (*conn, traffic, error) {
 	now := time.Now()
 	c.SetDeadline(now.Add(s.o.HandshakeTimeout))
@@ -306,7 +297,7 @@ const recordTypeHandshake = 0x16
 
 func (s *Server) kindOf(c *conn) (traffic, error) {
 	if s.o.GRPC == nil {
-		return trafficHTTP1, nil // or HTTP/2, which net/http tells apart itself
+		return trafficHTTP1, nil // net/http detects HTTP/2 by itself
 	}
 	kind, err := sniff(c)
 	if err == nil && kind == trafficHTTP1 && s.o.HTTP == nil {
@@ -344,7 +335,7 @@ func (s *Server) removePending(c net.Conn) {
 	delete(s.pending, c)
 }
 
-// closePending ends the connections that nobody has been given, and all that are accepted from now on.
+// closePending closes the unidentified connections and makes addPending refuse new ones.
 func (s *Server) closePending() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -354,7 +345,7 @@ func (s *Server) closePending() {
 	}
 }
 
-// Dial returns a connection to the gRPC server that stays in the process. It waits for the Server to run.
+// Dial returns an in-process connection to the gRPC server. It blocks until the Server runs.
 func (s *Server) Dial(ctx context.Context) (net.Conn, error) {
 	client, server := net.Pipe()
 	if err := s.grpc.offer(ctx, server); err != nil {

@@ -29,7 +29,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// running is a Server under test, with a gRPC health service and a handler that says how it was reached.
+// running is a Server under test, with a gRPC health service and the echo handler.
 type running struct {
 	*Server
 	stop func() error
@@ -159,7 +159,7 @@ func request(t *testing.T, l *Listener, version int, config *tls.Config, method 
 	return string(text), err
 }
 
-// all three protocols must work on the listener.
+// checkAll checks that the listener serves gRPC, HTTP/1.1 and HTTP/2.
 func checkAll(t *testing.T, l *Listener, config *tls.Config) {
 	t.Helper()
 	if err := check(t, l, config); err != nil {
@@ -209,7 +209,7 @@ func TestAllProtocolsOnOnePort(t *testing.T) {
 	}
 }
 
-// TestBodiesOverHTTP2 has the client's answer to SETTINGS come anywhere in a stream of large frames.
+// TestBodiesOverHTTP2 sends large bodies, so the client's SETTINGS ack can arrive between any two frames.
 func TestBodiesOverHTTP2(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
@@ -284,7 +284,7 @@ func TestDialInProcess(t *testing.T) {
 	}
 }
 
-// TestSilentClients has clients that stop at every point before a request; nobody else may notice.
+// TestSilentClients checks that clients that hang before their first request do not affect others.
 func TestSilentClients(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
@@ -306,8 +306,7 @@ func TestSilentClients(t *testing.T) {
 	checkAll(t, l, a.client(""))
 }
 
-// TestSilentClientsAreSentAway waits for the server to close the connection of one who says nothing in time.
-func TestSilentClientsAreSentAway(t *testing.T) {
+func TestSilentClientsTimeOut(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
 	serve(t, listeners, func(o *ServerOptions) {
@@ -327,7 +326,7 @@ func TestSilentClientsAreSentAway(t *testing.T) {
 	}
 }
 
-// TestIdleGRPC has a client that connects and asks nothing, beyond the time that a request may take to come.
+// TestIdleGRPC checks that a client that sends no request still reaches the gRPC server and can ping it.
 func TestIdleGRPC(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, func(o *ServerOptions) { o.FirstRequestTimeout = 20 * time.Millisecond })
@@ -362,7 +361,6 @@ func TestIdleGRPC(t *testing.T) {
 	}
 }
 
-// TestPingBeforeRequest has a client that is unknown yet ask for a sign of life.
 func TestPingBeforeRequest(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
@@ -410,7 +408,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	}
 }
 
-// TestStop has requests in flight that end in time, and streams that never do.
+// TestStop checks that a stop lets running requests finish and closes silent connections.
 func TestStop(t *testing.T) {
 	began, finish := make(chan struct{}, 2), make(chan struct{})
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
@@ -513,7 +511,7 @@ func TestOpenErrors(t *testing.T) {
 		t.Error("listened at a file that is not a socket")
 	}
 	if _, err := os.Stat(file); err != nil {
-		t.Errorf("and the file: %v", err)
+		t.Errorf("the file must still exist: %v", err)
 	}
 }
 
@@ -533,7 +531,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 }
 
-// TestBusySocketStays: a server that does not get to its connections is not a dead one.
+// TestBusySocketStays checks that a socket with a full backlog is not removed as stale.
 func TestBusySocketStays(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)

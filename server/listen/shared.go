@@ -14,27 +14,25 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// shared is an HTTP/2 connection that may carry gRPC calls and other requests.
+// shared is an HTTP/2 connection that may carry both gRPC calls and other requests.
 //
-// gRPC's own transport serves the connection, because it is faster than net/http's. That transport refuses requests
-// that are not gRPC. So shared takes them out of what the transport reads, lets an http.Handler answer them, and writes
-// the answers between the transport's frames. A connection that carries gRPC alone pays for a look at each frame's
-// header, and at each header block that differs from the one before.
+// gRPC's transport serves the connection, because it is faster than net/http. But it rejects non-gRPC requests. So shared removes
+// them from the transport's input and passes them to an http.Handler. It writes the handler's responses between the transport's
+// frames. On a pure gRPC connection, it only parses frame headers, and header blocks that differ from the previous one.
 //
-// What must hold:
+// Invariants ("response" means a response of the http.Handler):
 //
-//  1. The transport sees every frame that the client sends except the HEADERS of other requests and the PINGs that
-//     are answered here. It ignores the other frames of those requests, but returns the connection's receive window
-//     for them.
-//  2. The HPACK tables belong to the transport and the client. Answers are encoded without them. The transport misses
-//     the header block of the first other request, so from then on it gets its own calls encoded without tables too.
-//  3. Answers and the transport together send no more DATA than the connection's window allows. The transport does not
-//     know how much answers have used. That much is borrowed: the client's next window updates repay it, and the
-//     transport does not see them. Until then the transport may send too much, which is delayed here.
-//  4. An answer's frame is never written inside a frame or a header block of the transport.
-//  5. Answers and the transport take turns, so neither waits for the end of the other.
-//  6. Write never waits for the client's window, and Read waits for nothing but the client. The transport stops reading
-//     while it has too much to write, and would never read the window update.
+//  1. The transport sees every client frame, except the HEADERS of non-gRPC requests and the PINGs answered here.
+//     It ignores the other frames of those requests, but refills the connection's receive window for them.
+//  2. The HPACK tables belong to the transport and the client. Responses do not use them. The transport's table is stale
+//     after the first non-gRPC request, so later gRPC headers are re-encoded without tables.
+//  3. Responses and the transport together stay within the connection's send window. The transport does not know about
+//     the bytes that responses use. These bytes are borrowed: they are subtracted from the client's next window updates.
+//     Until then the transport may send too much, and shared delays the excess.
+//  4. A response frame is never written inside a frame or a header block of the transport.
+//  5. Responses and the transport take turns, so neither starves.
+//  6. Write never waits for the client's window, and Read waits only for the client. A transport with too much to write
+//     stops reading, so it would never see the window update.
 type shared struct {
 	*conn
 	o  sharedOptions
@@ -42,56 +40,54 @@ type shared struct {
 
 	ctx    context.Context // ends with the connection
 	cancel context.CancelFunc
-	part   []byte // the beginning of a frame that the transport has not written whole; belongs to its writer
+	part   []byte // an incomplete frame from the transport; belongs to the goroutine that calls Write
 
-	mu       sync.Mutex
-	changed  *sync.Cond           // signals a change of any field below
-	writing  bool                 // a goroutine is writing to the connection
-	waiting  bool                 // Write waits for that, and comes next
-	left     int                  // bytes missing of the transport's frame that is being written
-	inBlock  bool                 // the transport's next frame continues a header block
-	answers  []byte               // frames to be written before the transport's next one
-	replies  int                  // bytes of answers that Read has added
-	delayed  []byte               // frames of the transport that wait for the client's window
-	flushing bool                 // flush is running
-	window   int64                // bytes of DATA that the client takes now
-	borrowed int64                // bytes that answers have used and no window update has repaid
-	settings [][]byte             // the client's SETTINGS that the transport has not acknowledged
-	initial  int64                // window of a new stream
-	table    uint32               // smallest HPACK table that the client has asked for
-	requests map[uint32]*exchange // requests that are not gRPC, by stream
-	newest   uint32               // highest stream of such a request, 0 if there was none
-	last     uint32               // highest stream that is served, as the client was told
-	draining bool                 // the transport has closed the connection
-	broken   bool                 // the client has closed the connection
+	mu        sync.Mutex
+	changed   *sync.Cond           // signals a change of any field below
+	writing   bool                 // a goroutine is writing to the connection
+	writeNext bool                 // Write is blocked and has the next turn
+	left      int                  // unwritten bytes of the transport's current frame
+	inBlock   bool                 // the transport's next frame continues a header block
+	outbox    []byte               // frames to be written before the transport's next one
+	replies   int                  // bytes that Read has added to outbox
+	delayed   []byte               // frames of the transport that wait for the client's window
+	flushing  bool                 // flush is running
+	window    int64                // the connection's send window, in bytes
+	borrowed  int64                // window used by responses and not yet repaid (invariant 3)
+	settings  [][]byte             // the client's SETTINGS that the transport has not acknowledged
+	initial   int64                // window of a new stream
+	table     uint32               // smallest HPACK table that the client has asked for
+	requests  map[uint32]*exchange // requests that are not gRPC, by stream
+	newest    uint32               // highest non-gRPC stream; 0 if there was none
+	last      uint32               // last stream announced in GOAWAY
+	draining  bool                 // the transport has closed the connection
+	broken    bool                 // the client has closed the connection
 }
 
-// sharedOptions say how requests that are not gRPC are served.
+// sharedOptions configures the serving of non-gRPC requests.
 type sharedOptions struct {
-	// handler answers them.
 	handler http.Handler
-	// maxRequests bounds those that are served at a time.
+	// maxRequests bounds the concurrent requests.
 	maxRequests uint32
-	// answerPings keeps the client's PINGs from the transport, which closes connections with too many of them.
+	// answerPings hides the client's PINGs from the transport, which disconnects clients that ping too often.
 	answerPings bool
-	// linger is how long requests may take to end once the transport has closed the connection, and late ends when
-	// none may take any longer.
-	linger time.Duration
-	late   context.Context
+	// After the transport closes the connection, requests may continue for linger or until stopDeadline ends.
+	linger       time.Duration
+	stopDeadline context.Context
 }
 
 const (
 	// frameHeader is the size of a frame's header.
 	frameHeader = 9
-	// maxFrame is the size of frames that both sides take if nobody says otherwise, as nobody here does.
+	// maxFrame is HTTP/2's default maximum frame size. This server never changes it.
 	maxFrame = 16 << 10
-	// defaultWindow is the window of a connection and of a stream before anybody has changed it.
+	// defaultWindow is the initial window of a connection and of a stream.
 	defaultWindow = 65535
-	// defaultTable is the size of HPACK's tables if nobody says otherwise.
+	// defaultTable is the initial size of an HPACK table.
 	defaultTable = 4096
-	// maxReplies bounds the frames that the client's frames cause and that it does not read.
+	// maxReplies bounds the bytes of replies queued for a client that does not read.
 	maxReplies = 64 << 10
-	// maxDelayed bounds the delayed frames other than DATA, which the client's window bounds.
+	// maxDelayed bounds the bytes of delayed non-DATA frames. The client's window already bounds DATA.
 	maxDelayed = 1 << 20
 )
 
@@ -108,7 +104,7 @@ func newShared(c *conn, o sharedOptions) *shared {
 	return s
 }
 
-// Write writes what the transport sends.
+// Write writes the transport's frames, interleaved with responses.
 func (s *shared) Write(p []byte) (int, error) {
 	size := len(p)
 	if len(s.part) > 0 {
@@ -119,15 +115,15 @@ func (s *shared) Write(p []byte) (int, error) {
 	defer s.mu.Unlock()
 	for answered := false; len(p) > 0; {
 		for s.writing && s.ctx.Err() == nil {
-			s.waiting = true
+			s.writeNext = true
 			s.changed.Wait()
 		}
-		s.waiting = false
+		s.writeNext = false
 		if s.ctx.Err() != nil {
 			return 0, net.ErrClosed
 		}
 		var now []byte
-		if !answered { // answers may have no end
+		if !answered { // take turns, because responses may be endless
 			now = s.due()
 		}
 		if answered = len(now) > 0; !answered {
@@ -135,7 +131,7 @@ func (s *shared) Write(p []byte) (int, error) {
 				now = s.allowed(p)
 			}
 			n := len(now)
-			if n == 0 { // a part of a frame, or one that has to wait
+			if n == 0 { // the frame is incomplete or must be delayed
 				if n = frameSize(p); n > len(p) {
 					s.part = append(s.part, p...)
 					break
@@ -155,7 +151,7 @@ func (s *shared) Write(p []byte) (int, error) {
 	return size, nil
 }
 
-// write writes to the connection. The caller has the lock, which is free meanwhile, and nobody else is writing.
+// write releases s.mu while it writes to the connection. The caller must hold s.mu, and s.writing must be false.
 func (s *shared) write(p []byte) error {
 	s.writing = true
 	s.mu.Unlock()
@@ -166,13 +162,13 @@ func (s *shared) write(p []byte) error {
 	return err
 }
 
-// due returns the frames that come before the transport's next one and may be written now.
+// due dequeues frames from outbox or delayed that may be written now.
 func (s *shared) due() []byte {
 	if s.left > 0 || s.inBlock {
 		return nil
 	}
-	now := s.answers
-	if s.answers, s.replies = nil, 0; len(now) == 0 && len(s.delayed) > 0 {
+	now := s.outbox
+	if s.outbox, s.replies = nil, 0; len(now) == 0 && len(s.delayed) > 0 {
 		if now = s.allowed(s.delayed); len(now) == 0 {
 			return s.split()
 		}
@@ -183,8 +179,7 @@ func (s *shared) due() []byte {
 	return now
 }
 
-// split returns as much of the first delayed frame, which is DATA, as the client's window allows. A client may open the
-// window only when it has used all of it.
+// split dequeues as much of the first delayed DATA frame as the window allows. Some clients refill only an empty window.
 func (s *shared) split() []byte {
 	n := int(s.window)
 	if n <= 0 {
@@ -199,7 +194,7 @@ func (s *shared) split() []byte {
 	return now
 }
 
-// allowed returns the part of p, which are frames of the transport, that may be written now. It takes note of them.
+// allowed returns the prefix of the transport's frames p that may be written now. It updates the state as if they were written.
 func (s *shared) allowed(p []byte) []byte {
 	for i := 0; i < len(p); {
 		if s.left > 0 {
@@ -208,7 +203,7 @@ func (s *shared) allowed(p []byte) []byte {
 			i += n
 			continue
 		}
-		if len(p)-i < frameHeader || i > 0 && !s.inBlock && len(s.answers) > 0 {
+		if len(p)-i < frameHeader || i > 0 && !s.inBlock && len(s.outbox) > 0 {
 			return p[:i]
 		}
 		h := headerOf(p[i:])
@@ -236,8 +231,8 @@ func (s *shared) allowed(p []byte) []byte {
 	return p
 }
 
-// delay keeps a frame of the transport until the client's window allows those before it. It returns the frame if it
-// need not wait: the client may need it to go on.
+// delay queues a frame of the transport until the client's window opens.
+// WINDOW_UPDATE and PING frames are returned for immediate writing instead, because the client may be waiting for them.
 func (s *shared) delay(frame []byte) []byte {
 	if kind := headerOf(frame).kind; kind == http2.FrameWindowUpdate || kind == http2.FramePing {
 		return frame
@@ -247,13 +242,13 @@ func (s *shared) delay(frame []byte) []byte {
 	return nil
 }
 
-// add has frames written before the transport's next one. The caller has the lock.
+// add queues frames ahead of the transport's next frame. The caller must hold s.mu.
 func (s *shared) add(frames []byte) {
-	s.answers = append(s.answers, frames...)
+	s.outbox = append(s.outbox, frames...)
 	s.startFlush()
 }
 
-// reply adds a frame because of one that the client has sent.
+// reply queues a reply to a client frame. It fails if too many replies are queued.
 func (s *shared) reply(frame []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -273,12 +268,12 @@ func (s *shared) startFlush() {
 	go s.flush()
 }
 
-// flush writes answers and delayed frames until there are none. The transport's Write helps, as it may leave no pause.
+// flush writes until outbox and delayed are empty. Write drains them too, because a busy transport may leave flush no turn.
 func (s *shared) flush() {
 	s.mu.Lock()
-	for s.ctx.Err() == nil && (s.writing || len(s.answers) > 0 || len(s.delayed) > 0) {
+	for s.ctx.Err() == nil && (s.writing || len(s.outbox) > 0 || len(s.delayed) > 0) {
 		var now []byte
-		if !s.writing && !s.waiting {
+		if !s.writing && !s.writeNext {
 			now = s.due()
 		}
 		if len(now) == 0 {
@@ -288,19 +283,19 @@ func (s *shared) flush() {
 		}
 	}
 	s.flushing = false
-	over := s.over()
+	closable := s.closable()
 	s.mu.Unlock()
-	if over {
+	if closable {
 		s.end()
 	}
 }
 
-// over reports whether nothing needs the connection any more.
-func (s *shared) over() bool {
+// closable reports whether the connection is no longer needed.
+func (s *shared) closable() bool {
 	return s.ctx.Err() != nil || s.draining && (s.broken || len(s.requests) == 0 && !s.flushing)
 }
 
-// apply has answers keep to the client's settings.
+// apply applies the client's SETTINGS to the responses.
 func (s *shared) apply(settings []byte) {
 	for ; len(settings) >= 6; settings = settings[6:] {
 		value := binary.BigEndian.Uint32(settings[2:])
@@ -316,8 +311,8 @@ func (s *shared) apply(settings []byte) {
 	}
 }
 
-// goAway returns the transport's GOAWAY with the last stream that either server has begun to serve. A client may send
-// requests of later streams again, so they must not be served.
+// goAway raises the last stream ID in the transport's GOAWAY to cover the non-gRPC requests.
+// Later streams must not be served, because the client may retry them.
 func (s *shared) goAway(frame []byte) []byte {
 	s.last = max(binary.BigEndian.Uint32(frame[frameHeader:]), s.newest)
 	frame = bytes.Clone(frame)
@@ -325,7 +320,7 @@ func (s *shared) goAway(frame []byte) []byte {
 	return frame
 }
 
-// Close is called by the transport. Requests that it does not know of may end first.
+// Close is called by the transport. Running non-gRPC requests may finish before the connection closes.
 func (s *shared) Close() error {
 	s.mu.Lock()
 	if s.draining {
@@ -333,20 +328,20 @@ func (s *shared) Close() error {
 		return net.ErrClosed
 	}
 	s.draining = true
-	for _, settings := range s.settings { // nobody acknowledges them any more
+	for _, settings := range s.settings { // the transport will not acknowledge them now
 		s.apply(settings)
 	}
 	s.settings = nil
 	s.changed.Broadcast()
-	over := s.over()
-	if !over {
+	closable := s.closable()
+	if !closable {
 		s.add(windowFrame(0, defaultWindow)) // for DATA that the transport has ignored since it stopped writing
 	}
 	s.mu.Unlock()
-	if over {
+	if closable {
 		return s.end()
 	}
-	ctx, cancel := context.WithTimeout(s.o.late, s.o.linger)
+	ctx, cancel := context.WithTimeout(s.o.stopDeadline, s.o.linger)
 	context.AfterFunc(s.ctx, cancel)
 	context.AfterFunc(ctx, func() { s.end() })
 	return nil
@@ -363,77 +358,4 @@ func (s *shared) end() error {
 		r.body.Broadcast()
 	}
 	return err
-}
-
-// header is a frame's header.
-type header struct {
-	length int
-	kind   http2.FrameType
-	flags  http2.Flags
-	stream uint32
-}
-
-func headerOf(p []byte) header {
-	_ = p[frameHeader-1]
-	return header{
-		length: int(p[0])<<16 | int(p[1])<<8 | int(p[2]),
-		kind:   http2.FrameType(p[3]),
-		flags:  http2.Flags(p[4]),
-		stream: binary.BigEndian.Uint32(p[5:]) &^ (1 << 31),
-	}
-}
-
-// frameSize returns the size of the frame that p begins with, or of its header if p is shorter.
-func frameSize(p []byte) int {
-	if len(p) < frameHeader {
-		return frameHeader
-	}
-	return frameHeader + headerOf(p).length
-}
-
-// append appends the header as it is sent.
-func (h header) append(b []byte) []byte {
-	b = binary.BigEndian.AppendUint32(b, uint32(h.length)<<8|uint32(h.kind))
-	return binary.BigEndian.AppendUint32(append(b, byte(h.flags)), h.stream)
-}
-
-// frameOf returns a frame.
-func frameOf(kind http2.FrameType, flags http2.Flags, stream uint32, payload []byte) []byte {
-	b := make([]byte, 0, frameHeader+len(payload))
-	return append(header{len(payload), kind, flags, stream}.append(b), payload...)
-}
-
-func resetFrame(stream uint32, code http2.ErrCode) []byte {
-	return frameOf(http2.FrameRSTStream, 0, stream, binary.BigEndian.AppendUint32(nil, uint32(code)))
-}
-
-func windowFrame(stream uint32, n int) []byte {
-	return frameOf(http2.FrameWindowUpdate, 0, stream, binary.BigEndian.AppendUint32(nil, uint32(n)))
-}
-
-// headersFrames encodes a header block that neither uses nor changes the reader's HPACK table. table is that table's
-// size: a smaller one than usual must be acknowledged.
-func headersFrames(stream uint32, last bool, fields []hpack.HeaderField, table uint32) []byte {
-	var block bytes.Buffer
-	encoder := hpack.NewEncoder(&block)
-	if table < defaultTable {
-		encoder.SetMaxDynamicTableSizeLimit(table)
-	}
-	for _, f := range fields {
-		f.Sensitive = true // such fields are never put into the table
-		encoder.WriteField(f)
-	}
-	var frames []byte
-	kind, flags := http2.FrameHeaders, http2.Flags(0)
-	if last {
-		flags = http2.FlagHeadersEndStream
-	}
-	for {
-		fragment := block.Next(maxFrame)
-		if block.Len() == 0 {
-			return append(frames, frameOf(kind, flags|http2.FlagHeadersEndHeaders, stream, fragment)...)
-		}
-		frames = append(frames, frameOf(kind, flags, stream, fragment)...)
-		kind, flags = http2.FrameContinuation, 0
-	}
 }

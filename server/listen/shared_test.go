@@ -19,8 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// oneConnection is an HTTP/2 client with a single connection, as a reverse proxy has one to each of its servers. It takes
-// no more than window bytes before it has read some; 0 means Go's usual window.
+// oneConnection returns an HTTP/2 client with one connection, like a reverse proxy. A receive window of 0 means Go's default.
 func oneConnection(t *testing.T, l *Listener, config *tls.Config, window int) *http.ClientConn {
 	t.Helper()
 	protocols := new(http.Protocols)
@@ -34,7 +33,7 @@ func oneConnection(t *testing.T, l *Listener, config *tls.Config, window int) *h
 			if err != nil {
 				return nil, err
 			}
-			conn.SetDeadline(time.Now().Add(2 * time.Minute)) // what hangs fails
+			conn.SetDeadline(time.Now().Add(2 * time.Minute)) // fail instead of hanging
 			if config == nil {
 				return conn, nil
 			}
@@ -91,7 +90,7 @@ func fetch(ctx context.Context, c *http.ClientConn, method, path string, body io
 	return string(text), err
 }
 
-// TestMixedConnection has gRPC calls and other requests on one connection, in both orders.
+// TestMixedConnection sends gRPC calls and other requests on one connection, in both orders.
 func TestMixedConnection(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
@@ -142,7 +141,7 @@ func newWire(t *testing.T, l *Listener, config *tls.Config, settings ...http2.Se
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	conn.SetDeadline(time.Now().Add(time.Minute)) // what hangs fails
+	conn.SetDeadline(time.Now().Add(time.Minute)) // fail instead of hanging
 	if config != nil {
 		config = config.Clone()
 		config.ServerName = "localhost"
@@ -188,8 +187,7 @@ func (w *wire) answer() http2.Frame {
 	}
 }
 
-// TestSharedWindow has a gRPC stream and an answer share the window of a client that opens it a little at a time, and as
-// late as it may.
+// TestSharedWindow checks that gRPC and HTTP together respect the client's window. The client refills it late and in small steps.
 func TestSharedWindow(t *testing.T) {
 	const size = 300_000
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
@@ -241,9 +239,9 @@ func TestSharedWindow(t *testing.T) {
 	}
 }
 
-// TestTransportReadsOn has a gRPC call wait for a window that an answer has used, while the client sends more than the
-// transport takes before it has written something.
-func TestTransportReadsOn(t *testing.T) {
+// TestTransportKeepsReading checks invariant 6. A response uses up the window, so a gRPC call must wait.
+// Meanwhile the client sends more frames than a blocked transport would read.
+func TestTransportKeepsReading(t *testing.T) {
 	const size = 100_000
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, func(o *ServerOptions) {
@@ -278,7 +276,7 @@ func TestTransportReadsOn(t *testing.T) {
 	}
 }
 
-// TestLateTrailers has a client end a request that was answered before it was whole. Other calls go on.
+// TestLateTrailers sends trailers for a request that was answered early. Other calls must continue.
 func TestLateTrailers(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, func(o *ServerOptions) { o.HTTP = http.NotFoundHandler() })
@@ -302,7 +300,7 @@ func TestLateTrailers(t *testing.T) {
 	}
 }
 
-// TestMalformedRequests has requests refused that HTTP/2 does not allow, and nothing else.
+// TestMalformedRequests checks that an invalid request resets only its own stream.
 func TestMalformedRequests(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
@@ -328,11 +326,11 @@ func TestMalformedRequests(t *testing.T) {
 	}
 	w.open(99, true, ":path", "/")
 	if f, ok := w.answer().(*http2.MetaHeadersFrame); !ok || f.StreamID != 99 || f.PseudoValue("status") != "200" {
-		t.Errorf("got %v after all", f)
+		t.Errorf("valid request: got %v, want status 200", f)
 	}
 }
 
-// TestPings has a client ask for signs of life more often than gRPC's transport allows. As in etcd, it may with TLS.
+// TestPings pings more often than gRPC's transport allows. As in etcd, only TLS connections tolerate that.
 func TestPings(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
@@ -362,12 +360,12 @@ func TestPings(t *testing.T) {
 			}
 		}
 		if sentAway == secure || secure && answers != 10 {
-			t.Errorf("TLS %t: sent away %t after %d answers", secure, sentAway, answers)
+			t.Errorf("TLS %t: disconnected %t after %d answers", secure, sentAway, answers)
 		}
 	}
 }
 
-// TestUnusualFrames has requests in the forms that HTTP/2 allows and Go's clients do not use.
+// TestUnusualFrames sends valid frames that Go's clients do not use: padding, priorities and empty continuations.
 func TestUnusualFrames(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
@@ -411,8 +409,8 @@ func TestUnusualFrames(t *testing.T) {
 	}
 }
 
-// TestSemanticsSurvive has what is more than a request and an answer reach the handler and the client.
-func TestSemanticsSurvive(t *testing.T) {
+// TestHTTPSemantics checks URLs, HEAD, trailers, early responses and cancellation on a shared connection.
+func TestHTTPSemantics(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	cancelled := make(chan struct{})
 	serve(t, listeners, func(o *ServerOptions) {
@@ -483,7 +481,7 @@ func TestSemanticsSurvive(t *testing.T) {
 	}
 }
 
-// TestStopMixed stops while a request is served on a connection that has carried calls too.
+// TestStopMixed stops the server during an HTTP request, on a connection that also carried gRPC calls.
 func TestStopMixed(t *testing.T) {
 	began, finish := make(chan struct{}), make(chan struct{})
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
@@ -510,7 +508,7 @@ func TestStopMixed(t *testing.T) {
 	<-began
 	stopped := make(chan error, 1)
 	go func() { stopped <- r.stop() }()
-	for c.Available() > 0 { // until the server has said that it stops
+	for c.Available() > 0 { // wait for GOAWAY
 		time.Sleep(time.Millisecond)
 	}
 	close(finish)
@@ -522,7 +520,7 @@ func TestStopMixed(t *testing.T) {
 	}
 }
 
-// TestStopDuringUpload stops while a request's body is still to come, of which gRPC's transport takes no more notice.
+// TestStopDuringUpload checks that an upload completes after gRPC's transport has stopped.
 func TestStopDuringUpload(t *testing.T) {
 	const size = 2_000_000
 	began := make(chan struct{})
@@ -561,7 +559,7 @@ func TestStopDuringUpload(t *testing.T) {
 	}
 }
 
-// TestStreamWindowChanges has a client change the window of a stream that waits for it.
+// TestStreamWindowChanges checks that SETTINGS can enlarge the window of a blocked stream.
 func TestStreamWindowChanges(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, nil)

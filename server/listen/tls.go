@@ -14,7 +14,7 @@ import (
 var (
 	// ErrNoKeyPair says that TLS was asked for without a certificate and its key.
 	ErrNoKeyPair = errors.New("KeyFile and CertFile must both be present")
-	// ErrClientRejected says that a client's certificate is valid and not one of those that are let in.
+	// ErrClientRejected means that a client's certificate is valid but has none of the allowed names.
 	ErrClientRejected = errors.New("client certificate authentication failed")
 	// ErrRevoked says that a client's certificate is on the revocation list.
 	ErrRevoked = errors.New("revoked")
@@ -24,27 +24,27 @@ var (
 type TLSOptions struct {
 	// CertFile and KeyFile are the server's certificate and key, in PEM.
 	CertFile, KeyFile string
-	// TrustedCAFile has the authorities of client certificates, in PEM. Named, a client certificate is demanded.
+	// TrustedCAFile holds the CAs of client certificates, in PEM. If it is set, clients must present a certificate.
 	TrustedCAFile string
-	// ClientCertAuth demands a client certificate, of the system's authorities if TrustedCAFile is empty.
+	// ClientCertAuth requires a client certificate. Without TrustedCAFile, the system's CAs verify it.
 	ClientCertAuth bool
 	// CRLFile lists revoked client certificates, in DER or PEM.
 	CRLFile string
-	// AllowedCNs and AllowedHostnames, one of them at most, are the names of which a client certificate must have one.
+	// A client certificate must match one of AllowedCNs or AllowedHostnames. At most one of the lists may be set.
 	AllowedCNs, AllowedHostnames []string
-	// CheckRemoteSAN lets a client certificate that names hosts in only from one of these hosts.
+	// CheckRemoteSAN requires a client to connect from a host named in its certificate, if the certificate names any.
 	CheckRemoteSAN bool
-	// CipherSuites, MinVersion and MaxVersion are tls.Config's; 0 as MinVersion means TLS 1.2.
+	// CipherSuites, MinVersion and MaxVersion are as in tls.Config. MinVersion defaults to TLS 1.2.
 	CipherSuites           []uint16
 	MinVersion, MaxVersion uint16
-	// Log hears of files that cannot be read anew. Nil discards.
+	// Log records reloads of the files and their failures. It may be nil.
 	Log *slog.Logger
 }
 
-// TLS is a listener's TLS. It reads its files anew when they have changed, at the next handshake.
+// TLS is a listener's TLS configuration. It reloads changed files at the next handshake.
 type TLS struct {
 	options TLSOptions
-	files   *followed
+	files   *reloader
 }
 
 // NewTLS reads the files for the first time, and fails if they cannot be used.
@@ -56,9 +56,9 @@ func NewTLS(o TLSOptions) (*TLS, error) {
 		return nil, err
 	}
 	if !o.verifiesClients() {
-		o.CRLFile = "" // as in etcd, it may be missing then
+		o.CRLFile = "" // as in etcd, an unused file may be missing
 	}
-	files, err := follow(o, o.serverConfig)
+	files, err := newReloader(o, o.serverConfig)
 	return &TLS{options: o, files: files}, err
 }
 
@@ -72,7 +72,7 @@ func (o *TLSOptions) checkAllowed() error {
 	return nil
 }
 
-// ServerConfig returns a configuration that follows the files.
+// ServerConfig returns a configuration that reloads changed files.
 func (t *TLS) ServerConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
@@ -80,7 +80,6 @@ func (t *TLS) ServerConfig() *tls.Config {
 	}
 }
 
-// serverConfig is the configuration by the files.
 func (o TLSOptions) serverConfig(files tlsFiles) (*tls.Config, error) {
 	pair, err := pemfile.KeyPair(files[certFile], files[keyFile])
 	if err != nil {
@@ -91,21 +90,21 @@ func (o TLSOptions) serverConfig(files tlsFiles) (*tls.Config, error) {
 	config.NextProtos = []string{"h2", "http/1.1"}
 	if o.verifiesClients() {
 		config.ClientAuth = tls.RequireAndVerifyClientCert
-		// A ticket would let a client in whom the files no longer do.
+		// A session ticket would admit a client that the reloaded files reject.
 		config.SessionTicketsDisabled = true
 	}
 	if config.ClientCAs, err = files.authorities(x509.ExtKeyUsageClientAuth); err != nil {
 		return nil, err
 	}
-	return config, o.judgeBy(config, files)
+	return config, o.setPeerCheck(config, files)
 }
 
 func (o TLSOptions) baseConfig() *tls.Config {
 	return &tls.Config{CipherSuites: o.CipherSuites, MinVersion: max(o.MinVersion, tls.VersionTLS12), MaxVersion: o.MaxVersion}
 }
 
-// judgeBy has the configuration judge the other side's certificate.
-func (o TLSOptions) judgeBy(config *tls.Config, files tlsFiles) error {
+// setPeerCheck makes config check the other side's certificate with admit.
+func (o TLSOptions) setPeerCheck(config *tls.Config, files tlsFiles) error {
 	var revoked pemfile.Revoked
 	if list := files[crlFile]; list != nil {
 		var err error
@@ -117,7 +116,7 @@ func (o TLSOptions) judgeBy(config *tls.Config, files tlsFiles) error {
 	return nil
 }
 
-// admit judges the other side's certificate, a client's or a member's, that is valid as such.
+// admit checks an otherwise valid certificate against the revocation list and the allowed names.
 func (o *TLSOptions) admit(state tls.ConnectionState, revoked pemfile.Revoked) error {
 	if len(state.PeerCertificates) == 0 {
 		return nil

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// served is the certificate that a listener shows.
+// served returns the certificate that a listener presents.
 func served(t *testing.T, l *Listener) *x509.Certificate {
 	t.Helper()
 	c, err := tls.Dial(l.Addr().Network(), l.Addr().String(), &tls.Config{InsecureSkipVerify: true})
@@ -23,7 +23,7 @@ func served(t *testing.T, l *Listener) *x509.Certificate {
 	return c.ConnectionState().PeerCertificates[0]
 }
 
-func TestCertificateIsReadAnew(t *testing.T) {
+func TestCertificateReload(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")
 	serve(t, listeners, nil)
@@ -47,11 +47,11 @@ func TestCertificateIsReadAnew(t *testing.T) {
 	}
 	fresh := a.issue("server", "127.0.0.1", "localhost")
 	if got := served(t, listeners[0]); got.SerialNumber.Cmp(fresh.SerialNumber) != 0 {
-		t.Error("not read anew after it was spoilt")
+		t.Error("the repaired certificate was not reloaded")
 	}
 }
 
-// TestRewrittenInPlace has a file change twice within what its times can tell.
+// TestRewrittenInPlace rewrites the files faster than their modification times can show.
 func TestRewrittenInPlace(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")
@@ -73,8 +73,8 @@ func TestRewrittenInPlace(t *testing.T) {
 	}
 }
 
-// TestAuthorityIsReadAnew changes the authority of client certificates, which etcd would have to be restarted for.
-func TestAuthorityIsReadAnew(t *testing.T) {
+// TestAuthorityReload replaces the client CA. etcd would need a restart for that.
+func TestAuthorityReload(t *testing.T) {
 	a, b := newAuthority(t), newAuthority(t)
 	o := a.options()
 	o.TrustedCAFile, o.ClientCertAuth = a.file("ca.crt"), true
@@ -87,17 +87,17 @@ func TestAuthorityIsReadAnew(t *testing.T) {
 
 	checkAll(t, listeners[0], a.client("old"))
 	if _, err := get(t, listeners[0], 1, withNew); err == nil {
-		t.Error("let in by an authority that is not trusted")
+		t.Error("accepted a certificate of an untrusted CA")
 	}
 	if _, err := get(t, listeners[0], 1, a.client("")); err == nil {
-		t.Error("let in without a certificate")
+		t.Error("accepted without a certificate")
 	}
 	if err := os.Rename(b.file("ca.crt"), o.TrustedCAFile); err != nil {
 		t.Fatal(err)
 	}
 	checkAll(t, listeners[0], withNew)
 	if _, err := get(t, listeners[0], 1, a.client("old")); err == nil {
-		t.Error("let in by an authority that is trusted no more")
+		t.Error("accepted a certificate of a removed CA")
 	}
 }
 
@@ -111,12 +111,12 @@ func TestRevocation(t *testing.T) {
 	serve(t, listeners, nil)
 	checkAll(t, listeners[0], a.client("good"))
 	if _, err := get(t, listeners[0], 1, a.client("bad")); err == nil {
-		t.Error("let in with a revoked certificate")
+		t.Error("accepted with a revoked certificate")
 	}
 	a.revoke(o.CRLFile, good.SerialNumber)
 	checkAll(t, listeners[0], a.client("bad"))
 	if _, err := get(t, listeners[0], 1, a.client("good")); err == nil {
-		t.Error("let in with a certificate that was revoked since")
+		t.Error("accepted with a certificate that was revoked since")
 	}
 }
 
@@ -140,10 +140,10 @@ func TestAllowed(t *testing.T) {
 		listeners := open(t, Options{TLS: a.tls(o)}, "https://127.0.0.1:0")
 		serve(t, listeners, nil)
 		if _, err := get(t, listeners[0], 1, a.client(c.in)); err != nil {
-			t.Errorf("by %s: %s is not let in: %v", c.what, c.in, err)
+			t.Errorf("by %s: %s is not accepted: %v", c.what, c.in, err)
 		}
 		if _, err := get(t, listeners[0], 1, a.client(c.out)); err == nil {
-			t.Errorf("by %s: %s is let in", c.what, c.out)
+			t.Errorf("by %s: %s is accepted", c.what, c.out)
 		}
 	}
 }
@@ -194,7 +194,7 @@ func TestVersionsAndSuites(t *testing.T) {
 	old := a.client("")
 	old.MinVersion, old.MaxVersion = tls.VersionTLS10, tls.VersionTLS11
 	if _, err := get(t, listeners[0], 1, old); err == nil {
-		t.Error("TLS 1.1 is spoken")
+		t.Error("TLS 1.1 was accepted")
 	}
 }
 
@@ -243,7 +243,7 @@ func TestSelfSigned(t *testing.T) {
 		t.Errorf("key file: %v %v", info, err)
 	}
 	if _, err := SelfSigned(dir, urls, 1); err != nil || !served(t, listeners[0]).Equal(cert) {
-		t.Errorf("made anew though it was there (%v)", err)
+		t.Errorf("the existing certificate was replaced (%v)", err)
 	}
 	if _, err := SelfSigned(t.TempDir(), urls, 0); !errors.Is(err, ErrNoValidity) {
 		t.Errorf("for no years: %v", err)

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// TestRequestAfterAck has an HTTP/2 client answer our SETTINGS before its first request, as a careful one may.
+// TestRequestAfterAck acknowledges the server's SETTINGS before the first request, as some clients do.
 func TestRequestAfterAck(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
@@ -55,7 +55,7 @@ func answer(t *testing.T, framer *http2.Framer, id uint32) {
 				framer.WriteSettingsAck()
 			}
 		case *http2.GoAwayFrame:
-			t.Fatalf("sent away: %v", f)
+			t.Fatalf("disconnected: %v", f)
 		case *http2.DataFrame:
 			if f.StreamID == id && f.StreamEnded() {
 				return

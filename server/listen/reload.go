@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// tlsFiles are the files that TLSOptions name, by what they are for. Those that have no name are nil.
+// tlsFiles holds the files of a TLSOptions, indexed by the constants below. Unconfigured files are nil.
 type tlsFiles [4]*pemfile.File
 
 const (
@@ -23,7 +23,7 @@ const (
 	crlFile
 )
 
-// authorities are those who vouch for the other side, nil for the system's.
+// authorities returns the CAs that verify the other side. Nil means the system's CAs.
 func (files tlsFiles) authorities(use x509.ExtKeyUsage) (*x509.CertPool, error) {
 	if files[authorityFile] == nil {
 		return nil, nil
@@ -32,28 +32,28 @@ func (files tlsFiles) authorities(use x509.ExtKeyUsage) (*x509.CertPool, error) 
 	return pool, files[authorityFile].AddAuthorities(pool, use)
 }
 
-// followed is a TLS configuration that follows its files: when they have changed, it is made anew at the next handshake.
-type followed struct {
+// reloader holds a TLS configuration. It rebuilds the configuration at the first handshake after a file has changed.
+type reloader struct {
 	log   *slog.Logger
 	paths [len(tlsFiles{})]string
 	load  func(tlsFiles) (*tls.Config, error)
 
 	mu        sync.Mutex
 	config    *tls.Config
-	used      tlsFiles // config was made of
-	stamps    []stamp  // of the files when they were last read
-	complaint string   // why those could not be used; empty if they are in use
+	used      tlsFiles // the source of config
+	stamps    []stamp  // the state of the files at the last read
+	loadError string   // why the last reload failed; empty if it succeeded
 	reminder  reminder.Reminder
 }
 
-// follow makes the configuration for the first time, and fails if that fails.
-func follow(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*followed, error) {
-	f := &followed{log: o.Log, load: load}
+// newReloader loads the initial configuration.
+func newReloader(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*reloader, error) {
+	f := &reloader{log: o.Log, load: load}
 	f.paths = [...]string{certFile: o.CertFile, keyFile: o.KeyFile, authorityFile: o.TrustedCAFile, crlFile: o.CRLFile}
 	if f.log == nil {
 		f.log = slog.New(slog.DiscardHandler)
 	}
-	// The stamps are older than what is read, so that a change in between is seen next time.
+	// Take the stamps before reading, so that the next check detects a change in between.
 	f.stamps = f.stamp()
 	var err error
 	if f.used, err = f.read(); err != nil {
@@ -70,7 +70,7 @@ func follow(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*followed, 
 	return f, nil
 }
 
-func (f *followed) read() (tlsFiles, error) {
+func (f *reloader) read() (tlsFiles, error) {
 	var files tlsFiles
 	for i, path := range f.paths {
 		if path == "" {
@@ -84,27 +84,27 @@ func (f *followed) read() (tlsFiles, error) {
 	return files, nil
 }
 
-// current is the configuration by the files as they are now, or as they last could be used.
-func (f *followed) current() *tls.Config {
+// current reloads changed files and returns the last good configuration.
+func (f *reloader) current() *tls.Config {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if now := f.stamp(); !slices.EqualFunc(now, f.stamps, stamp.same) {
 		f.stamps = now
-		f.complaint = ""
-		if err := f.renew(); err != nil {
-			f.complaint = err.Error()
+		f.loadError = ""
+		if err := f.reload(); err != nil {
+			f.loadError = err.Error()
 		} else {
 			f.reminder.Over()
 		}
 	}
-	if f.complaint != "" && f.reminder.Due(f.complaint) {
-		f.log.Warn("TLS files have changed but cannot be used; the earlier ones stay in use", "cert-file", f.paths[certFile], "error", f.complaint)
+	if f.loadError != "" && f.reminder.Due(f.loadError) {
+		f.log.Warn("TLS files have changed but cannot be used; the earlier ones stay in use", "cert-file", f.paths[certFile], "error", f.loadError)
 	}
 	return f.config
 }
 
-// renew makes the configuration anew if the files have another content than what is in use.
-func (f *followed) renew() error {
+// reload rebuilds the configuration if the content of a file has changed.
+func (f *reloader) reload() error {
 	fresh, err := f.read()
 	if err != nil {
 		return err
@@ -115,7 +115,7 @@ func (f *followed) renew() error {
 			continue
 		}
 		changed = true
-		// What is being written may have some of its certificates already.
+		// Reject a half-written file, even if some of its certificates are complete.
 		if err := file.Damage(); err != nil {
 			return err
 		}
@@ -132,16 +132,16 @@ func (f *followed) renew() error {
 	return nil
 }
 
-// stamp tells one state of a file from another without reading it.
+// stamp detects changes of a file without reading it.
 type stamp struct {
-	info os.FileInfo // nil if there is none
+	info os.FileInfo // nil if the file is missing
 	seen time.Time
 }
 
-// settling is how long after its last change a file may change again without a trace in its times.
+// settling covers the granularity of file times. Two writes within this period may have the same modification time.
 const settling = time.Second
 
-// same reports whether the file is certainly the one that the older stamp, b, was made of.
+// same reports whether the file is certainly unchanged since the older stamp b.
 func (a stamp) same(b stamp) bool {
 	if a.info == nil || b.info == nil {
 		return a.info == nil && b.info == nil
@@ -150,7 +150,7 @@ func (a stamp) same(b stamp) bool {
 		b.seen.Sub(b.info.ModTime()) > settling
 }
 
-func (f *followed) stamp() []stamp {
+func (f *reloader) stamp() []stamp {
 	var list []stamp
 	for _, path := range f.paths {
 		s := stamp{seen: time.Now()}

@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// TestHalfWrittenFiles has a handshake come while a file is being written, for each of the files. What was in use stays, which is said once, and the whole file is used then.
+// TestHalfWrittenFiles truncates each TLS file. The old configuration must stay in use until the file is complete again.
 func TestHalfWrittenFiles(t *testing.T) {
 	a, other := newAuthority(t), newAuthority(t)
 	var log bytes.Buffer
 	o := a.options()
 	o.TrustedCAFile, o.CRLFile, o.Log = a.file("ca.crt"), a.file("crl"), slog.New(slog.NewTextHandler(&log, nil))
 	a.revoke(o.CRLFile)
-	// Two authorities: of the file cut off, one is whole.
+	// With two CAs, a truncated file still contains one complete certificate.
 	authorities := append(content(t, a.file("ca.crt")), content(t, other.file("ca.crt"))...)
 	if err := os.WriteFile(o.TrustedCAFile, authorities, 0o600); err != nil {
 		t.Fatal(err)
@@ -27,7 +27,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Each end follows the files for itself, and says first that the file is empty, then that it is cut off.
+	// Server and client each log two errors once: the file is empty, and the file is truncated.
 	const said = 2 * 2
 	for _, path := range []string{o.CertFile, o.KeyFile, o.TrustedCAFile, o.CRLFile} {
 		whole := content(t, path)
@@ -44,7 +44,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 			}
 		}
 		if lines := strings.Count(log.String(), `error="`+path); lines != said {
-			t.Errorf("%s: said %d times:\n%s", path, lines, log.String())
+			t.Errorf("%s: logged %d times:\n%s", path, lines, log.String())
 		}
 		if err := os.WriteFile(path, append(whole, '\n'), 0o600); err != nil {
 			t.Fatal(err)
@@ -55,7 +55,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 	}
 }
 
-// TestDamagedFromTheStart: a bundle that was cut off is used as far as it goes, as in etcd, and does not keep other files from being renewed.
+// TestDamagedFromTheStart checks that the intact part of a truncated bundle is used, as in etcd. Other files must still reload.
 func TestDamagedFromTheStart(t *testing.T) {
 	a := newAuthority(t)
 	var log bytes.Buffer
@@ -85,8 +85,8 @@ func content(t *testing.T, path string) []byte {
 	return data
 }
 
-// TestUselessFilesAreLoggedAgain: as long as the files cannot be used, the log says so once a minute.
-func TestUselessFilesAreLoggedAgain(t *testing.T) {
+// TestUnusableFilesAreLoggedAgain checks that unusable files are logged once a minute.
+func TestUnusableFilesAreLoggedAgain(t *testing.T) {
 	a := newAuthority(t)
 	var log bytes.Buffer
 	o := a.options()

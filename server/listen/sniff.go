@@ -16,15 +16,14 @@ const (
 	trafficHTTP2
 )
 
-// errNoGreeting says that a client of a gRPC server does not begin as gRPC does.
+// errNoGreeting means that a client of a gRPC server did not start with the HTTP/2 preface and SETTINGS.
 var errNoGreeting = errors.New("neither the HTTP/2 preface nor SETTINGS")
 
-// sniff finds out which protocol a connection carries. What it reads stays to be read.
+// sniff detects the protocol of a connection. The bytes that it reads are replayed later.
 //
-// Some HTTP/2 clients send nothing after the preface until they have the server's SETTINGS, so empty ones are sent
-// here. HTTP/2 lets a server send SETTINGS again, which gRPC's transport does when it gets the connection. It gets
-// the connection only after the client's SETTINGS have come: it would wait for them too, but could not be stopped
-// meanwhile.
+// Some HTTP/2 clients wait for the server's SETTINGS after the preface, so sniff sends empty ones. gRPC's transport sends its own
+// later, which HTTP/2 allows. sniff also waits for the client's SETTINGS, because the transport cannot be stopped during that
+// wait.
 func sniff(c *conn) (traffic, error) {
 	if found, err := hasPreface(c); err != nil || !found {
 		return trafficHTTP1, err
@@ -41,7 +40,7 @@ func sniff(c *conn) (traffic, error) {
 	return trafficHTTP2, err
 }
 
-// hasPreface reads until the connection begins as HTTP/2 does, or otherwise.
+// hasPreface reports whether the connection starts with the HTTP/2 preface.
 func hasPreface(c *conn) (bool, error) {
 	preface := []byte(http2.ClientPreface)
 	for seen := c.replay; ; {
@@ -61,7 +60,7 @@ func hasPreface(c *conn) (bool, error) {
 
 func emptySettings() []byte { return []byte{0, 0, 0, byte(http2.FrameSettings), 0, 0, 0, 0, 0} }
 
-// recorder reads a connection's replay from at on, and then the connection, which it adds to the replay.
+// recorder reads a connection's replay buffer without consuming it. It extends the buffer as needed.
 type recorder struct {
 	conn *conn
 	at   int
