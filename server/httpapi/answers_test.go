@@ -15,14 +15,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// question is what is asked of an endpoint, and what etcd 3.7.4 answers. The peers test asks a real one the same,
-// in this order.
+// question is a request with the response of etcd 3.7.4. peers_test.go sends the same sequence to a real etcd.
 type question struct {
 	url    string // "client", "metrics" or "peer"
 	method string
 	path   string
 	body   string
-	alarms []pb.AlarmType // that are up
+	alarms []pb.AlarmType // active alarms
 
 	status int
 	kind   string // content-type
@@ -128,7 +127,7 @@ func (q question) expect(t *testing.T, resp *http.Response) {
 	}
 }
 
-// same compares bodies: JSON of the gateway without the header's ids, lines of checks in any order.
+// same compares bodies. It ignores the header in gateway responses and the order of lines elsewhere.
 func (q question) same(body string) bool {
 	var got, want map[string]any
 	switch {
@@ -154,7 +153,6 @@ func TestAnswersAreEtcds(t *testing.T) {
 	}
 }
 
-// ask asks a question of the handlers.
 func (s *server) ask(t *testing.T, q question) {
 	t.Helper()
 	handler := map[string]http.Handler{"client": s.api.Client(), "metrics": s.api.Metrics(), "peer": s.api.Peer()}[q.url]
@@ -178,8 +176,8 @@ func send(t *testing.T, base string, q question) *http.Response {
 	return resp
 }
 
-// TestAnswersOfTheSick are what etcd's sources say to states that a real one is not easily brought to.
-func TestAnswersOfTheSick(t *testing.T) {
+// TestUnhealthyAnswers covers states that are hard to cause in a real etcd. The expected responses come from etcd's source.
+func TestUnhealthyAnswers(t *testing.T) {
 	broken := errors.New("disk I/O error")
 	for _, c := range []struct {
 		what   string
@@ -202,7 +200,7 @@ func TestAnswersOfTheSick(t *testing.T) {
 	}
 }
 
-// server is one that the API asks.
+// server is a fake Health, Versions and Members.
 type server struct {
 	api         *API
 	alarms      []pb.AlarmType

@@ -20,33 +20,33 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 )
 
-// Health is what a server knows of its own health.
+// Health provides the state for the health endpoints.
 type Health interface {
-	// Alarms are the alarms that are up, on any member.
+	// Alarms returns the active alarms of all members.
 	Alarms() []pb.AlarmType
-	// HasLeader says whether somebody leads the cluster, as far as this member knows.
+	// HasLeader reports whether this member knows a leader.
 	HasLeader() bool
-	// IsLearner says whether this member has no vote yet.
+	// IsLearner reports whether this member is a non-voting learner.
 	IsLearner() bool
-	// LinearizableRead reads something as a client would that wants the latest.
+	// LinearizableRead tests a read of the cluster's latest data.
 	LinearizableRead(ctx context.Context) error
-	// SerializableRead reads something of what this member has.
+	// SerializableRead tests a read of this member's local data.
 	SerializableRead(ctx context.Context) error
 }
 
-// Versions are what /version tells beside the server's own.
+// Versions provides the cluster and storage versions for /version.
 type Versions interface {
-	// ClusterVersion is the lowest minor version among the members, or "" while it is not decided.
+	// ClusterVersion returns the lowest minor version among the members, or "" while it is undecided.
 	ClusterVersion() string
-	// StorageVersion is the version of the stored data, or "" if it is not known.
+	// StorageVersion returns the version of the stored data, or "" if it is unknown.
 	StorageVersion() string
 }
 
-// Members are what the peer URL tells of the cluster.
+// Members provides the data for /members on the peer URL.
 type Members interface {
-	// ClusterID is the cluster's id, in hexadecimal.
+	// ClusterID returns the cluster ID in hexadecimal.
 	ClusterID() string
-	// Members are all members, learners too.
+	// Members returns all members, including learners.
 	Members() []Member
 }
 
@@ -59,27 +59,26 @@ type Member struct {
 	ClientURLs []string `json:"clientURLs,omitempty"`
 }
 
-// Options are what the handlers need. Health and Versions must be set.
+// Options configures the handlers. Health and Versions are required.
 type Options struct {
-	// Health is asked by the health endpoints, Versions by /version.
 	Health   Health
 	Versions Versions
-	// Members is asked by /members on the peer URL; nil leaves that out.
+	// Members backs /members on the peer URL. Nil disables the endpoint.
 	Members Members
-	// Metrics has what /metrics shows; nil leaves that out.
+	// Metrics backs /metrics. Nil disables the endpoint.
 	Metrics *prometheus.Registry
 	// Gateway serves /v3/ and /v3beta/; nil leaves them out.
 	Gateway http.Handler
-	// RejectCertificateName says, at the moment, that a gateway request with a client certificate that has a common
-	// name is refused: its sender expects to be that user, and would not be. Nil means never.
+	// RejectCertificateName reports whether to reject gateway requests whose client certificate has a common name.
+	// Such a client expects to act as that user, but the gateway ignores the name. Nil means never.
 	RejectCertificateName func() bool
-	// CORS are the origins, HostWhitelist the hosts of plaintext requests, that are let in; none or "*" means all.
+	// CORS lists the allowed origins. HostWhitelist lists the allowed hosts for plaintext. Empty or "*" allows all.
 	CORS, HostWhitelist []string
 	// Pprof serves profiles under /debug/pprof/.
 	Pprof bool
 	// CheckTimeout bounds one health check; 0 means etcd's 7 s.
 	CheckTimeout time.Duration
-	// Log hears of checks that fail and requests that are turned away. Nil discards.
+	// Log records failed checks and rejected requests. It may be nil.
 	Log *slog.Logger
 }
 
@@ -104,7 +103,7 @@ func New(o Options) (*API, error) {
 	return a, a.metrics.register(o.Metrics)
 }
 
-// Client is the handler of client URLs.
+// Client returns the handler for client URLs.
 func (a *API) Client() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/version", a.version)
@@ -119,14 +118,14 @@ func (a *API) Client() http.Handler {
 	return a.guard(mux)
 }
 
-// Metrics is the handler of metrics URLs. Nobody is turned away from them.
+// Metrics returns the handler for metrics URLs. It checks neither host nor origin.
 func (a *API) Metrics() http.Handler {
 	mux := http.NewServeMux()
 	a.observe(mux)
 	return mux
 }
 
-// Peer is the handler of peer URLs, as far as it is not the members' own affair.
+// Peer returns the handler for /version and /members on peer URLs.
 func (a *API) Peer() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/version", a.version)
@@ -136,7 +135,7 @@ func (a *API) Peer() http.Handler {
 	return mux
 }
 
-// observe adds what both client and metrics URLs have.
+// observe adds the health and metrics endpoints.
 func (a *API) observe(mux *http.ServeMux) {
 	a.health(mux)
 	if a.o.Metrics != nil {
@@ -144,7 +143,7 @@ func (a *API) observe(mux *http.ServeMux) {
 	}
 }
 
-// profile adds Go's profiles. One of five events of contention is sampled, as in etcd.
+// profile adds Go's profiles. As in etcd, one in five mutex contention events is sampled.
 func profile(mux *http.ServeMux) {
 	const sampled = 5
 	if runtime.SetMutexProfileFraction(-1) == 0 {
@@ -168,7 +167,7 @@ func (a *API) version(w http.ResponseWriter, r *http.Request) {
 	if vs.Storage == "" {
 		vs.Storage = "unknown"
 	}
-	body, _ := json.Marshal(vs) // three strings
+	body, _ := json.Marshal(vs) // marshaling strings cannot fail
 	w.Header().Set("Content-Type", "application/json")
 	w.Write(body)
 }
@@ -182,7 +181,7 @@ func (a *API) members(w http.ResponseWriter, r *http.Request) {
 	json.NewEncoder(w).Encode(a.o.Members.Members())
 }
 
-// vars is expvar's handler with etcd's refusal of other methods.
+// vars serves expvar. As in etcd, only GET is allowed.
 func vars(w http.ResponseWriter, r *http.Request) {
 	if isGet(w, r) {
 		expvar.Handler().ServeHTTP(w, r)
@@ -198,8 +197,7 @@ func isGet(w http.ResponseWriter, r *http.Request) bool {
 	return false
 }
 
-// guard stands before everything on client URLs: it keeps out what a browser was tricked into sending, and tells
-// browsers what they may read.
+// guard wraps all handlers of client URLs. It blocks DNS rebinding attacks and sets the CORS headers.
 func (a *API) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if rest, ok := strings.CutPrefix(r.URL.Path, "/v3beta/"); ok {
@@ -260,7 +258,7 @@ func hostname(r *http.Request) string {
 	return host
 }
 
-// rebinding is what one reads whose host is not on the list.
+// rebinding returns the error text for a host that is not on the whitelist.
 func rebinding(host string) string {
 	return fmt.Sprintf(`
 keelson received your request, but the Host header was unrecognized.

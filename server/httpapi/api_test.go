@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// newServer returns a healthy server with everything that it may have. change may be nil.
+// newServer returns a healthy server with all endpoints enabled. change may be nil.
 func newServer(t *testing.T, change func(*Options)) *server {
 	t.Helper()
 	s := &server{}
@@ -41,7 +41,7 @@ func newServer(t *testing.T, change func(*Options)) *server {
 	return s
 }
 
-// store is the least that the gateway can be tried on: one key.
+// store is a fake gRPC backend that holds one key.
 type store struct {
 	pb.UnimplementedKVServer
 	pb.UnimplementedWatchServer
@@ -98,7 +98,7 @@ func newGateway(t *testing.T) *Gateway {
 	return g
 }
 
-// TestGatewayStreams reads a watch's responses while it goes on.
+// TestGatewayStreams checks that responses arrive while the watch is still open.
 func TestGatewayStreams(t *testing.T) {
 	front := httptest.NewServer(newServer(t, nil).api.Client())
 	defer front.Close()
@@ -121,7 +121,7 @@ func TestGatewayStreams(t *testing.T) {
 	}
 }
 
-// TestGatewayBoundsRequests: a body without end is refused, a stream of small messages without end is not.
+// TestGatewayBoundsRequests checks that the size limit applies to each message, not to the whole stream.
 func TestGatewayBoundsRequests(t *testing.T) {
 	s := newServer(t, func(o *Options) { o.Gateway = newGateway(t) })
 	web := httptest.NewServer(s.api.Client())
@@ -147,7 +147,7 @@ func TestGatewayBoundsRequests(t *testing.T) {
 	}
 }
 
-// endless is a body that goes on.
+// endless is an infinite request body.
 type endless struct{ head, fill string }
 
 func (e *endless) Read(p []byte) (int, error) {
@@ -200,7 +200,7 @@ func TestOrigins(t *testing.T) {
 	}
 }
 
-// TestCertificateNames has the gateway asked by who expects to be known by the certificate.
+// TestCertificateNames checks when the gateway rejects a client certificate with a common name.
 func TestCertificateNames(t *testing.T) {
 	on := false
 	api := newServer(t, func(o *Options) { o.RejectCertificateName = func() bool { return on } }).api
@@ -232,7 +232,7 @@ func TestCertificateNames(t *testing.T) {
 	}
 }
 
-func TestLeftOut(t *testing.T) {
+func TestDisabledEndpoints(t *testing.T) {
 	s := newServer(t, func(o *Options) { o.Metrics, o.Gateway, o.Members, o.Pprof = nil, nil, nil, false })
 	for path, handler := range map[string]http.Handler{
 		"/metrics": s.api.Client(), "/v3/kv/range": s.api.Client(), "/debug/pprof/": s.api.Client(), "/members": s.api.Peer(),

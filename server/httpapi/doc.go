@@ -1,11 +1,10 @@
-// Package httpapi is what a server says over HTTP: whether it is well, which version it is, its metrics and
-// profiles, and the JSON form of its API.
+// Package httpapi serves health, version, metrics, profiles and the JSON gateway over HTTP.
 //
-// Paths, status codes and bodies are etcd's, so that probes, dashboards and scripts need not know the difference;
-// answers_test.go has what a real etcd answered. Two things differ. The checks of /livez and /readyz are
-// listed by name, where etcd lists them in any order. And a WebSocket is refused to web pages that --cors keeps from
-// reading answers, where etcd lets in any page.
+// Paths, status codes and bodies match etcd's, so existing probes, dashboards and scripts work.
+// answers_test.go records the responses of a real etcd. There are two differences:
+//   - /livez and /readyz sort their checks by name. etcd's order is random.
+//   - WebSockets obey --cors. etcd accepts every origin.
 //
-// The package must not know how health is found out or where a connection comes from. It asks the interfaces that
-// it defines, with a time limit, and holds no state but its metrics. The handlers may be used concurrently.
+// The package must not know how health is determined or where a connection comes from.
+// It calls its own interfaces with a timeout. Its only state is its metrics. The handlers may be used concurrently.
 package httpapi

@@ -25,13 +25,11 @@ type Gateway struct {
 	conn *grpc.ClientConn
 }
 
-// jsonFactor is how many times as long as a request its JSON may be: base64 takes a third more, a transaction of
-// tiny operations five times as much.
+// jsonFactor bounds how much larger a request is in JSON. Base64 adds a third. A transaction of tiny operations grows fivefold.
 const jsonFactor = 8
 
-// NewGateway returns a Gateway to the gRPC server that dial connects to. It connects when the first request comes.
-// maxRequestBytes is the size of the largest request that the gRPC server takes: one whose JSON is much longer is
-// refused before it is in memory, where it would take several times its length.
+// NewGateway returns a Gateway that dials the gRPC server on the first request. maxRequestBytes is that server's request limit.
+// Much larger JSON is rejected early, because decoding it would take several times its size in memory.
 func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error)) (*Gateway, error) {
 	conn, err := grpc.NewClient("passthrough:///gateway",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -62,7 +60,7 @@ func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error
 // Close ends the Gateway's connection.
 func (g *Gateway) Close() error { return g.conn.Close() }
 
-// marshaler bounds the messages that it decodes, each of a stream by itself.
+// marshaler limits the size of each message that it decodes.
 type marshaler struct {
 	runtime.JSONPb
 	max int64
@@ -76,13 +74,13 @@ func (m *marshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		bounded.left = m.max
 		err := d.Decode(v)
 		if messages, ok := r.(*io.PipeReader); ok && err != nil {
-			messages.CloseWithError(err) // the gateway reads no more, and does not tell the WebSocket
+			messages.CloseWithError(err) // the gateway stops reading without notifying the WebSocket
 		}
 		return err
 	})
 }
 
-// boundedReader gives an error instead of more than is left.
+// boundedReader returns ErrRequestTooLarge after its limit is reached.
 type boundedReader struct {
 	source io.Reader
 	left   int64

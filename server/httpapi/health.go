@@ -14,10 +14,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// errLearner is why a learner is not ready.
 var errLearner = errors.New("not supported for learner")
 
-// A check finds out one thing about the server, and returns what is wrong with it.
+// A check tests one aspect of the server's health.
 type check func(context.Context) error
 
 // health adds /health, /livez, /readyz and the paths below these.
@@ -48,8 +47,7 @@ func (a *API) noLearner(context.Context) error {
 	return nil
 }
 
-// healthz answers /health, the oldest of the endpoints. ?exclude=ALARM overlooks an alarm, ?serializable=true asks
-// for this member's health rather than the cluster's.
+// healthz serves the oldest endpoint, /health. ?exclude=ALARM ignores an alarm. ?serializable=true checks only this member.
 func (a *API) healthz(w http.ResponseWriter, r *http.Request) {
 	if !isGet(w, r) {
 		return
@@ -69,7 +67,7 @@ func (a *API) healthz(w http.ResponseWriter, r *http.Request) {
 	w.Write(body)
 }
 
-// unhealthy is why the server is not well, in the words of /health.
+// unhealthy returns the reason for /health to report, or "" if the server is healthy.
 func (a *API) unhealthy(r *http.Request) string {
 	excluded := r.URL.Query()["exclude"]
 	for _, alarm := range a.o.Health.Alarms() {
@@ -99,7 +97,7 @@ func (a *API) run(ctx context.Context, c check) error {
 	return c(ctx)
 }
 
-// checks adds /kind, which makes all checks but those that ?exclude= names, and /kind/check for each.
+// checks adds /<kind>/<name> for each check. It also adds /<kind>, which runs all checks not listed in ?exclude=.
 func (a *API) checks(mux *http.ServeMux, kind string, all map[string]check) {
 	mux.HandleFunc("/"+kind, func(w http.ResponseWriter, r *http.Request) {
 		chosen := maps.Clone(all)
@@ -122,7 +120,7 @@ func (a *API) checks(mux *http.ServeMux, kind string, all map[string]check) {
 	}
 }
 
-// answer makes the checks and says how they went: all that were made if one failed or ?verbose asks for them.
+// answer runs the checks. It lists each result if a check failed or ?verbose is set.
 func (a *API) answer(w http.ResponseWriter, r *http.Request, kind string, chosen map[string]check) {
 	if !isGet(w, r) {
 		return

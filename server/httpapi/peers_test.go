@@ -57,7 +57,7 @@ func start(t *testing.T) map[string]string {
 	return urls
 }
 
-// TestEtcdSaysSo proves the table of answers on a real etcd.
+// TestEtcdSaysSo checks the table of answers against a real etcd.
 func TestEtcdSaysSo(t *testing.T) {
 	urls := start(t)
 	raised := 0

@@ -11,9 +11,9 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// webSockets lets clients use the streams of the JSON gateway over a WebSocket, as etcd does: browsers cannot send one
-// message after the other otherwise. What the client sends is the request's body, and each line of the response, which
-// is a JSON message, becomes a text message. The connection just ends with the response, without a close message.
+// webSockets serves the gateway's streams over WebSockets, as etcd does. Browsers have no other way to stream requests. The
+// client's messages form the request body. Each JSON line of the response becomes a text message. The connection ends with the
+// response, without a close message.
 func (a *API) webSockets(gateway http.Handler) http.Handler {
 	upgrader := websocket.Upgrader{CheckOrigin: a.mayConnect}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -28,7 +28,7 @@ func (a *API) webSockets(gateway http.Handler) http.Handler {
 		}
 		conn, err := upgrader.Upgrade(w, r, answer)
 		if err != nil {
-			return // the upgrader has told the client
+			return // Upgrade has already sent the error
 		}
 		defer conn.Close()
 		ctx, cancel := context.WithCancel(r.Context())
@@ -50,8 +50,7 @@ func (a *API) webSockets(gateway http.Handler) http.Handler {
 	})
 }
 
-// mayConnect reports whether a WebSocket is let in. Browsers open one to any server and leave it to the server to
-// look at where the page came from: it must be one that may read answers to ordinary requests.
+// mayConnect reports whether a WebSocket's origin may also read ordinary responses. Browsers leave this check to the server.
 func (a *API) mayConnect(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" || allows(a.o.CORS, origin) {
@@ -61,8 +60,8 @@ func (a *API) mayConnect(r *http.Request) bool {
 	return err == nil && strings.EqualFold(u.Host, r.Host)
 }
 
-// bearer returns the token of a client that cannot set other headers than the list of protocols, which then is
-// "Bearer, TOKEN", or cookies. It reports whether the list begins like that.
+// bearer returns the token from a cookie or from the protocol list "Bearer, TOKEN". Browsers cannot set other headers.
+// found reports whether the protocol list starts with "Bearer".
 func bearer(r *http.Request) (token string, found bool) {
 	if cookie, err := r.Cookie("token"); err == nil {
 		token = cookie.Value
@@ -74,13 +73,12 @@ func bearer(r *http.Request) (token string, found bool) {
 	return token, found
 }
 
-// copyMessages copies what the client sends until it ends the connection. A line break after each message keeps apart
-// what is not JSON on its own.
+// copyMessages copies the client's messages until it disconnects. A newline after each one keeps JSON fragments apart.
 func copyMessages(w io.Writer, conn *websocket.Conn) error {
 	for {
 		_, message, err := conn.NextReader()
 		if err != nil {
-			return io.EOF // the gateway need not know how a client goes
+			return io.EOF // the reason does not matter to the gateway
 		}
 		if _, err := io.Copy(w, io.MultiReader(message, strings.NewReader("\n"))); err != nil {
 			return err
@@ -102,7 +100,7 @@ func (l *lineWriter) WriteHeader(int)     {}
 // Flush has nothing to do, but without it the gateway refuses to stream.
 func (l *lineWriter) Flush() {}
 
-// Write returns no error: that a client has gone is not worth the gateway's line in the log.
+// Write never fails, because the gateway would log each client that disconnects.
 func (l *lineWriter) Write(p []byte) (int, error) {
 	size := len(p)
 	for {

@@ -12,7 +12,7 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// TestWebSocketOrigins lets in pages that may read answers, pages of the server itself, and whatever is no browser.
+// TestWebSocketOrigins checks that only allowed origins, the server's own origin and non-browser clients may connect.
 func TestWebSocketOrigins(t *testing.T) {
 	for _, c := range []struct {
 		cors   []string
@@ -44,7 +44,7 @@ func TestWebSocketOrigins(t *testing.T) {
 	}
 }
 
-// TestWebSocketLines has a response in pieces that are no lines become messages that are.
+// TestWebSocketLines checks that each line becomes one message, however the writes are split.
 func TestWebSocketLines(t *testing.T) {
 	gateway := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for _, piece := range []string{"a", "b\nc", "\n\n", "d\ne\nf"} {
@@ -71,9 +71,8 @@ func TestWebSocketLines(t *testing.T) {
 	}
 }
 
-// TestWebSocketEndsWithNonsense has a client send what is not JSON in a watch that has no end. The server must not wait for
-// more.
-func TestWebSocketEndsWithNonsense(t *testing.T) {
+// TestWebSocketInvalidJSON checks that invalid JSON closes the connection of an open watch.
+func TestWebSocketInvalidJSON(t *testing.T) {
 	front := httptest.NewServer(newServer(t, nil).api.Client())
 	defer front.Close()
 	conn, _, err := websocket.DefaultDialer.DialContext(t.Context(), "ws"+strings.TrimPrefix(front.URL, "http")+"/v3/watch", nil)
