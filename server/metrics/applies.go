@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// operation returns what etcd calls a request of the commit loop, "" for one that it does not apply.
+// operation returns etcd's name for a request of the commit loop, or "" if etcd has no such operation.
 func operation(request any) string {
 	switch request.(type) {
 	case *pb.PutRequest:
@@ -52,10 +52,10 @@ func operation(request any) string {
 	return ""
 }
 
-// outcomes are how long something took, by whether it succeeded.
+// outcomes holds separate latency histograms for successes and failures.
 type outcomes struct{ succeeded, failed *histogram }
 
-// newOutcomes has the buckets that etcd gives to what it applies and reads.
+// newOutcomes uses etcd's buckets for apply and range durations.
 func newOutcomes() *outcomes {
 	return &outcomes{newSeconds(100*time.Microsecond, 20), newSeconds(100*time.Microsecond, 20)}
 }
@@ -83,8 +83,7 @@ func newApplies() applies {
 	return a
 }
 
-// Applied is told of the requests of each batch, their results, and how long the batch took to be evaluated and published. That is each request's
-// time: none is answered before all of it is over.
+// Applied records the time to evaluate and publish a batch. Each request counts with the full time, since it waits for the batch.
 func (m *Metrics) Applied(requests []any, results []mvcc.Result, took time.Duration) {
 	for i, r := range requests {
 		o := m.applies[operation(r)]
@@ -99,8 +98,8 @@ func (m *Metrics) Applied(requests []any, results []mvcc.Result, took time.Durat
 	}
 }
 
-// show adds what was applied so far. As in etcd there are no empty distributions.
-func (a applies) show(f *set) {
+// addTo adds the apply histograms to f. As in etcd, empty histograms are omitted.
+func (a applies) addTo(f *set) {
 	f.add("etcd_server_apply_duration_seconds", "The latency distributions of v3 apply called by backend: of evaluating and publishing the batch that a request is in, without the log. In a cluster the leader's.", []string{"version", "op", "success"}, func(e emitter) {
 		for name, o := range a {
 			e.observed(o.succeeded, "v3", name, "true")

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestApplied: each request of a batch counts, by etcd's name of it and by its outcome.
+// TestApplied checks that each request of a batch is counted by operation and outcome.
 func TestApplied(t *testing.T) {
 	const name = "etcd_server_apply_duration_seconds"
 	f := newFixture(t)
@@ -28,7 +28,7 @@ func TestApplied(t *testing.T) {
 	f.expect(1, name, "op", "LeaseRevoke", "success", "true")
 }
 
-// TestOperations: there is room for every operation.
+// TestOperations checks that every operation has a histogram.
 func TestOperations(t *testing.T) {
 	all := newApplies()
 	for _, r := range []any{
@@ -38,7 +38,7 @@ func TestOperations(t *testing.T) {
 		&pb.AuthRoleGrantPermissionRequest{}, &pb.AuthRoleRevokePermissionRequest{},
 	} {
 		if all[operation(r)] == nil {
-			t.Errorf("%T is %q, of which nothing is counted", r, operation(r))
+			t.Errorf("%T is %q, which has no histogram", r, operation(r))
 		}
 	}
 }
@@ -75,8 +75,7 @@ func TestSends(t *testing.T) {
 	f.expect(7, "etcd_debugging_mvcc_pending_events_total")
 }
 
-// TestAppliedFree: what the commit loop pays allocates nothing.
-func TestAppliedFree(t *testing.T) {
+func TestAppliedDoesNotAllocate(t *testing.T) {
 	m := New(Options{})
 	requests, results := []any{&pb.PutRequest{}, &pb.TxnRequest{}}, make([]mvcc.Result, 2)
 	if n := testing.AllocsPerRun(100, func() { m.Applied(requests, results, time.Millisecond) }); n != 0 {

@@ -1,15 +1,13 @@
 package metrics
 
 import (
-	"context"
 	"net"
 	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
 )
 
-// Credentials gives credentials that do what these do, and count the bytes of every connection that
-// they let in.
+// Credentials wraps c to count the bytes of every accepted connection.
 func (m *Metrics) Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
 	return countingCredentials{TransportCredentials: c, m: m}
 }
@@ -27,15 +25,10 @@ func (c countingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	return &countingConn{Conn: conn, received: &c.m.received, sent: &c.m.sent}, auth, nil
 }
 
-func (c countingCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return c.TransportCredentials.ClientHandshake(ctx, authority, raw)
-}
-
 func (c countingCredentials) Clone() credentials.TransportCredentials {
 	return countingCredentials{TransportCredentials: c.TransportCredentials.Clone(), m: c.m}
 }
 
-// countingConn is a connection whose bytes are counted.
 type countingConn struct {
 	net.Conn
 	received, sent *atomic.Uint64

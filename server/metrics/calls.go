@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"errors"
+	"maps"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,19 +16,19 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// method is what is counted of one method.
+// method holds the counters of one gRPC method.
 type method struct {
 	service, name string
 	kind          string // grpc_type
 
 	started  atomic.Uint64
 	handled  [codeCount]atomic.Uint64
-	received atomic.Uint64 // messages of streams; those of unary calls follow from the calls
+	received atomic.Uint64 // stream messages only; unary messages are derived from the call counts
 	sent     atomic.Uint64
 
-	answered, refused *histogram           // of etcd_server_request_duration_seconds, if it has the method
-	duration          *histogram           // of successful calls, for a metric of their own
-	ranges            *outcomes            // of KV.Range alone
+	answered, refused *histogram           // for etcd_server_request_duration_seconds; nil if it omits the method
+	duration          *histogram           // successful calls, if the method has its own metric
+	ranges            *outcomes            // only for KV.Range
 	handling          prometheus.Histogram // with --metrics=extensive
 }
 
@@ -37,7 +38,7 @@ const codeCount = int(codes.Unauthenticated) + 1
 // calls are all methods that a server has, by their full names. The map never changes.
 type calls map[string]*method
 
-// requestTypes gives the methods of etcd_server_request_duration_seconds and what it calls them.
+// requestTypes maps methods to their type labels in etcd_server_request_duration_seconds.
 func requestTypes() map[string]string {
 	return map[string]string{
 		pb.KV_Range_FullMethodName: "Range", pb.KV_Put_FullMethodName: "Put",
@@ -47,7 +48,7 @@ func requestTypes() map[string]string {
 	}
 }
 
-// authTypes is requestTypes of the methods that seldom anybody calls: they are shown once somebody has.
+// authTypes is like requestTypes for the rarely used Auth methods. They are exported only after their first call.
 func authTypes() map[string]string {
 	types := map[string]string{}
 	for _, m := range pb.Auth_ServiceDesc.Methods {
@@ -60,7 +61,7 @@ func authTypes() map[string]string {
 	return types
 }
 
-// writes are the methods whose requests go through the commit loop.
+// writes returns the methods whose requests go through the commit loop.
 func writes() []string {
 	return []string{
 		pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName,
@@ -69,7 +70,7 @@ func writes() []string {
 	}
 }
 
-// reads are the methods that ask the log for its end and append nothing.
+// reads returns the methods that ask for the end of the log but append nothing.
 func reads() []string {
 	return []string{
 		pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName,
@@ -132,7 +133,7 @@ func (c calls) addHandling() {
 	}
 }
 
-// failures counts what ended so that the server, or the client's patience, is to blame and not the request.
+// failures counts server errors, timeouts and cancellations. Invalid requests do not count.
 func (c calls) failures(methods []string) (n uint64) {
 	for _, name := range methods {
 		for _, code := range []codes.Code{codes.Canceled, codes.Unknown, codes.DeadlineExceeded, codes.Internal, codes.Unavailable} {
@@ -142,11 +143,11 @@ func (c calls) failures(methods []string) (n uint64) {
 	return n
 }
 
-// pending is the number of calls that were started and not yet handled.
+// pending returns the number of running calls.
 func (c calls) pending(methods ...string) float64 {
 	var n float64
 	for _, name := range methods {
-		// The order of the loads matters: what is handled has been started.
+		// Load handled before started, so that the difference is never negative.
 		handled := c[name].total()
 		n += float64(c[name].started.Load() - handled)
 	}
@@ -160,7 +161,7 @@ func (m *method) total() (n uint64) {
 	return n
 }
 
-// Started is told of every call that begins; kind is "unary" or "stream".
+// Started is called when a call begins. kind is "unary" or "stream".
 func (m *Metrics) Started(kind, method, clientVersion string) {
 	if c := m.calls[method]; c != nil {
 		c.started.Add(1)
@@ -173,14 +174,14 @@ func (m *Metrics) Started(kind, method, clientVersion string) {
 	}
 }
 
-// Handled is told of every call that has ended.
+// Handled is called when a call has ended.
 func (m *Metrics) Handled(_, method string, err error, took time.Duration) {
 	c := m.calls[method]
 	if c == nil {
 		return
 	}
 	c.handled[codeOf(err)].Add(1)
-	m.decided(method, err)
+	m.countPromotion(method, err)
 	switch {
 	case err != nil && c.refused != nil:
 		c.refused.observe(int64(took))
@@ -214,16 +215,15 @@ func codeOf(err error) codes.Code {
 	return code
 }
 
-// clients counts calls by what their clients say of their version. Names are few and
-// stay, so they are found without a lock.
+// clients counts calls by client version. The map rarely changes and is copied on write, so lookups need no lock.
 type clients struct {
-	mu    sync.Mutex // for adding one
+	mu    sync.Mutex // serializes additions
 	known atomic.Pointer[map[string]*clientCalls]
 }
 
 type clientCalls struct{ unary, stream atomic.Uint64 }
 
-// maxClients bounds the versions told apart; unknownClient stands for all others.
+// maxClients bounds the number of version labels. Further versions count as unknownClient.
 const (
 	maxClients    = 16
 	unknownClient = "unknown"
@@ -252,22 +252,19 @@ func (c *clients) add(version string) *clientCalls {
 	if len(old) > maxClients || !isVersion(version) {
 		return old[unknownClient]
 	}
-	known := make(map[string]*clientCalls, len(old)+1)
-	for v, n := range old {
-		known[v] = n
-	}
+	known := maps.Clone(old)
 	n := &clientCalls{}
 	known[strings.Clone(version)] = n
 	c.known.Store(&known)
 	return n
 }
 
-// isVersion tells whether s looks like a version: digits and dots, and not many.
+// isVersion reports whether s is a short string of digits and dots.
 func isVersion(s string) bool {
 	return s != "" && len(s) <= 12 && strings.Trim(s, "0123456789.") == "" && s[0] != '.'
 }
 
-// Stream counts the messages of streams: a gRPC interceptor.
+// Stream is a gRPC interceptor that counts stream messages.
 func (m *Metrics) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	c := m.calls[info.FullMethod]
 	if c == nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// disk is what is told of the Raft log and of copies of the database.
+// disk holds the metrics of the Raft log and of database copies.
 type disk struct {
 	bytes  atomic.Uint64 // written to the Raft log
 	writes *histogram
@@ -21,19 +21,19 @@ func newDisk() disk {
 	}
 }
 
-// Written is told of each write to the Raft log, without its sync.
+// Written records a write to the Raft log. took excludes the sync.
 func (m *Metrics) Written(bytes int, took time.Duration) {
 	m.disk.bytes.Add(uint64(bytes))
 	m.disk.writes.observe(int64(took))
 }
 
-// Marked is told how long it took to record a snapshot in the Raft log.
+// Marked records the time to write a snapshot marker to the Raft log.
 func (m *Metrics) Marked(took time.Duration) { m.disk.marks.observe(int64(took)) }
 
-// Copied is told how long it took to fetch a copy of another member's database, until it was on disk.
+// Copied records the time to fetch another member's database and store it on disk.
 func (m *Metrics) Copied(took time.Duration) { m.disk.copies.observe(int64(took)) }
 
-func (d *disk) show(f *set, s Sources) {
+func (d *disk) addTo(f *set, s Sources) {
 	if s.Journaled != nil {
 		f.gauge("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL: in the Raft log.", func() float64 {
 			return float64(s.Journaled() + d.bytes.Load())
@@ -49,16 +49,16 @@ func (d *disk) show(f *set, s Sources) {
 	}
 }
 
-// Feature is a feature gate of etcd's that switches something here.
+// Feature is an etcd feature gate that has an effect in Keelson.
 type Feature struct {
 	Name, Stage string
 	Enabled     bool
 }
 
-func showFeatures(f *set, features []Feature) {
+func addFeatures(f *set, features []Feature) {
 	f.add("etcd_server_feature_enabled", "Whether or not a feature is enabled. 1 is enabled, 0 is not. Of the features that this server has.", []string{"name", "stage"}, func(e emitter) {
 		for _, feature := range features {
-			e.value(prometheus.GaugeValue, truth(func() bool { return feature.Enabled })(), feature.Name, feature.Stage)
+			e.value(prometheus.GaugeValue, boolValue(func() bool { return feature.Enabled })(), feature.Name, feature.Stage)
 		}
 	})
 }

@@ -1,25 +1,23 @@
-// Package metrics counts what a server does and shows it under the names of etcd's metrics, so that
-// etcd's dashboards and alerts work. The test's table lists every metric of etcd's: those served, and those left
-// out with the reason.
+// Package metrics exports a server's metrics under etcd's names, so etcd's dashboards and alerts work.
+// testdata/etcd.txt lists every etcd metric, with a reason for each omitted one.
+//
+// A call is counted on the member that the client contacted. For a forwarded call, the leader counts only its own decisions.
 //
 // # Cost
 //
-// A request pays for a handful of atomic additions and two map lookups (its method, its client's version); no label
-// is formatted and no lock is taken. Everything that the store, the hub or the log
-// know anyway is read when somebody asks. Bytes are counted by connection: one addition per read or write of a
-// socket, of which there are fewer under load than messages, so they include HTTP/2's framing, which etcd's
-// figure does not. Between members it is the same (server/peer). The commit loop pays a map lookup and two additions for each request (Applied).
+// A request costs a few atomic additions and two map lookups (method and client version). It formats no label and takes no lock.
+// The commit loop adds one lookup and two additions per request (Applied). The store, the hub and the log are read at scrape
+// time.
+//
+// Bytes are counted per socket read or write, for clients and for members (server/peer).
+// Under load that is cheaper than counting per message. Unlike etcd's figures, the counts include HTTP/2 framing.
 //
 // # Labels
 //
-// Label values come from closed sets: methods from the service descriptions, codes from gRPC, and at most
-// 16 client versions; whatever else a client says it is counts as unknown. Members are told apart by their ids, at most 64 of them.
-//
-// # Whose calls
-//
-// A call is counted where its client has made it, also if the leader answers it: there it counts only what the leader alone decides (Forwarded).
+// Label values come from closed sets: the services' methods, gRPC's codes, at most 16 client versions and at most 64 member IDs.
+// Further client versions count as unknown.
 //
 // # Concurrency
 //
-// All methods may be called by any number of goroutines. Register is called once.
+// Register must be called only once. All other methods may be called concurrently.
 package metrics

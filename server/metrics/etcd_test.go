@@ -29,14 +29,14 @@ func etcdsMetrics(t *testing.T) []listed {
 		}
 		parts := strings.SplitN(line, " ", 3)
 		if len(parts) != 3 {
-			t.Fatalf("a line of the table has not three parts: %q", line)
+			t.Fatalf("a line of the table does not have three parts: %q", line)
 		}
 		table = append(table, listed{parts[0], parts[1], parts[2]})
 	}
 	return table
 }
 
-// gathered gives the types of what a registry has.
+// gathered returns the type of each metric in r, by name.
 func gathered(t *testing.T, r *prometheus.Registry) map[string]string {
 	families, err := r.Gather()
 	if err != nil {
@@ -49,7 +49,7 @@ func gathered(t *testing.T, r *prometheus.Registry) map[string]string {
 	return kinds
 }
 
-// TestTable holds the metrics to the table of etcd's: names and types, and nothing beside them.
+// TestTable compares the exported names and types with testdata/etcd.txt.
 func TestTable(t *testing.T) {
 	f := newFixture(t)
 	f.raiseAlarm()

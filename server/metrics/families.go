@@ -17,61 +17,59 @@ import (
 	"github.com/keelson-io/keelson/watch"
 )
 
-// Sources are asked when somebody wants to see the metrics. All are required, but for those that say otherwise.
+// Sources are read at scrape time. All are required unless noted otherwise.
 type Sources struct {
 	Index func() *mvcc.Index
 	Hub   func() watch.Stats
-	// Pending gives the number of events that are due on watch streams and not sent.
+	// Pending returns the number of unsent events on watch streams.
 	Pending func() int
-	// Journaled returns the bytes that made writes durable in another log than the Raft log. Nil where the data are in another place.
+	// Journaled returns the bytes written to a write-ahead log other than Raft's. It is nil if the data are not on a local disk.
 	Journaled func() uint64
-	// Reading gives the number of reads of the database that are open. Nil if that is not known.
-	Reading func() int
-	// Features are etcd's feature gates that switch something here.
+	// Reading returns the number of open database reads. It is nil if that is unknown.
+	Reading  func() int
 	Features []Feature
-	// Size gives the bytes of the database on disk, and those of them in use.
+	// Size returns the allocated and the used bytes of the database.
 	Size func(context.Context) (total, inUse int64, err error)
-	// Kept gives what the log has for --history-retention alone.
+	// Kept counts the entries that are retained only for --history-retention.
 	Kept func() sqllog.Kept
-	// HasLeader and IsLearner are this member's view of the cluster; IsLeader says that it leads.
+	// HasLeader, IsLeader and IsLearner report this member's view of the cluster.
 	HasLeader, IsLeader, IsLearner func() bool
-	// Consensus is the part that this member has in agreeing on the log.
-	Consensus func() Consensus
-	// Members gives the ids of the members, this one included, and Connected tells whether this one is connected to another one.
+	Consensus                      func() Consensus
+	// Members returns the IDs of all members, including this one. Connected reports whether there is a connection to a member.
 	Members   func() []uint64
 	Connected func(id uint64) bool
-	// Member is the member's id, Quota the size of the store at which NOSPACE is raised, or 0 for none.
+	// Member is this member's ID. Quota is the store size that raises NOSPACE; 0 means no limit.
 	Member uint64
 	Quota  int64
 	// ServerVersion and ClusterVersion are etcd's versions, such as "3.7.4" and "3.7".
 	ServerVersion, ClusterVersion string
-	// Guest leaves out the metrics of Go and of the process: they belong to another program.
+	// Guest omits the Go and process metrics, for a server embedded in another program.
 	Guest bool
 }
 
-// Consensus is a member's part in agreeing on the log. Where the log is in one place, and nothing has to be agreed on, the indexes are positions of the log.
+// Consensus is a member's Raft state. Without Raft, the indexes are log positions.
 type Consensus struct {
-	// Committed and Applied are how far the log is agreed on, and taken in here.
+	// Committed and Applied are the last committed index and the last index applied on this member.
 	Committed, Applied uint64
 	// LeaderChanges, LateHeartbeats and SlowReads count since the start.
 	LeaderChanges, LateHeartbeats, SlowReads uint64
-	// Installing is set while a copy of another member's data takes the place of this one's.
+	// Installing is set while this member replaces its data by a copy from another member.
 	Installing bool
 }
 
-// Register shows the metrics, and those of the process and of Go, in a registry.
+// Register adds the metrics to r, including the Go and process metrics.
 func (m *Metrics) Register(r prometheus.Registerer, s Sources) error {
 	set := newSet()
 	m.server(set, s)
 	m.storage(set, s)
 	m.leases(set)
 	m.network(set, s)
-	m.promoted.show(set)
-	m.applies.show(set)
-	m.disk.show(set, s)
-	m.sends.show(set)
-	showFeatures(set, s.Features)
-	m.leads = s.IsLeader
+	m.promoted.addTo(set)
+	m.applies.addTo(set)
+	m.disk.addTo(set, s)
+	m.sends.addTo(set)
+	addFeatures(set, s.Features)
+	m.isLeader = s.IsLeader
 	m.rpcs(set)
 	all := []prometheus.Collector{set}
 	if !s.Guest {
@@ -91,9 +89,9 @@ func (m *Metrics) Register(r prometheus.Registerer, s Sources) error {
 }
 
 func (m *Metrics) server(f *set, s Sources) {
-	f.gauge("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", truth(s.HasLeader))
-	f.gauge("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", truth(s.IsLeader))
-	f.gauge("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", truth(s.IsLearner))
+	f.gauge("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", boolValue(s.HasLeader))
+	f.gauge("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", boolValue(s.IsLeader))
+	f.gauge("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", boolValue(s.IsLearner))
 	f.counter("etcd_server_leader_changes_seen_total", "The number of leader changes seen since the start, the first leader included.", func() float64 { return float64(s.Consensus().LeaderChanges) })
 	f.label("etcd_server_version", "Which version is running. 1 for 'server_version' label with current version.", "server_version", s.ServerVersion)
 	f.label("etcd_cluster_version", "Which version is running. 1 for 'cluster_version' label with current cluster version", "cluster_version", s.ClusterVersion)
@@ -108,7 +106,7 @@ func (m *Metrics) server(f *set, s Sources) {
 	f.counter("etcd_server_slow_read_indexes_total", "The total number of pending read indexes not in sync with leader's or timed out read index requests: of those that had to be repeated.", func() float64 { return float64(s.Consensus().SlowReads) })
 	f.counter("etcd_server_slow_apply_total", "The total number of slow apply requests (likely overloaded from slow disk): appends to the log that took longer than --warning-apply-duration. In a cluster the leader's, until they are committed.", count(&m.slow))
 	f.counter("etcd_server_heartbeat_send_failures_total", "The total number of leader heartbeat send failures (likely overloaded from slow disk): of those that were sent more than an interval late.", func() float64 { return float64(s.Consensus().LateHeartbeats) })
-	f.gauge("etcd_server_snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.", truth(func() bool { return s.Consensus().Installing }))
+	f.gauge("etcd_server_snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.", boolValue(func() bool { return s.Consensus().Installing }))
 	f.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", func() float64 { return float64(s.Quota) })
 	f.add("etcd_debugging_server_alarms", "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for 'alarm_type' label with type of this alarm", []string{"server_id", "alarm_type"}, func(e emitter) {
 		for _, a := range s.Index().Alarms() {
@@ -133,7 +131,7 @@ func (m *Metrics) storage(f *set, s Sources) {
 		return func() float64 {
 			total, inUse, err := s.Size(context.Background())
 			if err != nil {
-				return 0 // the health checks tell of a storage that fails
+				return 0 // the health checks report storage failures
 			}
 			return float64(pick(total, inUse))
 		}
@@ -153,7 +151,7 @@ func (m *Metrics) storage(f *set, s Sources) {
 	f.gauge("etcd_debugging_auth_revision", "The current revision of auth store.", func() float64 { return float64(s.Index().AuthRev) })
 	f.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction in store.", func() float64 { return float64(s.Index().Compact) })
 	f.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted: entries removed from the log.", count(&m.scrubbed))
-	f.gauge("etcd_debugging_mvcc_db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.", func() float64 { return float64(m.scrubbedS.Load()) })
+	f.gauge("etcd_debugging_mvcc_db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.", func() float64 { return float64(m.lastScrub.Load()) })
 	f.histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Bucketed histogram of db compaction pause duration: of one slice, between which there are rests.", m.slices)
 	f.histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Bucketed histogram of db compaction total duration.", m.scrubs)
 	f.histogram("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Bucketed histogram of index compaction pause duration: of the slices for which commits wait.", m.pruned)
@@ -257,5 +255,5 @@ func filesUsed() float64 {
 	if err != nil {
 		return 0
 	}
-	return float64(len(names) - 1) // but for the directory itself
+	return float64(len(names) - 1) // exclude the descriptor of d
 }

@@ -26,13 +26,13 @@ type fixture struct {
 	hub      watch.Stats
 	part     Consensus
 	members  []uint64
-	leads    bool
+	isLeader bool
 }
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{
 		t: t, registry: prometheus.NewRegistry(), index: mvcc.NewIndex(),
-		members: []uint64{self, other}, leads: true,
+		members: []uint64{self, other}, isLeader: true,
 		m: New(Options{SlowApply: 100 * time.Millisecond, Extensive: true}),
 	}
 	yes := func() bool { return true }
@@ -43,7 +43,7 @@ func newFixture(t *testing.T) *fixture {
 		Features:  []Feature{{"CompactHashCheck", "ALPHA", true}, {"InitialCorruptCheck", "ALPHA", false}},
 		Size:      func(context.Context) (int64, int64, error) { return 4096, 1024, nil },
 		Kept:      func() sqllog.Kept { return sqllog.Kept{Entries: 3, Bytes: 500} },
-		HasLeader: yes, IsLeader: func() bool { return f.leads }, IsLearner: func() bool { return false },
+		HasLeader: yes, IsLeader: func() bool { return f.isLeader }, IsLearner: func() bool { return false },
 		Consensus: func() Consensus { return f.part },
 		Members:   func() []uint64 { return f.members }, Connected: func(id uint64) bool { return id == other },
 		Member: self, Quota: 2 << 30, ServerVersion: "3.7.4", ClusterVersion: "3.7",
@@ -54,7 +54,7 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// do evaluates requests, makes what they change the index, and gives the builder.
+// do evaluates requests, updates f.index and returns the builder.
 func (f *fixture) do(requests ...any) *mvcc.Builder {
 	f.t.Helper()
 	b, results := mvcc.Evaluate(f.index, mvcc.Env{MinLeaseTTL: 1}, requests)
@@ -72,7 +72,7 @@ func (f *fixture) raiseAlarm() {
 	f.do(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: self, Alarm: pb.AlarmType_NOSPACE})
 }
 
-// value gives the sum of the samples of a metric that have these labels, given as name, value, name, value.
+// value sums the samples of a metric that match labels, a list of name and value pairs.
 func (f *fixture) value(name string, labels ...string) float64 {
 	f.t.Helper()
 	families, err := f.registry.Gather()

@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// histogram counts values in buckets whose upper bounds double, as all of etcd's
-// do: to observe one is two additions, and the bucket is found by the value's bits.
+// histogram has buckets whose bounds double, like etcd's. An observation costs a bit count and two atomic additions.
 type histogram struct {
 	first  int64   // the upper bound of the first bucket
 	unit   float64 // values are divided by it when shown
@@ -38,7 +37,7 @@ func (h *histogram) observe(v int64) {
 	h.sum.Add(v)
 }
 
-// reading is a histogram as Prometheus wants it: counts by upper bound, each with those below.
+// reading is a snapshot of a histogram with cumulative buckets, as Prometheus expects.
 type reading struct {
 	count   uint64
 	sum     float64

@@ -11,7 +11,7 @@ import (
 
 // Options say what is counted.
 type Options struct {
-	// SlowApply is the time from which on an append counts as slow: --warning-apply-duration.
+	// SlowApply is the duration above which an append counts as slow: --warning-apply-duration.
 	SlowApply time.Duration
 	// Extensive adds histograms of the RPCs: --metrics=extensive.
 	Extensive bool
@@ -25,8 +25,8 @@ type Metrics struct {
 
 	received, sent atomic.Uint64 // bytes
 
-	syncs     *histogram // of what makes a write durable
-	commits   *histogram // of transactions of the database
+	syncs     *histogram // syncs that make writes durable
+	commits   *histogram // database transactions
 	slow      atomic.Uint64
 	puts      atomic.Uint64
 	putBytes  atomic.Int64
@@ -37,20 +37,20 @@ type Metrics struct {
 	renewed   atomic.Uint64
 	ttls      *histogram
 	scrubbed  atomic.Uint64
-	scrubbedS atomic.Int64 // when last, in seconds since 1970; 0: not yet
+	lastScrub atomic.Int64 // Unix time of the last scrub; 0 if there was none
 	scrubs    *histogram
 	slices    *histogram
-	pruned    *histogram // slices of the index
+	pruned    *histogram // pauses for pruning the index
 	applies   applies
 	disk      disk
 	sends     sends
 
 	peers    peers
 	promoted promotions
-	leads    func() bool // set by Register
+	isLeader func() bool // set by Register
 }
 
-// New makes the counters. They count from here on; Register shows them.
+// New returns metrics that start counting at once. Register exports them.
 func New(opts Options) *Metrics {
 	return &Metrics{
 		opts:    opts,
@@ -68,11 +68,11 @@ func New(opts Options) *Metrics {
 
 		peers:    peers{known: map[uint64]*Peer{}},
 		promoted: promotions{failed: map[string]uint64{}},
-		leads:    func() bool { return false },
+		isLeader: func() bool { return false },
 	}
 }
 
-// Appended is told of every append to the log and says whether it was slow.
+// Appended records an append to the log and reports whether it was slow.
 func (m *Metrics) Appended(took time.Duration) (slow bool) {
 	if slow = took > m.opts.SlowApply; slow {
 		m.slow.Add(1)
@@ -80,15 +80,14 @@ func (m *Metrics) Appended(took time.Duration) (slow bool) {
 	return slow
 }
 
-// Synced is told of each sync that makes writes durable, and Committed of each transaction of the database. For a log that is one file, or a
-// database elsewhere, an append is both.
+// Synced records a sync that makes writes durable. Committed records a database transaction. Without Raft, an append is both.
 func (m *Metrics) Synced(took time.Duration)    { m.syncs.observe(int64(took)) }
 func (m *Metrics) Committed(took time.Duration) { m.commits.observe(int64(took)) }
 
-// Pruned is told how long commits waited for a slice of the index to be pruned.
+// Pruned records how long commits waited while a part of the index was pruned.
 func (m *Metrics) Pruned(took time.Duration) { m.pruned.observe(int64(took)) }
 
-// Published is told of the events of every commit.
+// Published counts the events of a commit.
 func (m *Metrics) Published(events []*mvcc.Event) {
 	puts, bytes := uint64(0), int64(0)
 	for _, e := range events {
@@ -102,11 +101,11 @@ func (m *Metrics) Published(events []*mvcc.Event) {
 	m.deletes.Add(uint64(len(events)) - puts)
 }
 
-// Remaining tells what is left of a lease, and whether there is one, before a commit.
+// Remaining returns the time that a lease had left before a commit, and whether the lease existed.
 type Remaining func(id int64) (time.Duration, bool)
 
-// LeasesChanged is told of the leases that a commit granted, checkpointed or revoked, with the
-// index after it, before the lessor is.
+// LeasesChanged counts the leases that a commit granted or revoked. ids may include checkpointed leases.
+// ix is the index after the commit. It must be called before the lessor is updated.
 func (m *Metrics) LeasesChanged(ix *mvcc.Index, ids []int64, before Remaining) {
 	for _, id := range ids {
 		left, known := before(id)
@@ -124,7 +123,7 @@ func (m *Metrics) LeasesChanged(ix *mvcc.Index, ids []int64, before Remaining) {
 	}
 }
 
-// Compactions gives a store that does what s does, and counts what its prunings free.
+// Compactions wraps s to record the duration of Prune and the number of entries removed.
 func (m *Metrics) Compactions(s compact.Store) compact.Store { return pruned{Store: s, m: m} }
 
 type pruned struct {
@@ -144,7 +143,7 @@ func (p pruned) Prune(ctx context.Context, rest func(context.Context) error) (in
 	if n > 0 {
 		p.m.scrubbed.Add(uint64(n))
 		p.m.scrubs.observe(int64(time.Since(start)))
-		p.m.scrubbedS.Store(time.Now().Unix())
+		p.m.lastScrub.Store(time.Now().Unix())
 	}
 	return n, err
 }

@@ -85,8 +85,7 @@ func TestCodes(t *testing.T) {
 	}
 }
 
-// TestClients: whatever clients call themselves, the labels are few.
-func TestClients(t *testing.T) {
+func TestClientLabelsAreBounded(t *testing.T) {
 	f := newFixture(t)
 	for _, v := range []string{"unknown", "", "evil\"} 1", strings.Repeat("1", 50), "..."} {
 		f.m.Started("stream", alive, v)
@@ -98,7 +97,7 @@ func TestClients(t *testing.T) {
 	}
 	wg.Wait()
 	if n := len(*f.m.clients.known.Load()); n != maxClients+1 {
-		t.Errorf("%d versions are told apart, want %d and unknown", n-1, maxClients)
+		t.Errorf("got %d version labels, want %d and unknown", n-1, maxClients)
 	}
 	f.expect(100, "etcd_server_client_requests_total", "type", "unary")
 	f.expect(100-maxClients, "etcd_server_client_requests_total", "type", "unary", "client_api_version", "unknown")
@@ -219,7 +218,7 @@ func TestBytes(t *testing.T) {
 	f.expect(3, "etcd_network_client_grpc_sent_bytes_total")
 }
 
-// pruning is a store whose Prune removes this many entries, in as many slices.
+// pruning is a fake store whose Prune pauses once per entry.
 type pruning struct {
 	compact.Store
 	entries int
@@ -271,8 +270,7 @@ func TestHistogram(t *testing.T) {
 	}
 }
 
-// TestFree: what a request pays allocates nothing.
-func TestFree(t *testing.T) {
+func TestRequestDoesNotAllocate(t *testing.T) {
 	m := New(Options{})
 	m.Started("unary", put, "3.7")
 	if n := testing.AllocsPerRun(100, func() {

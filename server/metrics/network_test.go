@@ -21,7 +21,7 @@ func TestConsensus(t *testing.T) {
 	f.expect(1, "etcd_server_snapshot_apply_in_progress_total")
 }
 
-// TestPeers: what passes between two members, under the labels that etcd gives it.
+// TestPeers checks the peer metrics and their etcd labels.
 func TestPeers(t *testing.T) {
 	f := newFixture(t)
 	p := f.m.Peer(other)
@@ -57,36 +57,35 @@ func TestPeers(t *testing.T) {
 	f.expect(0, "etcd_network_known_peers", "Local", "abc", "Remote", "def")
 	f.expect(10, "etcd_network_peer_sent_bytes_total", "To", "def")
 	if kinds := gathered(t, f.registry); kinds["etcd_network_active_peers"] != "" {
-		t.Error("who was removed is active")
+		t.Error("a removed member is reported as active")
 	}
 }
 
-// TestManyPeers: whatever ids callers say they have, the labels are few.
-func TestManyPeers(t *testing.T) {
+func TestPeerLabelsAreBounded(t *testing.T) {
 	f := newFixture(t)
 	for id := range uint64(200) {
 		f.m.Peer(1000 + id).Sent(1)
 	}
 	if n := len(f.m.peers.known); n != maxPeers+1 {
-		t.Errorf("%d members are told apart, want %d and 0", n-1, maxPeers)
+		t.Errorf("got %d member labels, want %d and 0", n-1, maxPeers)
 	}
 	f.expect(200-maxPeers+1, "etcd_network_peer_sent_bytes_total", "To", "0")
 }
 
-// TestPromotions: the leader counts them, whoever was asked.
+// TestPromotions checks that only the leader counts promotions, including forwarded ones.
 func TestPromotions(t *testing.T) {
 	const promote = pb.Cluster_MemberPromote_FullMethodName
 	f := newFixture(t)
 	f.m.Forwarded().Started("unary", promote, "")
 	f.m.Forwarded().Handled("unary", promote, nil, time.Millisecond)
 	f.m.Handled("unary", promote, rpctypes.ErrGRPCLearnerNotReady, time.Millisecond)
-	f.leads = false
+	f.isLeader = false
 	f.m.Handled("unary", promote, nil, time.Millisecond)
 	f.expect(1, "etcd_server_learner_promote_successes")
 	f.expect(1, "etcd_server_learner_promote_failures", "Reason", "etcdserver: can only promote a learner member which is in sync with leader")
 	f.expect(0, "grpc_server_started_total", "grpc_method", "MemberPromote")
 	f.expect(2, "grpc_server_handled_total", "grpc_method", "MemberPromote")
-	f.leads = true
+	f.isLeader = true
 	for i := range 100 {
 		f.m.Handled("unary", promote, fmt.Errorf("reason %d", i), time.Millisecond)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Peer counts what passes between this member and another one of its cluster. Its methods may be called concurrently.
+// Peer counts the traffic between this member and another one. Its methods may be called concurrently.
 type Peer struct {
 	sent, received           atomic.Uint64 // bytes
 	sendFailed, receiveFails atomic.Uint64 // messages
@@ -20,28 +20,28 @@ type Peer struct {
 	out, in                  copies
 }
 
-// copies are those of the database that go one way: what etcd calls snapshots.
+// copies counts database transfers in one direction. etcd calls them snapshots.
 type copies struct {
 	running      atomic.Int64
 	done, failed atomic.Uint64
 	took         *histogram
 }
 
-// Sent and Received are told of bytes.
+// Sent and Received count bytes.
 func (p *Peer) Sent(bytes int)     { p.sent.Add(uint64(bytes)) }
 func (p *Peer) Received(bytes int) { p.received.Add(uint64(bytes)) }
 
-// SendFailed is told of messages that were dropped, and ReceiveFailed of one that has come and was not taken in.
+// SendFailed counts dropped outgoing messages. ReceiveFailed counts an incoming message that was not accepted.
 func (p *Peer) SendFailed(messages int) { p.sendFailed.Add(uint64(messages)) }
 func (p *Peer) ReceiveFailed()          { p.receiveFails.Add(1) }
 
-// Disconnected is told that the connection to the member has broken.
+// Disconnected is called when the connection to the member breaks.
 func (p *Peer) Disconnected() { p.disconnected.Add(1) }
 
-// RoundTrip is told how long a question to the member took.
+// RoundTrip records a round-trip time to the member.
 func (p *Peer) RoundTrip(took time.Duration) { p.trips.observe(int64(took)) }
 
-// Sending and Receiving are told that a copy of the database is begun, to the member or from it. What they give is called when it has ended.
+// Sending and Receiving record the start of a database transfer. The caller must call ended when the transfer is over.
 func (p *Peer) Sending() (ended func(error))   { return p.out.begin() }
 func (p *Peer) Receiving() (ended func(error)) { return p.in.begin() }
 
@@ -59,16 +59,15 @@ func (c *copies) begin() (ended func(error)) {
 	}
 }
 
-// peers are the members that something was counted of.
 type peers struct {
 	mu    sync.Mutex
 	known map[uint64]*Peer
 }
 
-// maxPeers bounds the members told apart. As in etcd, 0 stands for whom nobody knows: for all others.
+// maxPeers bounds the number of member labels. Further members count under ID 0, which means unknown in etcd.
 const maxPeers = 64
 
-// Peer gives what counts for another member, always the same.
+// Peer returns the counters for another member. It creates them on first use.
 func (m *Metrics) Peer(id uint64) *Peer {
 	m.peers.mu.Lock()
 	defer m.peers.mu.Unlock()
@@ -87,7 +86,7 @@ func (m *Metrics) Peer(id uint64) *Peer {
 	return p
 }
 
-// all gives the members by their ids in hex, as etcd's labels have them.
+// all returns the counters by hexadecimal member ID, the format of etcd's labels.
 func (p *peers) all() map[string]*Peer {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -100,7 +99,7 @@ func (p *peers) all() map[string]*Peer {
 
 func hex(id uint64) string { return strconv.FormatUint(id, 16) }
 
-// network shows what passes between the members. A member that was removed keeps its counters until the server is started again, as in etcd.
+// network adds the peer metrics to f. As in etcd, a removed member keeps its counters until a restart.
 func (m *Metrics) network(f *set, s Sources) {
 	local := []string{"Local", "Remote"}
 	f.add("etcd_network_known_peers", "The current number of known peers: 1 for each member, this one included, and 0 for one that was removed.", local, func(e emitter) {
@@ -115,7 +114,7 @@ func (m *Metrics) network(f *set, s Sources) {
 	f.add("etcd_network_active_peers", "The current number of active peer connections: 1 for each other member that this one is connected to.", local, func(e emitter) {
 		for _, id := range s.Members() {
 			if id != s.Member && m.peers.has(id) {
-				e.value(prometheus.GaugeValue, truth(func() bool { return s.Connected(id) })(), hex(s.Member), hex(id))
+				e.value(prometheus.GaugeValue, boolValue(func() bool { return s.Connected(id) })(), hex(s.Member), hex(id))
 			}
 		}
 	})
@@ -158,7 +157,7 @@ func (m *Metrics) network(f *set, s Sources) {
 	}
 }
 
-// removed gives those that are no members any more.
+// removed returns the counters of former members.
 func (p *peers) removed(members []uint64) map[uint64]*Peer {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -23,16 +23,16 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// shape is what a metric is like, its values aside.
+// shape describes a metric without its values.
 type shape struct {
 	kind   string
-	labels string   // the names, in order
-	bounds []string // of a histogram's buckets, in order
+	labels string   // sorted label names
+	bounds []string // bucket bounds, in order
 }
 
 var sample = regexp.MustCompile(`^(\w+)(?:\{(.*)\})? \S+$`)
 
-// shapes reads what /metrics says.
+// shapes parses the output of /metrics.
 func shapes(t *testing.T, text io.Reader, into map[string]*shape) {
 	lines := bufio.NewScanner(text)
 	for lines.Scan() {
@@ -72,7 +72,7 @@ func shapes(t *testing.T, text io.Reader, into map[string]*shape) {
 	}
 }
 
-// rare are what etcd shows only once there is something to count, and a cluster of which one member dies has not.
+// rare returns the metrics that etcd exports only after events that this test does not cause.
 func rare() map[string]bool {
 	names := map[string]bool{}
 	for _, name := range []string{
@@ -89,7 +89,7 @@ func rare() map[string]bool {
 	return names
 }
 
-// TestEtcdSaysSo proves the table of metrics on a real etcd: on two members of three, after the third has died. What this server has of them has etcd's labels and buckets.
+// TestEtcdSaysSo compares names, labels and buckets with a real etcd cluster that has lost one of three members.
 func TestEtcdSaysSo(t *testing.T) {
 	urls := startEtcds(t)
 	has := map[string]*shape{}
@@ -140,7 +140,7 @@ func TestEtcdSaysSo(t *testing.T) {
 	}
 }
 
-// startEtcds runs a real etcd of three members, kills one when all are connected, and gives the client URLs of the others.
+// startEtcds starts three etcd members and kills one once all are connected. It returns the client URLs of the others.
 func startEtcds(t *testing.T) []string {
 	path, err := filepath.Abs("../../.build/bin/etcd")
 	if err != nil {
@@ -166,7 +166,7 @@ func startEtcds(t *testing.T) []string {
 		t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
 		cmds = append(cmds, cmd)
 	}
-	// The last but the leader dies: the leader goes on sending to it.
+	// Kill a follower, so that the leader keeps sending to it.
 	deadline := time.Now().Add(time.Minute)
 	for {
 		if time.Now().After(deadline) {

@@ -9,14 +9,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// promotions are those of learners that this member has decided on, as the leader.
+// promotions counts the learner promotions that this member handled as the leader.
 type promotions struct {
 	mu        sync.Mutex
 	succeeded uint64
 	failed    map[string]uint64 // by the reason
 }
 
-// maxReasons bounds the reasons told apart; otherReason stands for the rest.
+// maxReasons bounds the number of reason labels. Further reasons count as otherReason.
 const (
 	maxReasons  = 16
 	otherReason = "other"
@@ -36,7 +36,7 @@ func (p *promotions) handled(err error) {
 	p.failed[reason]++
 }
 
-func (p *promotions) show(f *set) {
+func (p *promotions) addTo(f *set) {
 	f.counter("etcd_server_learner_promote_successes", "The total number of successful learner promotions while this member is leader.", func() float64 {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -51,22 +51,22 @@ func (p *promotions) show(f *set) {
 	})
 }
 
-// Forwarded observes the calls that other members pass on to this one for their clients. They are counted there, like all that clients ask; what is
-// counted here is what the leader alone decides.
+// Forwarded returns the observer for calls that other members forward to this one.
 func (m *Metrics) Forwarded() Forwarded { return Forwarded{m} }
 
-// Forwarded is what Metrics.Forwarded gives.
+// Forwarded counts only the leader's decisions. The forwarding member counts the call itself.
 type Forwarded struct{ m *Metrics }
 
-// Started is told of every call that begins.
+// Started does nothing.
 func (Forwarded) Started(string, string, string) {}
 
-// Handled is told of every call that has ended.
-func (f Forwarded) Handled(_, method string, err error, _ time.Duration) { f.m.decided(method, err) }
+// Handled is called when a forwarded call has ended.
+func (f Forwarded) Handled(_, method string, err error, _ time.Duration) {
+	f.m.countPromotion(method, err)
+}
 
-// decided counts what a leader decides.
-func (m *Metrics) decided(method string, err error) {
-	if method == pb.Cluster_MemberPromote_FullMethodName && m.leads() {
+func (m *Metrics) countPromotion(method string, err error) {
+	if method == pb.Cluster_MemberPromote_FullMethodName && m.isLeader() {
 		m.promoted.handled(err)
 	}
 }

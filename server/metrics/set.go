@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// set is a collector of metrics whose values are read when somebody asks.
+// set is a collector that reads its values at scrape time.
 type set struct{ families []family }
 
 type family struct {
@@ -14,7 +14,7 @@ type family struct {
 	emit func(emitter)
 }
 
-// emitter takes the values of one family.
+// emitter sends the samples of one metric family.
 type emitter struct {
 	desc *prometheus.Desc
 	out  chan<- prometheus.Metric
@@ -52,7 +52,7 @@ func (s *set) histogram(name, help string, h *histogram) {
 	s.add(name, help, nil, func(e emitter) { e.histogram(h) })
 }
 
-// label adds a gauge that is 1 and says something by its label.
+// label adds an info gauge: its value is 1, and its label carries the information.
 func (s *set) label(name, help, label, value string) {
 	s.add(name, help, []string{label}, func(e emitter) { e.value(prometheus.GaugeValue, 1, value) })
 }
@@ -66,7 +66,7 @@ func (e emitter) histogram(h *histogram, labels ...string) {
 	e.out <- prometheus.MustNewConstHistogram(e.desc, r.count, r.sum, r.buckets, labels...)
 }
 
-// observed emits a histogram that has something to show.
+// observed emits h unless it is empty.
 func (e emitter) observed(h *histogram, labels ...string) {
 	if r := h.read(); r.count > 0 {
 		e.out <- prometheus.MustNewConstHistogram(e.desc, r.count, r.sum, r.buckets, labels...)
@@ -75,7 +75,7 @@ func (e emitter) observed(h *histogram, labels ...string) {
 
 func count(n *atomic.Uint64) func() float64 { return func() float64 { return float64(n.Load()) } }
 
-func truth(is func() bool) func() float64 {
+func boolValue(is func() bool) func() float64 {
 	return func() float64 {
 		if is() {
 			return 1

@@ -2,7 +2,7 @@ package metrics
 
 import "time"
 
-// sends are how long responses of watch streams took to be sent, the encoding of their events included.
+// sends holds the send latencies of watch responses, including the encoding of events.
 type sends struct{ events, each, answers, progress *histogram }
 
 func newSends() sends {
@@ -10,8 +10,7 @@ func newSends() sends {
 	return sends{h(), h(), h(), h()}
 }
 
-// EventsSent is told of a response with events, AnswerSent of one that says that a watch was created or has ended, and ProgressSent of one that says
-// how far a watch is.
+// EventsSent, AnswerSent and ProgressSent record a watch response: events, a create or cancel reply, or a progress notification.
 func (m *Metrics) EventsSent(events int, took time.Duration) {
 	m.sends.events.observe(int64(took))
 	m.sends.each.observe(int64(took) / int64(events))
@@ -19,7 +18,7 @@ func (m *Metrics) EventsSent(events int, took time.Duration) {
 func (m *Metrics) AnswerSent(took time.Duration)   { m.sends.answers.observe(int64(took)) }
 func (m *Metrics) ProgressSent(took time.Duration) { m.sends.progress.observe(int64(took)) }
 
-func (s *sends) show(f *set) {
+func (s *sends) addTo(f *set) {
 	f.histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", "The total duration in seconds of running through the send loop watch stream response all events.", s.events)
 	f.histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", "The average duration in seconds of running through the send loop watch stream response, per event.", s.each)
 	f.histogram("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", "The total duration in seconds of running through the send loop control stream response.", s.answers)
