@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// ID is the id of a member or a cluster. It is never 0 but by a one in 2^64 chance.
+// ID identifies a member or a cluster. The chance that it is 0 is one in 2^64.
 type ID uint64
 
 // String returns the id as etcd writes it, in hexadecimal.
@@ -18,9 +18,8 @@ func (id ID) String() string { return strconv.FormatUint(uint64(id), 16) }
 
 // Founder is a member of the initial cluster.
 type Founder struct {
-	// Name is the member's name.
 	Name string
-	// PeerURLs are where it is reached by the others, in any order.
+	// PeerURLs may be in any order.
 	PeerURLs []string
 	// ID is the member's id, which Found computes.
 	ID ID
@@ -29,38 +28,33 @@ type Founder struct {
 // ErrSameID says that two members would have the same id, since they have the same peer URLs.
 var ErrSameID = errors.New("two members of the initial cluster have the same id")
 
-// MemberID is the id of a member of an initial cluster: the first eight bytes of the SHA-1 of its peer URLs,
-// sorted and joined, and the cluster's token. The member's name has no part in it.
+// MemberID returns the ID of a founder: the first eight bytes of the SHA-1 of its sorted peer URLs and the token.
+// The member's name does not affect the ID.
 func MemberID(peerURLs []string, token string) ID {
-	return memberID(peerURLs, token)
+	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + token))
 }
 
-// AddedMemberID is the id of a member that was added to a running cluster at the given time: the second stands
-// for the token, so that a member that was removed and added again is another one.
+// AddedMemberID returns the ID of a member added to a running cluster.
+// The Unix time replaces the token, so a member that is removed and added again gets a new ID.
 func AddedMemberID(peerURLs []string, at time.Time) ID {
-	return memberID(peerURLs, strconv.FormatInt(at.Unix(), 10))
+	return MemberID(peerURLs, strconv.FormatInt(at.Unix(), 10))
 }
 
-func memberID(peerURLs []string, salt string) ID {
-	return first([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + salt))
-}
-
-// ClusterID is the id of a cluster: the first eight bytes of the SHA-1 of its founders' ids, sorted. It stays
-// when members come and go.
+// ClusterID returns the first eight bytes of the SHA-1 of the sorted founder IDs. Later membership changes do not affect it.
 func ClusterID(founders []ID) ID {
 	var b []byte
 	for _, id := range slices.Sorted(slices.Values(founders)) {
 		b = binary.BigEndian.AppendUint64(b, uint64(id))
 	}
-	return first(b)
+	return hashID(b)
 }
 
-func first(b []byte) ID {
+func hashID(b []byte) ID {
 	sum := sha1.Sum(b)
 	return ID(binary.BigEndian.Uint64(sum[:8]))
 }
 
-// Found gives the founders their ids, in a new list that is sorted by id, and the cluster its own.
+// Found returns a copy of founders with their IDs set, sorted by ID. It also returns the cluster ID.
 func Found(founders []Founder, token string) ([]Founder, ID, error) {
 	members := slices.Clone(founders)
 	ids := make([]ID, len(members))

@@ -63,7 +63,7 @@ func start(t *testing.T, want func(started) bool, args ...string) started {
 	return started{}
 }
 
-// TestEtcdSaysSo proves the table of ids on a real etcd.
+// TestEtcdSaysSo checks the table of IDs against a real etcd.
 func TestEtcdSaysSo(t *testing.T) {
 	for _, f := range foundings() {
 		t.Run(f.name+" "+f.cluster+" "+f.token, func(t *testing.T) {
@@ -77,7 +77,7 @@ func TestEtcdSaysSo(t *testing.T) {
 	}
 }
 
-// TestEtcdAddsAMember has a real etcd add a member and finds the second that its id was made in.
+// TestEtcdAddsAMember adds a member to a real etcd. Its ID must match AddedMemberID for some second during the call.
 func TestEtcdAddsAMember(t *testing.T) {
 	ready := start(t, func(s started) bool { return strings.HasPrefix(s.Msg, "serving client traffic") }, "--listen-peer-urls", "http://127.0.0.1:0")
 	before := time.Now()
