@@ -20,31 +20,31 @@ import (
 // Dir is a directory of backups.
 type Dir struct {
 	path string
-	puts bool // it is made if it is not there
+	puts bool // create the directory if it is missing
 }
 
-// AtDir gives a directory of backups as it is, to read it.
+// AtDir returns a Dir for reading existing backups.
 func AtDir(path string) *Dir { return &Dir{path: path} }
 
 const (
-	// part ends the name of a file that is not whole.
-	part = ".part"
-	// probes begins the names of files that are there for a moment, to see that they can be.
-	probes = "." + names
-	// moment is more than that takes.
-	moment = time.Hour
+	// partSuffix marks an incomplete file.
+	partSuffix = ".part"
+	// probePrefix marks the temporary files that test whether the directory is writable.
+	probePrefix = "." + namePrefix
+	// probeMaxAge is the age at which a probe file counts as abandoned.
+	probeMaxAge = time.Hour
 )
 
-// DirToBe gives a directory to put backups in, and asks nothing of it yet: it may be one that hangs. List and Put see that it is there and can be written.
+// DirToBe returns a Dir for writing. It does no I/O, because the directory may hang. List and Put create and check it.
 func DirToBe(path string) *Dir { return &Dir{path: path, puts: true} }
 
-// OpenDir gives a directory to put backups in, and sees that it can be: it is made if it is not there, but not those above it, which may be where something is to be mounted.
+// OpenDir creates the directory and checks that it is writable. It does not create parents, which may be missing mounts.
 func OpenDir(path string) (*Dir, error) {
 	d := DirToBe(path)
 	return d, d.ready()
 }
 
-// ready sees that files can be made in a directory that is to be put in.
+// ready creates the directory and checks that it is writable. It does nothing for a Dir from AtDir.
 func (d *Dir) ready() error {
 	if !d.puts {
 		return nil
@@ -52,7 +52,7 @@ func (d *Dir) ready() error {
 	if err := os.Mkdir(d.path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("backup: the directory does not exist and cannot be created: %w", err)
 	}
-	probe, err := os.CreateTemp(d.path, probes+"*"+part)
+	probe, err := os.CreateTemp(d.path, probePrefix+"*"+partSuffix)
 	if err == nil {
 		err = errors.Join(probe.Close(), os.Remove(probe.Name()))
 	}
@@ -65,7 +65,7 @@ func (d *Dir) ready() error {
 // String implements Target.
 func (d *Dir) String() string { return filepath.Clean(d.path) + string(filepath.Separator) }
 
-// Put implements Target. The file is locked while it is not whole, and so it is known from what a kill has left.
+// Put implements Target. It locks the incomplete file, so Sweep can tell it from a file left by a crash.
 func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 	if err := d.ready(); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 	if err := Room(Need{d.path, b.Size}); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(d.path, b.Name()+".*"+part)
+	f, err := os.CreateTemp(d.path, b.Name()+".*"+partSuffix)
 	if err != nil {
 		return err
 	}
@@ -82,9 +82,9 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
 		}
 	}()
-	// Where there are no such locks nothing is swept, and Sweep says so.
+	// If the file system has no locks, Sweep keeps the file and returns an error.
 	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
-	n, err := io.Copy(f, &interrupted{ctx, r})
+	n, err := io.Copy(f, &contextReader{ctx, r})
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 	return errors.Join(whole.Close(), syncdir.Sync(d.path))
 }
 
-// Open implements Target. What is read comes from the disk, as far as the system can be asked for that.
+// Open implements Target. It asks the kernel to drop cached pages, so that reads come from the disk.
 func (d *Dir) Open(ctx context.Context, name string) (io.ReadCloser, error) {
 	f, err := os.Open(filepath.Join(d.path, name))
 	if err != nil {
@@ -115,7 +115,7 @@ func (d *Dir) Open(ctx context.Context, name string) (io.ReadCloser, error) {
 	return struct {
 		io.Reader
 		io.Closer
-	}{&interrupted{ctx, f}, f}, nil
+	}{&contextReader{ctx, f}, f}, nil
 }
 
 // List implements Target.
@@ -155,7 +155,7 @@ func (d *Dir) Remove(_ context.Context, name string) error {
 	return err
 }
 
-// Sweep implements Target. What another process is writing is locked. It also removes what kills have left of looking whether files can be made.
+// Sweep implements Target. It skips files that a writer has locked. It also removes abandoned probe files.
 func (d *Dir) Sweep(_ context.Context, cluster uint64) error {
 	entries, err := os.ReadDir(d.path)
 	if err != nil {
@@ -165,20 +165,20 @@ func (d *Dir) Sweep(_ context.Context, cluster uint64) error {
 	for _, e := range entries {
 		path := filepath.Join(d.path, e.Name())
 		switch {
-		case !strings.HasSuffix(e.Name(), part) || !e.Type().IsRegular():
-		case strings.HasPrefix(e.Name(), namesOf(cluster)+"-"):
+		case !strings.HasSuffix(e.Name(), partSuffix) || !e.Type().IsRegular():
+		case strings.HasPrefix(e.Name(), clusterPrefix(cluster)+"-"):
 			errs = append(errs, removeUnlocked(path, tryLock))
-		case strings.HasPrefix(e.Name(), probes):
+		case strings.HasPrefix(e.Name(), probePrefix):
 			errs = append(errs, removeProbe(path))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// removeProbe removes a file that is empty and has been there for more than a moment.
+// removeProbe removes a file if it is empty and older than probeMaxAge.
 func removeProbe(path string) error {
 	info, err := os.Lstat(path)
-	if err == nil && info.Size() == 0 && time.Since(info.ModTime()) > moment {
+	if err == nil && info.Size() == 0 && time.Since(info.ModTime()) > probeMaxAge {
 		err = os.Remove(path)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
@@ -187,10 +187,10 @@ func removeProbe(path string) error {
 	return err
 }
 
-// tryLock locks a file, or fails with EWOULDBLOCK where another process has it.
+// tryLock locks a file. It fails with EWOULDBLOCK if another process holds the lock.
 func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
-// removeUnlocked opens a file to write: over NFS there are no exclusive locks for who only reads.
+// removeUnlocked removes a file unless it is locked. It opens the file for writing, which exclusive locks on NFS require.
 func removeUnlocked(path string, lock func(*os.File) error) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -206,20 +206,20 @@ func removeUnlocked(path string, lock func(*os.File) error) error {
 	case err != nil:
 		return &fs.PathError{Op: "lock, to see whether it is being written,", Path: path, Err: err}
 	}
-	// It may have become whole meanwhile: then it has another name, and this one is nobody's.
+	// The writer may have finished and renamed the file in the meantime.
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// interrupted reads until a context ends.
-type interrupted struct {
+// contextReader fails once its context has ended.
+type contextReader struct {
 	ctx  context.Context
 	from io.Reader
 }
 
-func (i *interrupted) Read(b []byte) (int, error) {
+func (i *contextReader) Read(b []byte) (int, error) {
 	if err := i.ctx.Err(); err != nil {
 		return 0, err
 	}

@@ -15,8 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// within gives the names in a directory.
-func within(t *testing.T, dir string) (names []string) {
+func fileNames(t *testing.T, dir string) (names []string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -46,17 +45,17 @@ func TestDir(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := within(t, path); len(got) > 0 {
+	if got := fileNames(t, path); len(got) > 0 {
 		t.Errorf("a directory that was opened has %q", got)
 	}
 	b := Backup{Cluster: 7, Time: at("2026-11-26T02:00:00Z"), Revision: 42, Size: 7}
-	// While it is put nothing is there.
+	// The backup must be invisible during Put.
 	content := io.MultiReader(strings.NewReader("cont"), reading(func() error {
 		all, err := d.List(t.Context())
 		if err != nil || len(all) > 0 {
-			t.Errorf("there are %v before it is whole: %v", all, err)
+			t.Errorf("List during Put returned %v, want none: %v", all, err)
 		}
-		// Nor does a sweep of another process take away what is written.
+		// A concurrent sweep must not remove the incomplete file.
 		if err := d.Sweep(t.Context(), 7); err != nil {
 			t.Error(err)
 		}
@@ -65,8 +64,8 @@ func TestDir(t *testing.T) {
 	if err := d.Put(t.Context(), b, content); err != nil {
 		t.Fatal(err)
 	}
-	if got := within(t, path); !slices.Equal(got, []string{b.Name()}) {
-		t.Errorf("there are %q", got)
+	if got := fileNames(t, path); !slices.Equal(got, []string{b.Name()}) {
+		t.Errorf("got files %q", got)
 	}
 	r, err := d.Open(t.Context(), b.Name())
 	if err != nil {
@@ -84,12 +83,12 @@ func TestDir(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if got := within(t, path); len(got) > 0 {
-		t.Errorf("there are %q", got)
+	if got := fileNames(t, path); len(got) > 0 {
+		t.Errorf("got files %q, want none", got)
 	}
 }
 
-// TestDirPutFails: what fails, is broken off or is short leaves nothing.
+// TestDirPutFails checks that a failed, cancelled or short Put leaves no file.
 func TestDirPutFails(t *testing.T) {
 	b := Backup{Cluster: 7, Time: at("2026-11-26T02:00:00Z"), Revision: 42, Size: 7}
 	full := errors.New("full")
@@ -111,21 +110,21 @@ func TestDirPutFails(t *testing.T) {
 		if err := d.Put(c.ctx, b, c.r); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if got := within(t, d.path); len(got) > 0 {
-			t.Errorf("%s: there are %q", name, got)
+		if got := fileNames(t, d.path); len(got) > 0 {
+			t.Errorf("%s: got files %q, want none", name, got)
 		}
 	}
 }
 
-// TestDirSweep: what a kill has left goes, unless it is another cluster's, or a process has it.
+// TestDirSweep checks that incomplete files are removed, unless they are locked or belong to another cluster.
 func TestDirSweep(t *testing.T) {
 	dir := t.TempDir()
 	own, other := Backup{Cluster: 7, Time: at("2026-11-26T02:00:00Z"), Revision: 42}, Backup{Cluster: 8, Time: at("2026-11-26T02:00:00Z"), Revision: 42}
-	keep := []string{own.Name(), other.Name(), other.Name() + ".1" + part, own.Name() + ".3" + part, "x" + part, "keelson-7" + part}
-	for _, name := range append(keep, own.Name()+".1"+part, own.Name()+".2"+part) {
+	keep := []string{own.Name(), other.Name(), other.Name() + ".1" + partSuffix, own.Name() + ".3" + partSuffix, "x" + partSuffix, "keelson-7" + partSuffix}
+	for _, name := range append(keep, own.Name()+".1"+partSuffix, own.Name()+".2"+partSuffix) {
 		write(t, filepath.Join(dir, name))
 	}
-	held, err := os.Open(filepath.Join(dir, own.Name()+".3"+part))
+	held, err := os.Open(filepath.Join(dir, own.Name()+".3"+partSuffix))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +137,7 @@ func TestDirSweep(t *testing.T) {
 		t.Error(err)
 	}
 	slices.Sort(keep)
-	if got := within(t, dir); !slices.Equal(got, keep) {
+	if got := fileNames(t, dir); !slices.Equal(got, keep) {
 		t.Errorf("there are\n%q, want\n%q", got, keep)
 	}
 	if all, err := d.List(t.Context()); err != nil || len(all) != 2 {
@@ -146,7 +145,7 @@ func TestDirSweep(t *testing.T) {
 	}
 }
 
-// TestDirSweepProbes: what a kill has left of looking whether files can be made goes, but not what may be there for this moment, nor what has anything.
+// TestDirSweepProbes checks that only old, empty probe files are removed.
 func TestDirSweepProbes(t *testing.T) {
 	dir := t.TempDir()
 	for _, c := range []struct {
@@ -162,8 +161,8 @@ func TestDirSweepProbes(t *testing.T) {
 	if err := AtDir(dir).Sweep(t.Context(), 7); err != nil {
 		t.Error(err)
 	}
-	if got := within(t, dir); !slices.Equal(got, []string{".keelson-2.part", ".keelson-3.part", ".other-4.part"}) {
-		t.Errorf("there are %q", got)
+	if got := fileNames(t, dir); !slices.Equal(got, []string{".keelson-2.part", ".keelson-3.part", ".other-4.part"}) {
+		t.Errorf("got files %q", got)
 	}
 }
 
@@ -178,36 +177,36 @@ func TestOpenDirRefused(t *testing.T) {
 			t.Errorf("%s was taken for a directory that can be written, when it was listed", path)
 		}
 		if err := DirToBe(path).Put(t.Context(), Backup{}, strings.NewReader("")); err == nil {
-			t.Errorf("%s was put to", path)
+			t.Errorf("Put to %s succeeded, want an error", path)
 		}
 	}
 }
 
-// TestDirToBe: nothing is asked of a directory before it is needed, and then it is made.
+// TestDirToBe checks that the directory is created on first use.
 func TestDirToBe(t *testing.T) {
 	above := t.TempDir()
 	d := DirToBe(filepath.Join(above, "backups"))
-	if got := within(t, above); len(got) > 0 {
-		t.Errorf("there are %q", got)
+	if got := fileNames(t, above); len(got) > 0 {
+		t.Errorf("got files %q, want none", got)
 	}
 	if all, err := d.List(t.Context()); err != nil || len(all) > 0 {
 		t.Errorf("%v, %v", all, err)
 	}
-	if got := within(t, d.path); len(got) > 0 {
-		t.Errorf("there are %q", got)
+	if got := fileNames(t, d.path); len(got) > 0 {
+		t.Errorf("got files %q, want none", got)
 	}
-	// Who only reads makes nothing.
+	// AtDir must not create the directory.
 	if _, err := AtDir(filepath.Join(above, "other")).List(t.Context()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("%v", err)
 	}
-	if got := within(t, above); !slices.Equal(got, []string{"backups"}) {
-		t.Errorf("there are %q", got)
+	if got := fileNames(t, above); !slices.Equal(got, []string{"backups"}) {
+		t.Errorf("got files %q", got)
 	}
 }
 
-// TestDirSweepUnlocked: that it cannot be told whether a file is being written is an error, and no reason to remove it. Over NFS a lock needs a file that is open to write.
+// TestDirSweepUnlocked checks that a file stays if locking fails. The file must be open for writing, as NFS requires.
 func TestDirSweepUnlocked(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "other"+part)
+	path := filepath.Join(t.TempDir(), "other"+partSuffix)
 	write(t, path)
 	for _, c := range []struct{ lock, want error }{{syscall.ENOLCK, syscall.ENOLCK}, {syscall.EWOULDBLOCK, nil}} {
 		err := removeUnlocked(path, func(f *os.File) error {

@@ -1,23 +1,24 @@
-// Package backup keeps an operator's copies of a store: etcd's database files, as Maintenance.Snapshot gives them, in a directory or a bucket of any
-// S3-compatible store, made on a schedule or one now.
+// Package backup stores backups in a directory or an S3-compatible bucket, on a schedule or on demand.
+// A backup is an etcd database file, as returned by Maintenance.Snapshot.
 //
-// It knows snapshots as bytes with a size and a revision, and nothing of logs, of etcd's API or of the members of a cluster. Who makes them, and whether this
-// server is the one that backs up for all, it is told.
+// The package sees a snapshot as bytes with a size and a revision. It must not know logs, etcd's API or members.
+// The caller provides the snapshots and decides which server is the leader. Only the leader makes backups.
 //
-// # What holds
+// # Invariants
 //
-//  1. A backup has its name only when it is whole and durable: whatever is broken off, by kill -9 too, leaves nothing that looks like one.
-//  2. A backup counts as made when it was read back and is what was sent. One of which that was broken off stays, and counts when somebody has read it.
-//  3. Only after that older ones are removed, and never the one that was just made. Only files of the cluster's own and with this package's names are.
-//  4. Nothing waits for a target: not the server, neither its start nor its stop. A target that hangs, or that would take for ever, is given up, and one attempt at a time is all there ever is.
-//  5. What is due is decided by what the target has, so it does not matter who asks: the server that was there before, the next leader, or one after a restart.
+//  1. A backup gets its name only when it is complete and durable. Even kill -9 leaves no file that looks like a backup.
+//  2. A backup counts only after it was read back and verified. If that is interrupted, it stays for a later verification.
+//  3. Old backups are removed only after that. The new backup, other clusters' backups and foreign files are never removed.
+//  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
+//     Only one attempt runs at a time.
+//  5. The target's content decides whether a backup is due. So leader changes and restarts do not affect the schedule.
 //
 // # Time
 //
-// A schedule is about the wall clock, and that may jump. A [Runner] waits in short pieces and asks the clock after each. A backup whose name lies
-// in the future by more than an hour counts for nothing when it is decided what is due, and as new when it is decided what is old.
+// Schedules follow the wall clock, which may jump. So a [Runner] sleeps in short intervals and reads the clock after each.
+// A backup dated more than an hour in the future is ignored for scheduling, and is retained.
 //
 // # Concurrency
 //
-// Runner.Run is called once; its other methods may be called by any number of goroutines. Targets may be used by any number.
+// Runner.Run must be called only once. The other methods of Runner, and all Targets, are safe for concurrent use.
 package backup

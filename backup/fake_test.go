@@ -13,13 +13,13 @@ import (
 	"time"
 )
 
-// fake is a target in memory. Its hooks, if they are set, fail what they are named for, or make it wait.
+// fake is a Target in memory. Its optional hooks can fail or block the method of the same name.
 type fake struct {
 	mu    sync.Mutex
 	files map[string][]byte
 
 	put, open, list, remove func(context.Context) error
-	// flip alters what is stored.
+	// flip makes Put corrupt the data.
 	flip bool
 }
 
@@ -97,14 +97,14 @@ func (f *fake) Remove(ctx context.Context, name string) error {
 
 func (f *fake) Sweep(context.Context, uint64) error { return nil }
 
-// has gives the names, in order.
+// has returns the sorted file names.
 func (f *fake) has() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Sorted(maps.Keys(f.files))
 }
 
-// with puts backups of a cluster of these times there.
+// with adds a backup of the cluster for each time.
 func (f *fake) with(cluster uint64, times ...string) *fake {
 	if f.files == nil {
 		f.files = map[string][]byte{}
@@ -115,7 +115,6 @@ func (f *fake) with(cluster uint64, times ...string) *fake {
 	return f
 }
 
-// hangs waits until the context ends, and deaf for ever, or until the test ends.
 func hangs(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()

@@ -11,11 +11,12 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// Scheme begins the URL of what is in a bucket: s3://bucket/key.
+// Scheme is the prefix of an object's URL: s3://bucket/key.
 const Scheme = "s3://"
 
-// Fetch gives the path of a file that a command names: the path itself, or, for s3://bucket/key, where under dir it was fetched to, which is gone after cleanup. An empty dir is where
-// temporary files are. Of the options all but Bucket and Prefix count. All of the object is there; whether that is a whole snapshot its reader sees by the sha256 at its end. A store that hangs is given up.
+// Fetch returns a local path for from. A file path is returned unchanged. An s3://bucket/key URL is downloaded into dir (default:
+// TMPDIR), and cleanup removes the download. o.Bucket and o.Prefix are ignored. Fetch fails if the store hangs. It checks only
+// the size: the caller must verify the SHA-256 at the end of the snapshot.
 func Fetch(ctx context.Context, from, dir string, o S3Options) (path string, cleanup func(), err error) {
 	rest, ok := strings.CutPrefix(from, Scheme)
 	if !ok {
@@ -35,7 +36,7 @@ func Fetch(ctx context.Context, from, dir string, o S3Options) (path string, cle
 		return "", nil, fmt.Errorf("backup: fetch %s: %w", from, err)
 	}
 	cleanup = func() { os.Remove(out.Name()) }
-	err = watched(ctx, DefaultStall, func(ctx context.Context, p *pulse) error { return s.fetch(ctx, key, out, p) })
+	err = watched(ctx, DefaultStall, func(ctx context.Context, p *watchdog) error { return s.fetch(ctx, key, out, p) })
 	if err = errors.Join(err, out.Close()); err != nil {
 		cleanup()
 		return "", nil, fmt.Errorf("backup: fetch %s: %w", from, err)
@@ -43,8 +44,7 @@ func Fetch(ctx context.Context, from, dir string, o S3Options) (path string, cle
 	return out.Name(), cleanup, nil
 }
 
-// fetch writes an object to out.
-func (s *S3) fetch(ctx context.Context, key string, out io.Writer, p *pulse) error {
+func (s *S3) fetch(ctx context.Context, key string, out io.Writer, p *watchdog) error {
 	c, err := s.client()
 	if err != nil {
 		return err
@@ -59,23 +59,23 @@ func (s *S3) fetch(ctx context.Context, key string, out io.Writer, p *pulse) err
 		return err
 	}
 	p.expect(info.Size)
-	n, err := io.Copy(out, &beating{in, p})
+	n, err := io.Copy(out, &progressReader{in, p})
 	if err == nil && n != info.Size {
 		err = fmt.Errorf("the download ended after %d of %d bytes", n, info.Size)
 	}
 	return err
 }
 
-// beating is a reader that says when it goes forward.
-type beating struct {
+// progressReader reports each successful read to a watchdog.
+type progressReader struct {
 	io.Reader
-	pulse *pulse
+	watchdog *watchdog
 }
 
-func (b *beating) Read(to []byte) (int, error) {
+func (b *progressReader) Read(to []byte) (int, error) {
 	n, err := b.Reader.Read(to)
 	if n > 0 {
-		b.pulse.beat()
+		b.watchdog.beat()
 	}
 	return n, err
 }

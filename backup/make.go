@@ -13,49 +13,49 @@ import (
 	"time"
 )
 
-// Snapshot is what a backup is made of.
+// Snapshot is the content of a new backup.
 type Snapshot struct {
 	io.ReadCloser
-	// Size is the number of bytes that there are to read, Revision the last revision in them.
+	// Size is the length in bytes. Revision is the last revision in the snapshot.
 	Size, Revision int64
 }
 
-// Keep says which backups stay when a new one was made: those that any of its rules is for. The zero value keeps all.
+// Keep is the retention policy. A backup is retained if either rule selects it. The zero value retains all.
 type Keep struct {
-	// Count is for the newest ones, so many of them. 0: no such rule.
+	// Count retains this many of the newest backups. 0 disables the rule.
 	Count int
-	// For is for those that are no older. 0: no such rule.
+	// For retains backups up to this age. 0 disables the rule.
 	For time.Duration
 }
 
-// Made is a backup that was made.
+// Made is the result of a successful backup.
 type Made struct {
 	Backup
-	// Removed are those that were removed for it.
+	// Removed lists the old backups that were removed.
 	Removed []Backup
-	// Locked are those that were to be removed and that the store does not let go of yet. The next backup tries again.
+	// Locked lists the old backups that a lock in the store still protects. The next backup tries to remove them again.
 	Locked []Backup
-	// Left is what went wrong beside it: in removing, or in sweeping. The backup is good all the same.
+	// Left is the error from sweeping or from removing old backups. The new backup is still valid.
 	Left error
 }
 
-// Maker makes backups. All fields but Progress are required.
+// Maker makes backups. Target, Cluster and Now are required.
 type Maker struct {
 	Target  Target
 	Cluster uint64
 	Keep    Keep
-	// Now gives the time of the wall clock.
+	// Now returns the wall clock time.
 	Now func() time.Time
-	// Altered names backups that were found not to be whole: they do not count among those that are kept, and go where any go.
+	// Altered names corrupt backups. They do not count towards Keep, and are removed unless Keep is zero.
 	Altered []string
-	// Progress is told of every step forward. Optional.
+	// Progress, if set, is called after each read and each removal.
 	Progress func()
 }
 
-// Sweep removes what was broken off. It comes before all that asks for room: what a kill has left may be as large as a backup.
+// Sweep removes incomplete backups. Call it before checking free space, because they may be as large as a full backup.
 func (m *Maker) Sweep(ctx context.Context) error { return cause(ctx, m.Target.Sweep(ctx, m.Cluster)) }
 
-// Make stores a snapshot, reads it back, and removes the backups that are not to be kept beside it. It does not close the snapshot.
+// Make stores a snapshot, verifies it and applies the retention policy. It does not close the snapshot.
 func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: s.Revision, Size: s.Size}}
 	sum, err := m.store(ctx, made.Backup, s)
@@ -69,8 +69,8 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	return made, nil
 }
 
-// discard removes a backup that failed: what is altered, since nobody may take it for a good one, and what cannot be read, since it would be in the way as the newest one. What was given up, or was to be left
-// to another server, is left alone: what has the name is whole, and counts when somebody has read it, which somebody may have done by now.
+// discard removes a corrupt or unreadable backup, so that it cannot pass for the newest good one.
+// A backup whose verification was cancelled stays. It is complete, and another server may have verified it by now (invariant 2).
 func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	if ctx.Err() != nil && !errors.Is(why, ErrAltered) {
 		return nil
@@ -80,10 +80,10 @@ func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	return m.Target.Remove(ctx, b.Name())
 }
 
-// cleanTime is what removing a bad backup may take.
+// cleanTime is the timeout for removing a bad backup.
 const cleanTime = 10 * time.Second
 
-// store gives the sum of what was sent.
+// store writes the snapshot to the target and returns its SHA-256.
 func (m *Maker) store(ctx context.Context, b Backup, s *Snapshot) ([]byte, error) {
 	r := m.reader(s)
 	if err := m.Target.Put(ctx, b, io.LimitReader(r, b.Size)); err != nil {
@@ -108,7 +108,7 @@ func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
 	return nil
 }
 
-// retain removes what is not to be kept beside a new backup.
+// retain applies the retention policy after a new backup.
 func (m *Maker) retain(ctx context.Context, made *Made) error {
 	if m.Keep == (Keep{}) {
 		return nil
@@ -117,7 +117,7 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	if err != nil {
 		return fmt.Errorf("find old backups to remove: %w", cause(ctx, err))
 	}
-	surplus, strange := m.Keep.surplus(made.Backup, of(m.Cluster, all), m.Altered)
+	surplus, strange := m.Keep.surplus(made.Backup, ofCluster(m.Cluster, all), m.Altered)
 	var first error
 	failed := 0
 	for _, old := range surplus {
@@ -128,7 +128,7 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 		case errors.Is(err, ErrLocked):
 			made.Locked = append(made.Locked, old)
 		default:
-			// Only this one may be in the way: the others are tried all the same, unless the target is given up.
+			// The error may affect only this backup. Try the others, unless ctx has ended.
 			first = cmp.Or(first, fmt.Errorf("remove %s: %w", old.Name(), cause(ctx, err)))
 			if failed++; ctx.Err() != nil {
 				return first
@@ -150,14 +150,14 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	return nil
 }
 
-// surplus gives those of own, which are in order, that are not to be kept now that b is there, those that are altered among them, and how many are strange: those of a higher revision, or of a time to come, are not counted and not
-// removed. They are not what this store had before b.
+// surplus returns the backups to remove after the new backup b, including corrupt ones. own must be sorted newest first.
+// strange counts backups with a higher revision or a future time. They cannot precede b, so they stay and do not count towards k.
 func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, strange int) {
-	kept := 1 // b itself, whatever its name says
+	kept := 1 // b is always retained
 	for _, old := range own {
 		switch {
 		case old.Name() == b.Name():
-		case old.Revision > b.Revision, old.Time.After(b.Time.Add(ahead)):
+		case old.Revision > b.Revision, old.Time.After(b.Time.Add(maxClockSkew)):
 			strange++
 		case slices.Contains(altered, old.Name()):
 			out = append(out, old)
@@ -170,7 +170,7 @@ func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, s
 	return out, strange
 }
 
-// cause gives the reason why a context ended rather than what came of that.
+// cause replaces a non-nil err by the cause of ctx, if ctx has ended.
 func cause(ctx context.Context, err error) error {
 	if ctx.Err() != nil && err != nil {
 		return context.Cause(ctx)
@@ -182,7 +182,7 @@ func (m *Maker) reader(r io.Reader) *reader {
 	return &reader{from: r, sum: sha256.New(), progress: m.Progress}
 }
 
-// reader sums up what is read.
+// reader hashes and counts the bytes that it reads.
 type reader struct {
 	from     io.Reader
 	sum      hash.Hash

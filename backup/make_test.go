@@ -26,7 +26,7 @@ func TestMake(t *testing.T) {
 	}
 }
 
-// TestMakeFails: whatever goes wrong, no bad backup stays, and no old one goes.
+// TestMakeFails checks that a failure leaves no bad backup and removes no old one.
 func TestMakeFails(t *testing.T) {
 	refused := errors.New("refused")
 	refuse := func(context.Context) error { return refused }
@@ -49,12 +49,12 @@ func TestMakeFails(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, made, err)
 		}
 		if got := c.target.has(); !slices.Equal(got, want) {
-			t.Errorf("%s: there are %q, and were %q", name, got, want)
+			t.Errorf("%s: got files %q, want %q", name, got, want)
 		}
 	}
 }
 
-// TestMakeCancelled: a backup that is stored and cannot be verified any more since there is no time stays: another server may have read it by now, and count on it. One that was found altered goes all the same.
+// TestMakeCancelled cancels the verification. The backup must stay unless it is corrupt, because another server may rely on it.
 func TestMakeCancelled(t *testing.T) {
 	why := errors.New("why")
 	for name, c := range map[string]struct {
@@ -79,12 +79,11 @@ func TestMakeCancelled(t *testing.T) {
 			t.Errorf("%s: error %v", name, err)
 		}
 		if got := f.has(); len(got) != c.stay {
-			t.Errorf("%s: there are %q", name, got)
+			t.Errorf("%s: got files %q", name, got)
 		}
 	}
 }
 
-// TestKeep: the time of the new backup is 2026-11-26T02:00Z.
 func TestKeep(t *testing.T) {
 	const day = 24 * time.Hour
 	olds := []string{"2026-11-22T02:00:00Z", "2026-11-23T02:00:00Z", "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z"}
@@ -99,10 +98,10 @@ func TestKeep(t *testing.T) {
 		{Keep{Count: 5}, olds, nil},
 		{Keep{For: 2 * day}, olds, []string{olds[1], olds[0]}},
 		{Keep{For: time.Minute}, olds, []string{olds[3], olds[2], olds[1], olds[0]}},
-		// What one of the two is for stays.
+		// A backup stays if either rule selects it.
 		{Keep{Count: 4, For: day}, olds, []string{olds[0]}},
 		{Keep{Count: 2, For: 3 * day}, olds, []string{olds[0]}},
-		// A clock that was wrong has made some of these. They stay, and do not count.
+		// Backups dated in the future stay, and do not count.
 		{Keep{Count: 2}, []string{"2036-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, nil},
 		{Keep{Count: 3}, append([]string{"2036-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, olds...), []string{olds[1], olds[0]}},
 		{Keep{For: day}, []string{"1970-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, []string{"1970-01-01T00:00:00Z"}},
@@ -127,12 +126,12 @@ func TestKeep(t *testing.T) {
 		want := append(before, made.Name())
 		slices.Sort(want)
 		if got := f.has(); !slices.Equal(got, want) {
-			t.Errorf("%+v: there are %q, want %q", c.keep, got, want)
+			t.Errorf("%+v: got files %q, want %q", c.keep, got, want)
 		}
 	}
 }
 
-// TestKeepNotAltered: what is not whole takes the place of no good one, and goes where others go.
+// TestKeepNotAltered checks that retention removes a corrupt backup and does not count it.
 func TestKeepNotAltered(t *testing.T) {
 	olds := []string{"2026-11-23T02:00:00Z", "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z"}
 	for _, c := range []struct {
@@ -164,7 +163,7 @@ func TestKeepNotAltered(t *testing.T) {
 	}
 }
 
-// TestOfAnotherStore: what has a higher revision is not removed for what has less: it may be of another store, or this one may have lost its data.
+// TestOfAnotherStore checks that backups with a higher revision stay. They may be another store's, or predate a data loss.
 func TestOfAnotherStore(t *testing.T) {
 	f := (&fake{}).with(7, "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z")
 	before := f.has()
@@ -175,7 +174,7 @@ func TestOfAnotherStore(t *testing.T) {
 	}
 }
 
-// TestRemovingRefused: a backup is good though others cannot be removed.
+// TestRemovingRefused checks that a backup succeeds even if old ones cannot be removed.
 func TestRemovingRefused(t *testing.T) {
 	refused := errors.New("refused")
 	refuse := func(context.Context) error { return refused }

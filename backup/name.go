@@ -9,33 +9,31 @@ import (
 	"time"
 )
 
-// Backup is one of the copies in a target.
+// Backup describes one backup in a target.
 type Backup struct {
-	// Cluster is the id of the cluster that it is of.
+	// Cluster is the cluster's ID.
 	Cluster uint64
 	// Time is when the snapshot was made, to the millisecond.
 	Time time.Time
-	// Revision is the last one that it has.
+	// Revision is the last revision in the backup.
 	Revision int64
-	// Size is the number of its bytes. It is no part of the name.
+	// Size is the length in bytes. It is not part of the name.
 	Size int64
 }
 
-// layout is how a name has a time: names of one cluster sort by it.
+// layout is the time format in names. It makes the names of one cluster sort by time.
 const layout = "20060102T150405.000Z"
 
-// Name is what a backup is called in its target: keelson-<cluster>-<UTC time>-<revision>.db.
+// Name returns the backup's file name: keelson-<cluster>-<UTC time>-<revision>.db.
 func (b Backup) Name() string {
-	return fmt.Sprintf("%s-%s-%d.db", namesOf(b.Cluster), b.Time.UTC().Format(layout), b.Revision)
+	return fmt.Sprintf("%s-%s-%d.db", clusterPrefix(b.Cluster), b.Time.UTC().Format(layout), b.Revision)
 }
 
-// namesOf is what all names of a cluster begin with, and those of no other.
-func namesOf(cluster uint64) string { return fmt.Sprintf("%s%016x", names, cluster) }
+func clusterPrefix(cluster uint64) string { return fmt.Sprintf("%s%016x", namePrefix, cluster) }
 
-// names is what all names begin with.
-const names = "keelson-"
+const namePrefix = "keelson-"
 
-// Parse reads a name. What is not exactly as Name gives it is somebody else's file.
+// Parse is the inverse of Backup.Name. It returns false for any other name.
 func Parse(name string) (Backup, bool) {
 	form := regexp.MustCompile(`^keelson-([0-9a-f]{16})-([0-9]{8}T[0-9]{6}\.[0-9]{3}Z)-([0-9]{1,19})\.db$`)
 	m := form.FindStringSubmatch(name)
@@ -49,8 +47,8 @@ func Parse(name string) (Backup, bool) {
 	return b, err1 == nil && err2 == nil && err3 == nil && b.Name() == name
 }
 
-// of gives the backups of a cluster, the newest first.
-func of(cluster uint64, all []Backup) []Backup {
+// ofCluster returns the backups of a cluster, newest first.
+func ofCluster(cluster uint64, all []Backup) []Backup {
 	var own []Backup
 	for _, b := range all {
 		if b.Cluster == cluster {
@@ -62,7 +60,7 @@ func of(cluster uint64, all []Backup) []Backup {
 	return own
 }
 
-// Sort brings backups into order, the oldest first.
+// Sort sorts backups, oldest first.
 func Sort(all []Backup) {
 	slices.SortFunc(all, func(a, b Backup) int {
 		return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.Cluster, b.Cluster))

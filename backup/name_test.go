@@ -50,8 +50,7 @@ func TestForeignNames(t *testing.T) {
 	}
 }
 
-// TestNamesSort: by time, whatever the revision and the clock's zone.
-func TestNamesSort(t *testing.T) {
+func TestNamesSortByTime(t *testing.T) {
 	start := at("2026-12-31T23:59:58.999Z")
 	var names []string
 	for i := range 20 {

@@ -11,16 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNoRoom means that there is no room for a backup, or for the snapshot that it is made of.
+// ErrNoRoom means that there is not enough disk space for a backup or its snapshot.
 var ErrNoRoom = errors.New("backup: not enough disk space")
 
-// Need is room that there has to be where a directory is, which is there.
+// Need is the free space required in an existing directory.
 type Need struct {
 	Dir   string
 	Bytes int64
 }
 
-// Room sees that there is as much free as is needed: on a file system that several directories are on, as much as all of them together need.
+// Room checks that there is enough free space. Needs on the same file system are added up.
 func Room(needs ...Need) error { return room(needs, diskOf) }
 
 // disk is a file system, and how much of it is free.
@@ -43,22 +43,22 @@ func room(needs []Need, of func(dir string) (disk, error)) error {
 	return nil
 }
 
-// Places are the directories of a server that makes backups.
+// Places lists the directories of a server that makes backups. They must exist.
 type Places struct {
-	// Snapshots is where the snapshot is made, and Backups where its backup is kept, or empty. They are there.
+	// Snapshots holds the temporary snapshot. Backups holds the backups, and is "" if they are not local.
 	Snapshots, Backups string
-	// Stores are the directories that the store writes to, which are there.
+	// Stores are the directories that the store writes to.
 	Stores []string
 }
 
-// Room sees that there is room for a snapshot of so many bytes and for its backup, also where they are on one disk, and, where one of them is on the store's, for what the store writes while they are there.
+// Room checks the free space for a snapshot of this size and its backup. A disk shared with the store also needs a margin.
 func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
 
-// marginAtLeast is for a store that is small, and written to all the same: its write-ahead log, and Raft's, take so much in the time of a backup.
+// marginAtLeast covers the growth of a small but busy store's write-ahead log and Raft log during a backup.
 const marginAtLeast = 256 << 20
 
-// margin is what stays free of the store's disk beside a snapshot and its backup, for what is written meanwhile: the larger they are the longer they take. A quarter of one is, at 100 MB/s for each of
-// the four times that it is written or read, what a store appends at 6 MB/s; asking for much more would do without backups where there is room.
+// margin returns the space reserved for the store's writes during a backup. A backup passes over the data four times.
+// At 100 MB/s, a quarter of the size lets the store append 6 MB/s. A much larger margin would refuse backups that fit.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
 func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {
@@ -66,7 +66,7 @@ func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {
 	if p.Backups != "" {
 		needs = append(needs, Need{p.Backups, snapshot})
 	}
-	taken := map[uint64]bool{} // of these disks
+	taken := map[uint64]bool{} // disks used by the snapshot or the backup
 	for _, n := range needs {
 		d, err := of(n.Dir)
 		if err != nil {
@@ -95,10 +95,10 @@ func diskOf(dir string) (disk, error) {
 	if err := unix.Statfs(dir, &fs); err != nil {
 		return disk{}, &os.PathError{Op: "statfs", Path: dir, Err: err}
 	}
-	// Counts are far below what overflows here, but on file systems that know no end.
+	// Use floats, because an unlimited file system may report counts that overflow an integer.
 	d := disk{free: float64(fs.Bavail) * float64(unit(&fs))}
 	if fs.Blocks == 0 {
-		d.free = math.Inf(1) // it does not tell
+		d.free = math.Inf(1) // the file system reports no size
 	}
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
 		d.id = uint64(stat.Dev)
@@ -106,5 +106,5 @@ func diskOf(dir string) (disk, error) {
 	return d, nil
 }
 
-// unit is what a file system counts its blocks in. Bsize is what it likes to be asked for at once, over NFS as much as a mebibyte.
+// unit returns the size of the blocks that Statfs counts. Bsize is only the preferred I/O size, up to 1 MiB on NFS.
 func unit(fs *unix.Statfs_t) int64 { return cmp.Or(fs.Frsize, fs.Bsize) }

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestRoom: what is needed on one disk is needed together.
+// TestRoom checks that needs on the same disk are added up.
 func TestRoom(t *testing.T) {
 	disks := map[string]disk{"snapshots": {1, 100}, "store": {1, 100}, "away": {2, 50}}
 	gone := errors.New("gone")
@@ -43,8 +43,7 @@ func TestRoom(t *testing.T) {
 	}
 }
 
-// TestPlaces: a backup needs its room beside the snapshot's, and where one of them is on the store's disk something stays free there for the store, also while both are there; where none is, nothing of
-// that disk is needed.
+// TestPlaces checks the space needed on each disk. The store's disk needs a margin only if it holds the snapshot or the backup.
 func TestPlaces(t *testing.T) {
 	type free map[uint64]float64
 	const most = math.MaxInt64
@@ -52,9 +51,9 @@ func TestPlaces(t *testing.T) {
 		one, left := float64(size), float64(max(256<<20, size/4))
 		for _, c := range []struct {
 			name                      string
-			snapshots, backups, store uint64 // their disks; 0: there is none
+			snapshots, backups, store uint64 // disk IDs; 0 means unused
 			needs                     free
-			wal                       uint64 // if it is not the store's
+			wal                       uint64 // 0 means the store's disk
 		}{
 			{"all on one", 1, 1, 1, free{1: 2*one + left}, 0},
 			{"a bucket", 1, 0, 1, free{1: one + left}, 0},
@@ -95,7 +94,7 @@ func TestPlaces(t *testing.T) {
 	}
 }
 
-// TestUnit: blocks are counted in fragments, which a file system may be without.
+// TestUnit checks that Frsize is used, with Bsize as the fallback.
 func TestUnit(t *testing.T) {
 	for _, c := range []struct{ fragment, block, want int64 }{{4096, 1 << 20, 4096}, {0, 512, 512}} {
 		if got := unit(&unix.Statfs_t{Frsize: c.fragment, Bsize: c.block}); got != c.want {
@@ -104,7 +103,7 @@ func TestUnit(t *testing.T) {
 	}
 }
 
-// TestDirNoRoom: what there is no room for is not begun.
+// TestDirNoRoom checks that Put fails before reading if the backup does not fit.
 func TestDirNoRoom(t *testing.T) {
 	d, err := OpenDir(t.TempDir())
 	if err != nil {
@@ -116,12 +115,12 @@ func TestDirNoRoom(t *testing.T) {
 	if err := d.Put(t.Context(), b, r); !errors.Is(err, ErrNoRoom) || read {
 		t.Errorf("%v, read %v", err, read)
 	}
-	if got := within(t, d.path); len(got) > 0 {
-		t.Errorf("there are %q", got)
+	if got := fileNames(t, d.path); len(got) > 0 {
+		t.Errorf("got files %q, want none", got)
 	}
 }
 
-// TestRoomOfOneDisk asks the system.
+// TestRoomOfOneDisk uses the real file system.
 func TestRoomOfOneDisk(t *testing.T) {
 	dir := t.TempDir()
 	d, err := diskOf(dir)
@@ -132,7 +131,7 @@ func TestRoomOfOneDisk(t *testing.T) {
 	if err := os.Mkdir(below, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	// Others take and free some meanwhile.
+	// Add a large margin, because other processes change the free space.
 	part := int64(d.free/2) + 1<<40
 	if err := Room(Need{dir, part}, Need{below, part}); !errors.Is(err, ErrNoRoom) {
 		t.Errorf("%v", err)

@@ -13,65 +13,66 @@ import (
 
 // Options configures a Runner. All fields up to Logger are required.
 type Options struct {
-	// Source makes a snapshot of now.
+	// Source returns a snapshot of the current state.
 	Source func(context.Context) (*Snapshot, error)
 	Target Target
-	// Schedule says when backups are due, Keep which stay.
+	// Schedule says when backups are due. Keep says which ones are retained.
 	Schedule Schedule
 	Keep     Keep
-	// Cluster is the id of the cluster whose backups these are.
+	// Cluster is the cluster's ID.
 	Cluster uint64
-	// Leads tells whether this server is the one that backs up for all.
+	// Leads reports whether this server is the leader, which makes the backups.
 	Leads  func() bool
 	Logger *slog.Logger
-	// Ready tells whether a backup can be begun, asking the target if need be. Nil: it always can.
+	// Ready, if set, returns an error if a backup cannot start. It may access the target.
 	Ready func(context.Context) error
-	// Revision gives the store's current revision: a backup that has more is not one of it. Nil: none is known.
+	// Revision, if set, returns the store's current revision. Backups with a higher revision are ignored.
 	Revision func() int64
-	// Vouch reads a backup that another server, or an earlier process, has stored, before it counts: ErrAltered if it is not whole. Nil: it counts unread.
+	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. Nil trusts all backups.
 	Vouch func(io.Reader) error
 	// Now is the wall clock. Nil: time.Now.
 	Now func() time.Time
-	// Stall is how long a target may take or give nothing until it is given up. 0: DefaultStall.
+	// Stall is how long an operation may make no progress before it is aborted. 0: DefaultStall.
 	Stall time.Duration
 }
 
 // Runner makes the backups that are due.
 type Runner struct {
-	o     Options
-	slot  chan struct{} // has a token while something is asked of the target
-	pulse *pulse        // of that
+	o        Options
+	slot     chan struct{} // holds a token while an operation on the target runs
+	watchdog *watchdog     // watches that operation
 
-	// Of the loop alone: what the target had when this server last looked, since it leads, and how often in a row something failed.
+	// Only Run's goroutine uses these fields. known reports whether have was listed since this server became the leader.
+	// fails counts consecutive failures.
 	known bool
 	have  []Backup
 	fails int
-	// vouched says of names whether what they have was found good. What is not in it is not known yet.
-	vouched map[string]bool
+	// verified holds the result of verification, by backup name. Unchecked backups are absent.
+	verified map[string]bool
 
 	mu    sync.Mutex
 	stats Stats
 }
 
 const (
-	// poll is how long the clock, and who leads, goes unasked.
+	// poll is the interval for checking the clock and the leadership.
 	poll = 10 * time.Second
-	// A backup that failed is tried again after firstPause, then after twice as long each time, up to maxPause; and when the next one is due.
+	// The pause after a failure doubles from firstPause up to maxPause. It ends early when the next backup is due.
 	firstPause, maxPause = 5 * time.Second, 10 * time.Minute
-	// ahead is how far in the future a backup may seem to be that counts as the last one: clocks are set.
-	ahead = time.Hour
-	// grace is what a target that is given up may take to notice.
+	// maxClockSkew is how far in the future a backup may be dated and still count as the latest.
+	maxClockSkew = time.Hour
+	// grace is how long to wait for a cancelled operation to return.
 	grace = 2 * time.Second
 )
 
 var (
-	// errNotLeading ends a backup when another server is to make it.
+	// errNotLeading cancels an operation when the leadership changes.
 	errNotLeading = errors.New("another server makes the backups now")
-	// errBusy says that what was given up has not ended.
+	// errBusy means that a cancelled operation is still running.
 	errBusy = fmt.Errorf("%w: the previous operation has not ended", ErrStalled)
 )
 
-// NewRunner makes a Runner. It asks nothing of anybody before Run.
+// NewRunner returns a Runner, which does nothing until Run is called.
 func NewRunner(o Options) *Runner {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -79,10 +80,10 @@ func NewRunner(o Options) *Runner {
 	if o.Stall == 0 {
 		o.Stall = DefaultStall
 	}
-	return &Runner{o: o, slot: make(chan struct{}, 1), pulse: newPulse(o.Stall), vouched: map[string]bool{}}
+	return &Runner{o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}}
 }
 
-// Run makes backups until ctx ends. Nothing that goes wrong ends it.
+// Run makes backups until ctx ends. It logs errors and retries.
 func (r *Runner) Run(ctx context.Context) error {
 	r.probe(ctx)
 	for ctx.Err() == nil {
@@ -96,12 +97,12 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// probe logs once whether a server that does not lead could make backups: it may lead later. The leader finds out by itself.
+// probe logs whether a follower can use the target, since it may become the leader. The leader finds out in step.
 func (r *Runner) probe(ctx context.Context) {
 	if r.o.Leads() {
 		return
 	}
-	err := r.while(ctx, func() bool { return !r.o.Leads() }, func(ctx context.Context) error {
+	err := r.callWhile(ctx, func() bool { return !r.o.Leads() }, func(ctx context.Context) error {
 		_, err := r.o.Target.List(ctx)
 		return err
 	})
@@ -113,10 +114,10 @@ func (r *Runner) probe(ctx context.Context) {
 	}
 }
 
-// now is the wall clock, and nothing else.
+// now returns the wall clock time, without a monotonic reading.
 func (r *Runner) now() time.Time { return r.o.Now().Round(0) }
 
-// step does what is to be done and says how long there will be nothing.
+// step makes a backup if one is due. It returns the pause until the next step.
 func (r *Runner) step(ctx context.Context) time.Duration {
 	if !r.o.Leads() {
 		r.known, r.fails = false, 0
@@ -127,8 +128,8 @@ func (r *Runner) step(ctx context.Context) time.Duration {
 			return pause
 		}
 	}
-	// Somebody else may have made it.
-	if err := r.look(ctx); err != nil {
+	// Another server may have made the backup already.
+	if err := r.refresh(ctx); err != nil {
 		return r.failed(ctx, err, "the backups that there are could not be listed")
 	}
 	if pause := r.untilDue(); pause > 0 {
@@ -141,7 +142,7 @@ func (r *Runner) step(ctx context.Context) time.Duration {
 	return r.untilDue()
 }
 
-// untilDue is how long to wait for the next backup, at most poll; 0 if it is due.
+// untilDue returns the time until the next backup, at most poll. It returns 0 if a backup is due.
 func (r *Runner) untilDue() time.Duration {
 	now := r.now()
 	b, ok := r.last(now)
@@ -155,12 +156,12 @@ func (r *Runner) untilDue() time.Duration {
 	return max(0, min(poll, next.Sub(now)))
 }
 
-// last is the newest backup of which a clock can be believed, that this store can have made, and that was not found bad.
+// last returns the newest valid backup. It skips corrupt backups and those from a future time or revision.
 func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {
-		good, known := r.vouched[b.Name()]
+		good, known := r.verified[b.Name()]
 		switch {
-		case b.Time.After(now.Add(ahead)), known && !good, !known && r.o.Revision != nil && b.Revision > r.o.Revision():
+		case b.Time.After(now.Add(maxClockSkew)), known && !good, !known && r.o.Revision != nil && b.Revision > r.o.Revision():
 		default:
 			return b, true
 		}
@@ -168,21 +169,21 @@ func (r *Runner) last(now time.Time) (Backup, bool) {
 	return Backup{}, false
 }
 
-// vouch reads the newest backups, up to one that is good.
-func (r *Runner) vouch(ctx context.Context) error {
+// verifyLatest verifies backups, newest first, until it finds a good one.
+func (r *Runner) verifyLatest(ctx context.Context) error {
 	for {
 		b, ok := r.last(r.now())
-		if !ok || r.vouched[b.Name()] || r.o.Vouch == nil {
+		if !ok || r.verified[b.Name()] || r.o.Vouch == nil {
 			return nil
 		}
-		err := r.ask(ctx, func(ctx context.Context) error {
-			r.pulse.expect(b.Size)
+		err := r.callAsLeader(ctx, func(ctx context.Context) error {
+			r.watchdog.expect(b.Size)
 			stored, err := r.o.Target.Open(ctx, b.Name())
 			if err != nil {
 				return err
 			}
 			defer stored.Close()
-			return r.o.Vouch(&reader{from: stored, sum: sha256.New(), progress: r.pulse.beat})
+			return r.o.Vouch(&reader{from: stored, sum: sha256.New(), progress: r.watchdog.beat})
 		})
 		switch {
 		case errors.Is(err, ErrAltered):
@@ -190,11 +191,11 @@ func (r *Runner) vouch(ctx context.Context) error {
 		case err != nil:
 			return fmt.Errorf("read %s: %w", b.Name(), err)
 		}
-		r.vouched[b.Name()] = err == nil
+		r.verified[b.Name()] = err == nil
 	}
 }
 
-// failed notes that something failed and says when to try again.
+// failed records a failure and returns the pause before the retry.
 func (r *Runner) failed(ctx context.Context, err error, what string) time.Duration {
 	switch {
 	case ctx.Err() != nil:
@@ -207,7 +208,7 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 	r.update(func(s *Stats) { s.fail(now) })
 	pause := min(maxPause, firstPause<<min(r.fails, 16))
 	r.fails++
-	// When the next one is due it is begun anew.
+	// Reset the backoff when the next backup is due.
 	if next := r.o.Schedule.Next(now); !next.IsZero() && next.Sub(now) < pause {
 		pause, r.fails = next.Sub(now), 0
 	}
@@ -215,23 +216,23 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 	return pause
 }
 
-// look takes in which backups there are.
-func (r *Runner) look(ctx context.Context) error {
+// refresh lists the target's backups and verifies the latest one.
+func (r *Runner) refresh(ctx context.Context) error {
 	var all []Backup
-	err := r.ask(ctx, func(ctx context.Context) (err error) {
+	err := r.callAsLeader(ctx, func(ctx context.Context) (err error) {
 		all, err = r.o.Target.List(ctx)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	r.have = of(r.o.Cluster, all)
+	r.have = ofCluster(r.o.Cluster, all)
 	r.update(func(s *Stats) { s.others(r.o.Cluster, all) })
-	if err := r.vouch(ctx); err != nil {
+	if err := r.verifyLatest(ctx); err != nil {
 		return err
 	}
 	if !r.known {
-		r.tellOthers()
+		r.logOthers()
 	}
 	r.known = true
 	if b, ok := r.last(r.now()); ok {
@@ -240,44 +241,43 @@ func (r *Runner) look(ctx context.Context) error {
 	return nil
 }
 
-// tellOthers tells of the backups that this server will never remove: they may be of what it was before its data were lost or restored.
-func (r *Runner) tellOthers() {
+// logOthers logs the backups of other clusters, which are never removed. They may be from before a restore or a data loss.
+func (r *Runner) logOthers() {
 	if s := r.Stats(); s.Others > 0 {
 		r.o.Logger.Info("backups of other clusters are here; they are not removed", "target", r.o.Target.String(), "backups", s.Others, "total-bytes", s.OthersSize)
 	}
 }
 
-// make makes a backup.
 func (r *Runner) make(ctx context.Context) error {
 	start := time.Now()
 	r.update(func(s *Stats) { s.Running = true })
 	var made *Made
 	var altered []string
-	for name, good := range r.vouched {
+	for name, good := range r.verified {
 		if !good {
 			altered = append(altered, name)
 		}
 	}
-	err := r.ask(ctx, func(ctx context.Context) error {
-		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: r.o.Keep, Now: r.o.Now, Altered: altered, Progress: r.pulse.beat}
-		left := m.Sweep(ctx)
+	err := r.callAsLeader(ctx, func(ctx context.Context) error {
+		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: r.o.Keep, Now: r.o.Now, Altered: altered, Progress: r.watchdog.beat}
+		sweepErr := m.Sweep(ctx)
 		if r.o.Ready != nil {
 			if err := r.o.Ready(ctx); err != nil {
-				return errors.Join(cause(ctx, err), left)
+				return errors.Join(cause(ctx, err), sweepErr)
 			}
 		}
-		r.pulse.rest()
+		r.watchdog.suspend()
 		snapshot, err := r.o.Source(ctx)
-		r.pulse.beat()
+		r.watchdog.beat()
 		if err != nil {
 			return fmt.Errorf("make the snapshot: %w", cause(ctx, err))
 		}
 		defer snapshot.Close()
-		r.pulse.expect(2 * snapshot.Size)
+		r.watchdog.expect(2 * snapshot.Size)
 		if made, err = m.Make(ctx, snapshot); err != nil {
-			return errors.Join(err, left)
+			return errors.Join(err, sweepErr)
 		}
-		made.Left = errors.Join(left, made.Left)
+		made.Left = errors.Join(sweepErr, made.Left)
 		return nil
 	})
 	took := time.Since(start)
@@ -289,24 +289,23 @@ func (r *Runner) make(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.have, r.vouched = []Backup{made.Backup}, map[string]bool{made.Name(): true}
+	r.have, r.verified = []Backup{made.Backup}, map[string]bool{made.Name(): true}
 	r.o.Logger.Info("made a backup", "target", r.o.Target.String(), "name", made.Name(), "revision", made.Revision,
 		"total-bytes", made.Size, "took", took, "removed", len(made.Removed), "locked", len(made.Locked))
-	r.tellOthers()
+	r.logOthers()
 	if made.Left != nil {
 		r.o.Logger.Warn("the backup was made, but old backups could not be removed", "target", r.o.Target.String(), "error", made.Left)
 	}
 	return nil
 }
 
-// ask does something with the target beside the loop, and returns when it is done, or a moment after ctx has ended, another server has come to lead, or the
-// target hangs: then it may go on, and nothing else is asked meanwhile.
-func (r *Runner) ask(ctx context.Context, do func(context.Context) error) error {
-	return r.while(ctx, r.o.Leads, do)
+func (r *Runner) callAsLeader(ctx context.Context, do func(context.Context) error) error {
+	return r.callWhile(ctx, r.o.Leads, do)
 }
 
-// while is ask for as long as something holds.
-func (r *Runner) while(ctx context.Context, holds func() bool, do func(context.Context) error) error {
+// callWhile runs do in a goroutine and waits for it. It cancels do if ctx ends, holds returns false or the target hangs.
+// It then waits at most grace. If do keeps running, later calls return errBusy until it ends.
+func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(context.Context) error) error {
 	select {
 	case r.slot <- struct{}{}:
 	default:
@@ -314,7 +313,7 @@ func (r *Runner) while(ctx context.Context, holds func() bool, do func(context.C
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	r.pulse.start()
+	r.watchdog.start()
 	done := make(chan error, 1)
 	go func() {
 		err := do(ctx)
@@ -331,7 +330,7 @@ func (r *Runner) while(ctx context.Context, holds func() bool, do func(context.C
 			if !holds() {
 				cancel(errNotLeading)
 			}
-			if err := r.pulse.err(); err != nil {
+			if err := r.watchdog.err(); err != nil {
 				cancel(err)
 			}
 			if ctx.Err() == nil {

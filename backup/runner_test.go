@@ -17,13 +17,13 @@ import (
 	"time"
 )
 
-// bench is a runner in a bubble, where the time is 2000-01-01T00:00Z and passes when everybody waits.
+// bench is a Runner in a synctest bubble. The fake clock starts at 2000-01-01T00:00Z.
 type bench struct {
 	*Runner
 	target  *fake
 	follows atomic.Bool  // another server leads
 	shift   atomic.Int64 // how far the wall clock is off
-	asked   atomic.Int64 // snapshots
+	asked   atomic.Int64 // number of snapshots taken
 	stop    func()       // ends Run and waits for it
 }
 
@@ -63,7 +63,7 @@ func after(d time.Duration) {
 	synctest.Wait()
 }
 
-// times gives when the target's backups were made, as day and time.
+// times returns the day and time of each backup in the target.
 func (b *bench) times() (times []string) {
 	for _, name := range b.target.has() {
 		one, _ := Parse(name)
@@ -79,7 +79,7 @@ func (b *bench) expect(t *testing.T, want ...string) {
 	}
 }
 
-// TestRunner: an empty target gets a backup at once, and then what the schedule says, and loses what is not to be kept.
+// TestRunner checks that an empty target gets a backup at once. After that, schedule and retention apply.
 func TestRunner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, func(o *Options) { o.Keep = Keep{Count: 2} })
@@ -93,14 +93,14 @@ func TestRunner(t *testing.T) {
 		b.expect(t, "01 02:00", "02 02:00")
 		s := b.Stats()
 		if s.Successes != 3 || s.Failures != 0 || s.Failed || s.Running || s.Last.Revision != 3 || s.Last.Size != 9 {
-			t.Errorf("%+v", s)
+			t.Errorf("unexpected stats: %+v", s)
 		}
 		b.stop()
 	})
 }
 
-// TestMissed: what was due while no server ran is made up for, and nothing else is.
-func TestMissed(t *testing.T) {
+// TestMissedBackup checks that a starting server makes a backup only if one was missed.
+func TestMissedBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T01:00:00Z").with(8, "1999-12-31T23:00:00Z"), nil)
 		synctest.Wait()
@@ -111,7 +111,7 @@ func TestMissed(t *testing.T) {
 		after(2*time.Hour - time.Second)
 		b.expect(t, "31 02:00")
 		if s := b.Stats(); s.Last.Time.Format("02 15:04") != "31 02:00" || !s.Tried.IsZero() {
-			t.Errorf("%+v", s)
+			t.Errorf("unexpected stats: %+v", s)
 		}
 		after(2 * time.Second)
 		b.expect(t, "31 02:00", "01 02:00")
@@ -119,7 +119,7 @@ func TestMissed(t *testing.T) {
 	})
 }
 
-// TestAnotherHasMadeIt: a server looks before it makes a backup, in case that somebody has.
+// TestAnotherHasMadeIt checks that a server skips a backup that another server has already made.
 func TestAnotherHasMadeIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), nil)
@@ -136,8 +136,8 @@ func TestAnotherHasMadeIt(t *testing.T) {
 	})
 }
 
-// TestDoubted: what is not whole, or has more than this store, does not count as its last backup.
-func TestDoubted(t *testing.T) {
+// TestInvalidBackupIsIgnored checks that a backup does not count if it is corrupt or has a higher revision than the store.
+func TestInvalidBackupIsIgnored(t *testing.T) {
 	for name, c := range map[string]struct {
 		set  func(*Options)
 		want int64
@@ -159,7 +159,7 @@ func TestDoubted(t *testing.T) {
 	}
 }
 
-// TestVouchLater: a backup that could not be read is read again, and until then nothing is made or counted.
+// TestVouchLater checks that an unreadable backup is retried. Until then it does not count, and no new backup is made.
 func TestVouchLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var away atomic.Bool
@@ -183,8 +183,8 @@ func TestVouchLater(t *testing.T) {
 	})
 }
 
-// TestLead: one of two servers makes it. When the lead changes in the middle the next one does.
-func TestLead(t *testing.T) {
+// TestLeaderChange changes the leader during a backup. The new leader must make the backup.
+func TestLeaderChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		target := (&fake{}).with(7, "1999-12-31T02:00:00Z")
 		var fast atomic.Bool
@@ -209,9 +209,9 @@ func TestLead(t *testing.T) {
 			t.Errorf("snapshots: %d, %d", a.asked.Load(), b.asked.Load())
 		}
 		if s := a.Stats(); s.Failures > 0 || s.Running {
-			t.Errorf("to lose the lead is no failure: %+v", s)
+			t.Errorf("lost leadership must not count as a failure: %+v", s)
 		}
-		// And back: there is nothing to do.
+		// The first server becomes the leader again and finds no backup due.
 		a.follows.Store(false)
 		b.follows.Store(true)
 		after(time.Hour)
@@ -221,8 +221,8 @@ func TestLead(t *testing.T) {
 	})
 }
 
-// TestLeadLostReadingBack: what was stored when the lead changes is counted by the next one that makes backups, after it has read it, and is not removed by the one before.
-func TestLeadLostReadingBack(t *testing.T) {
+// TestLeaderChangeDuringVerify checks that the new leader verifies the stored backup, and the old leader keeps it.
+func TestLeaderChangeDuringVerify(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		target := (&fake{}).with(7, "1999-12-31T02:00:00Z")
 		var next atomic.Bool
@@ -232,7 +232,7 @@ func TestLeadLostReadingBack(t *testing.T) {
 				return nil
 			}
 			<-ctx.Done()
-			<-counted // it notices late
+			<-counted // the old leader returns late
 			return ctx.Err()
 		}
 		trust := func(o *Options) {
@@ -261,11 +261,11 @@ func TestLeadLostReadingBack(t *testing.T) {
 	})
 }
 
-// TestSweptFirst: what a kill has left does not take the room that a backup needs.
+// TestSweptFirst checks that incomplete files are removed before the free space is checked.
 func TestSweptFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := t.TempDir()
-		left := filepath.Join(path, Backup{Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 1}.Name()+".1"+part)
+		left := filepath.Join(path, Backup{Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 1}.Name()+".1"+partSuffix)
 		write(t, left)
 		b := run(t, &fake{}, func(o *Options) {
 			o.Target = DirToBe(path)
@@ -278,23 +278,23 @@ func TestSweptFirst(t *testing.T) {
 		})
 		after(time.Minute)
 		if s := b.Stats(); s.Successes != 1 || s.Failures > 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("unexpected stats: %+v", s)
 		}
 		b.stop()
 	})
 }
 
-// TestOthers: backups of other clusters are told of, at the first look and after each backup, and in the metrics, and stay.
-func TestOthers(t *testing.T) {
+// TestOtherClusters checks that other clusters' backups stay and appear in the metrics and the log.
+func TestOtherClusters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		target := (&fake{}).with(7, "1999-12-31T23:00:00Z")
 		b := run(t, target, func(o *Options) { o.Keep, o.Logger = Keep{Count: 1}, slog.New(slog.NewTextHandler(&log, nil)) })
-		told := func(of string) int {
+		logged := func(of string) int {
 			return strings.Count(log.String(), "backups of other clusters are here; they are not removed\" target=fake/ backups="+of)
 		}
 		after(time.Hour)
-		if got := collected(t, b.Runner); told("") != 0 || got["keelson_backup_others"] != 0 {
+		if got := collected(t, b.Runner); logged("") != 0 || got["keelson_backup_others"] != 0 {
 			t.Errorf("there are none, %v\n%s", got, log.String())
 		}
 		target.mu.Lock()
@@ -302,24 +302,24 @@ func TestOthers(t *testing.T) {
 		target.mu.Unlock()
 		after(2 * time.Hour)
 		got := collected(t, b.Runner)
-		if told("3 total-bytes=9") != 1 || got["keelson_backup_others"] != 3 || got["keelson_backup_others_size_bytes"] != 9 || len(target.has()) != 4 {
+		if logged("3 total-bytes=9") != 1 || got["keelson_backup_others"] != 3 || got["keelson_backup_others_size_bytes"] != 9 || len(target.has()) != 4 {
 			t.Errorf("%v, %q\n%s", got, target.has(), log.String())
 		}
 		b.follows.Store(true)
 		after(time.Minute)
 		if v, ok := collected(t, b.Runner)["keelson_backup_others"]; ok {
-			t.Errorf("who does not back up shows %v", v)
+			t.Errorf("a follower exports %v, want no value", v)
 		}
 		b.follows.Store(false)
 		after(time.Minute)
-		if told("3 total-bytes=9") != 2 {
-			t.Errorf("it was not told when the server looked again\n%s", log.String())
+		if logged("3 total-bytes=9") != 2 {
+			t.Errorf("other backups were not logged after regaining leadership\n%s", log.String())
 		}
 		b.stop()
 	})
 }
 
-// TestRetry: what fails is tried again after longer and longer pauses, and afresh when the next one is due.
+// TestRetry checks the exponential backoff, and its reset when the next backup is due.
 func TestRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var tries []time.Duration
@@ -339,13 +339,13 @@ func TestRetry(t *testing.T) {
 			t.Errorf("tries at %v, want %v", tries, want)
 		}
 		if s := b.Stats(); !s.Failed || s.Failures != 5 || s.Successes != 0 || !s.Last.Time.IsZero() {
-			t.Errorf("%+v", s)
+			t.Errorf("unexpected stats: %+v", s)
 		}
 		works.Store(true)
 		after(10 * time.Minute)
 		b.expect(t, "01 00:02")
 		if s := b.Stats(); s.Failed || s.Successes != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("unexpected stats: %+v", s)
 		}
 		b.stop()
 	})
@@ -362,13 +362,13 @@ func TestRetry(t *testing.T) {
 			t.Errorf("%d tries", tries)
 		}
 		if s := b.Stats(); !s.Failed || s.Failures != uint64(tries) {
-			t.Errorf("%+v", s)
+			t.Errorf("unexpected stats: %+v", s)
 		}
 		b.stop()
 	})
 }
 
-// TestHanging: a target that hangs is given up. It may not even hear of that; then nothing else is asked of it, and a stop does not wait for it.
+// TestHanging checks that a hanging Put is cancelled. If it ignores that, no other operation may start until it returns.
 func TestHanging(t *testing.T) {
 	for name, deaf := range map[string]bool{"hears": false, "deaf": true} {
 		t.Run(name, func(t *testing.T) {
@@ -388,7 +388,7 @@ func TestHanging(t *testing.T) {
 				b := run(t, f, func(o *Options) { o.Stall = time.Minute })
 				after(30 * time.Second)
 				if s := b.Stats(); !s.Running || s.Failures > 0 {
-					t.Errorf("%+v", s)
+					t.Errorf("unexpected stats: %+v", s)
 				}
 				after(time.Minute)
 				if s := b.Stats(); deaf && (s.Failures == 0 || puts.Load() != 1) || !deaf && s.Failures != 1 {
@@ -401,7 +401,7 @@ func TestHanging(t *testing.T) {
 				}
 				after(11 * time.Minute)
 				if got := b.times(); len(got) != 1 {
-					t.Errorf("there are %q", got)
+					t.Errorf("got files %q", got)
 				}
 				b.stop()
 			})
@@ -409,7 +409,7 @@ func TestHanging(t *testing.T) {
 	}
 }
 
-// trickling takes so many bytes of a backup every ten seconds.
+// trickling is a slow Target. It reads a fixed number of bytes every ten seconds.
 type trickling struct {
 	*fake
 	bytes int64
@@ -434,12 +434,12 @@ func (s trickling) Put(ctx context.Context, b Backup, r io.Reader) error {
 
 func zeros(n int64) io.Reader { return bytes.NewReader(make([]byte, n)) }
 
-// TestTrickling: a target that goes forward, but would take for ever, is given up; one that is slow is not.
+// TestTrickling checks that a slow transfer is aborted only below minRate.
 func TestTrickling(t *testing.T) {
 	for _, c := range []struct {
 		bytes     int64 // in ten seconds
 		successes uint64
-	}{{100, 0}, {10 * slowest, 1}} {
+	}{{100, 0}, {10 * minRate, 1}} {
 		synctest.Test(t, func(t *testing.T) {
 			const size = 64 << 20
 			b := run(t, &fake{}, func(o *Options) {
@@ -448,11 +448,11 @@ func TestTrickling(t *testing.T) {
 					return &Snapshot{ReadCloser: io.NopCloser(zeros(size)), Size: size, Revision: 1}, nil
 				}
 			})
-			after(time.Minute + size/slowest*time.Second)
+			after(time.Minute + size/minRate*time.Second)
 			if s := b.Stats(); !s.Running && c.successes == 0 || s.Failures > 0 || s.Successes != c.successes {
 				t.Errorf("%d bytes in ten seconds: %+v", c.bytes, s)
 			}
-			after(time.Minute + size/slowest*time.Second)
+			after(time.Minute + size/minRate*time.Second)
 			if s := b.Stats(); s.Successes != c.successes || s.Failures != 1-c.successes || s.Failed != (c.successes == 0) {
 				t.Errorf("%d bytes in ten seconds: %+v", c.bytes, s)
 			}
@@ -461,7 +461,7 @@ func TestTrickling(t *testing.T) {
 	}
 }
 
-// TestMakeWatched: who makes a backup without a runner is not held up either.
+// TestMakeWatched checks that a hanging target is also detected without a Runner.
 func TestMakeWatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{put: hangs}
@@ -480,7 +480,7 @@ func TestMakeWatched(t *testing.T) {
 	})
 }
 
-// TestStopWhileHanging: a stop waits for a moment, whatever the target does.
+// TestStopWhileHanging checks that a hanging target delays a stop by at most grace.
 func TestStopWhileHanging(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
@@ -495,13 +495,13 @@ func TestStopWhileHanging(t *testing.T) {
 			t.Errorf("it took %v", took)
 		}
 		if s := b.Stats(); s.Failures > 0 {
-			t.Errorf("a stop is no failure: %+v", s)
+			t.Errorf("a stop must not count as a failure: %+v", s)
 		}
 		close(free)
 	})
 }
 
-// TestSlowSnapshot: to make a snapshot may take as long as it does.
+// TestSlowSnapshot checks that taking the snapshot has no time limit.
 func TestSlowSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, func(o *Options) {
@@ -517,7 +517,7 @@ func TestSlowSnapshot(t *testing.T) {
 	})
 }
 
-// TestClockJumps: forward, what is due is made at once; back, what was made in a wrong future does not keep back what is due.
+// TestClockJumps checks that a forward jump triggers a backup. After a jump back, that backup must not delay the schedule.
 func TestClockJumps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), func(o *Options) { o.Keep = Keep{Count: 3} })
@@ -533,7 +533,7 @@ func TestClockJumps(t *testing.T) {
 		b.expect(t, "31 02:00", "01 02:00", "29 00:01")
 		after(24 * time.Hour)
 		b.expect(t, "31 02:00", "01 02:00", "02 02:00", "29 00:01")
-		// A little back: what was just made is the last one all the same.
+		// After a small jump back, the newest backup still counts.
 		after(30 * time.Second)
 		b.shift.Store(int64(-10 * time.Minute))
 		after(time.Hour)
@@ -542,15 +542,15 @@ func TestClockJumps(t *testing.T) {
 	})
 }
 
-// TestDirAway: a directory that is not there, or that hangs, ends nothing, is told, and gets a backup when it is back.
-func TestDirAway(t *testing.T) {
+// TestMissingDir checks that a missing directory is reported, and gets a backup once it is back.
+func TestMissingDir(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		above := filepath.Join(t.TempDir(), "mounted")
 		dir := DirToBe(filepath.Join(above, "backups"))
 		b := run(t, &fake{}, func(o *Options) { o.Target = dir })
 		after(time.Second)
 		if s := b.Stats(); s.Failures != 1 || !s.Failed {
-			t.Errorf("%+v", s)
+			t.Errorf("unexpected stats: %+v", s)
 		}
 		if got := collected(t, b.Runner); got["keelson_backup_attempts_total failure"] != 1 {
 			t.Errorf("%v", got)
@@ -566,8 +566,8 @@ func TestDirAway(t *testing.T) {
 	})
 }
 
-// TestFollowerTells: a server that does not lead logs once that it makes no backups, or that it could not. It does not wait for a target that hangs.
-func TestFollowerTells(t *testing.T) {
+// TestFollowerLogs checks that a follower logs once whether it could make backups, even if the target hangs.
+func TestFollowerLogs(t *testing.T) {
 	for name, list := range map[string]func(context.Context) error{
 		"fails": func(context.Context) error { return errors.New("nothing is there") }, "hangs": hangs, "is well": nil,
 	} {
@@ -592,13 +592,13 @@ func TestFollowerTells(t *testing.T) {
 				t.Errorf("with a target that %s the log says %s", name, &log)
 			}
 			if s := b.Stats(); s != (Stats{}) {
-				t.Errorf("%+v", s)
+				t.Errorf("unexpected stats: %+v", s)
 			}
 		})
 	}
 }
 
-// TestNotReady: where a backup cannot be begun no snapshot is made.
+// TestNotReady checks that no snapshot is taken while Ready fails.
 func TestNotReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var full atomic.Bool
@@ -618,14 +618,14 @@ func TestNotReady(t *testing.T) {
 		full.Store(false)
 		after(time.Hour)
 		if b.Stats().Successes != 1 {
-			t.Errorf("%+v", b.Stats())
+			t.Errorf("unexpected stats: %+v", b.Stats())
 		}
 		b.stop()
 	})
 }
 
-// TestMetricsFollow: a server that leads no longer does not go on telling what became of its last attempt.
-func TestMetricsFollow(t *testing.T) {
+// TestFollowerMetrics checks that a former leader stops exporting its last result.
+func TestFollowerMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, nil)
 		after(time.Minute)

@@ -19,44 +19,46 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
 
-// S3Options say which bucket, where, and who asks.
+// S3Options holds the location of a bucket and the credentials for it.
 type S3Options struct {
-	// Bucket is the bucket's name. It has to be there.
+	// Bucket is the name of an existing bucket.
 	Bucket string
 	// Prefix is the folder in it. Empty: none.
 	Prefix string
 	// Endpoint is the URL of the store. Empty: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or else Amazon's.
 	Endpoint string
-	// Region is the bucket's. Empty: AWS_REGION, AWS_DEFAULT_REGION, or what the store says.
+	// Region is the bucket's region. Empty: AWS_REGION, AWS_DEFAULT_REGION, or the region that the store reports.
 	Region string
-	// CredentialsFile is a file as AWS has it, with the profile that AWS_PROFILE names, or default. It is read anew for every request. Empty: AWS_ACCESS_KEY_ID,
-	// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN; or the file that AWS_SHARED_CREDENTIALS_FILE names; or the role that AWS_WEB_IDENTITY_TOKEN_FILE or
-	// AWS_CONTAINER_CREDENTIALS_… names; or, at an endpoint of Amazon's, the machine's.
+	// CredentialsFile is an AWS credentials file, reread for every request. The profile is AWS_PROFILE or "default".
+	// If the field is empty, these sources are tried in order:
+	//  1. AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
+	//  2. the file in AWS_SHARED_CREDENTIALS_FILE
+	//  3. the role from AWS_WEB_IDENTITY_TOKEN_FILE or AWS_CONTAINER_CREDENTIALS_…
+	//  4. the machine's role, for Amazon's endpoints only
 	CredentialsFile string
-	// CAFile has certificates of authorities to trust beside the system's. It is read anew for every request.
+	// CAFile holds CAs to trust in addition to the system's. It is reread for every request.
 	CAFile string
-	// Getenv gives the variables of the environment. Nil: os.Getenv.
+	// Getenv looks up an environment variable. Nil: os.Getenv.
 	Getenv func(name string) string
 }
 
-// ErrNoCredentials means that nothing says who asks.
+// ErrNoCredentials means that no source of credentials is configured.
 var ErrNoCredentials = errors.New("backup: no credentials for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --backup-s3-credentials-file")
 
 // S3 is a bucket of backups.
 type S3 struct {
 	o        S3Options
 	endpoint *url.URL
-	// transport returns what requests go through. It is asked for every client, since the certificates that it trusts may have changed.
+	// transport is called for every new client, because the trusted CAs may have changed.
 	transport func() (http.RoundTripper, error)
 
-	mu   sync.Mutex
-	left map[string]bool // the keys that this process has failed to put, of which there may be parts
+	mu         sync.Mutex
+	failedPuts map[string]bool // keys whose upload failed in this process and may have left parts
 }
 
 // OpenS3 checks the options and reads the files that they name. It sends no request.
 //
-// Stores differ in the bucket names they allow, so the store is the judge. The library refuses a few names before it asks: those shorter than 3 or longer than 63
-// characters, and those with other characters than letters, digits, and . - _ :
+// Stores differ in the bucket names they allow, so only minio's basic rule applies: 3 to 63 letters, digits or ".-_:".
 func OpenS3(o S3Options) (*S3, error) {
 	if o.Getenv == nil {
 		o.Getenv = os.Getenv
@@ -73,7 +75,7 @@ func OpenS3(o S3Options) (*S3, error) {
 		return nil, err
 	}
 	t := &trust{file: o.CAFile, secure: endpoint.Scheme == "https"}
-	s := &S3{o: o, endpoint: endpoint, transport: t.transport, left: map[string]bool{}}
+	s := &S3{o: o, endpoint: endpoint, transport: t.transport, failedPuts: map[string]bool{}}
 	_, err = s.client()
 	return s, err
 }
@@ -81,7 +83,7 @@ func OpenS3(o S3Options) (*S3, error) {
 // String implements Target.
 func (s *S3) String() string { return "s3://" + s.o.Bucket + "/" + s.o.Prefix }
 
-// with does something with the client of now.
+// with calls do with a new client, and adds the target's name to errors.
 func (s *S3) with(do func(*minio.Client) error) error {
 	c, err := s.client()
 	if err == nil {
@@ -93,25 +95,25 @@ func (s *S3) with(do func(*minio.Client) error) error {
 	return nil
 }
 
-// Put implements Target. What is larger than a part goes in several, which make an object when all are there; memory is needed for one.
+// Put implements Target. A large backup is uploaded in parts, with one part in memory. It appears when all parts are stored.
 func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 	key := s.o.Prefix + b.Name()
 	o := minio.PutObjectOptions{ContentType: "application/octet-stream", SendContentMd5: s.takesMD5()}
 	return s.with(func(c *minio.Client) error {
 		_, err := c.PutObject(ctx, s.o.Bucket, key, r, b.Size, o)
 		if err != nil {
-			// The library tries to remove the parts. A store that hangs does not let it.
+			// minio tries to remove the parts, but that fails if the store hangs.
 			s.mu.Lock()
-			s.left[key] = true
+			s.failedPuts[key] = true
 			s.mu.Unlock()
 		}
 		return err
 	})
 }
 
-// takesMD5 reports whether uploads carry Content-MD5. A bucket with Object Lock refuses uploads without a checksum, and this is the one that all stores know; the newer
-// ones, in headers or trailers, fail with older stores. Google's does not ask for one, and the library would hold the whole backup in memory to compute it. Amazon's
-// directory buckets have neither Object Lock nor this header.
+// takesMD5 reports whether uploads carry Content-MD5. Object Lock requires a checksum, and older stores reject the newer kinds.
+// Google needs none, and there minio would buffer the whole backup to compute it. Amazon's directory buckets support neither
+// Object Lock nor this header.
 func (s *S3) takesMD5() bool {
 	return !s3utils.IsGoogleEndpoint(*s.endpoint) && !s3utils.IsS3ExpressBucket(s.o.Bucket)
 }
@@ -128,9 +130,9 @@ func (s *S3) Open(ctx context.Context, name string) (r io.ReadCloser, err error)
 // List implements Target.
 func (s *S3) List(ctx context.Context) (all []Backup, err error) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // of a listing that is left before its end
+	defer cancel() // stops the listing after an early return
 	err = s.with(func(c *minio.Client) error {
-		for o := range c.ListObjects(ctx, s.o.Bucket, minio.ListObjectsOptions{Prefix: s.o.Prefix + names}) {
+		for o := range c.ListObjects(ctx, s.o.Bucket, minio.ListObjectsOptions{Prefix: s.o.Prefix + namePrefix}) {
 			if o.Err != nil {
 				return o.Err
 			}
@@ -144,13 +146,13 @@ func (s *S3) List(ctx context.Context) (all []Backup, err error) {
 	return all, err
 }
 
-// Remove implements Target. In a bucket with versions, which every bucket with Object Lock is, it leaves a delete marker: the backup is gone from the list, and its
-// bytes stay until the store's lifecycle removes them.
+// Remove implements Target. In a versioned bucket it only adds a delete marker, and the data stay until a lifecycle rule removes
+// them. Buckets with Object Lock are always versioned.
 func (s *S3) Remove(ctx context.Context, name string) error {
 	return s.with(func(c *minio.Client) error {
 		err := c.RemoveObject(ctx, s.o.Bucket, s.o.Prefix+name, minio.RemoveObjectOptions{})
 		switch {
-		case minio.ToErrorResponse(err).Code == minio.NoSuchKey: // Google's store says so, others say nothing
+		case minio.ToErrorResponse(err).Code == minio.NoSuchKey: // only Google reports a missing object
 			return nil
 		case refusedByLock(err):
 			return fmt.Errorf("%w: %w", ErrLocked, err)
@@ -159,8 +161,9 @@ func (s *S3) Remove(ctx context.Context, name string) error {
 	})
 }
 
-// refusedByLock reports whether a store did not remove an object because a lock or a retention period protects it. Stores have no common code for that, only words:
-// "protected by object lock" (Amazon, versitygw, Ceph), "WORM protected" (MinIO), "subject to bucket's retention policy", "under active … hold" (Google).
+// refusedByLock reports whether a lock or a retention period prevented a removal. Stores share no error code, so it matches
+// texts: "protected by object lock" (Amazon, versitygw, Ceph), "WORM protected" (MinIO), "subject to bucket's retention policy"
+// and "under active … hold" (Google).
 func refusedByLock(err error) bool {
 	refusal := minio.ToErrorResponse(err)
 	text := strings.ToLower(refusal.Code + " " + refusal.Message)
@@ -172,35 +175,35 @@ func refusedByLock(err error) bool {
 	return false
 }
 
-// orphaned is how old parts of an object are that nobody sends any more, unless this process knows that it was itself.
+// orphaned is the age at which another process's incomplete upload counts as abandoned.
 const orphaned = 24 * time.Hour
 
-// Sweep implements Target. Parts of an object that was never finished are not to be seen, but are paid for.
+// Sweep implements Target. Incomplete uploads are invisible, but cost money.
 func (s *S3) Sweep(ctx context.Context, cluster uint64) error { return s.sweep(ctx, cluster, orphaned) }
 
 func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s.mu.Lock()
-	left := maps.Clone(s.left)
+	failedPuts := maps.Clone(s.failedPuts)
 	s.mu.Unlock()
 	return s.with(func(c *minio.Client) error {
 		var errs []error
-		for u := range c.ListIncompleteUploads(ctx, s.o.Bucket, s.o.Prefix+namesOf(cluster)+"-", false) {
+		for u := range c.ListIncompleteUploads(ctx, s.o.Bucket, s.o.Prefix+clusterPrefix(cluster)+"-", false) {
 			if minio.ToErrorResponse(u.Err).Code == minio.NotImplemented {
-				break // such a store has no parts that it could list
+				break // this store cannot list incomplete uploads
 			}
 			if u.Err != nil {
 				return errors.Join(append(errs, u.Err)...)
 			}
-			if _, ok := Parse(path.Base(u.Key)); ok && (left[u.Key] || time.Since(u.Initiated) > age) {
+			if _, ok := Parse(path.Base(u.Key)); ok && (failedPuts[u.Key] || time.Since(u.Initiated) > age) {
 				errs = append(errs, c.RemoveIncompleteUpload(ctx, s.o.Bucket, u.Key))
 			}
 		}
 		err := errors.Join(errs...)
 		if err == nil {
 			s.mu.Lock()
-			maps.DeleteFunc(s.left, func(key string, _ bool) bool { return left[key] })
+			maps.DeleteFunc(s.failedPuts, func(key string, _ bool) bool { return failedPuts[key] })
 			s.mu.Unlock()
 		}
 		return err

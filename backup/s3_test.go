@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/s3"
 )
 
-// env gives variables of an environment.
+// env returns a Getenv function for a list of name=value pairs.
 func env(list ...string) func(string) string {
 	return func(name string) string {
 		for _, e := range list {
@@ -39,14 +39,14 @@ func bucketOf(t *testing.T, s *s3.Server, set func(*S3Options)) *S3 {
 	return b
 }
 
-// TestS3Silent: a server that takes all and never answers is given up by the runner.
+// TestS3Silent checks that the Runner aborts an upload that is never answered.
 func TestS3Silent(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
 			io.WriteString(w, `<ListBucketResult></ListBucketResult>`)
 			return
 		}
-		// Whose body was not read does not learn that the client has gone.
+		// net/http notices a disconnect only after the body is read.
 		io.Copy(io.Discard, r.Body)
 		<-r.Context().Done()
 	}))
@@ -71,7 +71,7 @@ func TestS3Silent(t *testing.T) {
 		t.Error(err)
 	}
 	if s := r.Stats(); s.Successes > 0 || !s.Failed {
-		t.Errorf("%+v", s)
+		t.Errorf("unexpected stats: %+v", s)
 	}
 }
 
@@ -117,7 +117,7 @@ func TestFetch(t *testing.T) {
 			t.Errorf("%s: %s", from, path)
 		}
 	}
-	if left := within(t, os.TempDir()); len(left) > 0 {
-		t.Errorf("there are %q", left)
+	if left := fileNames(t, os.TempDir()); len(left) > 0 {
+		t.Errorf("got files %q", left)
 	}
 }

@@ -19,13 +19,13 @@ import (
 	"github.com/keelson-io/keelson/internal/pemfile"
 )
 
-// amazon is where buckets are if nothing else is said.
+// amazon is the default endpoint.
 const amazon = "https://s3.amazonaws.com"
 
-// amazonDomains are those that all of Amazon's endpoints are under, whatever their kind: regional, dualstack, FIPS, of a VPC. Each of its partitions has one.
+// amazonDomains has one domain per AWS partition. They cover regional, dualstack, FIPS and VPC endpoints.
 var amazonDomains = []string{"amazonaws.com", "amazonaws.com.cn", "amazonaws.eu", "c2s.ic.gov", "sc2s.sgov.gov"}
 
-// isAmazon reports whether an endpoint is one of Amazon's, where a machine's role counts.
+// isAmazon reports whether an endpoint belongs to Amazon. Only then is the machine's role used.
 func isAmazon(endpoint *url.URL) bool {
 	host := "." + strings.TrimSuffix(strings.ToLower(endpoint.Hostname()), ".")
 	for _, domain := range amazonDomains {
@@ -49,17 +49,17 @@ func parseEndpoint(text string) (*url.URL, error) {
 	return &url.URL{Scheme: u.Scheme, Host: strings.ToLower(u.Host)}, nil
 }
 
-// trust keeps a transport for as long as the file of authorities has the same content.
+// trust caches a transport until the content of the CA file changes.
 type trust struct {
 	file   string // empty: only the system's authorities count
 	secure bool
 
 	mu      sync.Mutex
-	used    *pemfile.File // that current was made of
+	used    *pemfile.File // the CA file that current uses
 	current *http.Transport
 }
 
-// transport returns the library's transport, with our own authorities. Requests that are under way keep the one they began with.
+// transport returns minio's transport with the additional CAs. Running requests keep their old transport.
 func (t *trust) transport() (http.RoundTripper, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -97,10 +97,10 @@ func (t *trust) transport() (http.RoundTripper, error) {
 	return next, nil
 }
 
-// tries is how often a request is sent that fails in a way that may pass.
+// tries is the number of attempts for a request with a temporary error.
 const tries = 3
 
-// client makes a client with what the files of credentials and authorities have now.
+// client returns a client that uses the current credentials and CAs.
 func (s *S3) client() (*minio.Client, error) {
 	creds, err := s.credentials()
 	if err != nil {
@@ -112,14 +112,14 @@ func (s *S3) client() (*minio.Client, error) {
 	}
 	lookup := minio.BucketLookupAuto
 	if s3utils.CheckValidBucketNameStrict(s.o.Bucket) != nil {
-		lookup = minio.BucketLookupPath // the name cannot be a part of a host's
+		lookup = minio.BucketLookupPath // the bucket name is not valid in a host name
 	}
 	return minio.New(s.endpoint.Host, &minio.Options{
 		Creds: creds, Secure: s.endpoint.Scheme == "https", Transport: transport, Region: s.o.Region, MaxRetries: tries, BucketLookup: lookup,
 	})
 }
 
-// credentials finds out who asks: a file that was named for this, keys in the environment, the file of AWS's tools, a role.
+// credentials tries the sources listed at S3Options.CredentialsFile.
 func (s *S3) credentials() (*credentials.Credentials, error) {
 	env := s.o.Getenv
 	if s.o.CredentialsFile != "" {
@@ -130,7 +130,7 @@ func (s *S3) credentials() (*credentials.Credentials, error) {
 	}
 	missing := ErrNoCredentials
 	if file := env("AWS_SHARED_CREDENTIALS_FILE"); file != "" {
-		// As with AWS's tools, a file without keys leaves it to the role.
+		// As in AWS's tools, a file without keys falls back to the role.
 		c, err := s.fromFile(file)
 		if err == nil {
 			return c, nil
@@ -147,12 +147,12 @@ func (s *S3) credentials() (*credentials.Credentials, error) {
 	return nil, missing
 }
 
-// fromFile reads a file as AWS's tools have it.
+// fromFile reads an AWS credentials file.
 func (s *S3) fromFile(file string) (*credentials.Credentials, error) {
 	c := credentials.NewFileAWSCredentials(file, cmp.Or(s.o.Getenv("AWS_PROFILE"), "default"))
 	v, err := c.GetWithContext(nil)
 	if err != nil {
-		// What cannot be parsed may be quoted in the error, and it may be a secret.
+		// A parse error may quote a secret, so pass on only file system errors.
 		if path := (*fs.PathError)(nil); errors.As(err, &path) {
 			return nil, fmt.Errorf("backup: the credentials file: %w", path)
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/test/s3"
 )
 
-// answers is a network that is not there: it answers every request by itself, and nothing is dialled.
+// answers is a fake http.RoundTripper. It opens no connections.
 type answers func(*http.Request) (status int, body string)
 
 func (a answers) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -23,13 +23,13 @@ func (a answers) RoundTrip(r *http.Request) (*http.Response, error) {
 	}, nil
 }
 
-// through has all requests of a bucket go to a network that is not there.
+// through routes all requests of s to the fake transport a.
 func through(s *S3, a answers) *S3 {
 	s.transport = func() (http.RoundTripper, error) { return a, nil }
 	return s
 }
 
-// TestS3Role: at every endpoint of Amazon's the machine's role says who asks, however the endpoint is written.
+// TestS3Role checks that the machine's role is used for every form of Amazon endpoint.
 func TestS3Role(t *testing.T) {
 	for _, endpoint := range []string{
 		"", "https://s3.amazonaws.com", "https://s3.amazonaws.com/", "https://s3.eu-west-1.amazonaws.com", "https://s3.eu-west-1.amazonaws.com/", "s3.eu-west-1.amazonaws.com",
@@ -69,7 +69,7 @@ func TestS3Role(t *testing.T) {
 	}
 }
 
-// TestS3MetadataEndpoint: the machine's role is asked for where AWS's variable says, and nowhere else.
+// TestS3MetadataEndpoint checks that role requests go only to AWS_EC2_METADATA_SERVICE_ENDPOINT.
 func TestS3MetadataEndpoint(t *testing.T) {
 	for _, endpoint := range []string{"http://127.0.0.1:1338", "http://127.0.0.1:1338/", "http://[fd00::254]"} {
 		s, err := OpenS3(S3Options{Bucket: "backups", Region: "eu-west-1", Getenv: env("AWS_EC2_METADATA_SERVICE_ENDPOINT=" + endpoint)})
@@ -99,7 +99,7 @@ func TestS3MetadataEndpoint(t *testing.T) {
 	}
 }
 
-// TestS3Names: names that other stores allow are asked for as they are, and never as a part of a host's name that cannot be one.
+// TestS3Names checks that a bucket name goes into the path unchanged if it is not valid in a host name.
 func TestS3Names(t *testing.T) {
 	for _, c := range []struct{ endpoint, bucket, url string }{
 		{"https://storage.googleapis.com", "my_backups", "https://storage.googleapis.com/my_backups/"},
@@ -125,7 +125,7 @@ func TestS3Names(t *testing.T) {
 	}
 }
 
-// TestS3MD5: each store gets the checksum that it takes. Google's gets none: the library would hold the whole backup in memory.
+// TestS3MD5 checks which stores get Content-MD5. For Google, minio would buffer the whole backup.
 func TestS3MD5(t *testing.T) {
 	for endpoint, want := range map[string]bool{"https://s3.eu-west-1.amazonaws.com": true, "https://minio.example": true, "https://Storage.googleapis.com/": false} {
 		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Region: "us-east-1", Getenv: env(s3.Environ()...)})
@@ -144,7 +144,7 @@ func TestS3MD5(t *testing.T) {
 	}
 }
 
-// TestS3Absent: a store that answers that an object is not there, as Google's does, has removed it.
+// TestS3Absent checks that Remove treats Google's NoSuchKey as success.
 func TestS3Absent(t *testing.T) {
 	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://storage.googleapis.com", Region: "us-east-1", Getenv: env(s3.Environ()...)})
 	if err != nil {

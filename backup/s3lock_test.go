@@ -9,7 +9,7 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// TestMakeRefused: a backup that cannot be removed keeps no other one from being removed. That a lock protects it is no failure.
+// TestMakeRefused checks that one failed removal does not prevent the others. A locked backup is not an error.
 func TestMakeRefused(t *testing.T) {
 	denied := errors.New("denied")
 	for _, why := range []error{ErrLocked, denied} {
@@ -24,12 +24,12 @@ func TestMakeRefused(t *testing.T) {
 		m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1}, Now: fixed("2026-11-26T02:00:00Z")}
 		made, err := m.Make(t.Context(), snapshotOf("content", 42))
 		if err != nil || errors.Is(made.Left, denied) != (why == denied) || (len(made.Locked) == 1) != (why == ErrLocked) || len(made.Removed) != 2 || len(f.has()) != 2 {
-			t.Errorf("%v: %+v, %v; there are %q", why, made, err, f.has())
+			t.Errorf("%v: %+v, %v; got files %q", why, made, err, f.has())
 		}
 	}
 }
 
-// TestRefusedByLock: the words are those of Amazon, MinIO, Google and Ceph; where somebody may not remove at all, that is an error.
+// TestRefusedByLock uses the messages of Amazon, MinIO, Google and Ceph. A missing permission is not a lock.
 func TestRefusedByLock(t *testing.T) {
 	for _, c := range []struct {
 		code, message string
@@ -48,6 +48,6 @@ func TestRefusedByLock(t *testing.T) {
 		}
 	}
 	if refusedByLock(nil) {
-		t.Error("no refusal is one")
+		t.Error("refusedByLock(nil) = true, want false")
 	}
 }

@@ -12,11 +12,11 @@ import (
 // Schedule says when backups are due.
 type Schedule struct {
 	spec cron.Schedule
-	zone *time.Location // of a schedule that is about a clock's hands; nil for one of intervals
+	zone *time.Location // nil for an @every schedule
 }
 
-// ParseSchedule reads a schedule as crontab(5) has it, of five fields, or @hourly, @daily, @weekly, @monthly, @yearly, or "@every 6h". It is about the local time of this
-// machine, unless it begins with CRON_TZ=Zone/Name.
+// ParseSchedule parses five crontab(5) fields, @hourly, @daily, @weekly, @monthly, @yearly or "@every 6h".
+// Times are local, unless the text starts with CRON_TZ=Zone/Name.
 func ParseSchedule(text string) (Schedule, error) {
 	zone := time.Local
 	rest := text
@@ -37,7 +37,7 @@ func ParseSchedule(text string) (Schedule, error) {
 		break
 	}
 	if every, ok := strings.CutPrefix(rest, "@every "); ok {
-		// The library makes a second of what is shorter.
+		// Package cron would silently round a shorter interval up to a second.
 		if d, err := time.ParseDuration(every); err == nil && d < time.Second {
 			return Schedule{}, fmt.Errorf("schedule %q: the interval is less than a second", text)
 		}
@@ -61,30 +61,28 @@ func ParseSchedule(text string) (Schedule, error) {
 
 var errNever = errors.New("no date matches it")
 
-// Next gives the next due time after t.
-//
-// An hour that a zone leaves out once a year is no reason to leave out what is due in it: that comes as much earlier as is left out. In an hour that comes
-// twice it may come twice.
+// Next returns the next due time after t. If daylight saving skips that time, the backup runs earlier by the length of the gap.
+// In a repeated hour, a backup may run twice.
 func (s Schedule) Next(t time.Time) time.Time {
 	if s.zone == nil {
 		return s.spec.Next(t.Round(0))
 	}
 	t = t.Round(0).In(s.zone)
 	next := s.spec.Next(t)
-	// The same by the clock's hands alone, in a zone that leaves nothing out.
-	hands := onHands(t)
+	// Compute the time again without daylight saving, to find a skipped run.
+	wall := wallClock(t)
 	for range 2 {
-		if hands = s.spec.Next(hands); hands.IsZero() {
+		if wall = s.spec.Next(wall); wall.IsZero() {
 			break
 		}
-		there := time.Date(hands.Year(), hands.Month(), hands.Day(), hands.Hour(), hands.Minute(), hands.Second(), 0, s.zone)
-		// Where there are no such hands, Date may give the time before or the one after.
-		if late := onHands(there).Sub(hands); late > 0 {
-			there = there.Add(-late)
+		local := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), 0, s.zone)
+		// For a skipped time, Date may return a time before or after the gap.
+		if late := wallClock(local).Sub(wall); late > 0 {
+			local = local.Add(-late)
 		}
-		if there.After(t) {
-			if next.IsZero() || there.Before(next) {
-				next = there
+		if local.After(t) {
+			if next.IsZero() || local.Before(next) {
+				next = local
 			}
 			break
 		}
@@ -92,7 +90,7 @@ func (s Schedule) Next(t time.Time) time.Time {
 	return next
 }
 
-// onHands gives what a clock shows at t where t is, as a time in a zone that leaves nothing out.
-func onHands(t time.Time) time.Time {
+// wallClock returns the UTC time that has the same date and clock reading as t.
+func wallClock(t time.Time) time.Time {
 	return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), t.Nanosecond(), time.UTC)
 }

@@ -16,13 +16,13 @@ func TestScheduleNext(t *testing.T) {
 		{"@every 6h", "2026-11-26T02:00:00Z", "2026-11-26T08:00:00Z"},
 		{"@every 3s", "2026-11-26T02:00:00.5Z", "2026-11-26T02:00:03Z"},
 		{"CRON_TZ=Europe/Berlin 30 14 * * 1", "2026-11-26T02:00:00Z", "2026-11-30T13:30:00Z"},
-		// The hour from 2 to 3 is left out on this day: what is due in it comes an hour earlier, at 1:30, and once.
+		// This day skips the hour from 2 to 3. The backup runs once, an hour earlier, at 1:30.
 		{"CRON_TZ=America/New_York 30 2 * * *", "2026-03-07T12:00:00Z", "2026-03-08T06:30:00Z"},
 		{"CRON_TZ=America/New_York 30 2 * * *", "2026-03-08T06:29:59Z", "2026-03-08T06:30:00Z"},
 		{"CRON_TZ=America/New_York 30 2 * * *", "2026-03-08T06:30:00Z", "2026-03-09T06:30:00Z"},
 		{"CRON_TZ=America/New_York 30 2 * * *", "2026-03-08T07:15:00Z", "2026-03-09T06:30:00Z"},
 		{"CRON_TZ=America/New_York 0 * * * *", "2026-03-08T06:00:00Z", "2026-03-08T07:00:00Z"},
-		// The hour from 1 to 2 comes twice on this one.
+		// This day repeats the hour from 1 to 2.
 		{"CRON_TZ=America/New_York 0 3 * * *", "2026-10-31T12:00:00Z", "2026-11-01T08:00:00Z"},
 		{"CRON_TZ=America/New_York 0 * * * *", "2026-11-01T05:00:00Z", "2026-11-01T06:00:00Z"},
 	} {
@@ -37,8 +37,8 @@ func TestScheduleNext(t *testing.T) {
 	}
 }
 
-// TestScheduleGoesOn: whatever the zone does, the next time is a later one, and no day is without.
-func TestScheduleGoesOn(t *testing.T) {
+// TestScheduleAdvances checks that Next always advances and skips no day, across daylight saving changes.
+func TestScheduleAdvances(t *testing.T) {
 	for _, zone := range []string{"UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Sao_Paulo", "Asia/Beirut", "Pacific/Apia"} {
 		for _, hands := range []string{"0 0 * * *", "30 1 * * *", "0 2 * * *", "30 2 * * *", "59 23 * * *"} {
 			s, err := ParseSchedule("CRON_TZ=" + zone + " " + hands)
@@ -57,7 +57,7 @@ func TestScheduleGoesOn(t *testing.T) {
 	}
 }
 
-// TestScheduleLocal: without a zone it is this machine's clock.
+// TestScheduleLocal checks that the default time zone is the local one.
 func TestScheduleLocal(t *testing.T) {
 	s, err := ParseSchedule("0 2 * * *")
 	if err != nil {

@@ -6,27 +6,27 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Stats tell of the backups of this server, and of the last one that it knows of.
+// Stats describes this server's backup attempts and the latest known backup.
 type Stats struct {
-	// Last is the last good one: made by this server, or found in the target. Its Time is 0 if there is none.
+	// Last is the latest good backup, made by this server or found in the target. Its Time is zero if there is none.
 	Last Backup
-	// Took is how long it took; 0 if another server, or an earlier start, has made it.
+	// Took is the duration of that backup, or 0 if another process made it.
 	Took time.Duration
 	// Tried is when this server last tried, with or without success. 0: not yet.
 	Tried time.Time
-	// Failed says that this was without.
+	// Failed reports whether the last attempt failed.
 	Failed bool
-	// Running says that one is being made.
+	// Running reports whether a backup is in progress.
 	Running bool
 	// Successes and Failures count since the start.
 	Successes, Failures uint64
-	// Others is how many backups of other clusters this server has seen in the place when it last looked, with OthersSize bytes.
+	// Others and OthersSize are the number and the bytes of other clusters' backups at the last listing.
 	Others, OthersSize int64
-	// Looked says that it has.
+	// Looked reports whether the target has been listed.
 	Looked bool
 }
 
-// others counts, of all that there are, those of other clusters than this one.
+// others counts the backups of other clusters.
 func (s *Stats) others(cluster uint64, all []Backup) {
 	s.Others, s.OthersSize, s.Looked = 0, 0, true
 	for _, b := range all {
@@ -53,7 +53,7 @@ func (s *Stats) fail(now time.Time) {
 	s.Failures++
 }
 
-// Stats gives what there is to tell.
+// Stats returns the current statistics.
 func (r *Runner) Stats() Stats {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,7 +66,7 @@ func (r *Runner) update(do func(*Stats)) {
 	do(&r.stats)
 }
 
-// descs are of the metrics. etcd has none of these.
+// descs describes the backup metrics. They do not exist in etcd.
 type descs struct {
 	timestamp, age, size, revision, duration, success, running, total, others, othersSize *prometheus.Desc
 }
@@ -97,7 +97,7 @@ func (r *Runner) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements prometheus.Collector. What is not known is not shown.
+// Collect implements prometheus.Collector. It omits unknown values.
 func (r *Runner) Collect(out chan<- prometheus.Metric) {
 	d, s := describe(), r.Stats()
 	gauge := func(desc *prometheus.Desc, v float64) {
@@ -112,20 +112,20 @@ func (r *Runner) Collect(out chan<- prometheus.Metric) {
 			gauge(d.duration, s.Took.Seconds())
 		}
 	}
-	// What became of the attempts of a server that has led before is no news, and would hide what becomes of those of its successor.
+	// A former leader's result is stale, and would hide the current leader's result.
 	if !s.Tried.IsZero() && r.o.Leads() {
-		gauge(d.success, truth(!s.Failed))
+		gauge(d.success, boolValue(!s.Failed))
 	}
 	if s.Looked && r.o.Leads() {
 		gauge(d.others, float64(s.Others))
 		gauge(d.othersSize, float64(s.OthersSize))
 	}
-	gauge(d.running, truth(s.Running))
+	gauge(d.running, boolValue(s.Running))
 	out <- prometheus.MustNewConstMetric(d.total, prometheus.CounterValue, float64(s.Successes), "success")
 	out <- prometheus.MustNewConstMetric(d.total, prometheus.CounterValue, float64(s.Failures), "failure")
 }
 
-func truth(b bool) float64 {
+func boolValue(b bool) float64 {
 	if b {
 		return 1
 	}

@@ -6,33 +6,33 @@ import (
 	"io"
 )
 
-// Target is where backups are kept. Errors name the target; a context that ends ends what is under way as soon as the system below lets it.
+// Target stores backups. Its errors name the target. Its methods return as soon as possible when ctx ends.
 type Target interface {
-	// Put stores what r gives, which is size bytes, under a backup's name. The name is there when all of it is, and is durable; after an error it is not there, unless the
-	// error came after that.
+	// Put stores b.Size bytes from r under b.Name(). The name appears only when the backup is complete and durable.
+	// So after an error, the backup is either absent or complete.
 	Put(ctx context.Context, b Backup, r io.Reader) error
 	// Open reads a backup.
 	Open(ctx context.Context, name string) (io.ReadCloser, error)
-	// List gives the backups that are there, of all clusters, in any order.
+	// List returns the backups of all clusters, in any order.
 	List(ctx context.Context) ([]Backup, error)
-	// Remove removes a backup. That it is not there is no error. ErrLocked: the store does not let go of it yet.
+	// Remove removes a backup. A missing backup is not an error. It returns ErrLocked if a lock protects the backup.
 	Remove(ctx context.Context, name string) error
-	// Sweep removes what Puts of a cluster's backups have left that were broken off.
+	// Sweep removes the partial data that interrupted Puts of this cluster left behind.
 	Sweep(ctx context.Context, cluster uint64) error
-	// String is what stands before a backup's name to name it everywhere: a path or a URL that ends in a slash.
+	// String returns the target's path or URL, ending in a slash. Append a backup's name to get its full location.
 	String() string
 }
 
 var (
-	// ErrAltered means that what was read back is not what was sent.
+	// ErrAltered means that a stored backup differs from its snapshot.
 	ErrAltered = errors.New("backup: the stored backup differs from the snapshot that was sent")
-	// ErrShort means that a snapshot ended before its end.
+	// ErrShort means that a snapshot was shorter than its Size.
 	ErrShort = errors.New("backup: the snapshot ended early")
-	// ErrStrange says that there are backups that cannot be earlier ones of this store: of a higher revision, as after a restore, or where another cluster of the same id backs up to the same
-	// place, or of a time to come. They stay.
+	// ErrStrange means that some backups have a higher revision or a future time. They are retained.
+	// A higher revision occurs after a restore, or if two clusters with the same ID share a target.
 	ErrStrange = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this place too, or the clock was wrong")
-	// ErrLocked means that a store keeps a backup from being removed for now: it has a lock, a retention period or a legal hold on it.
+	// ErrLocked means that a lock, a retention period or a legal hold prevents the removal of a backup.
 	ErrLocked = errors.New("backup: the backup is locked in the store")
-	// ErrStalled means that a target has taken, or given, nothing for so long that it was given up.
+	// ErrStalled means that an operation was aborted because the target hung or was too slow.
 	ErrStalled = errors.New("backup: the target hangs or is too slow")
 )

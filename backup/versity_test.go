@@ -29,7 +29,7 @@ import (
 // versity starts a real S3 server with a bucket.
 func versity(t *testing.T) *s3.Server { return versityWith(t, s3.Options{}) }
 
-// versityWith starts one with other options. Its binary and its directory are those of all.
+// versityWith is versity with options. It overrides o.Binary and o.Dir.
 func versityWith(t *testing.T, o s3.Options) *s3.Server {
 	t.Helper()
 	binary, err := filepath.Abs("../.build/bin/versitygw")
@@ -52,7 +52,7 @@ func versityWith(t *testing.T, o s3.Options) *s3.Server {
 	return s
 }
 
-// TestS3: what goes into a bucket comes out of it, in one part and in several.
+// TestS3 stores and fetches single-part and multipart backups.
 func TestS3(t *testing.T) {
 	server := versity(t)
 	for _, prefix := range []string{"", "a/folder"} {
@@ -83,12 +83,12 @@ func TestS3(t *testing.T) {
 			}
 		}
 		if err := target.Remove(t.Context(), Backup{}.Name()); err != nil {
-			t.Errorf("what is not there is removed: %v", err)
+			t.Errorf("removing a missing backup: %v", err)
 		}
 	}
 }
 
-// TestS3Broken: what is broken off leaves nothing that can be seen.
+// TestS3Broken checks that an interrupted upload leaves no visible backup.
 func TestS3Broken(t *testing.T) {
 	target := bucketOf(t, versity(t), nil)
 	failure := errors.New("read error")
@@ -108,7 +108,7 @@ func TestS3Broken(t *testing.T) {
 	}
 }
 
-// TestS3Sweep: parts that were left behind go, when they are so old that nobody sends the rest.
+// TestS3Sweep checks that only old incomplete uploads of the same cluster are removed.
 func TestS3Sweep(t *testing.T) {
 	server := versity(t)
 	target := bucketOf(t, server, nil)
@@ -139,8 +139,8 @@ func TestS3Sweep(t *testing.T) {
 	}
 }
 
-// TestS3Left: parts that this process could not remove, since the store was away, go when it is back, and do not wait until they are old.
-func TestS3Left(t *testing.T) {
+// TestS3SweepOwnUploads checks that Sweep removes this process's failed uploads regardless of their age.
+func TestS3SweepOwnUploads(t *testing.T) {
 	server := versity(t)
 	target := bucketOf(t, server, nil)
 	const sent = 40 << 20
@@ -176,12 +176,12 @@ func TestS3Left(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if len(target.left) > 0 {
-		t.Errorf("it still has %v in mind", target.left)
+	if len(target.failedPuts) > 0 {
+		t.Errorf("failedPuts = %v, want none", target.failedPuts)
 	}
 }
 
-// TestS3Refused: the errors say what it was, come at once, and tell no secret. (Amazon's word for somebody unknown is InvalidAccessKeyId.)
+// TestS3Refused checks that errors name the cause and contain no secret. Amazon's code for an unknown user is InvalidAccessKeyId.
 func TestS3Refused(t *testing.T) {
 	server := versity(t)
 	for name, set := range map[string]func(*S3Options){
@@ -201,7 +201,7 @@ func TestS3Refused(t *testing.T) {
 	}
 }
 
-// code is what the store calls an error; "" if it is none of the store's.
+// code returns the S3 error code, or "" for other errors.
 func code(err error) string {
 	var resp minio.ErrorResponse
 	if !errors.As(err, &resp) {
@@ -210,7 +210,7 @@ func code(err error) string {
 	return resp.Code
 }
 
-// TestS3Hangs: a server that answers nothing holds nobody up whose time is over.
+// TestS3Hangs checks that cancellation ends a request to a hanging server.
 func TestS3Hangs(t *testing.T) {
 	server := versity(t)
 	target := bucketOf(t, server, nil)
@@ -232,7 +232,7 @@ func TestS3Hangs(t *testing.T) {
 	}
 }
 
-// TestS3Credentials: from the environment, or from a file, which may change.
+// TestS3Credentials reads credentials from the environment and from a file that changes.
 func TestS3Credentials(t *testing.T) {
 	server := versity(t)
 	file := filepath.Join(t.TempDir(), "credentials")
@@ -274,7 +274,7 @@ func TestS3Credentials(t *testing.T) {
 	}
 }
 
-// authority makes a certificate that signs itself, for 127.0.0.1.
+// authority returns a self-signed certificate for 127.0.0.1.
 func authority(t *testing.T) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -296,7 +296,7 @@ func authority(t *testing.T) (cert, key []byte) {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: b})
 }
 
-// TestS3Authority: a server of backups that runs on while the store's authority is renewed trusts the new one as soon as the file has it.
+// TestS3Authority checks that a changed CA file takes effect without a restart.
 func TestS3Authority(t *testing.T) {
 	dir := t.TempDir()
 	cert, key, trusted := filepath.Join(dir, "cert"), filepath.Join(dir, "key"), filepath.Join(dir, "trusted")
@@ -352,7 +352,7 @@ func TestS3Authority(t *testing.T) {
 	}
 }
 
-// TestS3Lock: a bucket with Object Lock takes backups, in one part and in several, and old ones that it does not let go of disturb nobody.
+// TestS3Lock uploads single-part and multipart backups to a bucket with Object Lock. Locked old backups must cause no error.
 func TestS3Lock(t *testing.T) {
 	for _, versions := range []bool{true, false} {
 		server := versityWith(t, s3.Options{Versions: versions})
@@ -376,7 +376,7 @@ func TestS3Lock(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// Where there are versions, a delete marker hides the old one; otherwise each stays, and each is tried again.
+			// With versioning, a delete marker hides an old backup. Without it, old backups stay and their removal is retried.
 			removed, locked, there := min(1, max(0, i-1)), 0, min(2, i+1)
 			if !versions {
 				removed, locked, there = 0, max(0, i-1), i+1

@@ -1,0 +1,102 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// DefaultStall is how long an operation on a target may make no progress before it is aborted.
+	DefaultStall = 5 * time.Minute
+	// minRate is the lowest average rate, in bytes per second. Without it, a very slow transfer would never end.
+	minRate = 64 << 10
+	// watchEvery is the interval between progress checks.
+	watchEvery = time.Second
+)
+
+// watchdog detects an operation that hangs or is too slow.
+type watchdog struct {
+	stall time.Duration
+	began time.Time
+	at    atomic.Int64 // time of the last progress, relative to began
+	until atomic.Int64 // deadline, relative to began
+}
+
+func newWatchdog(stall time.Duration) *watchdog {
+	p := &watchdog{stall: stall, began: time.Now()}
+	p.start()
+	return p
+}
+
+// start begins an operation of unknown size, without a deadline.
+func (p *watchdog) start() {
+	p.until.Store(math.MaxInt64)
+	p.beat()
+}
+
+// beat records progress.
+func (p *watchdog) beat() { p.at.Store(int64(time.Since(p.began))) }
+
+// suspend turns off stall detection until the next beat, for work that does not involve the target.
+func (p *watchdog) suspend() { p.at.Store(math.MaxInt64) }
+
+// expect sets the deadline for a transfer of size bytes.
+func (p *watchdog) expect(size int64) {
+	p.beat()
+	p.until.Store(p.at.Load() + int64(p.stall) + int64(float64(size)/minRate*float64(time.Second)))
+}
+
+// err returns ErrStalled if the operation should be aborted.
+func (p *watchdog) err() error {
+	now := time.Since(p.began)
+	if stalled := now - time.Duration(p.at.Load()); stalled > p.stall {
+		return fmt.Errorf("%w: no progress for %v", ErrStalled, stalled.Round(time.Second))
+	}
+	if int64(now) > p.until.Load() {
+		return fmt.Errorf("%w: slower than %d KiB/s", ErrStalled, minRate>>10)
+	}
+	return nil
+}
+
+// watched calls do with a watchdog, and cancels its context when the watchdog fires.
+func watched(ctx context.Context, stall time.Duration, do func(context.Context, *watchdog) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	p := newWatchdog(stall)
+	go func() {
+		ticker := time.NewTicker(watchEvery)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C:
+				if err := p.err(); err != nil {
+					cancel(err)
+				}
+			}
+		}
+	}()
+	return cause(ctx, do(ctx, p))
+}
+
+// MakeWatched calls Sweep and Make, and aborts after stall without progress. 0 means DefaultStall. m.Progress is not called.
+func (m *Maker) MakeWatched(ctx context.Context, s *Snapshot, stall time.Duration) (made *Made, err error) {
+	err = watched(ctx, cmp.Or(stall, DefaultStall), func(ctx context.Context, p *watchdog) (err error) {
+		w := *m
+		w.Progress = p.beat
+		sweepErr := w.Sweep(ctx)
+		p.expect(2 * s.Size)
+		if made, err = w.Make(ctx, s); err != nil {
+			return errors.Join(err, sweepErr)
+		}
+		made.Left = errors.Join(sweepErr, made.Left)
+		return nil
+	})
+	return made, err
+}
