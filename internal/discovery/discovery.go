@@ -18,10 +18,10 @@ import (
 	"github.com/keelson-io/keelson/server/membership"
 )
 
-// ErrExisting refuses to look for the members of a new cluster while joining an existing one. It begins with etcd's words.
+// ErrExisting rejects discovery for a member that joins an existing cluster. The text starts with etcd's message.
 var ErrExisting = errors.New("discovery URL should not be set when joining existing initial cluster: name its members in --initial-cluster, without --discovery-endpoints and --discovery-token")
 
-// Find returns the initial cluster in the form of --initial-cluster. The options must ask for discovery. It ends early with ctx.
+// Find returns the initial cluster in the format of --initial-cluster. o must enable discovery. Find returns early if ctx ends.
 func Find(ctx context.Context, o *config.Options, logger *slog.Logger) (string, error) {
 	find := func() (string, error) { return byRecords(o, logger) }
 	if len(o.Discovery.Endpoints) > 0 {
@@ -86,7 +86,7 @@ func advice(err error, token string) string {
 	return ""
 }
 
-// check refuses what the members have registered if they do not make a cluster. Their token cannot be used again.
+// check returns an error if the registered members do not form a valid cluster. The token cannot be reused after that.
 func check(o *config.Options, list string) error {
 	found := *o
 	found.InitialCluster = list
@@ -109,8 +109,7 @@ func check(o *config.Options, list string) error {
 	return nil
 }
 
-// byRecords looks for SRV records of both kinds, those for https first. Members other than this one are named 0, 1 and so on, until they
-// publish their names.
+// byRecords looks up the SRV records for https, then for http. Other members are named 0, 1, … until they publish their names.
 func byRecords(o *config.Options, logger *slog.Logger) (string, error) {
 	var all []string
 	var errs []error

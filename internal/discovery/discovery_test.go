@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// TestCheck: what members have registered is a cluster only if each has a name and URLs of its own.
+// TestCheck checks that registered members need unique names and URLs.
 func TestCheck(t *testing.T) {
 	o, _, err := config.Load(config.Input{Args: strings.Fields(
 		"--name=a --initial-advertise-peer-urls=http://127.0.0.1:1,http://127.0.0.1:2 --discovery-endpoints=127.0.0.1:9 --discovery-token=t")})

@@ -1,7 +1,7 @@
-// Package discovery finds the other members of a new cluster by etcd's own code: through another etcd, or by SRV records.
+// Package discovery finds the members of a new cluster through another etcd or through SRV records. It uses etcd's code.
 //
-// Through another etcd each member registers itself, and waits until as many have done so as that etcd was told. It may wait
-// for ever. etcd's code cannot be stopped: if the caller gives up, its goroutine runs until the process ends.
+// With another etcd, each member registers there and waits until the configured cluster size is reached. It may wait forever.
+// etcd's code cannot be cancelled: if the caller gives up, the goroutine runs until the process ends.
 //
-// The package must not know whether the member has data: then there is nothing to discover. It has no state.
+// The package has no state. It must not know whether the member has data: the caller skips discovery in that case.
 package discovery

@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// zapLogger returns a logger for etcd's code that writes to ours.
+// zapLogger adapts logger for etcd's code.
 func zapLogger(logger *slog.Logger) *zap.Logger { return zap.New(core{logger}, zap.AddCaller()) }
 
 // core implements zapcore.Core.
