@@ -1,10 +1,10 @@
-// Package locks serves etcd's services for locks and elections, by etcd's own code.
+// Package locks serves etcd's lock and election services, using etcd's code.
 //
-// Both are clients of the API: a lock, or a candidate, is a key with a lease. So they need nothing but a connection to the
-// server that serves them, and hold on every server and after every change of the leader.
+// Both services are clients of the API: a lock or a candidate is a key with a lease.
+// So they only need a connection to their own server. Locks are valid on every server and survive leader changes.
 //
-// A client may wait for a lock for ever. When the server stops, the wait ends, and its key is deleted while the server still
-// serves. Otherwise the next client in line would wait for the lease of a client that has gone.
+// A client may wait for a lock forever. A stopping server cancels the wait and deletes the client's key while it still serves.
+// Otherwise the next client would have to wait until that key's lease expires.
 package locks
 
 import (
@@ -28,10 +28,10 @@ import (
 	"github.com/keelson-io/keelson/internal/token"
 )
 
-// stopTimeout bounds how long Stop waits for the keys of clients that wait to be deleted.
+// stopTimeout bounds how long Stop waits for cancelled calls to delete their keys.
 const stopTimeout = time.Second
 
-// Services are the two services of one server.
+// Services holds the lock and election services of one server.
 type Services struct {
 	client   *clientv3.Client
 	stopping context.Context // ends when Stop is called
@@ -42,12 +42,12 @@ type Services struct {
 	calls sync.WaitGroup
 }
 
-// Register adds the services to a server. They connect to it by dial when the first request comes. The caller must call Stop
-// before the server stops. The services call the server with the rights of their clients, by the passes.
+// Register adds the services to g. They dial the server on the first request, and use passes to act with their clients' rights.
+// The caller must call Stop before the server stops.
 func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), passes *token.Passes) (*Services, error) {
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints:          []string{"locks"}, // a name for errors
-		Logger:             zap.NewNop(),      // the errors reach the client that asks
+		Endpoints:          []string{"locks"}, // appears only in error messages
+		Logger:             zap.NewNop(),      // errors are returned to the client
 		MaxCallSendMsgSize: math.MaxInt32,     // the server has a limit of its own
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
@@ -74,7 +74,7 @@ func (s *Services) Stop() {
 	case <-done:
 	case <-time.After(stopTimeout):
 	}
-	_ = s.client.Close() // it ends what still waits; its error is that of its context
+	_ = s.client.Close() // aborts the remaining calls; the error only reports the cancellation
 }
 
 // begin returns the context for a call, which also ends when the server stops. The caller must call end.
@@ -85,10 +85,10 @@ func (s *Services) begin(ctx context.Context) (_ context.Context, end func(), er
 		return nil, nil, rpctypes.ErrGRPCStopped
 	}
 	s.calls.Add(1)
-	ctx, giveBack := s.passes.Lend(ctx)
+	ctx, releasePass := s.passes.Lend(ctx)
 	ctx, cancel := context.WithCancel(ctx)
-	forget := context.AfterFunc(s.stopping, cancel)
-	return ctx, func() { forget(); cancel(); giveBack(); s.calls.Done() }, nil
+	unregister := context.AfterFunc(s.stopping, cancel)
+	return ctx, func() { unregister(); cancel(); releasePass(); s.calls.Done() }, nil
 }
 
 // call runs one method of a service.
@@ -103,7 +103,7 @@ func call[Request, Response any](ctx context.Context, s *Services, r Request, me
 	return response, s.reason(ctx, err)
 }
 
-// reason says that the server stops where this has ended a call, and not the client.
+// reason returns ErrGRPCStopped if Stop cancelled the call, and err otherwise.
 func (s *Services) reason(ctx context.Context, err error) error {
 	if errors.Is(err, context.Canceled) && ctx.Err() == nil && s.stopping.Err() != nil {
 		return rpctypes.ErrGRPCStopped

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// lockServer is etcd's service whose calls end when the server stops.
+// lockServer wraps etcd's lock service so that Stop cancels its calls.
 type lockServer struct {
 	v3lockpb.LockServer
 	s *Services
@@ -22,7 +22,7 @@ func (l *lockServer) Unlock(ctx context.Context, r *v3lockpb.UnlockRequest) (*v3
 	return call(ctx, l.s, r, l.LockServer.Unlock)
 }
 
-// electionServer is the same for elections.
+// electionServer wraps etcd's election service so that Stop cancels its calls.
 type electionServer struct {
 	v3electionpb.ElectionServer
 	s *Services
