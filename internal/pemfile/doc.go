@@ -1,9 +1,8 @@
-// Package pemfile reads the certificates, keys and revocation lists that flags name.
+// Package pemfile reads certificates, keys and revocation lists.
 //
-// Such files come as people, other systems and editors save them. What is read: text before and between the PEM blocks,
-// every kind of line end, indented lines, a byte-order mark, UTF-16, files that were joined without a line end, OpenSSL's
-// TRUSTED CERTIFICATE, and blocks that are for somebody else. Of a file that is of no use the error says what it has
-// instead, and how to convert it. No error and no log has anything of a key.
+// It tolerates text around PEM blocks, any line ending, indentation, a byte-order mark and UTF-16. It also accepts files joined
+// without a newline, OpenSSL's TRUSTED CERTIFICATE, and unrelated blocks. The error for an unusable file says what the file
+// contains and how to convert it. Errors and logs never contain key material.
 //
-// A File is read once, so that what is checked is what is used. The package keeps no state.
+// A File is read once, so its content cannot change between check and use. The package has no state.
 package pemfile

@@ -16,9 +16,9 @@ import (
 )
 
 var (
-	// ErrEncrypted says that a key has a password, which a server cannot be told.
+	// ErrEncrypted means that a key needs a password. The server has no option for one.
 	ErrEncrypted = errors.New("the key is encrypted")
-	// ErrDamaged says that a block has no end, or is no base64: perhaps the file is being written.
+	// ErrDamaged means that a block is truncated or is not valid base64. The file may be half written.
 	ErrDamaged = errors.New("a PEM block is cut off, damaged, or has lost its line breaks")
 )
 
@@ -26,16 +26,16 @@ var (
 type File struct {
 	path   string
 	sum    [sha256.Size]byte
-	raw    []byte // the content if it is DER: what PEM wraps, without PEM. Nil otherwise
+	raw    []byte // the content if it is binary DER; otherwise nil
 	empty  bool
 	begun  int // lines that begin a block
 	blocks []*pem.Block
 }
 
-// derSequence is the first byte of everything that PEM wraps here.
+// derSequence is the first byte of every certificate, key and revocation list in DER.
 const derSequence = 0x30
 
-// Read reads a file. That it has nothing of use is an error only of the method that needs it.
+// Read reads a file. Unusable content is reported later, by the method that needs it.
 func Read(path string) (*File, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -57,7 +57,7 @@ func Read(path string) (*File, error) {
 	}
 }
 
-// normalize returns the text in UTF-8 without a byte-order mark, each line on its own, after a line end and without blanks around it.
+// normalize converts data to UTF-8 without a byte-order mark. It trims each line and puts a newline before it.
 func normalize(data []byte) []byte {
 	for mark, order := range map[string]func(a, b byte) uint16{
 		"\xff\xfe": func(a, b byte) uint16 { return uint16(b)<<8 | uint16(a) },
@@ -73,7 +73,7 @@ func normalize(data []byte) []byte {
 		}
 	}
 	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
-	// Files that were joined may have the end of one and the beginning of the next in one line.
+	// Concatenated files may have an END marker and a BEGIN marker on the same line.
 	data = bytes.ReplaceAll(data, []byte("----------BEGIN "), []byte("-----\n-----BEGIN "))
 	var text []byte
 	for line := range bytes.FieldsFuncSeq(data, func(r rune) bool { return r == '\n' || r == '\r' }) {
@@ -100,8 +100,8 @@ func (f *File) Damage() error {
 	return nil
 }
 
-// nothing says what the file has instead of what it should have.
-func (f *File) nothing(wanted string) error {
+// missing returns the error for a file that lacks the wanted content. The error describes the actual content.
+func (f *File) missing(wanted string) error {
 	has := "it has no PEM block, which begins with -----BEGIN"
 	var kinds []string
 	for _, b := range f.blocks {
@@ -122,8 +122,8 @@ func (f *File) nothing(wanted string) error {
 	return fmt.Errorf("%s: no %s: %s", f.path, wanted, has)
 }
 
-// AddAuthorities adds the certificates of a file to the pool, but for those whose trust data, which OpenSSL may have put behind
-// them, exclude this use: ExtKeyUsageServerAuth to verify servers, ExtKeyUsageClientAuth to verify clients.
+// AddAuthorities adds a file's certificates to pool. It skips certificates whose OpenSSL trust data exclude the given use.
+// Pass ExtKeyUsageServerAuth to verify servers, or ExtKeyUsageClientAuth to verify clients.
 func AddAuthorities(pool *x509.CertPool, path string, use x509.ExtKeyUsage) error {
 	f, err := Read(path)
 	if err != nil {
@@ -132,7 +132,7 @@ func AddAuthorities(pool *x509.CertPool, path string, use x509.ExtKeyUsage) erro
 	return f.AddAuthorities(pool, use)
 }
 
-// AddAuthorities is the function of this name, for a file that was read.
+// AddAuthorities is like the function AddAuthorities, for a file that is already read.
 func (f *File) AddAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
 	added := false
 	var unusable error
@@ -147,7 +147,7 @@ func (f *File) AddAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
 		}
 		cert, err := x509.ParseCertificate(der)
 		if err != nil {
-			// One that Go does not accept must not keep the others of a bundle out.
+			// One unparsable certificate must not invalidate the rest of a bundle.
 			unusable = err
 			continue
 		}
@@ -160,14 +160,14 @@ func (f *File) AddAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
 	case unusable != nil:
 		return fmt.Errorf("%s: no usable certificates: %w", f.path, unusable)
 	}
-	return f.nothing("certificates")
+	return f.missing("certificates")
 }
 
 func isCertificate(b *pem.Block) bool {
 	return b.Type == "CERTIFICATE" || b.Type == "X509 CERTIFICATE" || b.Type == "TRUSTED CERTIFICATE"
 }
 
-// KeyPair returns the certificate of one file, with its chain, and its key of the other one, which may be the same file.
+// KeyPair combines the certificate chain in cert with the private key in key. Both may be the same file.
 func KeyPair(cert, key *File) (tls.Certificate, error) {
 	var chain, private []byte
 	for _, block := range cert.blocks {
@@ -177,7 +177,7 @@ func KeyPair(cert, key *File) (tls.Certificate, error) {
 		}
 	}
 	if chain == nil {
-		return tls.Certificate{}, cert.nothing("certificates")
+		return tls.Certificate{}, cert.missing("certificates")
 	}
 	for _, block := range key.blocks {
 		if !strings.HasSuffix(block.Type, "PRIVATE KEY") {
@@ -190,7 +190,7 @@ func KeyPair(cert, key *File) (tls.Certificate, error) {
 		break
 	}
 	if private == nil {
-		return tls.Certificate{}, key.nothing("private key")
+		return tls.Certificate{}, key.missing("private key")
 	}
 	pair, err := tls.X509KeyPair(chain, private)
 	if err != nil {
@@ -199,7 +199,7 @@ func KeyPair(cert, key *File) (tls.Certificate, error) {
 	return pair, nil
 }
 
-// LoadKeyPair reads the two files of KeyPair.
+// LoadKeyPair reads both files and calls KeyPair.
 func LoadKeyPair(certPath, keyPath string) (tls.Certificate, error) {
 	cert, err := Read(certPath)
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 	"unicode/utf16"
 )
 
-// forms are how people, editors and other systems save one PEM file.
+// forms returns variants of a PEM file, as different editors and systems save it.
 func forms(t *testing.T, data []byte) map[string][]byte {
 	t.Helper()
 	lines := func(end string) []byte { return bytes.ReplaceAll(data, []byte("\n"), []byte(end)) }
@@ -69,7 +69,7 @@ func block(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
-// signed returns a certificate that vouches for itself, and its key.
+// signed returns a self-signed certificate and its key.
 func signed(t *testing.T, name string) (*x509.Certificate, *ecdsa.PrivateKey) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -91,7 +91,7 @@ func signed(t *testing.T, name string) (*x509.Certificate, *ecdsa.PrivateKey) {
 	return cert, key
 }
 
-// trusts tells which of the certificates the file makes authorities.
+// trusts reports for each certificate whether the CA file data verifies it.
 func trusts(t *testing.T, data []byte, use x509.ExtKeyUsage, certs ...*x509.Certificate) []bool {
 	t.Helper()
 	pool := x509.NewCertPool()
@@ -138,7 +138,7 @@ func TestAuthorities(t *testing.T) {
 	}
 }
 
-// TestTrustData honours what OpenSSL puts behind a certificate: a bundle of a distribution has authorities in it that are not trusted any more.
+// TestTrustData checks that OpenSSL's trust data are obeyed. The bundles of Linux distributions contain distrusted CAs.
 func TestTrustData(t *testing.T) {
 	a, _ := signed(t, "a")
 	server, client, mail := useID(x509.ExtKeyUsageServerAuth), useID(x509.ExtKeyUsageClientAuth), asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 3, 4}
@@ -212,7 +212,7 @@ func TestKeyPair(t *testing.T) {
 	}
 }
 
-// TestMessages says of each useless file what is wrong with it, and nothing of what a key is.
+// TestMessages checks that the error for an unusable file names the file and the problem.
 func TestMessages(t *testing.T) {
 	cert, key := signed(t, "a")
 	pkcs8, err := x509.MarshalPKCS8PrivateKey(key)

@@ -6,13 +6,13 @@ import (
 	"math/big"
 )
 
-// Revoked is the serial numbers of revoked certificates. Nil has none.
+// Revoked is a set of serial numbers of revoked certificates. Nil is the empty set.
 type Revoked map[string]bool
 
 // Has reports whether the certificate with this serial number is revoked.
 func (r Revoked) Has(serial *big.Int) bool { return r[string(serial.Bytes())] }
 
-// Revoked returns what all revocation lists of the file have. The file may also be a single list in DER, as etcd wants it.
+// Revoked merges all revocation lists in the file. The file may also be a single list in DER, the format that etcd requires.
 func (f *File) Revoked() (Revoked, error) {
 	var lists [][]byte
 	if f.raw != nil {
@@ -24,7 +24,7 @@ func (f *File) Revoked() (Revoked, error) {
 		}
 	}
 	if lists == nil {
-		return nil, f.nothing("revocation list")
+		return nil, f.missing("revocation list")
 	}
 	revoked := Revoked{}
 	for _, der := range lists {

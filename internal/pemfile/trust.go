@@ -7,14 +7,14 @@ import (
 	"slices"
 )
 
-// trust is what OpenSSL puts behind a TRUSTED CERTIFICATE (X509_CERT_AUX), as far as it says what the certificate is good for.
+// trust holds the allowed and rejected uses that OpenSSL appends to a TRUSTED CERTIFICATE (X509_CERT_AUX).
 type trust struct {
 	For     []asn1.ObjectIdentifier `asn1:"optional,omitempty"`
 	Against []asn1.ObjectIdentifier `asn1:"optional,omitempty,tag:0"`
 }
 
-// splitTrust returns the certificate of a block without its trust data, and whether they let it be an authority for this use. As with OpenSSL,
-// data that name uses exclude all others.
+// splitTrust returns a block's certificate without its trust data, and reports whether it is trusted for the given use.
+// As in OpenSSL, a list of allowed uses excludes all others.
 func splitTrust(block *pem.Block, use x509.ExtKeyUsage) (der []byte, trusted bool) {
 	if block.Type != "TRUSTED CERTIFICATE" {
 		return block.Bytes, true
@@ -22,7 +22,7 @@ func splitTrust(block *pem.Block, use x509.ExtKeyUsage) (der []byte, trusted boo
 	var cert asn1.RawValue
 	rest, err := asn1.Unmarshal(block.Bytes, &cert)
 	if err != nil {
-		return block.Bytes, true // which x509 refuses
+		return block.Bytes, true // x509 rejects it later
 	}
 	if len(rest) == 0 {
 		return cert.FullBytes, true
