@@ -1,7 +1,7 @@
-// Package reminder tells when a failure that lasts is to be logged: each reason at once, and then once a minute. So the log has the current
-// reason, and a failure that comes a thousand times a second does not fill it.
+// Package reminder limits the logging of a lasting failure. Each reason is logged at once, and then once a minute.
+// So the log shows the current reason, and frequent failures do not flood it.
 //
-// It knows nothing of the rest of the project, and logs nothing itself.
+// The package knows nothing of the rest of the project, and logs nothing itself.
 package reminder
 
 import (
@@ -14,17 +14,17 @@ import (
 const (
 	// Every is the pause between two lines with the same reason.
 	Every = time.Minute
-	// most bounds the lines in that time, whatever texts the reasons have.
-	most = 8
+	// maxLines bounds the lines per interval, even if all reasons differ.
+	maxLines = 8
 )
 
-// Reminder is of one kind of failure. The zero value is ready, and may be used by several goroutines.
+// Reminder tracks one kind of failure. The zero value is ready and safe for concurrent use.
 type Reminder struct {
-	mu   sync.Mutex
-	told map[string]time.Time // the reasons of this failure that were logged lately, and when
+	mu     sync.Mutex
+	logged map[string]time.Time // when each recent reason was logged
 }
 
-// Due reports whether the failure is to be logged now. The caller then does so. Reasons that differ in numbers alone, such as ports, are the same.
+// Due reports whether the caller should log the failure now. Reasons that differ only in digits, such as ports, count as equal.
 func (r *Reminder) Due(reason string) bool {
 	reason = strings.Map(func(c rune) rune {
 		if c >= '0' && c <= '9' {
@@ -35,20 +35,20 @@ func (r *Reminder) Due(reason string) bool {
 	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.told, func(_ string, at time.Time) bool { return now.Sub(at) >= Every })
-	if _, known := r.told[reason]; known || len(r.told) >= most {
+	maps.DeleteFunc(r.logged, func(_ string, at time.Time) bool { return now.Sub(at) >= Every })
+	if _, known := r.logged[reason]; known || len(r.logged) >= maxLines {
 		return false
 	}
-	if r.told == nil {
-		r.told = map[string]time.Time{}
+	if r.logged == nil {
+		r.logged = map[string]time.Time{}
 	}
-	r.told[reason] = now
+	r.logged[reason] = now
 	return true
 }
 
-// Over notes that the failure has ended: the next one is another, and due at once.
+// Over records that the failure has ended. The next failure is due at once.
 func (r *Reminder) Over() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	clear(r.told)
+	clear(r.logged)
 }

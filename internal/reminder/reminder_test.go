@@ -11,7 +11,7 @@ import (
 func TestReminder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Reminder
-		// fail has the failure come each second, with the reasons by turns.
+		// fail reports one failure per second, cycling through reasons.
 		fail := func(seconds int, reasons ...string) (lines int) {
 			for i := range seconds {
 				if r.Due(reasons[i%len(reasons)]) {
@@ -37,6 +37,6 @@ func TestReminder(t *testing.T) {
 			many = append(many, strings.Repeat("x", i))
 		}
 		r.Over()
-		expect("other texts each time", fail(59, many...), most)
+		expect("other texts each time", fail(59, many...), maxLines)
 	})
 }
