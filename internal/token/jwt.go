@@ -13,8 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// jwts is the provider of JSON Web Tokens, with the claims of etcd: username, revision and exp. Another program that has the private key
-// may make tokens, too.
+// jwts provides JSON Web Tokens with etcd's claims: username, revision and exp. Any holder of the private key may issue tokens.
 type jwts struct {
 	method jwt.SigningMethod
 	sign   any // nil: this server only reads tokens
@@ -22,7 +21,6 @@ type jwts struct {
 	ttl    time.Duration
 }
 
-// claims are those of a token.
 type claims struct {
 	Username string `json:"username"`
 	// Revision is the auth revision at the login. After each change of users and roles the client has to log in again.
@@ -30,10 +28,10 @@ type claims struct {
 	jwt.RegisteredClaims
 }
 
-// ErrVerifyOnly says that this server has no key to make tokens with. The text is etcd's.
+// ErrVerifyOnly means that this server has no signing key. The text is etcd's.
 var ErrVerifyOnly = errors.New("auth: token signing attempted with verify-only key")
 
-// newJWT reads the options behind "jwt,".
+// newJWT parses the options after "jwt,".
 func newJWT(options string) (*jwts, error) {
 	j := &jwts{ttl: 5 * time.Minute}
 	var public, private []byte
@@ -72,7 +70,7 @@ func newJWT(options string) (*jwts, error) {
 	return j, j.setKeys(public, private)
 }
 
-// setKeys takes the keys from their PEM files.
+// setKeys parses the content of the key files.
 func (j *jwts) setKeys(public, private []byte) error {
 	var readPrivate, readPublic func([]byte) (any, error)
 	switch j.method.(type) {

@@ -11,11 +11,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// passKey is where a call of the server to itself names its pass.
+// passKey is the gRPC metadata key that carries a pass.
 const passKey = "keelson-pass"
 
-// Passes let a server call itself with the rights of a client. A pass is a random name for a caller. It is good in this process, and as long
-// as the call of the client lasts.
+// Passes lets a server call itself with the rights of a client. A pass is a random string that identifies the client.
+// It is valid only in this process, until the client's call ends.
 type Passes struct{ callers sync.Map }
 
 // Lend returns a context for calls to the server itself, with the rights of the caller in ctx. The caller of Lend must call end.
@@ -29,7 +29,7 @@ func (p *Passes) Lend(ctx context.Context) (_ context.Context, end func()) {
 	return metadata.AppendToOutgoingContext(ctx, passKey, pass), func() { p.callers.Delete(pass) }
 }
 
-// Caller returns the caller whose pass a call names, nil if it names none that is good.
+// Caller returns the owner of the pass in ctx, or nil if there is no valid pass.
 func (p *Passes) Caller(ctx context.Context) *mvcc.Caller {
 	names := metadata.ValueFromIncomingContext(ctx, passKey)
 	if p == nil || len(names) == 0 {

@@ -12,26 +12,26 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// simple is the provider of simple tokens. A token is, in base64:
+// simple provides simple tokens. A token is the base64 encoding of:
 //
-//	16 bytes   the signature: HMAC-SHA256 of the rest and of the stored hash of the user's password, cut
+//	16 bytes   the signature: a truncated HMAC-SHA256 of the rest and of the user's password hash
 //	 8 bytes   the time of the login, in milliseconds since 1970
-//	 8 bytes   random, so that two logins have two tokens
+//	 8 bytes   random, so that each login gets a different token
 //	           the name of the user
 //
-// So a token ends when the user is deleted or gets another password, and when authentication is turned off: then the key is gone.
+// So deleting the user or changing the password invalidates a token. Disabling authentication does too, as it deletes the key.
 //
-// A token is good for a time after the login, and on each server for as long after its last use there, as in etcd.
+// A token expires ttl after the login. As in etcd, each use restarts that time, but only on the server that saw the use.
 type simple struct {
 	ttl time.Duration
 	now func() time.Time
 
 	mu    sync.Mutex
 	known map[string]*known
-	sweep int // how many tokens may be known before those that have ended are removed
+	sweep int // size of known at which expired tokens are removed
 }
 
-// known is a token whose signature was found to be right.
+// known is a token with a verified signature.
 type known struct {
 	caller *mvcc.Caller
 	key    string
@@ -91,14 +91,14 @@ func (s *simple) Caller(ix *mvcc.Index, token string) (*mvcc.Caller, error) {
 		return nil, ErrInvalid
 	}
 	k.used = now
-	// Whether the user still has the password is found out where the request is evaluated, too.
+	// The password may have changed. The store checks that again when it evaluates the request.
 	if err := ix.CheckCaller(k.caller); err != nil {
 		return nil, ErrInvalid
 	}
 	return k.caller, nil
 }
 
-// read returns what a token says if its signature is right, and otherwise nil.
+// read decodes a token. It returns nil if the signature is invalid.
 func (s *simple) read(ix *mvcc.Index, key []byte, token string) *known {
 	raw, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil || len(raw) <= headBytes {
@@ -112,7 +112,7 @@ func (s *simple) read(ix *mvcc.Index, key []byte, token string) *known {
 	return &known{caller: &mvcc.Caller{User: string(u.Name), Password: u.Password}, key: string(key), used: login}
 }
 
-// remember keeps a token. Now and then it removes those that have ended, so the number of tokens stays in proportion to the logins.
+// remember caches a token. It periodically removes expired tokens, so the cache stays proportional to the active logins.
 func (s *simple) remember(token string, k *known, now time.Time) {
 	if len(s.known) >= s.sweep {
 		for t, old := range s.known {

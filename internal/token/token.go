@@ -1,7 +1,7 @@
-// Package token makes and reads the tokens that clients get when they log in.
+// Package token issues and verifies login tokens.
 //
-// A token proves itself: it names the user and carries a signature. So a login writes nothing down, and a token is good on every
-// server of a store. The key that signs simple tokens is in the log, which all these servers read. The keys of JWTs are in files.
+// A token contains the user name and a signature. So a login writes nothing, and a token is valid on every server of a store.
+// The key for simple tokens is in the log, which all these servers read. The keys for JWTs are in files.
 package token
 
 import (
@@ -29,7 +29,7 @@ func New(kind string, ttl time.Duration) (Provider, error) {
 	name, options, _ := strings.Cut(kind, ",")
 	switch name {
 	case "simple":
-		// etcd takes options here, and passes them over.
+		// etcd accepts and ignores options here.
 		return Simple(ttl), nil
 	case "jwt":
 		return newJWT(options)

@@ -22,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// log is a store of users. Its index is that after the last request.
+// log is a fake store of users. ix is the index after the last request.
 type log struct {
 	t  *testing.T
 	ix *mvcc.Index
@@ -60,7 +60,7 @@ func (l *log) issue(p Provider) string {
 	return token
 }
 
-// good reports whether a token is that of u.
+// good reports whether a token is valid for the user "u".
 func (l *log) good(p Provider, token string) bool {
 	l.t.Helper()
 	c, err := p.Caller(l.ix, token)
@@ -70,7 +70,7 @@ func (l *log) good(p Provider, token string) bool {
 	return err == nil && c.User == "u" && l.ix.CheckCaller(c) == nil
 }
 
-// TestSimpleToken: a token is good on each server of the store, until the user has another password, is gone, or authentication is off.
+// TestSimpleToken checks that a token is valid on every server, and which changes invalidate it.
 func TestSimpleToken(t *testing.T) {
 	for name, end := range map[string][]any{
 		"another password": {&pb.AuthUserChangePasswordRequest{Name: "u", HashedPassword: base64.StdEncoding.EncodeToString([]byte("other"))}},
@@ -81,7 +81,7 @@ func TestSimpleToken(t *testing.T) {
 		one, two := Simple(0), Simple(0)
 		token := l.issue(one)
 		if !l.good(one, token) || !l.good(two, token) {
-			t.Fatal("the token is not good")
+			t.Fatal("the token was rejected")
 		}
 		if l.issue(one) == token {
 			t.Error("two logins have one token")
@@ -92,12 +92,12 @@ func TestSimpleToken(t *testing.T) {
 		}
 		l.do(end...)
 		if l.good(one, token) || l.good(two, token) || l.good(Simple(0), token) {
-			t.Errorf("%s: the token is good still", name)
+			t.Errorf("%s: the token is still valid", name)
 		}
 	}
 }
 
-// TestSimpleTokenEnds: use keeps a token good, on the server where it is used.
+// TestSimpleTokenEnds checks that using a token extends its lifetime, but only on that server.
 func TestSimpleTokenEnds(t *testing.T) {
 	l := enabled(t)
 	now := time.Now()
@@ -112,11 +112,11 @@ func TestSimpleTokenEnds(t *testing.T) {
 		}
 	}
 	if l.good(unused, token) {
-		t.Error("a token of four minutes ago is good where nobody has used it")
+		t.Error("a token of four minutes ago is valid where nobody has used it")
 	}
 	now = now.Add(61 * time.Second)
 	if l.good(used, token) {
-		t.Error("the token is good without being used")
+		t.Error("the token is valid without being used")
 	}
 	for range 3 * sweepLeast {
 		now = now.Add(time.Second)
@@ -139,12 +139,12 @@ func TestForgedToken(t *testing.T) {
 		forged := append([]byte(nil), raw...)
 		forged[i] ^= 1
 		if l.good(p, base64.RawURLEncoding.EncodeToString(forged)) {
-			t.Errorf("the token is good with another byte %d", i)
+			t.Errorf("the token is valid with another byte %d", i)
 		}
 	}
 	for _, bad := range []string{"", "x", "abcdefghijklmnop.12", strings.Repeat("A", 10_000), base64.RawURLEncoding.EncodeToString(raw[:headBytes])} {
 		if l.good(p, bad) {
-			t.Errorf("%q is good", bad)
+			t.Errorf("%q is valid", bad)
 		}
 	}
 }
@@ -184,7 +184,7 @@ func TestJWT(t *testing.T) {
 	}
 	token := l.issue(maker)
 	if !l.good(maker, token) || !l.good(reader, token) {
-		t.Error("the token is not good")
+		t.Error("the token was rejected")
 	}
 	if _, err := reader.Issue(l.ix, l.ix.User("u")); !errors.Is(err, ErrVerifyOnly) {
 		t.Error(err)
@@ -201,7 +201,7 @@ func TestJWT(t *testing.T) {
 	}
 	later, past := time.Now().Add(time.Hour).Unix(), time.Now().Add(-time.Hour).Unix()
 	if !l.good(reader, sign(jwt.SigningMethodES256, key, jwt.MapClaims{"username": "u", "revision": l.ix.AuthRev, "exp": later})) {
-		t.Error("the token of another program is not good")
+		t.Error("the token of another program was rejected")
 	}
 	_, _, other := keyFiles(t)
 	publicPEM, err := os.ReadFile(public)
@@ -217,12 +217,12 @@ func TestJWT(t *testing.T) {
 		"no token":       "x",
 	} {
 		if l.good(reader, bad) {
-			t.Errorf("%s: the token is good", name)
+			t.Errorf("%s: the token is valid", name)
 		}
 	}
 }
 
-// TestOptions: what is wrong with --auth-token is said, without a word of the keys.
+// TestOptions checks the errors for invalid values of --auth-token.
 func TestOptions(t *testing.T) {
 	public, private, _ := keyFiles(t)
 	otherPublic, _, _ := keyFiles(t)
