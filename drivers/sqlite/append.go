@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// writer is the one connection that writes. Used with the token held.
+// writer is the only connection that writes. The caller must hold the token.
 type writer struct {
 	conn *conn
 
@@ -19,13 +19,14 @@ type writer struct {
 	deleteOne, deleteRange, mark *stmt
 	// rows and pages serve defragmentation.
 	rows, pages *stmt
-	// frames returns the size of the write-ahead log, checkpoint has SQLite copy it, and truncate also frees its memory.
+	// frames returns the size of the WAL. checkpoint runs a checkpoint, and truncate also frees the WAL's memory.
 	frames, checkpoint, truncate *stmt
 
 	cache int64 // the present limit of the page cache, in bytes
 }
 
-// appendCache is enough page cache for appends, which do not return to a full page. Vacuuming needs more: it searches the list of free pages.
+// appendCache is enough page cache for appends, which never revisit a full page. Vacuuming needs more to search the free
+// list.
 const appendCache = 256 << 10
 
 func (w *writer) limitCache(bytes int64) error {
@@ -43,7 +44,7 @@ func (w *writer) prepare() error {
 	}{
 		{&w.begin, "BEGIN IMMEDIATE"},
 		{&w.commit, "COMMIT"},
-		// By the primary key, both.
+		// Both deletes and w.rows use the primary key.
 		{&w.deleteOne, "DELETE FROM log WHERE position = ?1"},
 		{&w.deleteRange, "DELETE FROM log WHERE position BETWEEN ?1 AND ?2"},
 		{&w.mark, "UPDATE head SET scrubbed = max(scrubbed, ?1), changes = changes + 1 WHERE id = 1"},
@@ -58,7 +59,6 @@ func (w *writer) prepare() error {
 		return err
 	}
 	var err error
-	// By the primary key.
 	if w.rows, err = w.conn.prepare("SELECT position, kind, meta, value, batch FROM log WHERE position BETWEEN ?1 AND ?2 ORDER BY position", 5); err != nil {
 		return err
 	}
@@ -80,8 +80,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	return l.AppendAll(ctx, after, []Marked{{Batch: batch}})
 }
 
-// AppendAll appends batches one after the other in one transaction: all of them or none.
-// Otherwise it is as Append, with the same errors.
+// AppendAll is like Append, but appends several batches atomically.
 func (l *Log) AppendAll(ctx context.Context, after drivers.End, batches []Marked) error {
 	if err := validate(batches); err != nil {
 		return fmt.Errorf("append: %w", err)
@@ -102,12 +101,12 @@ func (l *Log) AppendAll(ctx context.Context, after drivers.End, batches []Marked
 	return nil
 }
 
-// writable says why nothing can be committed now. Called with the token held.
+// writable returns an error if nothing can be committed now. The caller must hold the token.
 func (l *Log) writable() error {
-	if l.unsettled.Load() {
+	if l.unresolved.Load() {
 		return drivers.ErrUnresolved
 	}
-	return l.saver.room()
+	return l.saver.ensureRoom()
 }
 
 func validate(batches []Marked) error {
@@ -139,18 +138,19 @@ func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
 	}
 	if !l.opts.Lazy {
 		if err := l.saver.save(); err != nil {
-			return l.takeBack(after.Position, err)
+			return l.undoAppend(after.Position, err)
 		}
 	}
 	l.advance(last)
-	l.saver.grew()
+	l.saver.afterCommit()
 	return nil
 }
 
-// takeBack removes what was appended after a position and could not be saved: in memory, where it always can be. After a crash the journal sees to it.
-func (l *Log) takeBack(after int64, why error) error {
+// undoAppend deletes the rows after a position, because their save failed. This needs only memory. After a crash, the journal
+// undoes the partial save on disk.
+func (l *Log) undoAppend(after int64, why error) error {
 	if errors.Is(why, errUndecided) {
-		return l.doubt(why)
+		return l.markUncertain(why)
 	}
 	err := l.writer.beginClean()
 	if err == nil {
@@ -160,9 +160,9 @@ func (l *Log) takeBack(after int64, why error) error {
 		err = l.commit()
 	}
 	if err != nil {
-		return l.doubt(errors.Join(why, err, l.abandon()))
+		return l.markUncertain(errors.Join(why, err, l.abandon()))
 	}
-	l.saver.grew()
+	l.saver.afterCommit()
 	return why
 }
 
@@ -174,7 +174,7 @@ func (l *Log) advance(last markedEnd) {
 	l.wake.All()
 }
 
-// insert begins a transaction and puts the batches into it. It gives the end that the log has with them.
+// insert begins a transaction, inserts the batches, and returns the new end.
 func (w *writer) insert(after int64, batches []Marked) (markedEnd, error) {
 	if err := w.beginClean(); err != nil {
 		return markedEnd{}, err
@@ -199,7 +199,7 @@ func (w *writer) insert(after int64, batches []Marked) (markedEnd, error) {
 	return markedEnd{End: end, mark: last.Mark}, w.inserter.flush()
 }
 
-// beginClean begins a transaction, after ending one whose rollback had failed.
+// beginClean begins a transaction. If an earlier rollback failed, it retries that first.
 func (w *writer) beginClean() error {
 	if err := w.conn.rollback(); err != nil {
 		return err
@@ -207,7 +207,7 @@ func (w *writer) beginClean() error {
 	return w.begin.run()
 }
 
-// abandon ends a transaction that is not to be committed.
+// abandon rolls back the writer's transaction.
 func (l *Log) abandon() error {
 	return l.writer.conn.rollback()
 }

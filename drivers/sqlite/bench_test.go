@@ -13,7 +13,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// The benchmarks behind the defaults; DESIGN.md has the table. Bytes are those that saves write to the database and to its journal.
+// These benchmarks justify the defaults; DESIGN.md has the results. They count the bytes written to the database and its
+// journal.
 //
 //	go test ./drivers/sqlite -run '^$' -bench . -benchtime 50000x
 
@@ -44,7 +45,7 @@ func benchLog(b *testing.B, opts Options) *Log {
 	return l
 }
 
-// load appends batches of rows; a row's value is random, its meta has about the size of a Kubernetes key's.
+// load appends batches of random rows. Each meta is about as large as that of a Kubernetes key.
 type load struct {
 	log   *Log
 	end   drivers.End
@@ -94,7 +95,7 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
-// BenchmarkAppendAll puts batches of one row into transactions of many.
+// BenchmarkAppendAll appends many one-row batches per transaction.
 func BenchmarkAppendAll(b *testing.B) {
 	for _, n := range []int{1, 10, 100, 1000} {
 		b.Run(fmt.Sprintf("batches=%d", n), func(b *testing.B) {
@@ -123,8 +124,8 @@ func BenchmarkAppendAll(b *testing.B) {
 	}
 }
 
-// BenchmarkChurn is what a cluster does for months: a fixed set of keys is
-// updated at random, and the superseded rows are scrubbed from time to time.
+// BenchmarkChurn simulates a long-running cluster. It updates a fixed set of keys at random, and periodically scrubs old
+// rows.
 func BenchmarkChurn(b *testing.B) {
 	const keys, rows, value, scrubEvery = 20000, 100, 1024, 20000
 	for _, page := range []int{1024, 4096, 8192} {

@@ -11,12 +11,12 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// errPatience ends a check of the pages that commits would wait for.
-var errPatience = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
+// errCheckInterrupted ends a page check that would block commits.
+var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
-// Check implements drivers.Checker: first the rows, in slices, then SQLite's
-// own check of every page. The latter stands on one state of the file, so nothing can be
-// saved meanwhile; when too much waits for that, or somebody calls Save, the check ends with an error that is not a finding.
+// Check implements drivers.Checker. It checks the rows in slices, and then runs SQLite's page check. The page check reads one
+// snapshot, so it delays saves. If too many changes accumulate or Save is called, Check returns an error instead of a
+// finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	c := rowCheck{report: report, after: math.MinInt64}
 	for !c.done {
@@ -38,7 +38,7 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 // rowCheck walks the rows.
 type rowCheck struct {
 	report func(string)
-	// after is the last position seen, math.MinInt64 at first; open is set if its row does not close a batch.
+	// after is the last position checked, initially math.MinInt64. open is set if that row does not end a batch.
 	after int64
 	open  bool
 	last  drivers.BatchID
@@ -46,7 +46,7 @@ type rowCheck struct {
 	done  bool
 }
 
-// slice checks some rows and the mark under one state of the database.
+// slice checks the next rows and the scrub mark in one read transaction.
 func (c *rowCheck) slice(r *reader) error {
 	if err := r.begin.run(); err != nil {
 		return err
@@ -117,7 +117,7 @@ func (c *rowCheck) add(row []driver.Value, scrubbed int64) error {
 	return nil
 }
 
-// checkPages runs SQLite's check on a connection of its own, so that no other read waits for it. One at a time.
+// checkPages runs SQLite's check on a separate connection, so that it blocks no reads. Only one check runs at a time.
 func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -132,19 +132,19 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	// Close waits for this, so it must end soon.
+	// Close and saves wait for the check, so they must be able to cancel it.
 	done := make(chan struct{})
 	defer close(done)
 	go func() {
 		select {
 		case <-l.closed:
 			cancel(drivers.ErrClosed)
-		case <-l.giveWay:
-			cancel(errPatience)
+		case <-l.interruptCheck:
+			cancel(errCheckInterrupted)
 		case <-done:
 		}
 	}()
-	c, err := connect(l.inspection())
+	c, err := connect(l.readerOptions())
 	if err != nil {
 		return classify(err)
 	}
@@ -155,8 +155,8 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	return errors.Join(err, c.close())
 }
 
-// inspection is how to connect for reading beside the pool.
-func (l *Log) inspection() connOptions {
+// readerOptions returns the options for a connection that only reads.
+func (l *Log) readerOptions() connOptions {
 	o := connOptions{path: l.opts.Path, cache: l.opts.ReaderCache, queryOnly: true, vfs: l.memvfs, wal: l.wal}
 	if l.opts.ReadOnly {
 		o.readOnly, o.immutable = true, l.immutable
@@ -179,7 +179,7 @@ func integrityCheck(ctx context.Context, c *conn, report func(string)) error {
 		case errors.Is(err, io.EOF):
 			return rows.Close()
 		case err != nil:
-			// Close would give the same error once more.
+			// Close would return the same error again.
 			_ = rows.Close()
 			return reportCorrupt(err, report)
 		}
@@ -189,7 +189,7 @@ func integrityCheck(ctx context.Context, c *conn, report func(string)) error {
 	}
 }
 
-// reportCorrupt makes a finding of an error that is one.
+// reportCorrupt reports corruption as a finding, and returns any other error.
 func reportCorrupt(err error, report func(string)) error {
 	if err = classify(err); !errors.Is(err, drivers.ErrCorrupt) {
 		return err

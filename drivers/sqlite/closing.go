@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Mark is what the writer of a batch notes beside it, on the batch's last row: 24
-// bytes that this package does not look into. The zero Mark is none.
+// Mark is opaque data that the writer stores in a batch's last row. The zero Mark means none. It is unrelated to the scrub
+// mark.
 type Mark [24]byte
 
 // Marked is a batch with its mark.
@@ -18,7 +18,7 @@ type Marked struct {
 	Mark  Mark
 }
 
-// closing is what the last row of a batch says about it.
+// closing is the metadata of a batch, stored in its last row.
 type closing struct {
 	id     drivers.BatchID
 	time   time.Time
@@ -26,7 +26,7 @@ type closing struct {
 	mark   Mark
 }
 
-// A closing has one of two sizes, without a mark and with one.
+// The encoded size of a closing, without and with a Mark.
 const (
 	closingSize = 32
 	markedSize  = closingSize + len(Mark{})

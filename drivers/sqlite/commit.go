@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// commit commits the writer's transaction, in memory. After an error nothing is left of it.
+// commit commits the writer's transaction to memory. On failure it rolls back.
 func (l *Log) commit() error {
 	err := l.writer.commit.run()
 	if err == nil && !l.writer.conn.c.AutoCommit() {
@@ -20,19 +20,19 @@ func (l *Log) commit() error {
 	return nil
 }
 
-// doubt is for a write that is in memory and may be on disk or not, or get there: until it was saved, others are refused.
-func (l *Log) doubt(why error) error {
-	l.unsettled.Store(true)
+// markUncertain records that a write is in memory, but may or may not be on disk. Further writes fail until resolve saves it.
+func (l *Log) markUncertain(why error) error {
+	l.unresolved.Store(true)
 	return fmt.Errorf("%w: %w", drivers.ErrUncertain, why)
 }
 
-// settle saves what is in doubt, and publishes how the log is then.
-func (l *Log) settle(ctx context.Context) error {
+// resolve saves an uncertain write, and publishes the resulting state.
+func (l *Log) resolve(ctx context.Context) error {
 	if err := l.lockWriter(ctx); err != nil {
 		return err
 	}
 	defer l.unlockWriter()
-	if !l.unsettled.Load() {
+	if !l.unresolved.Load() {
 		return nil
 	}
 	if err := l.saver.save(); err != nil {
@@ -41,7 +41,7 @@ func (l *Log) settle(ctx context.Context) error {
 	if err := l.readState(l.writer.conn); err != nil {
 		return err
 	}
-	l.unsettled.Store(false)
+	l.unresolved.Store(false)
 	l.wake.All()
 	return nil
 }

@@ -13,13 +13,10 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
 )
 
-// conn is one connection to the database, without database/sql around it: a call
-// of a prepared statement is one crossing into C.
+// conn is a database connection that bypasses database/sql. Running a prepared statement takes one cgo call.
 //
-// SQLite is told that a connection is never used by two threads at
-// once (_mutex=no). Who has a conn has it alone: the writer by its token, a
-// reader by having taken it from the pool. The garbage collector is a
-// thread too, so every statement stays reachable until it is closed.
+// SQLite's mutex is off (_mutex=no), so two threads must never use a conn at once. The token guards the writer, and the pool
+// guards the readers. Finalizers run on another thread, so every statement stays reachable until it is closed.
 type conn struct {
 	c     *sqlite3.SQLiteConn
 	stmts []*stmt
@@ -32,7 +29,7 @@ type connOptions struct {
 	cache     int64
 	queryOnly bool
 	vfs       string
-	wal       *memwal.WAL // where vfs is memwal
+	wal       *memwal.WAL // set if vfs is memwal
 }
 
 func (o connOptions) dsn() string {
@@ -42,7 +39,7 @@ func (o connOptions) dsn() string {
 		"_synchronous":  {"FULL"},
 	}
 	if o.wal != nil {
-		q.Set("_synchronous", "OFF") // a save syncs
+		q.Set("_synchronous", "OFF") // the saver does the syncing
 		q.Set(memwal.Param, o.wal.ID())
 	}
 	switch {
@@ -52,9 +49,8 @@ func (o connOptions) dsn() string {
 	case o.readOnly:
 		q.Set("mode", "ro")
 	default:
-		// One lock on the file for the whole process, and the index of
-		// the write-ahead log in its memory, too: no -shm file, no system calls
-		// for locks, and no other process gets in.
+		// This VFS holds one file lock for the whole process, and keeps the WAL index in memory. So there is no -shm file,
+		// locking needs no system calls, and other processes are locked out.
 		q.Set("mode", "rw")
 		q.Set("vfs", o.vfs)
 	}
@@ -85,13 +81,13 @@ func connect(o connOptions) (*conn, error) {
 	return c, nil
 }
 
-// exec runs statements without parameters that need not be fast.
+// exec runs statements without parameters. Do not use it on hot paths.
 func (c *conn) exec(sql string) error {
 	_, err := c.c.Exec(sql, nil)
 	return err
 }
 
-// get reads one row that need not be fast; no row is io.EOF.
+// get returns the first row of a query, or io.EOF. Do not use it on hot paths.
 func (c *conn) get(sql string, columns int) ([]driver.Value, error) {
 	rows, err := c.c.Query(sql, nil)
 	if err != nil {
@@ -104,7 +100,6 @@ func (c *conn) get(sql string, columns int) ([]driver.Value, error) {
 	return row, rows.Close()
 }
 
-// getInt reads one integer.
 func (c *conn) getInt(sql string) (int64, error) {
 	row, err := c.get(sql, 1)
 	if err != nil {
@@ -117,7 +112,7 @@ func (c *conn) getInt(sql string) (int64, error) {
 	return n, nil
 }
 
-// runAll steps a statement without columns through to its end.
+// runAll runs a statement to completion, and discards its rows.
 func (c *conn) runAll(sql string) error {
 	rows, err := c.c.Query(sql, nil)
 	if err != nil {
@@ -133,7 +128,7 @@ func (c *conn) runAll(sql string) error {
 	}
 }
 
-// rollback leaves a transaction if the connection is in one.
+// rollback rolls back the open transaction, if there is one.
 func (c *conn) rollback() error {
 	if c.c.AutoCommit() {
 		return nil
@@ -184,8 +179,7 @@ func (c *conn) prepareOnce(sql string, columns int) (*stmt, error) {
 	return s, nil
 }
 
-// run executes a statement that gives no rows. The driver binds, steps
-// and copies the bytes of the parameters in one crossing.
+// run executes a statement that returns no rows. One cgo call copies the parameters, binds them and runs the statement.
 func (s *stmt) run(args ...driver.Value) error {
 	for i, a := range args {
 		s.args[i].Value = a
@@ -193,7 +187,7 @@ func (s *stmt) run(args ...driver.Value) error {
 	return s.runBound()
 }
 
-// runBound is run with the parameters put in s.args by the caller.
+// runBound is like run, but the caller has already set s.args.
 func (s *stmt) runBound() error {
 	rows, err := s.start()
 	if err != nil {
@@ -202,8 +196,7 @@ func (s *stmt) runBound() error {
 	return rows.Close()
 }
 
-// query gives each row to fn, which may end the query with errStop. The row's
-// slice is used again; the bytes in it are fn's.
+// query passes each row to fn, which may return errStop. The row slice is reused, but fn may keep the bytes.
 func (s *stmt) query(fn func(row []driver.Value) error, args ...driver.Value) error {
 	for i, a := range args {
 		s.args[i].Value = a
@@ -244,18 +237,17 @@ func (s *stmt) queryRow(args ...driver.Value) (ok bool, err error) {
 }
 
 func (s *stmt) start() (driver.Rows, error) {
-	// A context that can end would cost a goroutine for each statement, and
-	// would interrupt a COMMIT. Statements are short; callers look at their
-	// context in between.
+	// A cancellable context would cost a goroutine per statement, and could interrupt a COMMIT. Statements are short, and
+	// callers check their context between them.
 	rows, err := s.s.QueryContext(context.Background(), s.args)
-	// Let go of the caller's bytes.
+	// Drop the references to the caller's bytes.
 	for i := range s.args {
 		s.args[i].Value = nil
 	}
 	return rows, err
 }
 
-// errStop ends a query without being an error.
+// A callback returns errStop to end a query early, without an error.
 var errStop = errors.New("stop")
 
 func asInt(v driver.Value) int64 {

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 )
 
-// running is a log with its work in the background.
+// running is a log whose Run method is active.
 type running struct {
 	*Log
 	cancel context.CancelFunc
@@ -40,7 +40,7 @@ func (r *running) Close() error {
 func TestContract(t *testing.T) {
 	for name, opts := range map[string]Options{
 		"Default": {},
-		// Everything in the background happens all the time.
+		// Tiny limits make saves and vacuuming run constantly.
 		"Small":     {PageSize: 512, CheckpointBytes: 16 << 10, Readers: 2, WriterCache: 16 << 10, ReaderCache: 16 << 10, FreePages: 1},
 		"SmallLazy": {PageSize: 512, CheckpointBytes: 16 << 10, Readers: 2, WriterCache: 16 << 10, ReaderCache: 16 << 10, FreePages: 1, Lazy: true},
 	} {
@@ -67,7 +67,7 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// doubts returns the outcomes that can be unknown. What is in memory is certain, and what was not saved for certain is saved in the end.
+// doubts returns the possible unknown outcomes. A Lazy log has none. Otherwise an uncertain write always takes effect.
 func doubts(o Options) []drivertest.Doubt {
 	if o.Lazy {
 		return []drivertest.Doubt{}
@@ -75,7 +75,7 @@ func doubts(o Options) []drivertest.Doubt {
 	return []drivertest.Doubt{{Done: true}, {Scrub: true, Done: true}}
 }
 
-// lastSyncFails is a disk on which the end of the next save fails, once.
+// lastSyncFails is a disk that fails the final directory sync of the next save.
 type lastSyncFails struct {
 	disk
 	removed, failed bool

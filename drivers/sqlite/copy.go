@@ -12,34 +12,34 @@ import (
 )
 
 const (
-	// A transaction of a copy takes so many bytes of rows.
+	// copyBytes is how many bytes of rows a copy writes per transaction.
 	copyBytes = 1 << 20
-	// copySync is after how many bytes of rows a copy is synced, so that the end has not all to do at once.
+	// copySync is how many bytes of rows a copy writes between syncs. It keeps the final sync short.
 	copySync = 32 << 20
 )
 
-// Copy is a log being made from the rows of another one, in a file that is no log before Finish: its
-// header does not say WAL mode, so Open refuses it (ErrForeign). Used by one goroutine at a time.
+// Copy builds a new log file from the rows of another log. Only Finish sets WAL mode in the header, so Open refuses an
+// unfinished copy with ErrForeign. A Copy is not safe for concurrent use.
 //
-// SQLite keeps no journal of it: each page is written once, and what is broken off is thrown away.
+// The file has no journal: each page is written once, and an interrupted copy is discarded.
 type Copy struct {
 	path     string
-	file     *os.File                  // holds the lock, as a Log's
-	direct   interface{ Sync() error } // the same file
+	file     *os.File                  // holds the flock
+	direct   interface{ Sync() error } // the same file, replaced in tests
 	conn     *conn
 	inserter inserter
 
 	last     int64   // the position of the last row written
-	hole     int64   // the highest position below it that is missing
-	batch    closing // of the last row, zero if that closes none
+	hole     int64   // the highest missing position below last
+	batch    closing // the last row's closing, or zero
 	pending  int     // bytes in the open transaction
 	unsynced int     // bytes since the last sync
-	err      error   // the first one; after it nothing but Abort is of use
+	err      error   // the first error; only Abort works after it
 	ended    bool    // Finish has succeeded, or Abort was called
 }
 
-// NewCopy begins a copy at a path; opts.Path and ReadOnly do not matter. A file that is there is removed, with what lies
-// beside it: it is one of a copy that was broken off or never used. ErrLocked if somebody has that open.
+// NewCopy starts a copy at path, ignoring opts.Path and opts.ReadOnly. It treats an existing file as an abandoned copy, and
+// removes it as RemoveCopy does. It returns ErrLocked if that file is open.
 func NewCopy(path string, opts Options) (*Copy, error) {
 	c, err := newCopy(path, opts)
 	if err != nil {
@@ -66,7 +66,7 @@ func newCopy(path string, opts Options) (*Copy, error) {
 	}
 	c := &Copy{path: path}
 	if c.file, err = lockFile(path, false); err != nil {
-		return nil, err // somebody else's copy now
+		return nil, err // another copy now owns the path, so do not remove it
 	}
 	c.direct = c.file
 	if err := c.open(opts); err != nil {
@@ -89,7 +89,8 @@ func (c *Copy) open(opts Options) error {
 	return c.inserter.prepare(c.conn)
 }
 
-// RemoveCopy removes a copy that is of no use, finished or broken off, with what lies beside it. It does nothing if there is none. ErrLocked if somebody has it open.
+// RemoveCopy removes a finished or unfinished copy, if it exists, with its -wal, -journal and -shm files. It returns
+// ErrLocked if the copy is open.
 func RemoveCopy(path string) error {
 	if err := removeCopy(path); err != nil {
 		return fmt.Errorf("remove the copy %s: %w", path, classify(err))
@@ -97,7 +98,6 @@ func RemoveCopy(path string) error {
 	return nil
 }
 
-// removeCopy removes the file at a path, unless somebody has it open, and what lies beside it.
 func removeCopy(path string) error {
 	info, err := os.Lstat(path)
 	switch {
@@ -115,7 +115,7 @@ func removeCopy(path string) error {
 	return errors.Join(removeAll(path), f.Close())
 }
 
-// removeAll removes a database, and first what lies beside it.
+// removeAll removes a database's auxiliary files, and then the database.
 func removeAll(path string) error {
 	for _, suffix := range [...]string{"-wal", "-journal", "-shm"} {
 		if err := os.Remove(path + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -128,8 +128,7 @@ func removeAll(path string) error {
 	return nil
 }
 
-// Write adds rows, which ascend, within a call and from one to the next. Their bytes are the caller's again on return. After an error
-// the copy is of no use.
+// Write adds rows, and does not keep their bytes. Positions must ascend across all calls. After an error, call Abort.
 func (c *Copy) Write(rows []Row) error {
 	if err := c.usable(); err != nil {
 		return fmt.Errorf("write to the copy %s: %w", c.path, err)
@@ -208,9 +207,9 @@ func (c *Copy) commit() error {
 	return c.direct.Sync()
 }
 
-// Finish makes the copy a log that is scrubbed up to a position and ends at end, which must be its last row. On return
-// the file is closed and durable, with nothing beside it. The position is the mark of the log that
-// the rows are from, as it was after they were read: a hole above it is an error. So is a last row that was scrubbed meanwhile. After an error, Abort.
+// Finish turns the copy into a log: a single file, closed and durable. end must match the last row written. scrubbed is the
+// source's scrub mark, read after the rows. Finish fails if there is a hole above that mark, or if the last row was scrubbed
+// meanwhile. After an error, call Abort.
 func (c *Copy) Finish(scrubbed int64, end drivers.End) error {
 	err := c.usable()
 	if err == nil {
@@ -248,7 +247,7 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 	if now.End != end {
 		return fmt.Errorf("%w: it ends at %d and should end at %d", drivers.ErrCorrupt, now.Position, end.Position)
 	}
-	// All of it is on disk before the header says that it is a log.
+	// All rows must be durable before the header marks the file as a log.
 	if err := c.direct.Sync(); err != nil {
 		return err
 	}
@@ -263,13 +262,13 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 	if err := c.direct.Sync(); err != nil {
 		return err
 	}
-	if err := isWhole(c.file, c.path); err != nil {
+	if err := checkComplete(c.file, c.path); err != nil {
 		return err
 	}
 	return syncdir.Strict(filepath.Dir(c.path))
 }
 
-// check compares what was written with the bounds that the log is to have.
+// check compares the written rows with the expected bounds.
 func (c *Copy) check(scrubbed int64, end drivers.End) error {
 	switch {
 	case end != drivers.End{Position: c.last, Batch: c.batch.id}:
@@ -282,12 +281,12 @@ func (c *Copy) check(scrubbed int64, end drivers.End) error {
 	return nil
 }
 
-// isWhole says whether a database is a log which is all in its file.
-func isWhole(f *os.File, path string) error {
+// checkComplete returns an error unless the file is a log without a -wal or -journal.
+func checkComplete(f *os.File, path string) error {
 	if err := checkHeader(f); err != nil {
 		return err
 	}
-	name, err := beside(path)
+	name, err := findJournalOrWAL(path)
 	if name != "" {
 		return fmt.Errorf("%s exists and may hold commits: open the log and close it to include them", name)
 	}
@@ -305,7 +304,7 @@ func (c *Copy) Abort() error {
 		errs = append(errs, c.conn.close())
 		c.conn = nil
 	}
-	// With the lock still held, so that it is this copy that is removed.
+	// Remove the file before unlocking it. Afterwards the path could belong to another copy.
 	errs = append(errs, removeAll(c.path), c.file.Close())
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("remove the copy %s: %w", c.path, classify(err))

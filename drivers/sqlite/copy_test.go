@@ -44,7 +44,7 @@ func copyRows(ctx context.Context, l *Log, path string, opts Options, end driver
 	return errors.Join(err, c.Abort())
 }
 
-// sameLog compares a log with the rows and bounds that it must have.
+// sameLog checks that a log has the given rows and bounds.
 func sameLog(t *testing.T, l *Log, rows []Row, bounds drivers.Bounds) {
 	t.Helper()
 	if got, err := l.ReadIndex(t.Context()); err != nil || got != bounds {
@@ -76,7 +76,7 @@ func TestCopy(t *testing.T) {
 	if err := l.AppendAll(t.Context(), drivers.End{}, sizedBatches()); err != nil {
 		t.Fatal(err)
 	}
-	marked(t, l, 100, 30, 700) // more than a slice, and than a transaction of the copy
+	marked(t, l, 100, 30, 700) // more than one read slice, and more than one transaction of the copy
 	end := marked(t, l, 10, 3, 10)
 	scrubExcept(t, l, drivers.End{Position: end.Position - 20}, 7)
 	bounds, err := l.ReadIndex(t.Context())
@@ -85,7 +85,7 @@ func TestCopy(t *testing.T) {
 	}
 	rows := rowsOf(t, l, 0, end.Position)
 
-	// Appends go on above, in the middle of it too.
+	// Appends continue during the copy.
 	path := filepath.Join(t.TempDir(), "copy.db")
 	c, err := NewCopy(path, Options{PageSize: 2048})
 	if err != nil {
@@ -94,7 +94,7 @@ func TestCopy(t *testing.T) {
 	err = l.Rows(t.Context(), 0, end.Position, func(rs []Row) error {
 		marked(t, l, 1, 2, 10)
 		if _, err := Open(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrLocked) {
-			t.Errorf("open what is being made: %v", err)
+			t.Errorf("open a copy in progress: got %v, want ErrLocked", err)
 		}
 		return c.Write(rs)
 	})
@@ -108,7 +108,7 @@ func TestCopy(t *testing.T) {
 		t.Error(err)
 	}
 	if got := files(t, path); got != fmt.Sprintf("copy.db %d ", fileSize(t, path)) {
-		t.Errorf("there are %s", got)
+		t.Errorf("unexpected files: %s", got)
 	}
 	made := openLog(t, Options{Path: path})
 	sameLog(t, made, rows, bounds)
@@ -117,7 +117,7 @@ func TestCopy(t *testing.T) {
 			t.Errorf("%s is %d, %v, want %d", pragma, n, err, want)
 		}
 	}
-	// It is a log like another one.
+	// The copy works like any other log.
 	marked(t, made, 3, 3, 100)
 	scrubExcept(t, made, bounds.End, 11)
 	if err := made.Defragment(t.Context()); err != nil {
@@ -133,7 +133,7 @@ func TestCopy(t *testing.T) {
 	}
 }
 
-// TestCopyWhileScrubbing: with the mark as it is after the rows were read the copy is a sound log.
+// A copy made during scrubs is valid if its scrub mark is read after the rows.
 func TestCopyWhileScrubbing(t *testing.T) {
 	l := openLog(t, Options{})
 	end := marked(t, l, 300, 20, 100)
@@ -146,7 +146,7 @@ func TestCopyWhileScrubbing(t *testing.T) {
 	var rows []Row
 	err = l.Rows(t.Context(), 0, end.Position, func(rs []Row) error {
 		rows = append(rows, rs...)
-		for i := 0; i < 10 && next < end.Position; i++ { // below and above what was read
+		for i := 0; i < 10 && next < end.Position; i++ { // scrub both before and after the read position
 			if err := l.Scrub(t.Context(), []int64{next}); err != nil {
 				t.Fatal(err)
 			}
@@ -179,7 +179,7 @@ func TestCopyOfNothing(t *testing.T) {
 	if bounds, err := made.ReadIndex(t.Context()); err != nil || bounds != (drivers.Bounds{}) {
 		t.Errorf("the bounds are %v, %v", bounds, err)
 	}
-	goOn(t, made, 1, 1, 1)
+	appendBatches(t, made, 1, 1, 1)
 }
 
 func TestRowsReportsDamage(t *testing.T) {
@@ -192,12 +192,12 @@ func TestRowsReportsDamage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		goOn(t, l, 3, 10, 10)
+		appendBatches(t, l, 3, 10, 10)
 		if err := l.writer.conn.exec(sql); err != nil {
 			t.Fatal(err)
 		}
 		if err := l.Rows(t.Context(), 0, 30, func([]Row) error { return nil }); !errors.Is(err, drivers.ErrCorrupt) {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("%s: got %v, want ErrCorrupt", name, err)
 		}
 		if err := l.Close(); err != nil {
 			t.Error(err)
@@ -205,7 +205,7 @@ func TestRowsReportsDamage(t *testing.T) {
 	}
 }
 
-// TestCopyRefuses: what would be no sound log is not finished, and what was not finished is no log.
+// Finish refuses an invalid log, and Open refuses an unfinished copy.
 func TestCopyRefuses(t *testing.T) {
 	l := openLog(t, Options{})
 	first := marked(t, l, 1, 4, 10)
@@ -240,9 +240,9 @@ func TestCopyRefuses(t *testing.T) {
 			}
 			werr := made.Write(c.rows)
 			if err := made.Finish(c.scrubbed, c.end); err == nil {
-				t.Error("it is finished")
+				t.Error("Finish succeeded, want an error")
 			} else if werr != nil && made.Write(rows[7:]) == nil {
-				t.Error("it takes rows after an error")
+				t.Error("Write succeeded after an error")
 			}
 			brokenOff := filepath.Join(t.TempDir(), "copy.db")
 			data, err := os.ReadFile(path)
@@ -254,21 +254,21 @@ func TestCopyRefuses(t *testing.T) {
 			}
 			for _, readOnly := range []bool{true, false} {
 				if _, err := Open(t.Context(), Options{Path: brokenOff, ReadOnly: readOnly}); !errors.Is(err, drivers.ErrForeign) {
-					t.Errorf("open what was not finished: %v", err)
+					t.Errorf("open an unfinished copy: got %v, want ErrForeign", err)
 				}
 			}
 			if err := made.Abort(); err != nil {
 				t.Error(err)
 			}
 			if got := files(t, path); got != "" {
-				t.Errorf("there are %s", got)
+				t.Errorf("unexpected files: %s", got)
 			}
 			if err := made.Write(rows); !errors.Is(err, drivers.ErrClosed) {
-				t.Errorf("write after Abort: %v", err)
+				t.Errorf("write after Abort: got %v, want ErrClosed", err)
 			}
 		})
 	}
-	// With the mark at the hole it is one.
+	// A hole at the scrub mark is valid.
 	made, err := NewCopy(filepath.Join(t.TempDir(), "copy.db"), Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -278,7 +278,7 @@ func TestCopyRefuses(t *testing.T) {
 	}
 }
 
-func TestCopyTakesThePlaceOfABrokenOne(t *testing.T) {
+func TestCopyReplacesLeftovers(t *testing.T) {
 	l := openLog(t, Options{})
 	end := marked(t, l, 3, 4, 10)
 	path := filepath.Join(t.TempDir(), "copy.db")
@@ -292,15 +292,15 @@ func TestCopyTakesThePlaceOfABrokenOne(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := files(t, path); got != fmt.Sprintf("copy.db %d ", fileSize(t, path)) {
-		t.Errorf("there are %s", got)
+		t.Errorf("unexpected files: %s", got)
 	}
 	if _, err := NewCopy(path, Options{}); !errors.Is(err, drivers.ErrLocked) {
-		t.Errorf("a copy where one is being made: %v", err)
+		t.Errorf("a copy where one is being made: got %v, want ErrLocked", err)
 	}
 	if err := open.Abort(); err != nil {
 		t.Error(err)
 	}
-	// What lies there alone, and a copy that was finished and never used.
+	// NewCopy also replaces a -wal without a database, and a finished but unused copy.
 	if err := os.WriteFile(path+"-wal", []byte("incomplete copy"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -312,18 +312,18 @@ func TestCopyTakesThePlaceOfABrokenOne(t *testing.T) {
 	made := openLog(t, Options{Path: path})
 	sameLog(t, made, rowsOf(t, l, 0, end.Position), drivers.Bounds{End: end})
 	if _, err := NewCopy(path, Options{}); !errors.Is(err, drivers.ErrLocked) {
-		t.Errorf("a copy where a log is open: %v", err)
+		t.Errorf("a copy where a log is open: got %v, want ErrLocked", err)
 	}
 	dir := filepath.Join(t.TempDir(), "dir")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := NewCopy(dir, Options{}); !errors.Is(err, drivers.ErrForeign) {
-		t.Errorf("a copy where a directory is: %v", err)
+		t.Errorf("a copy where a directory is: got %v, want ErrForeign", err)
 	}
 }
 
-// faultyCopy copies a log through a disk.
+// faultyCopy copies a log while h injects faults.
 func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.End) error {
 	t.Helper()
 	faultfs.Set(h)
@@ -352,13 +352,13 @@ func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.E
 		t.Errorf("abort: %v", aerr)
 	}
 	if got := files(t, path); got != "" {
-		t.Errorf("there are %s", got)
+		t.Errorf("unexpected files: %s", got)
 	}
 	return err
 }
 
-// TestCopyWithOneFault lets each operation on a copy fail once: then there is no copy, or it is whole. So it is after a loss of power
-// at any operation, and one that was finished is there.
+// TestCopyWithOneFault fails each disk operation of a copy once, and simulates a power loss there. The result must be a whole
+// log or no log. A finished copy must survive.
 func TestCopyWithOneFault(t *testing.T) {
 	if err := faultfs.Register(); err != nil {
 		t.Fatal(err)
@@ -399,7 +399,7 @@ func TestCopyWithOneFault(t *testing.T) {
 			}
 			sameLog(t, openLog(t, Options{Path: path}), rows, bounds)
 		}
-		// As a loss of power leaves it.
+		// Open the files that the power loss has left.
 		images++
 		after, oerr := Open(t.Context(), Options{Path: filepath.Join(image, "copy.db"), ReadOnly: true, Logger: slog.New(slog.DiscardHandler)})
 		switch {
@@ -422,24 +422,24 @@ func TestCopyWithOneFault(t *testing.T) {
 	t.Logf("%d copies failed, %d of %d images are logs", failed, logs, images)
 }
 
-// TestRemoveCopy: a finished copy that is not used is removed, one that is being made is not.
+// RemoveCopy removes a finished copy, but not one in progress.
 func TestRemoveCopy(t *testing.T) {
 	l := openLog(t, Options{})
 	end, path := marked(t, l, 3, 4, 10), filepath.Join(t.TempDir(), "copy.db")
 	if err := RemoveCopy(path); err != nil {
-		t.Errorf("nothing is there: %v", err)
+		t.Errorf("remove a missing copy: %v", err)
 	}
 	open, err := NewCopy(path, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := RemoveCopy(path); !errors.Is(err, drivers.ErrLocked) {
-		t.Errorf("it is being made: %v", err)
+		t.Errorf("remove a copy in progress: got %v, want ErrLocked", err)
 	}
 	if err := errors.Join(open.Abort(), copyRows(t.Context(), l, path, Options{}, end), RemoveCopy(path)); err != nil {
 		t.Error(err)
 	}
 	if got := files(t, path); got != "" {
-		t.Errorf("there are %s", got)
+		t.Errorf("unexpected files: %s", got)
 	}
 }

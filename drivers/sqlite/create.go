@@ -15,12 +15,10 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// create makes an empty log at the path unless something is there already.
+// create creates an empty log, unless the path exists.
 //
-// It is made whole under another name and then linked to its own, so that
-// whatever stands at the path is either a whole database of Keelson's or
-// somebody else's file, also after a crash in between. A link never replaces anything, so
-// two processes that create at once end up with one file.
+// It builds the file under a temporary name, and then links it to the path. So even a crash never leaves a partial database
+// there. A link never replaces a file, so two racing processes end up with the same file.
 func create(o Options) error {
 	if _, err := os.Lstat(o.Path); err == nil || !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -51,27 +49,26 @@ func create(o Options) error {
 	return syncdir.Strict(filepath.Dir(o.Path))
 }
 
-// tmpInfix marks the names of databases in the making.
+// tmpInfix marks the temporary names that create uses.
 const tmpInfix = ".new-"
 
-// noLeftovers refuses to make a database beside a write-ahead log or a journal that has lost its own:
-// SQLite would delete or even replay it.
+// noLeftovers returns an error if a -wal or -journal exists without its database. SQLite would delete or even replay it.
 func noLeftovers(path string) error {
-	name, err := beside(path)
+	name, err := findJournalOrWAL(path)
 	if name != "" {
 		return fmt.Errorf("%s exists and may hold commits, but %s is missing: put the database back, or move the other file away to begin an empty log", name, path)
 	}
 	return err
 }
 
-// makeLog makes a log of an empty file.
+// makeLog turns an empty file into a log.
 func makeLog(path string, o Options) error {
 	c, err := connect(connOptions{path: path, cache: 1 << 20, vfs: o.vfs})
 	if err != nil {
 		return err
 	}
 	if err = initialise(c, o); err == nil {
-		// Last, so that the header of the file itself says whose it is.
+		// Switch to WAL mode last, so that the application ID is in the file itself.
 		err = c.exec("PRAGMA journal_mode=WAL")
 	}
 	return errors.Join(err, c.close())
@@ -85,8 +82,8 @@ func initialise(c *conn, o Options) error {
 	return migrate(c)
 }
 
-// removeLeftovers deletes databases in the making that a crash left behind. The caller
-// holds the lock on the database, so nobody who is making one can still come first.
+// removeLeftovers deletes the temporary files of a create that crashed. The caller holds the database's lock, so any
+// concurrent create has already lost the race.
 func removeLeftovers(path string) {
 	names, err := filepath.Glob(globEscape(path+tmpInfix) + "*")
 	if err != nil {
@@ -108,8 +105,8 @@ func globEscape(s string) string {
 	return b.String()
 }
 
-// checkHeader tells from the first bytes of a file whether it is a log of
-// Keelson's, before SQLite sees it: SQLite might recover or checkpoint somebody else's database.
+// checkHeader returns ErrForeign unless the file is a Keelson log. It must run before SQLite opens the file, because SQLite
+// might recover or checkpoint a foreign database.
 func checkHeader(f *os.File) error {
 	var header [100]byte
 	n, err := f.ReadAt(header[:], 0)

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// writtenFile is a log's file with some content, closed.
+// writtenFile returns the path of a closed log with some entries.
 func writtenFile(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "log.db")
@@ -22,14 +22,14 @@ func writtenFile(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	goOn(t, l, 20, 20, 500)
+	appendBatches(t, l, 20, 20, 500)
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
 	return path
 }
 
-// readAll reads a log in all ways, and gives the first error.
+// readAll reads a log with Scan and Values, and returns all errors.
 func readAll(t *testing.T, path string, readOnly bool) error {
 	t.Helper()
 	l, err := Open(t.Context(), Options{Path: path, ReadOnly: readOnly})
@@ -50,7 +50,7 @@ func readAll(t *testing.T, path string, readOnly bool) error {
 	return errors.Join(err, l.Close())
 }
 
-func TestWhatIsNotALogIsLeftAlone(t *testing.T) {
+func TestInvalidFilesStayUnchanged(t *testing.T) {
 	schema := func(sqls ...string) func(t *testing.T, path string) {
 		return func(t *testing.T, path string) {
 			db, err := sql.Open("sqlite3", path)
@@ -77,27 +77,18 @@ func TestWhatIsNotALogIsLeftAlone(t *testing.T) {
 	truncated := func(part int64) func(t *testing.T, path string) {
 		return func(t *testing.T, path string) {
 			whole := writtenFile(t)
-			data, err := os.ReadFile(whole)
-			if err != nil {
-				t.Fatal(err)
-			}
+			data := []byte(readFile(t, whole))
 			content(data[:int64(len(data))*part/100])(t, path)
 		}
 	}
 	newer := func(t *testing.T, path string) {
-		data, err := os.ReadFile(writtenFile(t))
-		if err != nil {
-			t.Fatal(err)
-		}
+		data := []byte(readFile(t, writtenFile(t)))
 		data[63] = 99 // user_version
 		content(data)(t, path)
 	}
 	damaged := func(from, to int) func(t *testing.T, path string) {
 		return func(t *testing.T, path string) {
-			data, err := os.ReadFile(writtenFile(t))
-			if err != nil {
-				t.Fatal(err)
-			}
+			data := []byte(readFile(t, writtenFile(t)))
 			for i := len(data) * from / 100; i < len(data)*to/100; i++ {
 				data[i] ^= 0xa5
 			}
@@ -133,7 +124,7 @@ func TestWhatIsNotALogIsLeftAlone(t *testing.T) {
 			}
 			for _, readOnly := range []bool{true, false} {
 				if err := readAll(t, path, readOnly); !errors.Is(err, c.want) {
-					t.Errorf("read-only %v: got %v, want %v", readOnly, err, c.want)
+					t.Errorf("read-only %v: got %v, want got %v, want want", readOnly, err, c.want)
 				}
 				after, err := os.ReadFile(path)
 				if err != nil || !bytes.Equal(before, after) {
@@ -144,8 +135,8 @@ func TestWhatIsNotALogIsLeftAlone(t *testing.T) {
 	}
 }
 
-// TestDamageIsNotHealedOver: a write-ahead log beside a damaged database is not copied into it when that cannot be opened.
-func TestDamageIsNotHealedOver(t *testing.T) {
+// If a database is too damaged to open, its -wal is not copied into it.
+func TestDamagedLogKeepsItsWAL(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log.db")
 	leaveWAL(t, path)
 	if err := os.Truncate(path, fileSize(t, path)/2); err != nil {
@@ -153,7 +144,7 @@ func TestDamageIsNotHealedOver(t *testing.T) {
 	}
 	before := [2]string{readFile(t, path), readFile(t, path+"-wal")}
 	if _, err := Open(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrCorrupt) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want ErrCorrupt", err)
 	}
 	if after := [2]string{readFile(t, path), readFile(t, path+"-wal")}; after != before {
 		t.Error("the files have changed")
@@ -169,7 +160,7 @@ func readFile(t *testing.T, path string) string {
 	return string(data)
 }
 
-func TestALostDatabaseIsNotMadeAnew(t *testing.T) {
+func TestOrphanedWALIsRefused(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log.db")
 	if err := os.WriteFile(path+"-wal", []byte("commits"), 0o600); err != nil {
 		t.Fatal(err)
@@ -199,14 +190,14 @@ func TestLeftoversOfCreationAreRemoved(t *testing.T) {
 	}
 }
 
-// unprivileged runs fn without the power to write what is not its own.
+// unprivileged runs fn without root's file permissions.
 func unprivileged(t *testing.T, fn func()) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		fn()
 		return
 	}
-	// For this thread alone, and SQLite runs on it.
+	// Setfsuid affects only this thread, which also runs SQLite.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := syscall.Setfsuid(65534); err != nil {
@@ -231,22 +222,22 @@ func TestReadOnlyDirectory(t *testing.T) {
 	defer os.Chmod(dir, 0o700)
 	unprivileged(t, func() {
 		if _, err := Open(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrReadOnly) {
-			t.Errorf("open: got %v", err)
+			t.Errorf("open: got %v, want ErrReadOnly", err)
 		}
 		if _, err := Open(t.Context(), Options{Path: filepath.Join(dir, "other.db")}); !errors.Is(err, drivers.ErrReadOnly) {
-			t.Errorf("create: got %v", err)
+			t.Errorf("create: got %v, want ErrReadOnly", err)
 		}
 		if err := readAll(t, path, true); err != nil {
 			t.Errorf("for inspection: %v", err)
 		}
 	})
-	// The file is writable, but nothing can be put beside it.
+	// The file is writable, but its directory is not.
 	if err := os.Chmod(path, 0o666); err != nil {
 		t.Fatal(err)
 	}
 	unprivileged(t, func() {
 		if _, err := Open(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrReadOnly) {
-			t.Errorf("open a file in a read-only directory: got %v", err)
+			t.Errorf("open a file in a read-only directory: got %v, want ErrReadOnly", err)
 		}
 	})
 	names, err := os.ReadDir(dir)

@@ -10,18 +10,17 @@ import (
 )
 
 const (
-	// Sparse rows are rewritten so many bytes or rows at a time; appends wait for one slice at most.
+	// pack rewrites this many bytes or rows per slice. An append waits for at most one slice.
 	packBytes = 256 << 10
 	packRows  = 2048
-	// rowOverhead is about what a row takes besides its meta and value.
+	// rowOverhead is the approximate size of a row without its meta and value.
 	rowOverhead = 24
-	// packGain is the least gain that is worth the writing: one page freed for so many rewritten.
+	// A rewrite must free at least one page for every packGain pages that it writes.
 	packGain = 8
 )
 
-// Defragment implements drivers.Defragmenter. Rows of sparse pages are
-// written anew, free pages are given back, and the file is cut off, all in slices between
-// which appends and reads go on. DESIGN.md, "Space", has the reasons.
+// Defragment implements drivers.Defragmenter. It repacks sparse pages, releases free pages, and truncates the file. It works
+// in slices, so appends and reads continue. See "Space" in DESIGN.md.
 func (l *Log) Defragment(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("defragment: %w: it was opened for inspection", drivers.ErrReadOnly)
@@ -32,14 +31,14 @@ func (l *Log) Defragment(ctx context.Context) error {
 	if err := l.vacuum(ctx); err != nil {
 		return fmt.Errorf("defragment: %w", err)
 	}
-	// The file itself is cut off at the end of a save.
+	// The save truncates the file.
 	if err := l.Save(ctx); err != nil {
 		return fmt.Errorf("defragment: %w", err)
 	}
 	return nil
 }
 
-// vacuum gives back as many pages as are free now; scrubs may free more meanwhile.
+// vacuum releases as many pages as are free at its start. Concurrent scrubs may free more.
 func (l *Log) vacuum(ctx context.Context) error {
 	total, inUse, err := l.Size(ctx)
 	if err != nil {
@@ -53,9 +52,8 @@ func (l *Log) vacuum(ctx context.Context) error {
 	return nil
 }
 
-// pack rewrites the rows of sparse pages. Scrubbing leaves leaf pages that are up to
-// two thirds empty; rows that are deleted and inserted again in order fill
-// their pages as appended ones do.
+// pack rewrites the rows of sparse pages. Scrubbing leaves leaf pages up to two thirds empty. Deleting the rows and inserting
+// them again in order fills the pages.
 func (l *Log) pack(ctx context.Context) error {
 	for after := int64(0); ; {
 		r, err := l.nextRun(ctx, after)
@@ -71,10 +69,10 @@ func (l *Log) pack(ctx context.Context) error {
 	}
 }
 
-// run is a run of rows from first to last.
+// run describes the rows at the positions from first to last.
 type run struct{ first, last, rows, bytes int64 }
 
-// nextRun measures the rows after a position, up to the scrubbed mark: above it are no holes.
+// nextRun measures the next run after a position. It stops at the scrub mark, because there are no holes above it.
 func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	var n run
 	err := l.read(ctx, func(r *reader) error {
@@ -92,14 +90,12 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	return n, err
 }
 
-// mayBeSparse rules out runs without holes, whose pages are as appending left them, and runs
-// of rows so large that the pages which they share with others are few.
+// mayBeSparse reports whether repacking may help. A run without holes is already packed, and large rows share few pages.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }
 
-// packRun deletes the rows of a run and inserts them again, and lets that be
-// if it gains too little: what was not committed costs no writing.
+// packRun deletes and reinserts the rows of a run. If that frees too little, it rolls back, which costs no disk writes.
 func (l *Log) packRun(ctx context.Context, r run) error {
 	if err := l.lockWriter(ctx); err != nil {
 		return err
@@ -118,12 +114,11 @@ func (l *Log) packRun(ctx context.Context, r run) error {
 	if err := l.commit(); err != nil {
 		return fmt.Errorf("rewrite rows %d to %d: %w", r.first, r.last, classify(err))
 	}
-	l.saver.grew()
+	l.saver.afterCommit()
 	return nil
 }
 
-// rewrite begins a transaction and rewrites the rows in it. It gives the pages gained and
-// the bytes put in.
+// rewrite begins a transaction and rewrites the run. It returns the pages freed and the bytes inserted.
 func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err := w.beginClean(); err != nil {
 		return 0, 0, err
@@ -132,7 +127,7 @@ func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	// A scrub may have been here since the run was measured: that makes it smaller.
+	// A scrub may have removed rows since the run was measured.
 	var rows []Row
 	err = w.rows.query(func(columns []driver.Value) error {
 		row, err := rowOf(columns)

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// disk is how a save reaches the disk, past SQLite. Tests put one in its place that fails.
+// disk has the file operations that a save performs without SQLite. Tests replace it to inject faults.
 type disk interface {
 	create(path string) (diskFile, error)
 	remove(path string) error
@@ -34,11 +34,9 @@ func (osDisk) syncDir(path string) error { return syncdir.Strict(path) }
 // written counts the bytes that saves have written.
 var written atomic.Uint64
 
-// WALWritten returns how many bytes this process has written to keep its logs in their files: to the databases, and to
-// the journals beside them. It says something of one log where that is the only one.
+// WALWritten returns how many bytes saves have written to databases and journals. It covers all logs of the process.
 func WALWritten() uint64 { return written.Load() }
 
-// writeAt writes and counts.
 func writeAt(f io.WriterAt, p []byte, at int64) error {
 	n, err := f.WriteAt(p, at)
 	written.Add(uint64(n))

@@ -1,50 +1,44 @@
-// Package sqlite is a log in an SQLite file.
+// Package sqlite stores a log in an SQLite file.
 //
-// What is appended is in memory first. A save writes it to the file: before Append returns, or later and much at once if the log is
-// Lazy, for who has the same entries in a durable log of their own:
+// An append commits to memory, and a save writes the changes to the file. By default Append saves before it returns. A Lazy
+// log saves later, in bulk. Lazy is for callers that keep the same entries in a durable log of their own:
 //
 //	l, err := sqlite.Open(ctx, sqlite.Options{Path: path, Lazy: true})
 //	go l.Run(ctx)                     // saves in the background
 //	err = l.AppendAll(ctx, end, rows) // visible at once
-//	end, mark := l.Saved()            // up to here the own log may be cut
+//	end, mark := l.Saved()            // the caller may drop its own entries up to here
 //
-// DESIGN.md has the reasons and the measurements. SAVE.md has the crashes, one by one.
+// A batch may carry an opaque [Mark]. Rows, Copy and Swap replicate a log to another server. DESIGN.md has the reasons and
+// the measurements. SAVE.md explains each possible crash.
 //
 // # Invariants
 //
-// S1. One process has the file (flock, and SQLite's own exclusive lock), and in it one
-// Log: so the end of the log is known without asking.
+// S1. Only one Log in one process has the file open (flock, and SQLite's exclusive lock). So the end of the log is known
+// without a query.
 //
-// S2. SQLite runs in WAL mode, with the write-ahead log in memory. It writes nothing to the database. A save does.
+// S2. SQLite runs in WAL mode, with the write-ahead log (WAL) in memory. Only a save writes the database file; SQLite does
+// not.
 //
-// S3. The last row of each batch, and no other, has a batch column. The log's last
-// row is such a row.
+// S3. Only the last row of each batch has the batch column set. The log ends with such a row.
 //
-// S4. A file at a log's path is whole from the moment it is there, and says in its header
-// that it is Keelson's.
+// S4. A file appears at the log's path only when it is complete. Its header identifies it as Keelson's.
 //
-// S5. Before a page that the database on disk needs is written over, its content is in the journal, and the journal and its name are on disk.
+// S5. Before a save overwrites a page in use, the old content is in the journal. The journal and its name are durable by
+// then.
 //
-// S6. SQLite is told that the database has the write-ahead log, which may begin anew then, when a save has succeeded. Until then each
-// save writes all of it.
+// S6. SQLite may reset the WAL only after a save has succeeded. Until then, each save writes the whole WAL.
 //
-// S7. The mark in Bounds is never below a hole that a reader can see. A row missing above it
-// is damage, never an answer.
+// S7. The scrub mark in Bounds is at or above every hole that a reader can see. A missing row above the mark is corruption.
 //
-// S8. A log's name in its directory is durable, and an older file's journal durably
-// gone, before a journal lies beside it.
+// S8. Before a journal is created, the log's directory entry is durable. So is the removal of any older file's journal.
 //
-// S9. No read transaction is held while a callback runs or anything else is
-// waited for, so a save waits for readers only for moments.
+// S9. No read transaction stays open during a callback or a wait. So a save waits only briefly for readers.
 //
 // S10. A save writes its stamp into the trailer before any page, and into the header after all pages.
 //
-// What closes a batch may have a mark beside it (AppendAll, LastMark), which means nothing here. Rows, Copy
-// and Swap are for who keeps equal logs on several servers.
-//
 // # Concurrency
 //
-// One connection writes; whoever holds the token uses it: appends, scrubs, slices of
-// vacuuming and saves in turn, first come first served. Options.Readers connections read.
-// Locks are taken in the order token, checking, gate; a reader is taken before the gate and never while the token is held.
+// One connection writes, guarded by the token. Appends, scrubs, vacuum slices and saves get the token in order of arrival.
+// Options.Readers connections read. The lock order is token, checking, gate. A reader connection is acquired before the gate,
+// and never while the token is held.
 package sqlite

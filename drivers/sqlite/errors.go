@@ -10,8 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// classify puts the contract's sentinel and, where there is something to do, what
-// to do around an error of SQLite's or of the file system's.
+// classify wraps an SQLite or file system error with the matching error of package drivers, and with advice for the operator.
 func classify(err error) error {
 	var e sqlite3.Error
 	if err == nil || !errors.As(err, &e) {

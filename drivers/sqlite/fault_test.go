@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 )
 
-// hook is a Hook made of a function.
+// hook adapts a function to faultfs.Hook.
 type hook func(op faultfs.Op) faultfs.Verdict
 
 func (h hook) Before(op faultfs.Op) faultfs.Verdict { return h(op) }
@@ -26,7 +26,7 @@ func (h hook) Synced(string)                        {}
 
 func isJournal(op faultfs.Op) bool { return strings.HasSuffix(op.Path, "-journal") }
 
-// faulty opens a log whose saves the hook decides about.
+// faulty opens a log whose saves go through h.
 func faulty(t *testing.T, h faultfs.Hook, opts Options) *Log {
 	t.Helper()
 	opts.Logger = slog.New(slog.DiscardHandler)
@@ -36,7 +36,7 @@ func faulty(t *testing.T, h faultfs.Hook, opts Options) *Log {
 	return l
 }
 
-// throughHook has a hook decide about what a log's saves do to the disk.
+// throughHook routes the disk operations of a log's saves through h.
 func throughHook(l *Log, h faultfs.Hook) {
 	file := direct{file: l.file, hook: h, path: l.opts.Path}
 	l.saver.file, l.saver.journal.disk = file, hooked{h}
@@ -46,14 +46,14 @@ func throughHook(l *Log, h faultfs.Hook) {
 	}
 }
 
-// ledger is what a log must hold.
+// ledger is the expected content of a log.
 type ledger struct {
-	entries  []drivers.Entry // scrubbed ones with a nil Meta
-	closings [][]byte        // of each entry, nil if it closes no batch
+	entries  []drivers.Entry // scrubbed entries have a nil Meta
+	closings [][]byte        // one per entry; nil unless the entry ends a batch
 	end      drivers.End
 	mark     Mark
 	scrubbed int64
-	maybe    func(*ledger) // an operation that was under way, nil if there was none
+	maybe    func(*ledger) // the operation in flight, or nil
 }
 
 func (g *ledger) append(b *drivers.Batch) { g.appendAll([]Marked{{Batch: b}}) }
@@ -85,7 +85,7 @@ func (g *ledger) clone() *ledger {
 	return &c
 }
 
-// compare says how a log differs from the ledger.
+// compare returns an error if the log differs from the ledger.
 func (g *ledger) compare(l *Log) error {
 	bounds, err := l.ReadIndex(context.Background())
 	if err != nil {
@@ -101,7 +101,7 @@ func (g *ledger) compare(l *Log) error {
 	return errors.Join(err, l.Check(context.Background(), func(f string) { err = errors.Join(err, errors.New(f)) }), err)
 }
 
-// compareRows says how the rows of a log differ from the ledger. It waits for no save.
+// compareRows is like compare, but checks only the rows. It does not wait for a save.
 func (g *ledger) compareRows(l *Log) error {
 	next := 0
 	skip := func() {
@@ -113,7 +113,7 @@ func (g *ledger) compareRows(l *Log) error {
 		for _, e := range got {
 			skip()
 			if next == len(g.entries) {
-				return fmt.Errorf("position %d is too much", e.Position)
+				return fmt.Errorf("position %d is unexpected", e.Position)
 			}
 			w := g.entries[next]
 			if e.Position != w.Position || e.Kind != w.Kind || !bytes.Equal(e.Meta, w.Meta) || !bytes.Equal(e.Value, w.Value) {
@@ -132,7 +132,7 @@ func (g *ledger) compareRows(l *Log) error {
 	return err
 }
 
-// with is the ledger with the operation that is under way, if there is one.
+// with returns a copy of the ledger that includes the operation in flight.
 func (g *ledger) with() *ledger {
 	c := g.clone()
 	if g.maybe != nil {
@@ -141,7 +141,7 @@ func (g *ledger) with() *ledger {
 	return c
 }
 
-// compareFiles opens a copy of a log's files, as after a crash, and compares: it must be as one of the ledgers says.
+// compareFiles opens the log at path, and checks that it matches one of the ledgers.
 func compareFiles(t *testing.T, path string, ledgers ...*ledger) error {
 	t.Helper()
 	l, err := Open(t.Context(), Options{Path: path, Logger: slog.New(slog.DiscardHandler)})
@@ -164,8 +164,8 @@ func (g *ledger) compareFiles(t *testing.T, path string) error {
 	return compareFiles(t, path, g, g.with())
 }
 
-// work appends, scrubs and defragments at random, and keeps the ledger. What fails is
-// tried again a few times: faults end.
+// work appends, scrubs and defragments at random, and updates the ledger. It retries a few times, because faults are
+// temporary.
 type work struct {
 	t      *testing.T
 	log    *Log
@@ -180,7 +180,7 @@ type work struct {
 	images    []image
 }
 
-// past is what a log was once.
+// past is an earlier state of the log.
 type past struct {
 	state  *state
 	ledger *ledger
@@ -200,7 +200,7 @@ func (w *work) step() {
 	}
 }
 
-// begin notes an operation before it begins, and end what came of it.
+// begin records the operation in flight. end records its outcome.
 func (w *work) begin(do func(*ledger)) { w.ledger.maybe = do }
 
 func (w *work) end(done bool) {
@@ -211,7 +211,7 @@ func (w *work) end(done bool) {
 	w.past = append(w.possible(), past{w.log.state.Load(), w.ledger.clone()})
 }
 
-// possible are the states that the log on disk may have, but for an operation that is under way.
+// possible returns the states that the file may have, ignoring the operation in flight.
 func (w *work) possible() []past {
 	if !w.log.opts.Lazy {
 		return nil
@@ -225,7 +225,7 @@ func (w *work) possible() []past {
 	return nil
 }
 
-// outcome counts failures and settles those in doubt, by the log's bounds.
+// outcome counts a failure, and resolves an uncertain write with ReadIndex.
 func (w *work) outcome(err error) (doubt bool, bounds drivers.Bounds) {
 	w.t.Helper()
 	if err == nil {
@@ -242,7 +242,7 @@ func (w *work) outcome(err error) (doubt bool, bounds drivers.Bounds) {
 		}
 		w.failed++
 	}
-	w.t.Fatalf("the fault is over: %v", err)
+	w.t.Fatalf("ReadIndex still fails: %v", err)
 	return
 }
 
@@ -279,7 +279,7 @@ func (w *work) scrub() {
 	w.end(done)
 }
 
-// gone tells whether positions were scrubbed for which the ledger does not say so yet.
+// gone reports whether an uncertain scrub of the positions took effect.
 func (w *work) gone(positions []int64) bool {
 	w.t.Helper()
 	for _, p := range positions {
@@ -295,8 +295,7 @@ func (w *work) gone(positions []int64) bool {
 	return false
 }
 
-// TestOneFault lets each operation of saves fail once, in a sequence of
-// appends, scrubs, saves and defragmentations.
+// TestOneFault fails each disk operation once, in a sequence of appends, scrubs, saves and defragmentations.
 func TestOneFault(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %#x", seed)
@@ -326,12 +325,12 @@ func TestOneFault(t *testing.T) {
 	}
 }
 
-// newWork opens a log whose saves go to a disk, through a hook that asks the disk.
+// newWork opens a log whose saves go through h. The hook must forward them to disk.
 func newWork(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, lazy bool) *work {
 	t.Helper()
 	l, err := Open(t.Context(), Options{
 		Path: filepath.Join(t.TempDir(), "log.db"), CheckpointBytes: 32 << 10, Lazy: lazy,
-		// With the small one pages go to the write-ahead log in the middle of a transaction, and are read and changed there.
+		// With the small cache, pages spill into the WAL during a transaction, and are read and changed there.
 		WriterCache: []int64{4 << 20, 8 << 10}[seed%2],
 		Logger:      slog.New(slog.DiscardHandler),
 	})
@@ -345,31 +344,31 @@ func newWork(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, lazy
 	return w
 }
 
-// finish compares the log as it is, closes it without faults and compares what it leaves.
+// finish turns off the faults, and checks the log before and after closing it.
 func (w *work) finish() {
 	w.t.Helper()
 	w.disk.Fail = nil
 	if err := w.ledger.compare(w.log); err != nil {
-		w.t.Errorf("as it is: %v", err)
+		w.t.Errorf("before Close: %v", err)
 	}
 	if err := w.log.Close(); err != nil {
 		w.t.Errorf("close: %v", err)
 	}
 	if got, want := files(w.t, w.log.opts.Path), fmt.Sprintf("log.db %d ", fileSize(w.t, w.log.opts.Path)); got != want {
-		w.t.Errorf("after it was closed there are %s", got)
+		w.t.Errorf("after it was closed unexpected files: %s", got)
 	}
 	if err := w.ledger.compareFiles(w.t, w.log.opts.Path); err != nil {
 		w.t.Errorf("after it was closed: %v", err)
 	}
 }
 
-// image is what a loss of power left, and what may be in it.
+// image holds the files after a power loss, and their acceptable contents.
 type image struct {
 	dir     string
 	ledgers []*ledger
 }
 
-// losePower keeps what a loss of power would leave now.
+// losePower records the files that a power loss would leave now.
 func (w *work) losePower() {
 	w.t.Helper()
 	m := image{dir: w.t.TempDir(), ledgers: []*ledger{w.ledger.with(), w.ledger.clone()}}
@@ -392,7 +391,7 @@ func (w *work) checkImages() {
 	w.images = nil
 }
 
-// interloper looks at each operation before the disk does, unlocked.
+// interloper calls look before each disk operation except reads, without holding the disk's lock.
 type interloper struct {
 	*faultfs.Disk
 	look func(op faultfs.Op)
@@ -405,8 +404,7 @@ func (i *interloper) Before(op faultfs.Op) faultfs.Verdict {
 	return i.Disk.Before(op)
 }
 
-// TestManyFaults lets power fail at random moments while operations fail
-// at random too, and reads come in the middle of saves.
+// TestManyFaults combines random power losses, random I/O errors, and reads in the middle of saves.
 func TestManyFaults(t *testing.T) {
 	for i := range 40 {
 		seed := rand.Uint64()
@@ -448,7 +446,7 @@ func TestManyFaults(t *testing.T) {
 	}
 }
 
-// hooked is a disk that asks a hook.
+// hooked is a disk whose operations go through a hook.
 type hooked struct{ hook faultfs.Hook }
 
 func (d hooked) create(path string) (diskFile, error) {
@@ -477,7 +475,7 @@ func (d hooked) syncDir(path string) error {
 	return nil
 }
 
-// direct is a file that the driver reaches past SQLite.
+// direct is a diskFile whose changes go through a hook.
 type direct struct {
 	file *os.File
 	hook faultfs.Hook
@@ -507,7 +505,7 @@ func (d direct) Sync() error {
 	if v := d.hook.Before(faultfs.Op{Kind: faultfs.Sync, Path: d.path}); v.Errno != 0 {
 		return v.Errno
 	}
-	// The hook knows what that would do, and the machine's disk has nothing to do with it.
+	// The hook simulates the sync, so no real one is needed.
 	d.hook.Synced(d.path)
 	return nil
 }

@@ -7,15 +7,14 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Follow implements drivers.Log. It wakes by a signal within the process:
-// no other one can append.
+// Follow implements drivers.Log. An in-process signal wakes it, because no other process can append.
 func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
 	f := follower{log: l, fn: fn, position: after.Position}
 	if err := f.check(ctx, after); err != nil {
 		return fmt.Errorf("follow after %d: %w", after.Position, err)
 	}
 	for {
-		// Taken before reading, so that nothing comes in between unseen.
+		// Get the channel before reading, so that no append is missed.
 		moved := l.wake.Next()
 		if err := f.readAll(ctx); err != nil {
 			return err
@@ -34,14 +33,14 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 type follower struct {
 	log *Log
 	fn  func(*drivers.Batch) error
-	// position is the last one read: those up to it were given to fn or are in part.
+	// position is the last position read. The entries up to it were passed to fn, or are in part.
 	position int64
-	// part has the entries read of a batch whose end has not been read yet.
+	// part holds the entries of a partly read batch.
 	part  []drivers.Entry
 	slice scanSlice
 }
 
-// check says whether the log passes through the end.
+// check returns an error if the log cannot be followed from the given end.
 func (f *follower) check(ctx context.Context, after drivers.End) error {
 	bounds := f.log.state.Load().bounds()
 	switch {
@@ -58,7 +57,7 @@ func (f *follower) check(ctx context.Context, after drivers.End) error {
 		case err != nil:
 			return err
 		case !ok && after.Position > 0:
-			// Scrubbed just now, or the mark stands here exactly: there is nothing to compare with.
+			// The row was scrubbed just now, or is exactly at the scrub mark. Its batch ID cannot be compared.
 			return drivers.ErrScrubbed
 		case !ok || r.closing.row[0] == nil:
 			return drivers.ErrDiverged
@@ -71,7 +70,7 @@ func (f *follower) check(ctx context.Context, after drivers.End) error {
 	})
 }
 
-// readAll reads on up to the end of the log.
+// readAll delivers all batches up to the end of the log.
 func (f *follower) readAll(ctx context.Context) error {
 	for {
 		upTo := f.log.state.Load().Position
@@ -91,7 +90,7 @@ func (f *follower) readAll(ctx context.Context) error {
 	}
 }
 
-// deliver gives the whole batches of the slice, which was read up to a position, to fn and keeps the rest.
+// deliver checks the slice for holes, and then delivers its batches. upTo is the bound that the slice was read with.
 func (f *follower) deliver(ctx context.Context, upTo int64) error {
 	last := f.position
 	for i := range f.slice.entries {
@@ -104,11 +103,10 @@ func (f *follower) deliver(ctx context.Context, upTo int64) error {
 		return f.hole(last+1, upTo)
 	}
 	f.position = last
-	return f.give(ctx)
+	return f.deliverBatches(ctx)
 }
 
-// hole says what it means that a position is not there. Above the mark every position is,
-// so the mark must have passed this follower.
+// hole returns the error for a missing position: ErrScrubbed if the scrub mark has passed it, and otherwise ErrCorrupt.
 func (f *follower) hole(position, upTo int64) error {
 	if _, err := f.log.checkHoles(f.position, upTo, &f.slice); err != nil {
 		return fmt.Errorf("follow after %d: %w", f.position, err)
@@ -116,8 +114,8 @@ func (f *follower) hole(position, upTo int64) error {
 	return fmt.Errorf("follow: position %d: %w", position, drivers.ErrScrubbed)
 }
 
-// give gives the whole batches of the slice to fn.
-func (f *follower) give(ctx context.Context) error {
+// deliverBatches passes the slice's complete batches to fn, and keeps the remaining entries in part.
+func (f *follower) deliverBatches(ctx context.Context) error {
 	from := 0
 	for _, c := range f.slice.closings {
 		entries := f.slice.entries[from : c.index+1]

@@ -14,8 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 )
 
-// quota is a disk with room for so many bytes of files. Where fsync is set it says that there is none left only
-// then, as a network file system may.
+// quota is a disk with limited space. If fsync is set, only syncs report ENOSPC, as on some network file systems.
 type quota struct {
 	mu    sync.Mutex
 	room  int64
@@ -58,7 +57,7 @@ func (q *quota) Before(op faultfs.Op) faultfs.Verdict {
 
 func (q *quota) Synced(string) {}
 
-// small is a disk that can be filled and given room again.
+// small is a disk that a test can fill up and then enlarge.
 type small interface {
 	open(t *testing.T, lazy bool) *Log
 	more(t *testing.T) // makes room
@@ -78,7 +77,7 @@ func (q *quota) more(*testing.T) {
 // tmpfs is a real file system of a few megabytes.
 type tmpfs struct{ dir string }
 
-// mountTmpfs reports whether it may mount.
+// mountTmpfs mounts a small tmpfs, and reports whether that succeeded.
 func mountTmpfs(t *testing.T) (*tmpfs, bool) {
 	t.Helper()
 	f := &tmpfs{dir: t.TempDir()}
@@ -107,8 +106,8 @@ func (f *tmpfs) more(t *testing.T) {
 	}
 }
 
-// TestFullDisk: nothing is acknowledged that is not stored, reads go on,
-// scrubbing and defragmenting may be tried, and when there is room the log goes on without being opened again.
+// On a full disk, no acknowledged write is lost, reads work, and Scrub and Defragment are safe to try. When space is freed,
+// writes work again without a reopen.
 func TestFullDisk(t *testing.T) {
 	for _, lazy := range []bool{false, true} {
 		disks := map[string]small{"at a write": &quota{}, "at an fsync": &quota{fsync: true}}
@@ -174,8 +173,7 @@ func testFullDisk(t *testing.T, l *Log, disk small) {
 	}
 }
 
-// TestSavesFailForLong: the database file cannot be written. Appends go on until there is too much in memory
-// and are refused then; when the file can be written they go on.
+// While saves fail, appends succeed up to the memory limit, and are then refused. They succeed again when saves do.
 func TestSavesFailForLong(t *testing.T) {
 	const checkpointBytes = 16 << 10
 	failing := true
@@ -224,7 +222,7 @@ func TestSavesFailForLong(t *testing.T) {
 	}
 }
 
-// TestLazyCloseFails: what could not be saved at the end is missing in the file, and Close says so.
+// If the final save fails, Close returns the error, and the file keeps the previous save.
 func TestLazyCloseFails(t *testing.T) {
 	failing := false
 	l := faulty(t, hook(func(op faultfs.Op) faultfs.Verdict {
@@ -233,16 +231,16 @@ func TestLazyCloseFails(t *testing.T) {
 		}
 		return faultfs.Verdict{}
 	}), Options{Lazy: true, Path: filepath.Join(t.TempDir(), "log.db")})
-	end := goOn(t, l, 3, 1, 1000)
+	end := appendBatches(t, l, 3, 1, 1000)
 	if err := l.Save(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	goOn(t, l, 3, 1, 1000)
+	appendBatches(t, l, 3, 1, 1000)
 	failing = true
 	if err := l.Close(); !errors.Is(err, syscall.EIO) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want EIO", err)
 	}
-	l.closeErr = nil // as expected
+	l.closeErr = nil // keep the cleanup from reporting the expected error
 	after := openLog(t, Options{Path: l.opts.Path})
 	if bounds, err := after.ReadIndex(t.Context()); err != nil || bounds.End != end {
 		t.Errorf("the log ends at %v, %v, want %v", bounds.End, err, end)

@@ -5,25 +5,23 @@ import (
 	"strings"
 )
 
-// inserter puts rows into the table, in the transaction that its connection is in. A
-// statement costs more than a row, so rows wait until there are some for one.
+// inserter inserts rows in its connection's current transaction. It buffers them, because a statement costs more than a row.
 type inserter struct {
 	conn  *conn
 	stmts [len(insertRows)]*stmt
 
-	// waiting are rows that are not in the table yet, as many as the largest statement takes at most, and bytes is
-	// how much of theirs would be bound. After an error there are none.
-	waiting []Row
+	// pending holds at most insertRows[0] buffered rows, and bytes is their size. An error empties the buffer.
+	pending []Row
 	bytes   int
 }
 
-// insertRows are how many rows each of inserter.stmts inserts.
+// insertRows[i] is the number of rows that inserter.stmts[i] inserts.
 var insertRows = [...]int{16, 4, 1}
 
 const (
 	rowColumns = 5
-	// insertBytes bounds the bytes bound to one prepared statement, which keeps as much memory
-	// from then on. A larger row gets a statement of its own.
+	// insertBytes limits the parameters of one prepared statement, because the statement keeps that much memory. A larger row
+	// gets a temporary statement.
 	insertBytes = 256 << 10
 )
 
@@ -54,21 +52,21 @@ func (in *inserter) put(r Row) error {
 	if size > insertBytes {
 		return in.putLarge(&r)
 	}
-	in.waiting = append(in.waiting, r)
+	in.pending = append(in.pending, r)
 	in.bytes += size
-	if len(in.waiting) == insertRows[0] {
+	if len(in.pending) == insertRows[0] {
 		return in.flush()
 	}
 	return nil
 }
 
-// flush inserts the rows that wait.
+// flush inserts the pending rows.
 func (in *inserter) flush() error {
 	defer func() {
-		clear(in.waiting)
-		in.waiting, in.bytes = in.waiting[:0], 0
+		clear(in.pending)
+		in.pending, in.bytes = in.pending[:0], 0
 	}()
-	rows := in.waiting
+	rows := in.pending
 	for i, n := range insertRows {
 		for s := in.stmts[i]; len(rows) >= n; rows = rows[n:] {
 			for j := range n {
@@ -82,7 +80,7 @@ func (in *inserter) flush() error {
 	return nil
 }
 
-// putLarge inserts one row by a statement that is not kept, nor its buffer.
+// putLarge inserts one row with a temporary statement, so that the buffer is freed.
 func (in *inserter) putLarge(r *Row) error {
 	s, err := in.conn.prepareOnce(insertSQL(1), 0)
 	if err != nil {
@@ -92,7 +90,7 @@ func (in *inserter) putLarge(r *Row) error {
 	return errors.Join(s.runBound(), s.s.Close())
 }
 
-// bind makes a row the i-th of a statement.
+// bind sets the parameters of a statement's row i.
 func bind(s *stmt, i int, r *Row) {
 	a := s.args[rowColumns*i:]
 	a[0].Value, a[1].Value, a[2].Value, a[3].Value, a[4].Value = r.Position, int64(r.Kind), nil, r.Meta, notNil(r.Value)
@@ -101,7 +99,7 @@ func bind(s *stmt, i int, r *Row) {
 	}
 }
 
-// notNil makes nil the empty value that it is stored as.
+// notNil replaces nil with an empty slice, because the column must not be NULL.
 func notNil(b []byte) []byte {
 	if b == nil {
 		return []byte{}

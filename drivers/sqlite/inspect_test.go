@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 )
 
-// leaveWAL makes a log as an older Keelson leaves it that is killed: the end of it is in a write-ahead log on disk.
+// leaveWAL creates the files of an older Keelson that was killed. The last entries are in a -wal file.
 func leaveWAL(t *testing.T, path string) *ledger {
 	t.Helper()
 	g := &ledger{}
@@ -55,8 +55,8 @@ func leaveWAL(t *testing.T, path string) *ledger {
 	return g
 }
 
-// breakOff makes files of a log as a save leaves them that was broken off, with a journal, and gives what must be in them.
-func breakOff(t *testing.T, path string) *ledger {
+// leaveJournal creates the database and journal of an interrupted save, and returns the expected content.
+func leaveJournal(t *testing.T, path string) *ledger {
 	t.Helper()
 	g, broken := &ledger{}, false
 	l := faulty(t, hook(func(op faultfs.Op) faultfs.Verdict {
@@ -76,7 +76,7 @@ func breakOff(t *testing.T, path string) *ledger {
 			}
 		}
 		if broken {
-			// Pages are changed that were there before.
+			// Change existing pages too.
 			scrubExcept(t, l, g.end, 2)
 		}
 		if err := l.Save(t.Context()); (err != nil) != broken {
@@ -103,9 +103,9 @@ func copyFiles(t *testing.T, from, to string, suffixes ...string) {
 	}
 }
 
-// TestCrashedLogs: what a crash left is whole again for who inspects it and for who opens it, also through a link.
+// Open recovers a crashed log, with and without ReadOnly, even through a symbolic link.
 func TestCrashedLogs(t *testing.T) {
-	for name, crash := range map[string]func(*testing.T, string) *ledger{"a journal": breakOff, "an older write-ahead log": leaveWAL} {
+	for name, crash := range map[string]func(*testing.T, string) *ledger{"a journal": leaveJournal, "an older write-ahead log": leaveWAL} {
 		for _, readOnly := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s, ReadOnly=%v", name, readOnly), func(t *testing.T) {
 				path, link := filepath.Join(t.TempDir(), "crash.db"), filepath.Join(t.TempDir(), "log.db")
@@ -122,7 +122,7 @@ func TestCrashedLogs(t *testing.T) {
 				}
 				if !readOnly {
 					if got := files(t, path); got != fmt.Sprintf("crash.db %d ", fileSize(t, path)) {
-						t.Errorf("there are %s", got)
+						t.Errorf("unexpected files: %s", got)
 					}
 				}
 				if err := want.compareFiles(t, path); err != nil {
@@ -133,7 +133,7 @@ func TestCrashedLogs(t *testing.T) {
 	}
 }
 
-// TestInspectionLeavesNothing: a log that an older Keelson left in a crash is examined without a trace.
+// Inspecting the crashed log of an older Keelson leaves its files unchanged.
 func TestInspectionLeavesNothing(t *testing.T) {
 	crash := filepath.Join(t.TempDir(), "log.db")
 	want := leaveWAL(t, crash)
@@ -143,13 +143,13 @@ func TestInspectionLeavesNothing(t *testing.T) {
 		t.Error(err)
 	}
 	if after := files(t, crash); after != before {
-		t.Errorf("there were %s, and now %s", before, after)
+		t.Errorf("files changed from %s to %s", before, after)
 	}
 }
 
-// TestInspectionNeedsRoom: what a crash left cannot be read where nothing can be written, and the error says so.
-func TestInspectionNeedsRoom(t *testing.T) {
-	for suffix, crash := range map[string]func(*testing.T, string) *ledger{"-journal": breakOff, "-wal": leaveWAL} {
+// Inspecting a crashed log in a read-only directory fails with ErrReadOnly.
+func TestRecoveryNeedsWritableDirectory(t *testing.T) {
+	for suffix, crash := range map[string]func(*testing.T, string) *ledger{"-journal": leaveJournal, "-wal": leaveWAL} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, "log.db")
 		crash(t, path)
@@ -161,13 +161,13 @@ func TestInspectionNeedsRoom(t *testing.T) {
 		defer os.Chmod(dir, 0o700)
 		unprivileged(t, func() {
 			if _, err := Open(t.Context(), Options{Path: path, ReadOnly: true}); !errors.Is(err, drivers.ErrReadOnly) {
-				t.Errorf("with a %s: got %v", suffix, err)
+				t.Errorf("with a %s: got %v, want ErrReadOnly", suffix, err)
 			}
 		})
 	}
 }
 
-// files gives names and sizes of what lies beside a file.
+// files lists the names and sizes of all files in the directory of path.
 func files(t *testing.T, path string) (list string) {
 	t.Helper()
 	entries, err := os.ReadDir(filepath.Dir(path))

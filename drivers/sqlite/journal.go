@@ -9,26 +9,26 @@ import (
 	"path/filepath"
 )
 
-// journal is a rollback journal in SQLite's own format (https://sqlite.org/fileformat2.html, section 3): the old content of
-// the pages that a save writes over. If the save is broken off, whoever opens the database next, SQLite itself,
-// writes them back.
+// journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
+// of the pages that a save overwrites. After an interrupted save, SQLite restores them when it opens the database.
 //
-// The file has segments, one for each call of add: a header of one sector and then the pages. A header that is zero ends
-// the journal for SQLite, so it is written when its pages are on disk.
+// Each call of add can append a segment: a header of one sector, and then the pages. SQLite stops reading at a header of
+// zeros. So the header is written only after its pages are durable.
 type journal struct {
 	disk     disk
 	path     string
 	pageSize int64
 
-	// What follows is of the file; it is nil if there is none.
+	// file is nil if there is no journal. The fields below describe this file.
 	file    diskFile
-	named   bool            // its name is on disk
+	named   bool            // the directory entry is durable
 	end     int64           // where the next segment begins
-	origin  uint32          // how many pages the database had
-	nonce   uint32          // begins each checksum
-	pages   map[uint32]bool // that it has, or that nobody needs
-	headers []segment       // not known to be on disk
-	// stamp is the database's old stamp, plus one for each segment. Once it was used for the header, another attempt needs a new segment.
+	origin  uint32          // the database's original page count
+	nonce   uint32          // the checksum seed
+	pages   map[uint32]bool // pages that are journaled, or need no journaling
+	headers []segment       // headers that may not be durable yet
+	// stamp is the database's old stamp, plus one per segment. Once the database's header has used it, a retry needs a new
+	// segment.
 	stamp     uint32
 	stampUsed bool
 }
@@ -41,12 +41,12 @@ type segment struct {
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
-	// ioBytes is how much a save reads or writes at once. A write makes an extent of the page cache as large as itself, and Linux counts all of it as written whenever a part
-	// changes later: with 1 MiB a put of 1 KiB counted half a kB more.
+	// ioBytes is how much a save reads or writes at once. Linux caches each write as one unit, and counts the whole unit as
+	// written when any part changes later. With 1 MiB, a put of 1 KiB counted half a kB more.
 	ioBytes = 64 << 10
 )
 
-// begin makes the file, for a database with this stamp and so many pages. Some of them are unneeded.
+// begin creates the journal for a database with the given stamp and page count. The unneeded pages are never journaled.
 func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	f, err := j.disk.create(j.path)
 	if err != nil {
@@ -56,7 +56,7 @@ func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	return nil
 }
 
-// add takes in the pages, as they are in the database, that the journal does not have yet. When it returns nil they may be written over.
+// add durably journals the current content of the pages, skipping those that it has. On success they may be overwritten.
 func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 	var missing []uint32
 	for _, p := range pages {
@@ -94,7 +94,7 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	record := j.pageSize + 8
 	end := j.end + journalSector + int64(len(pages))*record
-	// At once, so that the file never ends with what somebody has put on a page: SQLite looks for the name of another journal there.
+	// Extend the file first, so that it never ends with user data. SQLite looks for a super-journal's name at the end.
 	if err := j.file.Truncate(end); err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	if err := j.file.Sync(); err != nil {
 		return err
 	}
-	// From here on nothing is written over this segment: its header may be on disk even if that fails.
+	// This segment must not be overwritten from now on. Its header may reach the disk even if writing the header fails.
 	j.headers = append(j.headers, segment{at: j.end, pages: uint32(len(pages))})
 	j.end, j.stamp, j.stampUsed = wholeSectors(end), j.stamp+1, false
 	for _, p := range pages {
@@ -141,7 +141,7 @@ func (j *journal) header(s segment) []byte {
 	return h[:journalSector]
 }
 
-// checksum is SQLite's: of every 200th byte.
+// checksum computes SQLite's journal checksum, which sums every 200th byte.
 func (j *journal) checksum(page []byte) uint32 {
 	sum := j.nonce
 	for i := len(page) - 200; i > 0; i -= 200 {
@@ -150,17 +150,17 @@ func (j *journal) checksum(page []byte) uint32 {
 	return sum
 }
 
-// errUndecided says that a save may have been the last one or not: a loss of power would tell.
+// errUndecided means that a save is complete, but a power loss may still undo it.
 var errUndecided = errors.New("it is unknown whether what was saved will last")
 
-// remove ends the journal, and so the save: from then on its pages are the database.
+// remove deletes the journal, which commits the save.
 func (j *journal) remove() error {
 	if err := j.disk.remove(j.path); err != nil {
 		return err
 	}
-	_ = j.file.Close() // nobody needs what is in it
+	_ = j.file.Close() // the content is no longer needed
 	j.file = nil
-	// If the name is still there after a loss of power, the journal rolls back this save, and what it has is all that was changed.
+	// Until this sync, a power loss can bring the journal back. The journal then undoes the whole save.
 	if err := j.disk.syncDir(filepath.Dir(j.path)); err != nil {
 		return fmt.Errorf("%w: %w", errUndecided, err)
 	}

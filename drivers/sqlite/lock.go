@@ -10,15 +10,13 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// lockFile opens the database file and locks it for this process alone, or,
-// to read a stopped server's log, against servers only.
+// lockFile opens and locks the database file. The lock is exclusive, or shared if readOnly is set.
 //
-// The lock is flock's on the file itself: the kernel drops it when the process ends however
-// it ends, no cleaning-up can delete it as it could a lock file, and
-// another path to the same file (a link, a bind mount) meets the same lock. It does
-// not collide with SQLite's own locks, which are fcntl's. Those would not be
-// enough: the process loses them when anything in it closes the file, as
-// the caller of lockFile does after ErrLocked.
+// It uses flock on the file itself. The kernel releases this lock when the process dies, and no cleanup can delete it like a
+// lock file. It also covers other paths to the file, such as links and bind mounts.
+//
+// SQLite's own fcntl locks do not conflict with it, and would not be enough. A process loses them when it closes any
+// descriptor of the file, as happens after ErrLocked.
 func lockFile(path string, readOnly bool) (*os.File, error) {
 	flag, how := os.O_RDWR, syscall.LOCK_EX
 	if readOnly {
@@ -37,7 +35,7 @@ func lockFile(path string, readOnly bool) (*os.File, error) {
 		}
 		return nil, errors.Join(err, f.Close())
 	}
-	// The path may have got another file between open and lock.
+	// The file may have been replaced between open and flock.
 	if err := samePath(f, path); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}

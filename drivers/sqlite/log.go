@@ -30,37 +30,35 @@ type Log struct {
 	logger *slog.Logger
 	file   *os.File // holds the lock; closed after all connections: see lockFile
 
-	// memvfs is SQLite's file system with wal, the write-ahead log in memory. Nil for inspection.
+	// memvfs names the VFS that keeps the WAL in memory. Both fields are unset for a ReadOnly log.
 	memvfs string
 	wal    *memwal.WAL
 
-	// token is held (by having sent into it) by whoever writes: appends, scrubs, vacuum slices and
-	// saves. It guards writer and saver.
+	// token is a semaphore that guards writer and saver. Appends, scrubs, vacuum slices and saves hold it.
 	token  chan struct{}
 	writer *writer
 	saver  *saver
 
-	// gate is held shared by a reader for the length of one slice, and
-	// exclusively by a save, for moments, which needs that no reader
-	// stands on an older state. Taken after the token and after a reader.
+	// Readers hold gate shared for one slice. A save briefly holds it exclusively, to wait for readers of older snapshots.
+	// Acquire it after the token, and after a reader connection.
 	gate    sync.RWMutex
 	readers chan *reader
 
-	// checking is held (by having sent into it) by who checks the pages, and by a save, which is taken after the token.
-	// giveWay is received from by who checks them, and ends that.
-	checking chan struct{}
-	giveWay  chan struct{}
-	freed    chan struct{} // there are free pages; capacity 1
-	// immutable is set when the log was opened for inspection and has no write-ahead log, leftover if it has one, and
-	// SQLite makes a file for that one's index which it does not remove.
+	// checking is a semaphore, held by a page check or a save. Acquire it after the token. A send on interruptCheck cancels
+	// the running page check.
+	checking       chan struct{}
+	interruptCheck chan struct{}
+	freed          chan struct{} // signals new free pages; capacity 1
+	// For a ReadOnly log, immutable is set if there is no -wal file. leftover is set if SQLite creates a -shm file for the
+	// -wal, which Close must remove.
 	immutable, leftover bool
 
-	// state is what has been committed. Written with the token held.
+	// state is the committed state. Changing it requires the token.
 	state atomic.Pointer[state]
-	// unsettled is set while the outcome of a write is unknown.
-	unsettled atomic.Bool
+	// unresolved is set while the outcome of a write is unknown.
+	unresolved atomic.Bool
 
-	wake   wake.Signal                              // followers wait for it
+	wake   wake.Signal                              // wakes followers
 	saving atomic.Pointer[func(took time.Duration)] // see OnSave
 	hold   atomic.Pointer[func() bool]              // see HoldWhile
 
@@ -69,14 +67,12 @@ type Log struct {
 	closeErr  error
 }
 
-// busyTimeout is how long the writer waits for a lock that nobody keeps.
+// busyTimeout is how long the writer waits for SQLite's write lock, which readers hold only briefly.
 const busyTimeout = 5 * time.Second
 
-// Open opens the log at Options.Path and makes it if it does not exist. It starts no
-// goroutine: call Run for the work in the background.
+// Open opens the log at Options.Path, and creates it if needed. It starts no goroutine: call Run for the background work.
 //
-// Errors: drivers.ErrLocked, ErrForeign, ErrNewer, ErrCorrupt, ErrReadOnly,
-// ErrNoSpace, or one of the file system.
+// Errors: drivers.ErrLocked, ErrForeign, ErrNewer, ErrCorrupt, ErrReadOnly, ErrNoSpace, or a file system error.
 func Open(ctx context.Context, opts Options) (*Log, error) {
 	opts = opts.withDefaults()
 	if err := opts.validate(); err != nil {
@@ -102,22 +98,21 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 		return nil, fmt.Errorf("open the log %s: %w", opts.Path, err)
 	}
 	l := &Log{
-		opts:     opts,
-		logger:   opts.Logger,
-		file:     file,
-		token:    make(chan struct{}, 1),
-		readers:  make(chan *reader, opts.Readers),
-		closed:   make(chan struct{}),
-		checking: make(chan struct{}, 1),
-		giveWay:  make(chan struct{}),
-		freed:    make(chan struct{}, 1),
+		opts:           opts,
+		logger:         opts.Logger,
+		file:           file,
+		token:          make(chan struct{}, 1),
+		readers:        make(chan *reader, opts.Readers),
+		closed:         make(chan struct{}),
+		checking:       make(chan struct{}, 1),
+		interruptCheck: make(chan struct{}),
+		freed:          make(chan struct{}, 1),
 	}
 	if err := l.open(); err != nil {
 		err = classify(err)
 		if l.damagedOrForeign(err) {
-			// The end of the connection in recoverFiles would copy the write-ahead log that an older
-			// Keelson left into the database and delete it. The end of the process does not, and
-			// until then the lock stays.
+			// Keep the lock and the connection of recoverFiles until the process exits. Closing the connection would copy an
+			// older Keelson's -wal into the database, and delete the -wal.
 			return nil, fmt.Errorf("open the log %s: %w", opts.Path, err)
 		}
 		return nil, errors.Join(fmt.Errorf("open the log %s: %w", opts.Path, err), l.closeAll())
@@ -125,8 +120,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	return l, nil
 }
 
-// damagedOrForeign tells an error after which the files are to be left as they are, if
-// there is anything that closing them would change.
+// damagedOrForeign reports whether the files must stay unchanged after err, and closing the connection would change them.
 func (l *Log) damagedOrForeign(err error) bool {
 	if !errors.Is(err, drivers.ErrCorrupt) && !errors.Is(err, drivers.ErrForeign) && !errors.Is(err, drivers.ErrNewer) {
 		return false
@@ -145,7 +139,7 @@ func (l *Log) open() error {
 	if l.opts.ReadOnly {
 		return l.openReadOnly()
 	}
-	// The file's name is durable before a journal lies beside it: see Swap.
+	// The file's name must be durable before a journal is created (S8).
 	if err := syncdir.Strict(filepath.Dir(l.opts.Path)); err != nil {
 		return err
 	}
@@ -169,12 +163,11 @@ func (l *Log) open() error {
 	if err := migrate(c); err != nil {
 		return err
 	}
-	// SQLite cuts the write-ahead log down to this when it begins anew after something big.
+	// SQLite truncates a larger WAL to this size when it resets the WAL.
 	if err := c.runAll(fmt.Sprintf("PRAGMA journal_size_limit=%d", 2*l.opts.CheckpointBytes)); err != nil {
 		return err
 	}
-	// A reader that meets the writer in the middle of changing the index of the write-ahead log takes the
-	// writer's lock for a moment, to see whether it was left so.
+	// A reader that sees a half-updated WAL index briefly takes the write lock, to check whether the index needs recovery.
 	if err := c.runAll(fmt.Sprintf("PRAGMA busy_timeout=%d", busyTimeout.Milliseconds())); err != nil {
 		return err
 	}
@@ -184,7 +177,7 @@ func (l *Log) open() error {
 	if l.saver, err = newSaver(l); err != nil {
 		return err
 	}
-	if err := l.openReaders(l.inspection()); err != nil {
+	if err := l.openReaders(l.readerOptions()); err != nil {
 		return err
 	}
 	if err := l.readState(c); err != nil {
@@ -194,16 +187,14 @@ func (l *Log) open() error {
 	return nil
 }
 
-// openReadOnly makes readers only. Without a write-ahead log the file is
-// whole by itself, and SQLite is told that it will not change, so that it needs
-// no write permission for anything.
+// openReadOnly opens only the readers. Without a -wal it opens the file as immutable, so SQLite needs no write permission.
 func (l *Log) openReadOnly() error {
 	_, err := os.Stat(l.opts.Path + "-wal")
 	l.immutable = errors.Is(err, os.ErrNotExist)
 	if _, err := os.Lstat(l.opts.Path + "-shm"); errors.Is(err, os.ErrNotExist) {
 		l.leftover = !l.immutable
 	}
-	if err := l.openReaders(l.inspection()); err != nil {
+	if err := l.openReaders(l.readerOptions()); err != nil {
 		if l.leftover && isCantOpen(err) {
 			err = fmt.Errorf("%w: the file's -wal can only be read in a writable directory: copy both files to one: %w", drivers.ErrReadOnly, err)
 		}
@@ -228,24 +219,23 @@ func (l *Log) openReaders(o connOptions) error {
 	return nil
 }
 
-// Path is the path of the file itself, also where Options.Path was a symbolic link.
+// Path returns the path of the database file. If Options.Path is a symbolic link, Path returns its target.
 func (l *Log) Path() string { return l.opts.Path }
 
-// ReadIndex implements drivers.Log. No other process can append, so the
-// answer is at hand, except after an append whose outcome is unknown.
+// ReadIndex implements drivers.Log. No other process can append, so it needs I/O only to resolve an uncertain write.
 func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	if err := l.usable(ctx); err != nil {
 		return drivers.Bounds{}, err
 	}
-	if l.unsettled.Load() {
-		if err := l.settle(ctx); err != nil {
+	if l.unresolved.Load() {
+		if err := l.resolve(ctx); err != nil {
 			return drivers.Bounds{}, fmt.Errorf("read index: %w", classify(err))
 		}
 	}
 	return l.state.Load().bounds(), nil
 }
 
-// usable says why a call cannot begin.
+// usable returns an error if the log is closed or ctx has ended.
 func (l *Log) usable(ctx context.Context) error {
 	select {
 	case <-l.closed:
@@ -279,18 +269,18 @@ func (l *Log) lockWriter(ctx context.Context) error {
 
 func (l *Log) unlockWriter() { <-l.token }
 
-// Close waits for calls that are under way, ends those that wait (ErrClosed)
-// and closes the file. What was not saved yet is saved; if it cannot be, and the log is Lazy, the error says so.
+// Close waits for running calls, fails blocked calls with ErrClosed, saves, and closes the file. It reports a failed save
+// only for a Lazy log.
 func (l *Log) Close() error {
 	l.closeOnce.Do(func() {
 		close(l.closed)
-		l.token <- struct{}{} // and keep it
+		l.token <- struct{}{} // never released
 		l.closeErr = l.closeAll()
 	})
 	return l.closeErr
 }
 
-// closeAll closes what is open; the file that holds the lock comes last.
+// closeAll saves and releases all resources. It closes the locked file last.
 func (l *Log) closeAll() error {
 	var errs []error
 	if !l.opts.ReadOnly && l.state.Load() != nil {
@@ -298,14 +288,14 @@ func (l *Log) closeAll() error {
 			errs = append(errs, fmt.Errorf("the log on disk ends at %d, not at %d: %w", l.saver.saved.Load().Position, l.state.Load().Position, err))
 		}
 	}
-	l.checking <- struct{}{} // and keep it
+	l.checking <- struct{}{} // never released
 	for range cap(l.readers) {
 		select {
 		case r := <-l.readers:
 			errs = append(errs, r.conn.close())
 		default:
 			if l.state.Load() != nil {
-				// Open succeeded, so there are this many: wait for its slice to end.
+				// Open succeeded, so all readers exist. Wait for a busy one to finish its slice.
 				errs = append(errs, (<-l.readers).conn.close())
 			}
 		}
@@ -325,5 +315,5 @@ func (l *Log) closeAll() error {
 	return classify(errors.Join(errs...))
 }
 
-// Bounds gives the bounds of what is committed, without settling a write whose outcome is unknown.
+// Bounds returns the committed bounds. Unlike ReadIndex, it does not resolve an uncertain write.
 func (l *Log) Bounds() drivers.Bounds { return l.state.Load().bounds() }

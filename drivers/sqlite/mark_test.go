@@ -14,14 +14,14 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// markOf makes a mark of a batch's id.
+// markOf derives a Mark from a batch's ID.
 func markOf(b *drivers.Batch) (m Mark) {
 	copy(m[:], "mark of ")
 	copy(m[8:], b.ID[:])
 	return m
 }
 
-// rowsOf gives the rows of a log in (after, upTo].
+// rowsOf returns the rows of a log in (after, upTo].
 func rowsOf(t *testing.T, l *Log, after, upTo int64) (rows []Row) {
 	t.Helper()
 	if err := l.Rows(t.Context(), after, upTo, func(rs []Row) error { rows = append(rows, rs...); return nil }); err != nil {
@@ -30,7 +30,7 @@ func rowsOf(t *testing.T, l *Log, after, upTo int64) (rows []Row) {
 	return rows
 }
 
-// sizedBatches are batches of many shapes: their rows cross the borders of statements in all ways.
+// sizedBatches returns batches whose sizes exercise every way to split rows into INSERT statements.
 func sizedBatches() (batches []Marked) {
 	for i, n := range []int{1, 1, 2, 15, 16, 17, 1, 1, 1, 33, 4, 5, 1} {
 		b := newBatch(n, make([]byte, 10*i))
@@ -39,7 +39,7 @@ func sizedBatches() (batches []Marked) {
 			for j := range b.Entries {
 				b.Entries[j].Value = make([]byte, 60<<10)
 			}
-		case 4, 6: // rows that are too large, the last ones among them
+		case 4, 6: // rows over insertBytes, including the batch's last row
 			b.Entries[0].Value, b.Entries[n-1].Value = make([]byte, 300<<10), make([]byte, 400<<10)
 		case 5:
 			b.Entries[2].Value = nil
@@ -80,7 +80,7 @@ func TestAppendAllIsAppendOfEach(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	// A follower gets them one by one.
+	// A follower gets the batches one by one.
 	enough := errors.New("enough")
 	next := 0
 	err := all.Follow(t.Context(), drivers.End{}, func(b *drivers.Batch) error {
@@ -99,7 +99,7 @@ func TestAppendAllIsAppendOfEach(t *testing.T) {
 
 func TestAppendAllRefuses(t *testing.T) {
 	l := openLog(t, Options{})
-	end := goOn(t, l, 2, 2, 10)
+	end := appendBatches(t, l, 2, 2, 10)
 	good := Marked{Batch: newBatch(2, nil)}
 	noMeta := newBatch(3, nil)
 	noMeta.Entries[1].Meta = nil
@@ -113,19 +113,19 @@ func TestAppendAllRefuses(t *testing.T) {
 		}
 	}
 	if err := l.AppendAll(t.Context(), drivers.End{Position: end.Position}, []Marked{good, good}); !errors.Is(err, drivers.ErrConflict) {
-		t.Errorf("after another end: %v", err)
+		t.Errorf("after another end: got %v, want ErrConflict", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := l.AppendAll(ctx, end, []Marked{good}); !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want Canceled", err)
 	}
 	if bounds, err := l.ReadIndex(t.Context()); err != nil || bounds.End != end {
 		t.Errorf("the log ends at %v, %v", bounds.End, err)
 	}
 }
 
-// TestAppendAllInDoubt: what became of many batches is found out as for one: all of them or none.
+// An uncertain AppendAll is resolved for all its batches together.
 func TestAppendAllInDoubt(t *testing.T) {
 	l := openLog(t, Options{})
 	want := ledger{}
@@ -136,13 +136,13 @@ func TestAppendAllInDoubt(t *testing.T) {
 	want.appendAll(first)
 	l.saver.journal.disk = &lastSyncFails{disk: l.saver.journal.disk}
 	if err := l.AppendAll(t.Context(), want.end, second); !errors.Is(err, drivers.ErrUncertain) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want ErrUncertain", err)
 	}
 	if end, mark := l.LastMark(); end != want.end || mark != want.mark {
-		t.Errorf("the last mark is %x at %v while nobody knows", mark, end)
+		t.Errorf("the last mark is %x at %v before ReadIndex", mark, end)
 	}
 	if err := l.AppendAll(t.Context(), want.end, second); !errors.Is(err, drivers.ErrUnresolved) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ErrUnresolved", err)
 	}
 	want.appendAll(second)
 	if err := want.compare(l); err != nil {
@@ -202,7 +202,7 @@ func TestMarksStay(t *testing.T) {
 	}
 }
 
-// schema1 makes a log as an older Keelson left it, closed.
+// schema1 creates a closed log with schema 1.
 func schema1(t *testing.T) (path string, want *ledger) {
 	t.Helper()
 	path, want = filepath.Join(t.TempDir(), "log.db"), &ledger{}
@@ -217,7 +217,7 @@ func schema1(t *testing.T) (path string, want *ledger) {
 		}
 		want.append(b)
 	}
-	// Closings have no marks, so nothing but the number differs.
+	// No batch has a Mark, so only the version number differs.
 	if err := errors.Join(l.writer.conn.exec("PRAGMA user_version=1"), l.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -272,7 +272,7 @@ func TestSchema1(t *testing.T) {
 	}
 }
 
-// TestDamageIsNotMigrated: a log of an older schema that cannot be opened is left as it is.
+// Open does not migrate a damaged log.
 func TestDamageIsNotMigrated(t *testing.T) {
 	path, _ := schema1(t)
 	db, err := sql.Open("sqlite3", path)
@@ -286,12 +286,12 @@ func TestDamageIsNotMigrated(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(t.Context(), Options{Path: path, Logger: slog.New(slog.DiscardHandler)}); !errors.Is(err, drivers.ErrCorrupt) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ErrCorrupt", err)
 	}
 	if n := version(t, path); n != 1 {
 		t.Errorf("the log has schema %d", n)
 	}
 	if got := files(t, path); got != fmt.Sprintf("log.db %d ", fileSize(t, path)) {
-		t.Errorf("there are %s", got)
+		t.Errorf("unexpected files: %s", got)
 	}
 }

@@ -11,51 +11,44 @@ import (
 	"time"
 )
 
-// Options says where a log lies and how it is kept. Only Path is required.
+// Options configures a log. Only Path is required.
 type Options struct {
-	// Path is the database file. Its directory must exist; the file is made
-	// if it does not. While it is written, Path + "-journal" lies beside it.
+	// Path is the database file, which is created if needed. Its directory must exist. Saves also create Path + "-journal".
 	Path string
 
-	// Lazy makes appends and scrubs visible at once, and brings them to the disk with the next save: a crash takes the log back to the last one.
-	// It is for who has the same entries elsewhere on disk, and asks Saved up to where they are here too. Default: false,
-	// each append and each scrub saves before it returns.
+	// Lazy makes appends and scrubs visible at once, but durable only with the next save. A crash loses the unsaved changes.
+	// The caller must keep its own durable copy of the entries after Saved. By default, each append and scrub saves before it
+	// returns.
 	Lazy bool
 
-	// ReadOnly opens the log of a stopped server for inspection: nothing is
-	// made, migrated or written, and every method that would write returns
-	// ErrReadOnly. Several processes may have a log open so at once. There is one exception: if the server was killed while it wrote the file, the
-	// file is first rolled back, as the next start would do it. That needs a directory that can be written. Default: false.
+	// ReadOnly opens a stopped server's log for inspection. Nothing is created or migrated, and writes return ErrReadOnly.
+	// Several processes may inspect a log at once. If the server was killed during a save, Open first rolls that save back.
+	// This needs a writable directory.
 	ReadOnly bool
 
-	// Readers is the number of connections that read beside the writer, and
-	// so the number of reads that run at once; more of them wait. Default: 4.
+	// Readers is the number of read connections. Further concurrent reads wait. Default: 4.
 	Readers int
 
-	// WriterCache and ReaderCache bound the page cache of the writer's
-	// connection and of each reader's, in bytes. A reader's cache is worth
-	// little while there are writes, since each commit empties it. Default: 4 MiB and
-	// 1 MiB.
+	// WriterCache and ReaderCache limit the page cache of the writer and of each reader, in bytes. A reader's cache helps
+	// little during writes, because each commit empties it. Defaults: 4 MiB and 1 MiB.
 	WriterCache, ReaderCache int64
 
-	// CheckpointBytes is how many bytes of changed pages wait in memory before Run saves them. More
-	// of them write fewer bytes, since a page changed often is written once. Default: 4 MiB.
+	// CheckpointBytes is how many bytes of changed pages accumulate in memory before Run saves them. A larger value reduces
+	// disk writes, because a save writes each page once. Default: 4 MiB.
 	CheckpointBytes int64
 
-	// SaveEvery is how long Run leaves a change unsaved at most. Default: 30 seconds.
+	// SaveEvery is the longest time that Run leaves a change unsaved. Default: 30 seconds.
 	SaveEvery time.Duration
 
-	// PageSize of a database that is made; an existing one keeps its own. A power of two from 512 to
-	// 65536. DESIGN.md has the measurements behind the default: 1024.
+	// PageSize applies only to a new database. It must be a power of two from 512 to 65536. Default: 1024; DESIGN.md has the
+	// measurements.
 	PageSize int
 
-	// FreePages is the share of the file, in percent, that may be free
-	// pages before they are given back to the file system in the background. Free
-	// pages are reused by appends, so giving all of them back at once would only
-	// make the file shrink and grow. Defragment gives all back. Default: 25; -1: never.
+	// FreePages is the percentage of the file that may be free before Run releases pages. Appends reuse free pages, so
+	// releasing all of them would only make the file shrink and grow. Defragment releases all. Default: 25. -1 means never.
 	FreePages int
 
-	// Logger gets warnings about what goes on in the background. Default: slog.Default().
+	// Logger receives warnings from the background work. Default: slog.Default().
 	Logger *slog.Logger
 
 	// vfs is the SQLite file system of a log that is not ReadOnly. Tests set it. Default: unix-excl.
@@ -75,12 +68,11 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// followLink makes Path that of the file itself if it is a symbolic link: SQLite keeps the
-// journal beside the file, not beside the link.
+// followLink resolves Path if it is a symbolic link. SQLite keeps the journal next to the target, not the link.
 func (o *Options) followLink() error {
 	info, err := os.Lstat(o.Path)
 	if err != nil || info.Mode()&fs.ModeSymlink == 0 {
-		return nil // that there is no file, say, is for others to tell
+		return nil // later steps handle errors such as a missing file
 	}
 	path, err := filepath.EvalSymlinks(o.Path)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// reader is a connection of the pool. Who has taken it from there has it alone.
+// reader is a pooled read connection. Only one goroutine uses it at a time.
 type reader struct {
 	conn *conn
 
@@ -36,14 +36,14 @@ func newReader(o connOptions) (*reader, error) {
 	}{
 		{&r.begin, 0, "BEGIN"},
 		{&r.commit, 0, "COMMIT"},
-		// All by the primary key.
+		// All queries of the log use the primary key.
 		{&r.value, 1, "SELECT value FROM log WHERE position = ?1"},
 		{&r.values, 2, "SELECT position, value FROM log WHERE position BETWEEN ?1 AND ?2 ORDER BY position"},
 		{&r.scan, 3, "SELECT position, kind, meta FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
 		{&r.scanAll, 5, "SELECT position, kind, meta, value, batch FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
 		{&r.scanTimes, 4, "SELECT position, kind, meta, batch FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
 		{&r.closing, 1, "SELECT batch FROM log WHERE position = ?1"},
-		// length of a value does not read it.
+		// length() does not read the value.
 		{&r.sizes, 2, "SELECT position, length(meta) + length(value) FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
 		{&r.check, 4, "SELECT position, kind, length(meta), batch FROM log WHERE position > ?1 ORDER BY position"},
 		{&r.space, 3, "SELECT page_count, freelist_count, page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"},
@@ -56,13 +56,12 @@ func newReader(o connOptions) (*reader, error) {
 }
 
 const (
-	// A slice of a read ends after so many rows or bytes, and with it the
-	// state of the database that it stands on, which a save may have to wait for.
+	// Reads work in slices of this many rows or bytes. Each slice holds a snapshot, which a save may have to wait for.
 	sliceRows  = 2048
 	sliceBytes = 1 << 20
 )
 
-// read runs fn with a reader and with the gate held: fn must be short and not call out.
+// read runs fn with a reader while holding the gate. fn must be short, and must not run the caller's callbacks.
 func (l *Log) read(ctx context.Context, fn func(*reader) error) error {
 	if err := l.usable(ctx); err != nil {
 		return err
@@ -117,17 +116,17 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	return nil
 }
 
-// positions are those of a run of rows read under one state of the database.
+// positions exposes the positions of the rows in one slice.
 type positions interface {
 	len() int
 	position(i int) int64
-	more() bool // there may be more rows behind them
+	more() bool // reports whether more rows may follow
 }
 
-// checkHoles finds what is missing among the rows read after a position, up to upTo if
-// they are all, and gives the last position that they speak for.
+// checkHoles returns ErrCorrupt if a slice lacks a row above the scrub mark. Otherwise it returns the last position that the
+// slice covers, which is upTo for the final slice.
 func (l *Log) checkHoles(after, upTo int64, rows positions) (int64, error) {
-	// The mark moves before holes can be seen, so this one is not too old.
+	// The scrub mark moves before holes become visible (S7), so this value is recent enough.
 	scrubbed := l.state.Load().scrubbed
 	for i := range rows.len() {
 		p := rows.position(i)
@@ -149,14 +148,14 @@ func missing(from, to int64) error {
 	return fmt.Errorf("%w: the rows at %d to %d are missing", drivers.ErrCorrupt, from, to)
 }
 
-// scanSlice is a run of rows read under one state of the database.
+// scanSlice holds entries that were read from one snapshot.
 type scanSlice struct {
 	entries []drivers.Entry
-	// closings has what closes a batch, by index into entries. With values or times only.
+	// closings lists the entries that end a batch. Only scans with values or times fill it.
 	closings []closingAt
 	bytes    int
-	times    bool // entries say when they were written
-	full     bool // there may be more
+	times    bool // set Entry.Written
+	full     bool // more rows may follow
 }
 
 type closingAt struct {
@@ -180,7 +179,7 @@ func (s *scanSlice) fill(r *reader, opts drivers.ScanOptions) error {
 	return q.query(s.add, opts.After, opts.UpTo)
 }
 
-// add takes a row in and ends the slice when it is large enough.
+// add decodes a row. It returns errStop when the slice is full.
 func (s *scanSlice) add(row []driver.Value) error {
 	position, ok1 := row[0].(int64)
 	kind, ok2 := row[1].(int64)
@@ -263,17 +262,16 @@ type valueFetch struct {
 	log       *Log
 	positions []int64
 	dst       [][]byte
-	order     []int32 // indexes into positions that are still to be fetched, ascending by position
+	order     []int32 // the remaining indexes into positions, sorted by position
 }
 
-// slice fetches some, all under one state of the database, so that its pages
-// are read once.
+// slice fetches the next values in one read transaction, so that each page is read once.
 func (f *valueFetch) slice(r *reader) error {
 	if err := r.begin.run(); err != nil {
 		return err
 	}
 	err := f.fetch(r)
-	// A COMMIT of a reader has nothing to fail with; after an error it may be over already.
+	// An error may already have ended the transaction. Otherwise a reader's COMMIT cannot fail.
 	if r.conn.c.AutoCommit() {
 		return err
 	}

@@ -11,34 +11,34 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// recoverFiles has SQLite take in what lies beside a database that was not closed: the journal of a save that was broken off, which
-// it rolls back, or a write-ahead log, as an older Keelson leaves it. Afterwards the file alone is the log.
+// recoverFiles lets SQLite recover a database that was not closed. SQLite rolls back the journal of an interrupted save, or
+// applies an older Keelson's -wal. Afterwards the database file holds the whole log.
 func (l *Log) recoverFiles() error {
-	if name, err := beside(l.opts.Path); name == "" {
+	if name, err := findJournalOrWAL(l.opts.Path); name == "" {
 		return err
 	}
 	c, err := connect(connOptions{path: l.opts.Path, cache: l.opts.WriterCache, vfs: l.opts.vfs})
 	if err != nil {
 		return err
 	}
-	if err := l.takeIn(c); err != nil {
+	if err := l.checkpointWAL(c); err != nil {
 		if l.damagedOrForeign(classify(err)) {
-			return err // and the connection stays open: see Open
+			return err // leave the connection open: see Open
 		}
 		return errors.Join(err, c.close())
 	}
 	if err := c.close(); err != nil {
 		return err
 	}
-	// A journal of nothing, as SQLite leaves it where it is no journal for it.
+	// SQLite leaves the journal in place if it has nothing to roll back.
 	if err := os.Remove(l.opts.Path + "-journal"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// What is gone is gone before anything else is written.
+	// The removals must be durable before anything else is written.
 	return syncdir.Strict(filepath.Dir(l.opts.Path))
 }
 
-// rollBack undoes a save that was broken off, for an inspection: SQLite reads no such database before that.
+// rollBack undoes an interrupted save before a ReadOnly open. Otherwise SQLite cannot read the database.
 func rollBack(o Options) error {
 	hot, err := isHot(o.Path + "-journal")
 	if err != nil || !hot {
@@ -75,8 +75,8 @@ func isHot(path string) (bool, error) {
 	return n > 0 && first[0] != 0, f.Close()
 }
 
-// takeIn copies the write-ahead log into the database, if that can be read.
-func (l *Log) takeIn(c *conn) error {
+// checkpointWAL copies a -wal file into the database, after checking that the database is readable.
+func (l *Log) checkpointWAL(c *conn) error {
 	if err := checkSchema(c); err != nil {
 		return err
 	}
@@ -91,8 +91,8 @@ func (l *Log) takeIn(c *conn) error {
 	return err
 }
 
-// beside returns the path of the -wal or -journal that lies beside a database, "" if there is none.
-func beside(path string) (string, error) {
+// findJournalOrWAL returns the path of the database's -wal or -journal file, or "" if neither exists.
+func findJournalOrWAL(path string) (string, error) {
 	for _, suffix := range [...]string{"-wal", "-journal"} {
 		if _, err := os.Lstat(path + suffix); err == nil {
 			return path + suffix, nil

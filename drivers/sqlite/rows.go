@@ -12,13 +12,13 @@ import (
 type Row struct {
 	Position int64
 	Kind     uint8
-	// Closing is nil unless the row closes a batch; then it says which, and has the mark. Opaque to
-	// all but this package.
+	// Closing holds the batch's encoded metadata and Mark in a batch's last row, and is nil elsewhere. It is opaque to
+	// callers.
 	Closing     []byte
 	Meta, Value []byte
 }
 
-// rowOf makes a Row of the columns position, kind, meta, value, batch.
+// rowOf decodes the columns position, kind, meta, value and batch.
 func rowOf(columns []driver.Value) (Row, error) {
 	position, ok1 := columns[0].(int64)
 	kind, ok2 := columns[1].(int64)
@@ -31,10 +31,9 @@ func rowOf(columns []driver.Value) (Row, error) {
 	return Row{Position: position, Kind: uint8(kind), Closing: closing, Meta: meta, Value: value}, nil
 }
 
-// Rows gives all rows in (after, upTo], or up to the log's end if that is lower, as they are in the table,
-// in order, for a copy of the log elsewhere. Like Scan it holds nothing for long: rows that Scrub removes meanwhile may
-// or may not be seen, so the mark that fits to the copy is one that was read afterwards. fn gets
-// slices that are valid during the call; the bytes in the rows are fn's to keep. An error of fn ends it and is returned.
+// Rows passes the raw rows in (after, upTo] to fn, in order, for a Copy. Like Scan, it holds no snapshot for long, and may
+// miss rows that are scrubbed meanwhile. So read the copy's scrub mark after Rows returns. The slice is valid only during the
+// call, but fn may keep the bytes. If fn fails, Rows returns its error.
 func (l *Log) Rows(ctx context.Context, after, upTo int64, fn func([]Row) error) error {
 	if err := l.usable(ctx); err != nil {
 		return fmt.Errorf("rows: %w", err)
@@ -60,11 +59,11 @@ func (l *Log) Rows(ctx context.Context, after, upTo int64, fn func([]Row) error)
 	return nil
 }
 
-// rowSlice is a run of rows read under one state of the database.
+// rowSlice holds rows that were read from one snapshot.
 type rowSlice struct {
 	rows  []Row
 	bytes int
-	full  bool // there may be more
+	full  bool // more rows may follow
 }
 
 func (s *rowSlice) reset() {
@@ -72,7 +71,7 @@ func (s *rowSlice) reset() {
 	s.rows, s.bytes, s.full = s.rows[:0], 0, false
 }
 
-// add takes a row in and ends the slice when it is large enough.
+// add decodes a row. It returns errStop when the slice is full.
 func (s *rowSlice) add(columns []driver.Value) error {
 	r, err := rowOf(columns)
 	if err != nil {

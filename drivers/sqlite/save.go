@@ -15,35 +15,34 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// saver brings what was committed, which is in the write-ahead log in memory, to the database file. Its methods are called with
-// the token held, but for run and report.
+// saver writes committed pages from the in-memory WAL to the database file. All methods except run and report need the token.
 type saver struct {
 	log      *Log
 	pageSize int64
 	file     diskFile // the database
-	length   uint32   // the pages before its trailer; the last ones may be unused
+	length   uint32   // the number of pages before the trailer; the last ones may be unused
 	journal  journal
 
-	// saved is the log's state that the file has for certain.
+	// saved is the latest state that is certainly durable.
 	saved atomic.Pointer[state]
-	// size is how many bytes of the write-ahead log the file does not have, as of the last commit.
+	// size is the number of unsaved WAL bytes, as of the last commit.
 	size    atomic.Int64
-	due     chan struct{} // there is enough for a save; capacity 1
-	changed chan struct{} // there is something to save; capacity 1
-	// retryAt is the size at which an append saves by itself again after that has failed; 0 if the last save succeeded.
+	due     chan struct{} // signals that size has reached CheckpointBytes; capacity 1
+	changed chan struct{} // signals unsaved changes; capacity 1
+	// retryAt is the size at which an append retries a failed save. It is 0 if the last save succeeded.
 	retryAt atomic.Int64
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	failed   bool       // the last save failed
 	reminder reminder.Reminder
 }
 
 const (
-	// hardLimit is how many times CheckpointBytes the write-ahead log may reach before an append saves by itself, and stopLimit
-	// how many before appends are refused unless that succeeds. A check of the pages has until then.
+	// These limits for the WAL are multiples of CheckpointBytes. At hardLimit, the append itself saves. At stopLimit, appends
+	// fail unless a save succeeds. A page check can delay saves until stopLimit.
 	hardLimit = 4
 	stopLimit = 16
-	// retryAfter is how much more there must be, as a fraction of CheckpointBytes, before an append tries again.
+	// An append retries a failed save when the WAL has grown by CheckpointBytes/retryAfter.
 	retryAfter = 4
 	// writesPerSync bounds the scattered writes in the disk's queue. A sync of the Raft log waits behind them.
 	writesPerSync = 512
@@ -65,7 +64,7 @@ func newSaver(l *Log) (*saver, error) {
 		return nil, err
 	}
 	s.length = uint32((info.Size() - trailerBytes + s.pageSize - 1) / s.pageSize)
-	// Where no file can be made there is nothing to be saved.
+	// Fail early if no journal can be created, because every save needs one.
 	f, err := s.journal.disk.create(s.journal.path)
 	if err != nil {
 		return nil, err
@@ -73,17 +72,17 @@ func newSaver(l *Log) (*saver, error) {
 	return s, errors.Join(f.Close(), s.journal.disk.remove(s.journal.path))
 }
 
-// OnSave has fn be told how long each save took that has written something. It must not wait.
+// OnSave registers fn to receive the duration of each save that writes something. fn must not block.
 func (l *Log) OnSave(fn func(took time.Duration)) { l.saving.Store(&fn) }
 
-// Save brings everything that was committed before the call to the disk. A check of the pages that is under way ends with an error.
+// Save makes all earlier commits durable. A running page check ends with an error.
 func (l *Log) Save(ctx context.Context) error { return l.save(ctx, never) }
 
-// HoldWhile has a Lazy log leave its files as they are while held returns true, so that another program can copy them. Changes wait in memory, up to 16 times
-// CheckpointBytes. Save, Defragment and Close write all the same.
+// HoldWhile pauses the saves of a Lazy log while held returns true, so that another program can copy the files. Changes
+// accumulate in memory, up to 16 times CheckpointBytes. Save, Defragment and Close still write.
 func (l *Log) HoldWhile(held func() bool) { l.hold.Store(&held) }
 
-// SaveUnlessHeld is Save, but leaves the work to Run while the files are held.
+// SaveUnlessHeld is like Save, but does nothing while HoldWhile pauses saves. Run then saves later.
 func (l *Log) SaveUnlessHeld(ctx context.Context) error { return l.save(ctx, l.held) }
 
 // SaveFailed reports whether the last save failed.
@@ -96,7 +95,7 @@ func (l *Log) held() bool {
 
 func never() bool { return false }
 
-// errHeld breaks off a save. The files stay as after a save that failed.
+// errHeld interrupts a save. The files are left as after a failed save.
 var errHeld = errors.New("another program copies the database")
 
 func (l *Log) save(ctx context.Context, held func() bool) error {
@@ -110,7 +109,7 @@ func (l *Log) save(ctx context.Context, held func() bool) error {
 	return nil
 }
 
-// Saved returns where the log on disk ends, with the mark there: what a crash at this moment leaves, at least.
+// Saved returns the durable end of the log, and its Mark. After a crash the log ends there or later.
 func (l *Log) Saved() (drivers.End, Mark) {
 	if !l.opts.Lazy || l.saver == nil {
 		return l.LastMark()
@@ -119,10 +118,10 @@ func (l *Log) Saved() (drivers.End, Mark) {
 	return s.End, s.mark
 }
 
-// save brings everything that is committed to the disk. SAVE.md has the proof.
+// save makes all commits durable. SAVE.md explains the steps, and why they are safe.
 func (s *saver) save() error { return s.saveUnless(never) }
 
-// saveUnless is save, but stops without an error as soon as the files are held.
+// saveUnless is like save, but stops without an error as soon as held returns true.
 func (s *saver) saveUnless(held func() bool) error {
 	if held() {
 		return nil
@@ -138,10 +137,10 @@ func (s *saver) saveUnless(held func() bool) error {
 		}
 		if err == nil {
 			s.saved.Store(s.log.state.Load())
-			if told := s.log.saving.Load(); told != nil {
-				(*told)(time.Since(start))
+			if onSave := s.log.saving.Load(); onSave != nil {
+				(*onSave)(time.Since(start))
 			}
-			s.report(s.settle(size)) // if that fails the next save does it all once more
+			s.report(s.resetWAL(size)) // if this fails, the next save writes all pages again
 			return nil
 		}
 	}
@@ -152,13 +151,13 @@ func (s *saver) saveUnless(held func() bool) error {
 	return err
 }
 
-// write writes to the disk what is not there yet, and returns how many pages the database has then.
+// write writes the unsaved pages to the file, and returns the database's new page count.
 func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
-	// The journal must not get beside another file, such as a backup that was put back while this server runs.
+	// Never create the journal next to a different file, such as a backup that was restored while this server runs.
 	if err := samePath(s.log.file, s.log.opts.Path); err != nil {
 		return 0, err
 	}
-	// Whoever reads from here on finds the pages that are written in the write-ahead log.
+	// Wait for current readers. Later readers get the changed pages from the WAL, not from the file.
 	s.log.gate.Lock()
 	//lint:ignore SA2001 there is nothing to do but to wait for those who read
 	s.log.gate.Unlock()
@@ -202,29 +201,29 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 	return size, nil
 }
 
-// endCheck ends a check of the pages, which stands on one state of the database, and takes its place.
+// endCheck interrupts any running page check, and acquires Log.checking.
 func (s *saver) endCheck() {
 	for {
 		select {
 		case s.log.checking <- struct{}{}:
 			return
-		case s.log.giveWay <- struct{}{}:
+		case s.log.interruptCheck <- struct{}{}:
 		}
 	}
 }
 
-// settle lets the write-ahead log begin anew, now that the file has all of it.
-func (s *saver) settle(size uint32) error {
+// resetWAL shrinks the file and lets SQLite reuse the WAL, after a successful save.
+func (s *saver) resetWAL(size uint32) error {
 	if err := s.shrink(size); err != nil {
 		return err
 	}
 	l := s.log
-	// Nobody reads meanwhile, so SQLite leaves out nothing, and the next commit finds nobody who needs the write-ahead log.
+	// Block readers, so that the checkpoint is complete and the next commit can restart the WAL.
 	l.gate.Lock()
 	defer l.gate.Unlock()
 	checkpoint := l.writer.checkpoint
 	if s.size.Load() < l.opts.CheckpointBytes {
-		checkpoint = l.writer.truncate // the log is not busy
+		checkpoint = l.writer.truncate // the log is not busy, so free the WAL's memory
 	}
 	return l.wal.Settle(func() error {
 		p, err := l.writer.askWAL(checkpoint)
@@ -238,20 +237,20 @@ func (s *saver) settle(size uint32) error {
 	})
 }
 
-// beginJournal begins a journal of the database as it is on disk, before pages are written over.
+// beginJournal starts a journal for the database's state on disk.
 func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	var header [100]byte
 	if _, err := s.file.ReadAt(header[:], 0); err != nil {
 		return err
 	}
-	// By the header: the file may be longer.
+	// Take the page count from the header, because the file may be longer.
 	stamp, origin := binary.BigEndian.Uint32(header[counterAt:]), binary.BigEndian.Uint32(header[pagesAt:])
 	if origin == 0 || stamp != binary.BigEndian.Uint32(header[validForAt:]) {
 		return fmt.Errorf("%w: its header does not say how many pages it has", drivers.ErrCorrupt)
 	}
 	packed := origin
 	if free := binary.BigEndian.Uint32(header[36:]); size < origin {
-		packed -= min(origin, free+free/64) // pages of the pointer map go with the free ones
+		packed -= min(origin, free+free/64) // vacuuming also drops the pointer map pages of free pages
 	}
 	unneeded, err := s.freeLeaves(binary.BigEndian.Uint32(header[32:]), packed, frames)
 	if err != nil {
@@ -260,9 +259,10 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	return s.journal.begin(stamp, origin, unneeded)
 }
 
-// freeLeaves returns free pages of the database on disk whose content nobody needs: the leaves of its list of free pages. A page is taken from the
-// first trunk, which is written over then, so the list is read only as far as its trunks are. But vacuuming passes over the trunks behind page packed, where the
-// file will end.
+// freeLeaves returns the changed pages that are leaves of the free list on disk. They need no journaling.
+//
+// SQLite allocates from the first trunk page, which changes that trunk. So the walk stops at the first unchanged trunk.
+// Trunks after page packed, the future end of the file, do not stop it: vacuuming skips them.
 func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)
@@ -284,8 +284,7 @@ func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[u
 	return leaves, nil
 }
 
-// newestFrames returns the newest frame of each page that the file does not have yet, and how many pages the database has with
-// them. Pages beyond that are left out.
+// newestFrames returns the newest frame of each unsaved page, and the new page count. It omits pages beyond that count.
 func (s *saver) newestFrames(p progress) (frames map[uint32]int64, size uint32, err error) {
 	wal := s.log.wal
 	frames = make(map[uint32]int64)
@@ -306,7 +305,7 @@ func (s *saver) newestFrames(p progress) (frames map[uint32]int64, size uint32, 
 
 func (s *saver) frameOffset(frame int64) int64 { return walHeader + frame*(frameHeader+s.pageSize) }
 
-// copyPages writes pages from the write-ahead log to the database file, neighbours together.
+// copyPages copies pages from the WAL to the database file. It combines adjacent pages into one write.
 func (s *saver) copyPages(numbers []uint32, frames map[uint32]int64) error {
 	buf, writes := make([]byte, 0, ioBytes+s.pageSize), 0
 	for i, number := range numbers {
@@ -331,8 +330,8 @@ func (s *saver) copyPages(numbers []uint32, frames map[uint32]int64) error {
 	return nil
 }
 
-// grew is told of each commit.
-func (s *saver) grew() {
+// afterCommit updates the unsaved size, and triggers a save if needed.
+func (s *saver) afterCommit() {
 	l := s.log
 	p, err := l.writer.askWAL(l.writer.frames)
 	if err != nil {
@@ -351,11 +350,11 @@ func (s *saver) grew() {
 	}
 	if size >= max(limit, s.retryAt.Load()) {
 		// Run is not running, or cannot keep up: writers must wait.
-		_ = s.saveUnless(l.held) // reported
+		_ = s.saveUnless(l.held) // saveUnless logs its errors
 	}
 }
 
-// signal tells whoever waits at a channel of capacity 1, now or later.
+// signal sends on a channel of capacity 1 without blocking.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -363,11 +362,11 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// room says why nothing can be committed now: there is too much in memory, and it cannot be saved.
-func (s *saver) room() error {
+// ensureRoom saves if too many changes are in memory. If that fails, the write must be refused.
+func (s *saver) ensureRoom() error {
 	size, limit := s.size.Load(), stopLimit*s.log.opts.CheckpointBytes
 	if !s.log.opts.Lazy {
-		limit = 1 // what is there was not acknowledged
+		limit = 1 // any unsaved change is unacknowledged
 	}
 	if size < limit {
 		return nil
@@ -381,7 +380,7 @@ func (s *saver) room() error {
 	return nil
 }
 
-// run saves until ctx ends: when there is enough, and some time after the first change.
+// run saves at CheckpointBytes, and SaveEvery after the first change, until ctx ends.
 func (s *saver) run(ctx context.Context) error {
 	l := s.log
 	var timer <-chan time.Time
@@ -401,12 +400,12 @@ func (s *saver) run(ctx context.Context) error {
 		}
 		timer = nil
 		if len(l.checking) > 0 && s.size.Load() < stopLimit*l.opts.CheckpointBytes || l.SaveUnlessHeld(ctx) != nil || s.size.Load() > 0 {
-			timer = time.After(l.opts.SaveEvery) // failures are reported
+			timer = time.After(l.opts.SaveEvery) // try again later; any failure is already logged
 		}
 	}
 }
 
-// report logs a failure, once a minute while it lasts, and that it is over.
+// report records the result of a save. It logs a lasting failure once a minute, and logs the recovery.
 func (s *saver) report(err error) {
 	s.mu.Lock()
 	was := s.failed
@@ -426,12 +425,12 @@ func (s *saver) report(err error) {
 	}
 }
 
-// progress is how much of the write-ahead log there is, and how much of that the file has.
+// progress counts the frames in the WAL, and those already copied to the file.
 type progress struct{ frames, copied int64 }
 
 func (p progress) left() int64 { return p.frames - p.copied }
 
-// askWAL runs a checkpoint's pragma.
+// askWAL runs a wal_checkpoint pragma and returns its counts.
 func (w *writer) askWAL(pragma *stmt) (progress, error) {
 	ok, err := pragma.queryRow()
 	if err != nil {

@@ -6,22 +6,20 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// applicationID stands in the header of every database of Keelson's: "Keel".
+// applicationID identifies a Keelson database in the file header. It spells "Keel".
 const applicationID = 0x4b65656c
 
-// migrations lead from each schema to the next, forward only: migrations[n]
-// takes a database from user_version n to n+1. A released one is never
-// changed. The first makes the tables.
+// migrations[n] upgrades user_version n to n+1. There are no downgrades, and a released migration must not change.
 //
-// log: one row for each entry, in order of position; the rowid is the
-// position, so there is no index beside the table. batch stands on the last row of each
-// batch alone: id (16 bytes), time (milliseconds since 1970, 8 bytes big-endian), server
-// (8 bytes big-endian), and from schema 2 on, if the batch has one, a mark (24 bytes). So
-// the last row says where the log ends, and a commit need not write a page for that.
-// The value comes last: when it is large SQLite puts it, or most of it, on pages that a
-// scan without values does not touch.
+// The table log has one row per entry. The position is the rowid, so there is no separate index. value is the last column, so
+// a scan without values skips its overflow pages. Only a batch's last row sets the column batch:
 //
-// head: one row, changed only by scrubbing. changes counts how often: an older Keelson tells by it what became of a scrub.
+//	ID (16 bytes) | Unix milliseconds (8, big-endian) | server (8, big-endian) | optional Mark (24, since schema 2)
+//
+// So the last row identifies the end of the log, and a commit writes no extra page for that.
+//
+// The table head has one row, which only scrubs update. changes counts them; an older Keelson uses it to resolve an uncertain
+// scrub.
 var migrations = [...]string{
 	`CREATE TABLE log (
 	position INTEGER PRIMARY KEY,
@@ -36,18 +34,17 @@ CREATE TABLE head (
 	changes INTEGER NOT NULL
 ) STRICT;
 INSERT INTO head (id, scrubbed, changes) VALUES (1, 0, 0)`,
-	// Schema 2 says that batch may have a mark, for which an older Keelson would take
-	// the log for damaged. The tables are as they were.
+	// Schema 2 changes no table. It allows a Mark in batch, which an older Keelson would report as corruption.
 	``,
 }
 
-// schemaVersion is what this code writes. It reads a log from readableVersion on as it is.
+// This code writes schemaVersion. It can read readableVersion and later without a migration.
 const (
 	schemaVersion   = int64(len(migrations))
 	readableVersion = 1
 )
 
-// migrate brings a database to the schema of this code, in one transaction.
+// migrate upgrades a database to schemaVersion, in one transaction.
 func migrate(c *conn) error {
 	version, err := c.getInt("PRAGMA user_version")
 	if err != nil {
@@ -59,7 +56,7 @@ func migrate(c *conn) error {
 	case version == schemaVersion:
 		return nil
 	case version > 0:
-		// What is damaged is left as it is.
+		// Do not migrate a damaged database.
 		if _, err := readEnd(c); err != nil {
 			return err
 		}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// Scrub implements drivers.Log. The rows go, and the mark moves, in one transaction.
+// Scrub implements drivers.Log. One transaction deletes the rows and raises the scrub mark.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	if len(positions) == 0 {
 		return l.usable(ctx)
@@ -31,7 +31,7 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	before := l.state.Load()
 	now := *before
 	now.scrubbed = max(now.scrubbed, highest)
-	// Before the COMMIT, or a reader could see holes above the mark that ReadIndex gives.
+	// Publish the scrub mark before COMMIT. Otherwise a reader could see holes above the mark (S7).
 	l.state.Store(&now)
 	if err := l.commit(); err != nil {
 		l.state.Store(before)
@@ -39,11 +39,11 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	}
 	if !l.opts.Lazy {
 		if err := l.saver.save(); err != nil {
-			return fmt.Errorf("scrub: %w", classify(l.doubt(err)))
+			return fmt.Errorf("scrub: %w", classify(l.markUncertain(err)))
 		}
 	}
 	l.wake.All()
-	l.saver.grew()
+	l.saver.afterCommit()
 	signal(l.freed)
 	return nil
 }
@@ -57,7 +57,7 @@ func ascending(positions []int64) error {
 	return nil
 }
 
-// delete begins a transaction, deletes the rows run by run and moves the mark.
+// delete begins a transaction, deletes each range of consecutive positions, and raises the scrub mark.
 func (w *writer) delete(positions []int64) error {
 	if err := w.beginClean(); err != nil {
 		return err

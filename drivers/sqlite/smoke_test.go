@@ -28,7 +28,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(t.Context(), opts); !errors.Is(err, drivers.ErrLocked) {
-		t.Fatalf("a second Open: %v", err)
+		t.Fatalf("a second Open: got %v, want ErrLocked", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	ran := make(chan error)

@@ -10,16 +10,14 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// vacuumBytes is how much one slice of vacuum moves, about. Appends wait for a slice at most.
+// vacuumBytes is roughly how much one vacuum slice moves. An append waits for at most one slice.
 const vacuumBytes = 256 << 10
 
-// vacuumRest is how many times as long as a slice took the background
-// rests before the next one.
+// vacuumRest is the pause after a background vacuum slice, as a multiple of the slice's duration.
 const vacuumRest = 4
 
-// Run does the work in the background until ctx ends: it saves, and gives free pages back. Without
-// it the log works, but appends stop for saves and the file does not shrink.
-// What fails is logged and tried again; Run returns ctx's error or ErrClosed.
+// Run saves and releases free pages in the background. It logs and retries failures, and returns ctx's error or ErrClosed.
+// The log works without Run, but then appends wait for saves, and the file does not shrink.
 func (l *Log) Run(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("run: %w", drivers.ErrReadOnly)
@@ -32,7 +30,7 @@ func (l *Log) Run(ctx context.Context) error {
 	return l.saver.run(ctx)
 }
 
-// vacuumer gives free pages back until ctx ends.
+// vacuumer releases free pages until ctx ends.
 func (l *Log) vacuumer(ctx context.Context) {
 	for {
 		select {
@@ -40,14 +38,14 @@ func (l *Log) vacuumer(ctx context.Context) {
 			return
 		case <-l.freed:
 		}
-		if err := l.giveBack(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrClosed) {
+		if err := l.releaseFreePages(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrClosed) {
 			l.saver.report(err)
 		}
 	}
 }
 
-// giveBack vacuums until the share of free pages is as wanted.
-func (l *Log) giveBack(ctx context.Context) error {
+// releaseFreePages vacuums until about Options.FreePages percent of the file are free.
+func (l *Log) releaseFreePages(ctx context.Context) error {
 	if l.opts.FreePages < 0 {
 		return nil
 	}
@@ -60,8 +58,8 @@ func (l *Log) giveBack(ctx context.Context) error {
 		if excess < vacuumBytes {
 			return nil
 		}
-		if l.held() { // the memory is needed for appends
-			if err := rest(ctx, time.Second); err != nil {
+		if l.held() { // saves are paused, so keep the memory for appends
+			if err := sleep(ctx, time.Second); err != nil {
 				return err
 			}
 			continue
@@ -70,14 +68,13 @@ func (l *Log) giveBack(ctx context.Context) error {
 		if err := l.vacuumSlice(ctx); err != nil {
 			return err
 		}
-		if err := rest(ctx, vacuumRest*time.Since(began)); err != nil {
+		if err := sleep(ctx, vacuumRest*time.Since(began)); err != nil {
 			return err
 		}
 	}
 }
 
-// rest waits.
-func rest(ctx context.Context, d time.Duration) error {
+func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
 		return nil
@@ -86,8 +83,8 @@ func rest(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// vacuumSlice moves some pages from the end of the file into free ones. It waits for a check of the pages to
-// end: what it writes would use up the patience that commits have with one.
+// vacuumSlice moves some pages from the end of the file into free pages. It first waits for any page check, because its
+// writes would fill the WAL and interrupt the check.
 func (l *Log) vacuumSlice(ctx context.Context) error {
 	select {
 	case l.checking <- struct{}{}:
@@ -114,6 +111,6 @@ func (l *Log) vacuumSlice(ctx context.Context) error {
 	if err := l.commit(); err != nil {
 		return fmt.Errorf("vacuum: %w", classify(err))
 	}
-	l.saver.grew()
+	l.saver.afterCommit()
 	return nil
 }

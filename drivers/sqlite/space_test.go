@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// openLog opens a log that is checked when the test ends, and closed.
+// openLog opens a log that is checked and closed when the test ends.
 func openLog(t *testing.T, opts Options) *Log {
 	t.Helper()
 	if opts.Path == "" {
@@ -32,8 +32,8 @@ func openLog(t *testing.T, opts Options) *Log {
 	return l
 }
 
-// goOn appends n batches of rows with values of a size.
-func goOn(t *testing.T, l *Log, n, rows, size int) drivers.End {
+// appendBatches appends n batches with the given row count and value size.
+func appendBatches(t *testing.T, l *Log, n, rows, size int) drivers.End {
 	t.Helper()
 	bounds, err := l.ReadIndex(t.Context())
 	if err != nil {
@@ -50,7 +50,7 @@ func goOn(t *testing.T, l *Log, n, rows, size int) drivers.End {
 	return end
 }
 
-// scrubExcept scrubs all positions below the end but each keep-th.
+// scrubExcept scrubs all positions below the end, except for multiples of keep.
 func scrubExcept(t *testing.T, l *Log, end drivers.End, keep int64) {
 	t.Helper()
 	var positions []int64
@@ -77,7 +77,7 @@ func fileSize(t *testing.T, path string) int64 {
 
 func TestDefragmentPacksSparsePages(t *testing.T) {
 	l := openLog(t, Options{})
-	end := goOn(t, l, 100, 200, 100)
+	end := appendBatches(t, l, 100, 200, 100)
 	scrubExcept(t, l, end, 2)
 	before, inUse, err := l.Size(t.Context())
 	if err != nil {
@@ -89,7 +89,7 @@ func TestDefragmentPacksSparsePages(t *testing.T) {
 	go func() {
 		n := int64(0)
 		for ctx.Err() == nil {
-			end = goOn(t, l, 1, 1, 1)
+			end = appendBatches(t, l, 1, 1, 1)
 			var v [1][]byte
 			if err := l.Values(t.Context(), []int64{2}, v[:]); err != nil {
 				t.Error(err)
@@ -129,7 +129,7 @@ func TestDefragmentPacksSparsePages(t *testing.T) {
 
 func TestDefragmentLeavesFullPagesAlone(t *testing.T) {
 	l := openLog(t, Options{})
-	end := goOn(t, l, 100, 200, 100)
+	end := appendBatches(t, l, 100, 200, 100)
 	scrubExcept(t, l, end, 2)
 	if err := l.Defragment(t.Context()); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func TestDefragmentLeavesFullPagesAlone(t *testing.T) {
 	}
 }
 
-func TestCheckFindsWhatIsWrong(t *testing.T) {
+func TestCheckFindsBadRows(t *testing.T) {
 	for name, sql := range map[string]string{
 		"a hole above the mark":   "DELETE FROM log WHERE position = 8",
 		"a row at zero":           "INSERT INTO log VALUES (0, 1, NULL, x'00', x'')",
@@ -168,7 +168,7 @@ func TestCheckFindsWhatIsWrong(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
-			goOn(t, l, 3, 10, 10)
+			appendBatches(t, l, 3, 10, 10)
 			if err := l.Check(t.Context(), func(f string) { t.Errorf("found in a sound log: %s", f) }); err != nil {
 				t.Fatal(err)
 			}
@@ -192,7 +192,7 @@ func TestCheckFindsADamagedPage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	goOn(t, l, 10, 10, 3000)
+	appendBatches(t, l, 10, 10, 3000)
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -217,19 +217,19 @@ func TestCheckFindsADamagedPage(t *testing.T) {
 	}
 }
 
-// TestCheckGivesWay: a check of the pages ends when somebody saves, or too much waits for that.
-func TestCheckGivesWay(t *testing.T) {
+// Save interrupts a page check, and so does a full WAL.
+func TestSaveInterruptsCheck(t *testing.T) {
 	for name, save := range map[string]func(l *Log) error{
 		"Save":               func(l *Log) error { return l.Save(t.Context()) },
-		"too much in memory": func(l *Log) error { goOn(t, l, stopLimit, 1, 1100); return nil },
+		"too much in memory": func(l *Log) error { appendBatches(t, l, stopLimit, 1, 1100); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := openLog(t, Options{Lazy: true, CheckpointBytes: 1024})
-			goOn(t, l, 1, 1, 100)
-			l.checking <- struct{}{} // as who checks does
+			appendBatches(t, l, 1, 1, 100)
+			l.checking <- struct{}{} // simulate a page check
 			ended := make(chan struct{})
 			go func() {
-				<-l.giveWay
+				<-l.interruptCheck
 				close(ended)
 				<-l.checking
 			}()
@@ -241,20 +241,19 @@ func TestCheckGivesWay(t *testing.T) {
 	}
 }
 
-// TestNoVacuumBesideCheck: the log's own vacuum does not use up the patience that commits have with a check of the
-// pages, and goes on after it.
-func TestNoVacuumBesideCheck(t *testing.T) {
+// Background vacuuming pauses during a page check, so that it does not interrupt the check.
+func TestNoVacuumDuringCheck(t *testing.T) {
 	l := openLog(t, Options{Lazy: true, CheckpointBytes: 16 << 10, FreePages: 1})
-	end := goOn(t, l, 40, 50, 1000)
+	end := appendBatches(t, l, 40, 50, 1000)
 	scrubExcept(t, l, end, 1000)
-	l.checking <- struct{}{} // as who checks does
+	l.checking <- struct{}{} // simulate a page check
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if err := l.giveBack(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("beside a check free pages are given back: %v", err)
+	if err := l.releaseFreePages(ctx); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("vacuum did not wait for the check: got %v, want DeadlineExceeded", err)
 	}
 	<-l.checking
-	if err := l.giveBack(t.Context()); err != nil {
+	if err := l.releaseFreePages(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	total, inUse, err := l.Size(t.Context())
@@ -266,11 +265,11 @@ func TestNoVacuumBesideCheck(t *testing.T) {
 	}
 }
 
-// TestDefragmentWritesPagesOnce: pages move into free ones, whose old content must stay out of the journal.
+// Defragment moves pages into free pages, whose old content must stay out of the journal.
 func TestDefragmentWritesPagesOnce(t *testing.T) {
 	const rows, size = 2000, 10_000
 	l := openLog(t, Options{Lazy: true, CheckpointBytes: 256 << 10})
-	goOn(t, l, 20, rows/20, size)
+	appendBatches(t, l, 20, rows/20, size)
 	var positions []int64
 	for p := range int64(rows * 6 / 10) {
 		positions = append(positions, p+1)

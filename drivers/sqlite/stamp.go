@@ -11,17 +11,18 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A stamp numbers the saves of a database. It stands at both ends of the file:
+// A stamp is the sequence number of a save. It is stored at both ends of the file:
 //
 //	| header, with the stamp as SQLite's change counter | pages … | trailer: "keelson save", stamp |
 //
-// A save writes the trailer first and the header last. A program that copies the file reads the header first and the trailer last. So the two stamps of
-// a copy are equal only if no page changed while it was read. SQLite ignores the trailer, and cuts it off when it writes the file itself.
+// A save writes the trailer first and the header last. A program that copies the file reads them in the opposite order. So a
+// copy's two stamps are equal only if no page changed while it was read. SQLite ignores the trailer, and cuts it off when it
+// writes the file itself.
 const (
 	trailerMagic = "keelson save"
 	trailerBytes = 16
 
-	// These are offsets in SQLite's header. The number of pages counts only if the other two are equal.
+	// Offsets in SQLite's header. The page count is valid only if the other two fields are equal.
 	counterAt  = 24
 	pagesAt    = 28
 	validForAt = 92
@@ -29,12 +30,13 @@ const (
 
 var errMixed = fmt.Errorf("%w: the database was copied while a server wrote it, and mixes older and newer pages: use another copy, or restore a snapshot", drivers.ErrCorrupt)
 
-// writeTrailer writes a trailer behind so many pages.
+// writeTrailer writes a trailer after the given number of pages.
 func (s *saver) writeTrailer(pages uint32) error {
 	return writeAt(s.file, binary.BigEndian.AppendUint32([]byte(trailerMagic), s.journal.stamp), int64(pages)*s.pageSize)
 }
 
-// stampEnd begins the writing of a database of so many pages. It stamps the old end too: tar reads only as much as the file had when it began.
+// stampEnd writes the trailer before any page is saved. It also stamps the old end, because tar reads only up to the file's
+// initial size.
 func (s *saver) stampEnd(pages uint32) error {
 	if err := s.writeTrailer(s.length); err != nil || pages <= s.length {
 		return err
@@ -43,7 +45,7 @@ func (s *saver) stampEnd(pages uint32) error {
 	return s.writeTrailer(pages)
 }
 
-// stampHeader ends the writing, with page 1.
+// stampHeader writes page 1 with the new stamp, after all other pages.
 func (s *saver) stampHeader(frames map[uint32]int64) error {
 	from, at := io.ReaderAt(s.file), int64(0)
 	if frame, changed := frames[1]; changed {
@@ -59,7 +61,7 @@ func (s *saver) stampHeader(frames map[uint32]int64) error {
 	return writeAt(s.file, page, 0)
 }
 
-// shrink cuts the file after a save, if it has more than so many pages. A crash leaves a trailer at either length.
+// shrink truncates the file to the given number of pages. After a crash, the file ends in a trailer at either length.
 func (s *saver) shrink(pages uint32) error {
 	if pages >= s.length {
 		return nil
@@ -80,14 +82,15 @@ func (s *saver) shrink(pages uint32) error {
 	return nil
 }
 
-// checkStamps refuses a database that mixes pages of several saves, unless its journal undoes exactly those saves. It accepts all that a crash leaves.
+// checkStamps refuses a database that mixes pages of several saves, unless its journal undoes exactly those saves. It accepts
+// every state that a crash can leave.
 func checkStamps(db *os.File) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {
 		return err // without a trailer, SQLite wrote the file last
 	}
 	if wal, err := os.Stat(db.Name() + "-wal"); err == nil && wal.Size() > 0 {
-		return nil // SQLite was writing it
+		return nil // SQLite itself was writing the file
 	}
 	var header [100]byte
 	var trailer [trailerBytes]byte
@@ -103,12 +106,12 @@ func checkStamps(db *os.File) error {
 	if err != nil {
 		return err
 	}
-	sound := hasLast && first == last
+	consistent := hasLast && first == last
 	if u.saves > 0 {
 		// A loss of power can leave the file's new length without the trailer.
-		sound = u.covers(first) && (!hasLast || u.covers(last)) && info.Size() >= u.bytes
+		consistent = u.covers(first) && (!hasLast || u.covers(last)) && info.Size() >= u.bytes
 	}
-	if !sound {
+	if !consistent {
 		return errMixed
 	}
 	return nil
@@ -116,7 +119,7 @@ func checkStamps(db *os.File) error {
 
 // undo says which saves a journal undoes.
 type undo struct {
-	stamp uint32 // of the database that it restores
+	stamp uint32 // the stamp of the restored database
 	bytes int64  // the size of that database
 	saves uint32 // one for each segment
 }
@@ -134,7 +137,7 @@ func readUndo(path string) (u undo, _ error) {
 	}
 	defer f.Close()
 	for at := int64(0); ; u.saves++ {
-		// The journal's first page is page 1, behind its number.
+		// The journal's first record is page 1, after a page number of 4 bytes.
 		const page = journalSector + 4
 		var b [page + 100]byte
 		if _, err := f.ReadAt(b[:], at); err != nil && !errors.Is(err, io.EOF) {

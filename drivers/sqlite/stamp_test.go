@@ -16,7 +16,7 @@ import (
 type copier struct {
 	log   *Log
 	to    string
-	tar   bool // it reads only as much as the file had at first
+	tar   bool // read only up to the file's initial size
 	limit int64
 	data  []byte
 
@@ -46,7 +46,7 @@ func (c *copier) step(t *testing.T) {
 	}
 }
 
-// copyDuringSaves copies a log in steps between the disk operations of saves. It returns nil if the copy opens as a state that the log has had.
+// copyDuringSaves copies a log in steps, between the disk operations of saves. The copy must match some state of the log.
 func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ error) {
 	h := &interloper{Disk: new(faultfs.Disk), look: func(faultfs.Op) {}}
 	w := newWork(t, h.Disk, h, seed, true)

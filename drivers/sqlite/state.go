@@ -14,7 +14,7 @@ type state struct {
 	scrubbed int64
 }
 
-// markedEnd is an end with the mark of the batch there.
+// markedEnd is an end, and the Mark of its batch.
 type markedEnd struct {
 	drivers.End
 	mark Mark
@@ -56,8 +56,8 @@ func readEnd(c *conn) (markedEnd, error) {
 	return markedEnd{End: drivers.End{Position: position, Batch: last.id}, mark: last.mark}, nil
 }
 
-// LastMark gives the mark of the log's last row, zero if that has none or the log is empty, and the
-// end for which it is the mark. After an append whose outcome is unknown it is as before until ReadIndex has succeeded.
+// LastMark returns the log's end and the Mark of its last batch, which is zero if there is none. An uncertain append shows
+// only after ReadIndex has succeeded.
 func (l *Log) LastMark() (drivers.End, Mark) {
 	s := l.state.Load()
 	return s.End, s.mark

@@ -10,11 +10,11 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// Swap puts a finished copy, in the same directory, at the place of a log that is closed. After a
-// crash at any moment the old log or the new one is at path, whole; so it is after an error.
+// Swap replaces a closed log with a finished copy in the same directory. After a crash or an error, path holds either the
+// whole old log or the whole new one. See "A copy in place of the log" in DESIGN.md.
 //
-// Errors: ErrLocked if either is open, ErrForeign if the copy was not finished; it refuses when a -wal lies
-// beside one of them, as a log leaves it that was not closed. DESIGN.md, "A copy in place of the log", has the reasoning.
+// Swap returns ErrLocked if either file is open, and ErrForeign if the copy is unfinished. It also fails if either file has a
+// -wal or -journal, which means that it was not closed.
 func Swap(path, copyPath string) error {
 	s := swap{sync: syncdir.Strict, rename: os.Rename}
 	if err := s.do(path, copyPath); err != nil {
@@ -23,14 +23,14 @@ func Swap(path, copyPath string) error {
 	return nil
 }
 
-// swap has what Swap does to the disk.
+// swap holds the disk operations of Swap, so that tests can replace them.
 type swap struct {
 	sync   func(path string) error
 	rename func(from, to string) error
 }
 
 func (s swap) do(path, copyPath string) (err error) {
-	// A journal lies beside the file, not beside a link to it.
+	// A journal is next to a link's target, not next to the link.
 	o := Options{Path: path}
 	if err := o.followLink(); err != nil {
 		return err
@@ -39,14 +39,14 @@ func (s swap) do(path, copyPath string) (err error) {
 	if err := sameDir(path, copyPath); err != nil {
 		return err
 	}
-	// Both stay locked, so that nobody opens one in between.
+	// Keep both files locked, so that no process opens one during the swap.
 	for _, p := range [...]string{path, copyPath} {
 		f, lerr := lockFile(p, false)
 		if lerr != nil {
 			return lerr
 		}
 		defer func() { err = errors.Join(err, f.Close()) }()
-		if err := isWhole(f, p); err != nil {
+		if err := checkComplete(f, p); err != nil {
 			return err
 		}
 	}
@@ -54,14 +54,14 @@ func (s swap) do(path, copyPath string) (err error) {
 		return err
 	}
 	dir := filepath.Dir(path)
-	// That nothing lies beside the old file is on disk before the new one has the name.
+	// The removal of the old file's journal must be durable before the rename.
 	if err := s.sync(dir); err != nil {
 		return err
 	}
 	if err := s.rename(copyPath, path); err != nil {
 		return err
 	}
-	// Should this fail, Open does it before there is a new -journal.
+	// If this fails, Open syncs the directory before it creates a journal.
 	return s.sync(dir)
 }
 

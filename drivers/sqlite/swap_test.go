@@ -14,11 +14,11 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// swapFixture has the files of a swap as bytes: two logs with different batches at the same positions.
+// swapFixture holds two logs with different batches at the same positions.
 type swapFixture struct {
 	dir, path, copyPath string
 	old, new            *ledger
-	// journal is that of the old log's last save; closed and copied are the files that are swapped.
+	// journal is from the old log's last save. closed and copied are the contents of the old and the new file.
 	journal, closed, copied []byte
 }
 
@@ -64,20 +64,11 @@ func newSwapFixture(t *testing.T) *swapFixture {
 	if err := copyRows(t.Context(), source, f.copyPath, Options{}, f.new.end); err != nil {
 		t.Fatal(err)
 	}
-	f.closed, f.copied = f.read(t, f.path), f.read(t, f.copyPath)
+	f.closed, f.copied = []byte(readFile(t, f.path)), []byte(readFile(t, f.copyPath))
 	return f
 }
 
-func (f *swapFixture) read(t *testing.T, path string) []byte {
-	t.Helper()
-	data, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return data
-}
-
-// which says which of the two logs is at a path, whole.
+// which returns "old" or "new", depending on which log is at path.
 func (f *swapFixture) which(t *testing.T, path string) (string, error) {
 	t.Helper()
 	l, err := Open(t.Context(), Options{Path: path, Logger: slog.New(slog.DiscardHandler)})
@@ -111,14 +102,14 @@ func TestSwap(t *testing.T) {
 		t.Errorf("the link is %v, %v", info, err)
 	}
 	if got := files(t, f.path); got != fmt.Sprintf("log.db %d ", fileSize(t, f.path)) {
-		t.Errorf("there are %s", got)
+		t.Errorf("unexpected files: %s", got)
 	}
 	if l := openLog(t, Options{Path: link}); l.Path() != f.path {
 		t.Errorf("the log is at %s", l.Path())
 	}
 }
 
-// TestSwapRefuses: nothing is changed where the old log, or the copy, may not be whole.
+// Swap changes nothing if the log or the copy may be incomplete.
 func TestSwapRefuses(t *testing.T) {
 	write := func(suffix string, data []byte) func(*testing.T, *swapFixture) {
 		return func(t *testing.T, f *swapFixture) {
@@ -162,7 +153,7 @@ func TestSwapRefuses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// As the end of the process leaves it.
+			// Simulate the death of the process.
 			if err := errors.Join(c.conn.close(), c.file.Close()); err != nil {
 				t.Fatal(err)
 			}
@@ -178,7 +169,7 @@ func TestSwapRefuses(t *testing.T) {
 				t.Errorf("got %v", err)
 			}
 			if after := files(t, path); after != before {
-				t.Errorf("there were %s, and now %s", before, after)
+				t.Errorf("files changed from %s to %s", before, after)
 			}
 		})
 	}
@@ -192,8 +183,8 @@ const (
 	renamed  dirOp = "the copy gets the log's name"
 )
 
-// TestSwapCrashes stops a swap at each of its steps. After a crash of the process there, and after a loss of power that
-// undoes any of the changes not synced yet, the log is the old one or the new one, whole.
+// TestSwapCrashes stops a swap at each step, and simulates a crash and every possible power loss. The result must be the
+// whole old log or the whole new log.
 func TestSwapCrashes(t *testing.T) {
 	seen := map[string]bool{}
 	for at := range 5 {
@@ -255,14 +246,14 @@ func TestSwapCrashes(t *testing.T) {
 	if seen["4 old"] {
 		t.Error("a swap that was done was undone")
 	}
-	// The danger is real: what a save's last sync prevents is no whole log.
+	// Show that a save's last sync is needed: the old journal corrupts the new file.
 	f := newSwapFixture(t)
 	if got, err := f.which(t, f.image(t, map[dirOp]bool{renamed: true})); err == nil {
 		t.Errorf("the new file with the old -journal is the %s log", got)
 	}
 }
 
-// image makes the files as a directory in a state has them.
+// image creates the files that result from the given directory changes.
 func (f *swapFixture) image(t *testing.T, state map[dirOp]bool) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "log.db")
@@ -283,7 +274,7 @@ func (f *swapFixture) image(t *testing.T, state map[dirOp]bool) string {
 	return path
 }
 
-// TestOpenSyncsTheName: the error of a directory that cannot be synced keeps a log from being opened, since its name may not last.
+// Open fails if it cannot sync the directory, because the log's name may not be durable.
 func TestOpenSyncsTheName(t *testing.T) {
 	path := writtenFile(t)
 	dir := filepath.Dir(path)

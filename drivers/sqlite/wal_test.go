@@ -15,14 +15,14 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 )
 
-// TestWALIsBounded: readers that never pause, slow ones among them, and writers that do not pause either.
+// The WAL stays bounded under constant reads and writes, even with slow readers.
 func TestWALIsBounded(t *testing.T) {
 	const checkpointBytes = 64 << 10
 	for _, background := range []bool{true, false} {
 		name := map[bool]string{true: "with Run", false: "without Run"}[background]
 		t.Run(name, func(t *testing.T) {
 			l := openLog(t, Options{CheckpointBytes: checkpointBytes, Lazy: true})
-			goOn(t, l, 10, 10, 1000)
+			appendBatches(t, l, 10, 10, 1000)
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			if background {
@@ -51,7 +51,7 @@ func TestWALIsBounded(t *testing.T) {
 				})
 				read(func() error { return l.Follow(ctx, drivers.End{}, func(*drivers.Batch) error { return nil }) })
 			}
-			// One that stops in the middle for good.
+			// This reader blocks in its callback until the test ends.
 			wg.Go(func() {
 				_ = l.Scan(ctx, drivers.ScanOptions{}, func([]drivers.Entry) error {
 					<-ctx.Done()
@@ -59,7 +59,7 @@ func TestWALIsBounded(t *testing.T) {
 				})
 			})
 			for range 20 {
-				goOn(t, l, 20, 10, 1000)
+				appendBatches(t, l, 20, 10, 1000)
 				if size := l.wal.Size(); size > 2*hardLimit*checkpointBytes {
 					t.Errorf("the write-ahead log has %d bytes", size)
 					break
@@ -71,7 +71,7 @@ func TestWALIsBounded(t *testing.T) {
 	}
 }
 
-// TestMarkIsKnownBeforeItsHoles: who meets a hole learns from ReadIndex that it is one.
+// As soon as a reader can see a hole, ReadIndex returns a scrub mark that covers it.
 func TestMarkIsKnownBeforeItsHoles(t *testing.T) {
 	var once sync.Once
 	committed, looked := make(chan struct{}), make(chan struct{})
@@ -89,9 +89,9 @@ func TestMarkIsKnownBeforeItsHoles(t *testing.T) {
 		return faultfs.Verdict{}
 	}))
 	l := openLog(t, Options{Lazy: true, vfs: faultfs.Name})
-	end := goOn(t, l, 3, 3, 10)
+	end := appendBatches(t, l, 3, 3, 10)
 	first := end
-	goOn(t, l, 3, 3, 10)
+	appendBatches(t, l, 3, 3, 10)
 	armed = true
 	scrubbed := make(chan error)
 	go func() { scrubbed <- l.Scrub(t.Context(), []int64{first.Position + 1}) }()
@@ -109,15 +109,15 @@ func TestMarkIsKnownBeforeItsHoles(t *testing.T) {
 	}
 }
 
-// TestWALIsBoundedUnderScrubs: a scrub of rows here and there changes a page for each of them.
+// The WAL stays bounded under scattered scrubs, which change one page per row.
 func TestWALIsBoundedUnderScrubs(t *testing.T) {
 	const checkpointBytes = 64 << 10
 	l := openLog(t, Options{CheckpointBytes: checkpointBytes, Lazy: true})
-	end := goOn(t, l, 20, 1000, 100)
+	end := appendBatches(t, l, 20, 1000, 100)
 	if err := l.Save(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	before := l.wal.Size() // as the appends have left it
+	before := l.wal.Size()
 	var positions []int64
 	for p := int64(1); p < end.Position; p += 10 {
 		positions = append(positions, p)
@@ -132,10 +132,10 @@ func TestWALIsBoundedUnderScrubs(t *testing.T) {
 	}
 }
 
-// TestWriterWaitsForReaders: SQLite lets a reader take the writer's lock for a moment. An append waits for that.
+// SQLite lets a reader hold the write lock briefly. An append must wait instead of failing.
 func TestWriterWaitsForReaders(t *testing.T) {
 	l := openLog(t, Options{})
-	end := goOn(t, l, 1, 1, 100)
+	end := appendBatches(t, l, 1, 1, 100)
 	c, err := connect(connOptions{path: l.opts.Path, cache: 64 << 10, vfs: l.memvfs, wal: l.wal})
 	if err != nil {
 		t.Fatal(err)
@@ -162,10 +162,10 @@ func TestWriterWaitsForReaders(t *testing.T) {
 	}
 }
 
-// TestSaveWaitsForOlderReads: whoever stands on an older state of the database reads it from the file, which a save writes over.
+// A reader of an older snapshot needs pages from the file, so a save must wait before it overwrites them.
 func TestSaveWaitsForOlderReads(t *testing.T) {
 	l := openLog(t, Options{Lazy: true})
-	goOn(t, l, 3, 1, 100)
+	appendBatches(t, l, 3, 1, 100)
 	reading, end, saved := make(chan struct{}), make(chan struct{}), make(chan error)
 	go func() {
 		_ = l.read(t.Context(), func(*reader) error {
@@ -175,11 +175,11 @@ func TestSaveWaitsForOlderReads(t *testing.T) {
 		})
 	}()
 	<-reading
-	goOn(t, l, 3, 1, 100)
+	appendBatches(t, l, 3, 1, 100)
 	var writes atomic.Int32
 	throughHook(l, hook(func(faultfs.Op) faultfs.Verdict { writes.Add(1); return faultfs.Verdict{} }))
 	go func() { saved <- l.Save(t.Context()) }()
-	for writes.Load() == 0 && l.gate.TryRLock() { // that fails when the save waits for readers
+	for writes.Load() == 0 && l.gate.TryRLock() { // TryRLock fails once the save waits for readers
 		l.gate.RUnlock()
 		runtime.Gosched()
 	}
@@ -192,14 +192,14 @@ func TestSaveWaitsForOlderReads(t *testing.T) {
 	}
 }
 
-// TestSaveEvery: Run saves a change that stays alone.
+// Run saves even a single small change after SaveEvery.
 func TestSaveEvery(t *testing.T) {
 	l := openLog(t, Options{Lazy: true, SaveEvery: time.Millisecond})
 	saved := make(chan struct{}, 1)
 	l.OnSave(func(time.Duration) { signal(saved) })
 	r := runLog(l)
 	defer r.Close()
-	want := goOn(t, l, 1, 1, 10)
+	want := appendBatches(t, l, 1, 1, 10)
 	select {
 	case <-saved:
 	case <-time.After(time.Minute):

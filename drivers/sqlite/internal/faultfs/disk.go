@@ -9,21 +9,18 @@ import (
 	"sync"
 )
 
-// sector is what a disk writes whole or not at all.
+// sector is the number of bytes that a disk writes atomically.
 const sector = 512
 
-// Disk is a hook that knows what a loss of power would leave of the files in
-// a directory: what was synced, and of what was written since then any sectors. A sync that is
-// made to fail is as it is on Linux: what was not written then counts as clean, and a
-// later sync that succeeds says nothing about it. A file that was made or removed has its name, or not, until
-// the directory is synced.
+// Disk is a Hook that simulates power loss for the files in one directory. Synced data survives, and each unsynced sector may
+// or may not. A failed sync acts as on Linux: the unwritten sectors count as clean, so later syncs skip them. Creating or
+// removing a file is durable only after the directory is synced.
 type Disk struct {
-	// Fail decides about each operation, nil lets all be done. It runs with
-	// the disk locked.
+	// Fail, if set, decides whether each operation fails. It runs with the disk locked.
 	Fail func(op Op) Verdict
 
 	mu sync.Mutex
-	// names has the files by path, lasting those of the directory on disk. A file that is first heard of is durable as it is.
+	// names is the current directory, by path. lasting is the durable directory.
 	names, lasting map[string]*file
 }
 
@@ -31,19 +28,18 @@ var _ Hook = (*Disk)(nil)
 
 type file struct {
 	durable []byte
-	// dirty has the sectors that may differ from durable; false for those
-	// that a failed sync has given up.
+	// dirty holds the sectors that may differ from durable. The value is false if a failed sync dropped the sector.
 	dirty map[int64]bool
-	// last is what was in it when it was removed.
+	// last is the file's content when it was removed.
 	last []byte
 }
 
-// at gives the state of a file, which is all durable when it is first asked for.
+// at returns the state of a file. A file seen for the first time counts as durable.
 func (d *Disk) at(path string) *file {
 	f := d.names[path]
 	if f == nil {
 		f = &file{dirty: make(map[int64]bool)}
-		f.durable, _ = os.ReadFile(path) // not there: empty
+		f.durable, _ = os.ReadFile(path) // a missing file counts as empty
 		d.name(path, f)
 		d.lasting[path] = f
 	}
@@ -57,7 +53,7 @@ func (d *Disk) name(path string, f *file) {
 	d.names[path] = f
 }
 
-// Add tells of a file that is durable as it is. Others are added when something is done to them.
+// Add registers a file whose current content is durable. Other files are registered at their first operation.
 func (d *Disk) Add(path string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -130,24 +126,24 @@ func (d *Disk) Synced(path string) {
 	if err != nil {
 		return
 	}
-	f.durable = f.mix(now, func(waiting bool) bool { return waiting })
-	for s, waiting := range f.dirty {
-		if waiting {
+	f.durable = f.mix(now, func(pending bool) bool { return pending })
+	for s, pending := range f.dirty {
+		if pending {
 			delete(f.dirty, s)
 		}
 	}
 }
 
-// mix gives the file with those dirty sectors of now that keep chooses.
-func (f *file) mix(now []byte, keep func(waiting bool) bool) []byte {
+// mix returns the durable content, overlaid with the dirty sectors that keep selects. now is the current content.
+func (f *file) mix(now []byte, keep func(pending bool) bool) []byte {
 	out := append([]byte(nil), f.durable...)
-	for s, waiting := range f.dirty {
-		if !keep(waiting) {
+	for s, pending := range f.dirty {
+		if !keep(pending) {
 			continue
 		}
 		from, to := s*sector, min((s+1)*sector, int64(len(now)))
 		if from >= int64(len(now)) {
-			// It was cut off.
+			// The file was truncated before this sector.
 			out = out[:min(int64(len(out)), int64(len(now)))]
 			continue
 		}
@@ -159,12 +155,11 @@ func (f *file) mix(now []byte, keep func(waiting bool) bool) []byte {
 	return out
 }
 
-// LosePower writes what a loss of power at this moment leaves into
-// another directory, with the files' base names. What was not synced, or was given up by a sync that failed, is there or not at random.
+// LosePower writes into dir the files that a power loss would leave now. Changes without a successful sync survive at random.
 func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	// All, none or some of what waits: each is an image of its own. All is what the end of the process leaves.
+	// Keep none, some or all of the unsynced changes. Keeping all is like a crash of the process.
 	chance := []int{0, 50, 100}[r.IntN(3)]
 	keep := func(bool) bool { return r.IntN(100) < chance }
 	paths := maps.Clone(d.lasting)
@@ -175,7 +170,7 @@ func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 			f = d.names[path]
 		}
 		if f == nil {
-			continue // not there
+			continue // the file did not survive
 		}
 		now := f.last
 		if f == d.names[path] {
@@ -184,7 +179,7 @@ func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 				continue
 			}
 		}
-		// What a failed sync gave up may have been written all the same.
+		// Sectors that a failed sync dropped may still have been written.
 		if err := os.WriteFile(filepath.Join(dir, filepath.Base(path)), f.mix(now, keep), fs.FileMode(0o600)); err != nil {
 			return err
 		}

@@ -1,9 +1,7 @@
-// Package faultfs is a file system for SQLite that fails on request, for
-// tests: a VFS named "faultfs" in front of "unix-excl". A hook sees each
-// operation that changes a file before it is done and may make it fail as
-// a disk does, and a [Disk] knows what a loss of power would leave.
+// Package faultfs is an SQLite VFS for tests that injects disk faults. It wraps "unix-excl". A [Hook] sees each operation
+// first, and may make it fail. A [Disk] simulates power loss.
 //
-// There is one hook for the process; tests that use it do not run in parallel.
+// The process has only one hook, so tests that use it must not run in parallel.
 package faultfs
 
 // #cgo CFLAGS: -std=gnu99 -O1 -I${SRCDIR}/../memwal
@@ -23,17 +21,16 @@ const Name = "faultfs"
 // Kind says what an operation does.
 type Kind int
 
-// The kinds of operations; as in shim.c.
+// The values must match those in shim.c.
 const (
 	Write Kind = iota
 	Sync
 	Truncate // Offset is the new size
 	Delete
-	// Committed comes when a transaction is in the write-ahead log and its
-	// COMMIT could still be answered with an error.
+	// Committed occurs when a transaction is in the WAL, but its COMMIT can still fail.
 	Committed
 	Read
-	// Create and SyncDir are not SQLite's: who uses a Hook without it asks about them.
+	// Create and SyncDir come only from code that calls a Hook directly, not from SQLite.
 	Create
 	SyncDir // Path is the directory
 )
@@ -44,21 +41,21 @@ type Op struct {
 	Path   string
 	Offset int64
 	Size   int
-	Data   []byte // what is to be written; valid during the call
+	Data   []byte // the bytes to write; valid during the call
 }
 
-// Verdict on an operation. The zero Verdict lets it be done.
+// Verdict decides whether an operation fails. The zero Verdict lets it run.
 type Verdict struct {
-	// Errno makes it fail; nothing is done, but for Part.
+	// Errno makes the operation fail. It then has no effect, except for Part.
 	Errno syscall.Errno
 	// Part is how many bytes of a Write are written before it fails.
 	Part int
 }
 
-// Hook decides about operations. It must not use SQLite.
+// Hook intercepts file operations. It must not use SQLite.
 type Hook interface {
 	Before(op Op) Verdict
-	// Synced is told that a file was synced with success.
+	// Synced is called after a successful sync.
 	Synced(path string)
 }
 
@@ -77,7 +74,7 @@ func Register() error {
 	return nil
 }
 
-// Set makes h the hook; nil for none.
+// Set installs the hook. Nil removes it.
 func Set(h Hook) {
 	state.Lock()
 	defer state.Unlock()

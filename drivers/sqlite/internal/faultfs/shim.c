@@ -5,7 +5,7 @@
 #include <stddef.h>
 
 enum {
-	// As in faultfs.go.
+	// The values must match Kind in faultfs.go.
 	OP_WRITE = 0,
 	OP_SYNC = 1,
 	OP_TRUNCATE = 2,

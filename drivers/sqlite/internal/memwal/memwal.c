@@ -12,16 +12,16 @@ enum {
 	CHUNKS = 32 << 10, // 8 GiB in all
 };
 
-// A write-ahead log in memory. One connection writes at a time, and readers read only what was written before
-// they were told of it: SQLite sees to both. So a chunk is there before anybody looks for it, and needs no lock.
+// A write-ahead log (WAL) in memory. SQLite allows one writer at a time, and readers read only published frames. So a chunk
+// exists before any reader needs it, and needs no lock.
 struct memwal {
 	memwal *next;
 	long long id;
-	char *path; // of the database, from when it is first opened
-	int exists; // SQLite has made the file
+	char *path; // the database's path, set at the first open
+	int exists; // SQLite has created the WAL file
 	int settling;
-	long long settled; // rises with each save, while nobody reads
-	int fd; // of the database, or -1
+	long long settled; // increases with each save, while readers are blocked
+	int fd; // the database's descriptor, or -1
 	sqlite3_int64 size;
 	char *chunks[CHUNKS];
 };
@@ -84,7 +84,7 @@ int memwal_read(memwal *w, void *data, int size, sqlite3_int64 at) {
 
 static int write_to(memwal *w, const void *data, int size, sqlite3_int64 at) {
 	const char *from = data;
-	// SQLite writes a page before the 24 bytes that go before it, so there is a gap for a moment.
+	// SQLite may write a page before its frame header of 24 bytes. Fill the gap with zeros.
 	static const char zeros[64];
 	while (at > w->size) {
 		int rc = write_to(w, zeros, at - w->size < 64 ? (int)(at - w->size) : 64, w->size);
@@ -131,7 +131,7 @@ static const sqlite3_io_methods wal_methods = {
 	1, wal_close, wal_read, wal_write, wal_truncate, wal_sync, wal_file_size, wal_lock, wal_lock, wal_reserved, wal_control, wal_sector, wal_device,
 };
 
-// The database. The parent's file lies right behind.
+// The database file. The parent VFS's file follows this struct in memory.
 typedef struct {
 	sqlite3_file base;
 	memwal *wal;
@@ -142,8 +142,8 @@ typedef struct {
 #define DB(f) ((sqlite3_file *)((db_file *)(f) + 1))
 #define CALL(f, method, ...) (DB(f)->pMethods->method(DB(f), ##__VA_ARGS__))
 
-// db_write refuses: a page that SQLite writes here has no old content in the journal. While a save is being settled
-// SQLite writes what the save has written, and is told that it has done so.
+// db_write refuses SQLite's writes, because the journal would lack the old content. During WAL.Settle, SQLite only repeats
+// the writes of the save, so db_write drops them and reports success.
 static int db_write(sqlite3_file *f, const void *p, int n, sqlite3_int64 at) {
 	return ((db_file *)f)->wal->settling ? SQLITE_OK : SQLITE_IOERR_WRITE;
 }
@@ -180,8 +180,8 @@ static const sqlite3_io_methods db_methods = {
 
 #define PARENT(vfs) ((sqlite3_vfs *)(vfs)->pAppData)
 
-// beside finds the write-ahead log of the database beside which a file with this suffix lies.
-static memwal *beside(const char *name, const char *suffix) {
+// find_by_path returns the WAL of the database whose path plus suffix equals name.
+static memwal *find_by_path(const char *name, const char *suffix) {
 	size_t n = name ? strlen(name) : 0, s = strlen(suffix);
 	if (n <= s || strcmp(name + n - s, suffix)) return NULL;
 	pthread_mutex_lock(&lock);
@@ -191,8 +191,8 @@ static memwal *beside(const char *name, const char *suffix) {
 	return w;
 }
 
-// named finds the write-ahead log that the database's URI names.
-static memwal *named(const char *name) {
+// find_by_uri returns the WAL that the database's URI names.
+static memwal *find_by_uri(const char *name) {
 	const char *id = sqlite3_uri_parameter(name, "memwal");
 	if (!id) return NULL;
 	pthread_mutex_lock(&lock);
@@ -207,7 +207,7 @@ static int fs_open(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int f
 	file->pMethods = NULL;
 	if (flags & SQLITE_OPEN_WAL) {
 		wal_file *f = (wal_file *)file;
-		f->wal = beside(name, "-wal");
+		f->wal = find_by_path(name, "-wal");
 		if (!f->wal) return SQLITE_CANTOPEN;
 		f->wal->exists = 1;
 		f->base.pMethods = &wal_methods;
@@ -217,7 +217,7 @@ static int fs_open(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int f
 	if (flags & SQLITE_OPEN_MAIN_JOURNAL) return SQLITE_CANTOPEN;
 	if (!(flags & SQLITE_OPEN_MAIN_DB)) return PARENT(vfs)->xOpen(PARENT(vfs), name, file, flags, out);
 	db_file *f = (db_file *)file;
-	*f = (db_file){.wal = named(name)};
+	*f = (db_file){.wal = find_by_uri(name)};
 	if (!f->wal) return SQLITE_CANTOPEN;
 	f->ahead.fd = f->wal->fd;
 	int rc = PARENT(vfs)->xOpen(PARENT(vfs), name, DB(f), flags, out);
@@ -226,24 +226,23 @@ static int fs_open(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int f
 }
 
 static int fs_delete(sqlite3_vfs *vfs, const char *name, int sync) {
-	memwal *w = beside(name, "-wal");
+	memwal *w = find_by_path(name, "-wal");
 	if (!w) return PARENT(vfs)->xDelete(PARENT(vfs), name, sync);
 	w->exists = 0;
 	return truncate_to(w, 0);
 }
 
-// fs_access hides the journal of a save, which SQLite would roll back under the feet of those who have the database open.
+// fs_access hides the journal of a running save. Otherwise SQLite would roll it back while the database is in use.
 static int fs_access(sqlite3_vfs *vfs, const char *name, int flags, int *out) {
-	memwal *w = beside(name, "-wal");
+	memwal *w = find_by_path(name, "-wal");
 	if (w) return *out = w->exists, SQLITE_OK;
-	if (beside(name, "-journal")) return *out = 0, SQLITE_OK;
+	if (find_by_path(name, "-journal")) return *out = 0, SQLITE_OK;
 	return PARENT(vfs)->xAccess(PARENT(vfs), name, flags, out);
 }
 
 static int fs_pathname(sqlite3_vfs *vfs, const char *name, int n, char *out) { return PARENT(vfs)->xFullPathname(PARENT(vfs), name, n, out); }
 
-// memwal_register puts a VFS before the parent and gives its name, or NULL. A second call for the same
-// parent finds the first one's.
+// memwal_register registers a VFS that wraps the parent, once per parent. It returns the VFS's name, or NULL.
 const char *memwal_register(const char *parent_name) {
 	sqlite3_vfs *parent = sqlite3_vfs_find ? sqlite3_vfs_find(parent_name) : NULL;
 	if (!parent) return NULL;
@@ -251,7 +250,7 @@ const char *memwal_register(const char *parent_name) {
 	snprintf(name, sizeof name, "memwal-%s", parent_name);
 	sqlite3_vfs *vfs = sqlite3_vfs_find(name);
 	if (vfs) return vfs->zName;
-	// They stay for as long as the process.
+	// These allocations are never freed.
 	vfs = malloc(sizeof *vfs);
 	char *kept = strdup(name);
 	if (!vfs || !kept) return NULL;

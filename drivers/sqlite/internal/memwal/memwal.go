@@ -1,7 +1,7 @@
-// Package memwal is a file system for SQLite, a VFS in front of another one, that keeps the write-ahead log of a database
-// in memory and lets SQLite write nothing to the database itself. Whoever has the database open copies the log into it.
+// Package memwal is an SQLite VFS that keeps the write-ahead log (WAL) in memory. It wraps another VFS, and refuses SQLite's
+// writes to the database file. The caller must copy the WAL into that file itself.
 //
-// SQLite does not see a rollback journal beside the database either: see fs_access.
+// The VFS also hides the database's rollback journal from SQLite: see fs_access.
 package memwal
 
 // #cgo CFLAGS: -std=gnu99 -O2
@@ -22,7 +22,7 @@ import (
 
 var registering sync.Mutex
 
-// Register puts a VFS in front of the one named parent, once for the process, and returns its name.
+// Register registers a VFS that wraps parent, once per process, and returns its name.
 func Register(parent string) (string, error) {
 	registering.Lock()
 	defer registering.Unlock()
@@ -35,13 +35,13 @@ func Register(parent string) (string, error) {
 	return C.GoString(name), nil
 }
 
-// WAL is the write-ahead log of one database. The connections to it name it in their URI: see Param.
+// WAL is the write-ahead log of one database. Connections select it with Param in their URI.
 type WAL struct {
 	wal *C.memwal
 	id  int64
 }
 
-// Param is the name of the URI parameter that has ID.
+// Param is the URI parameter whose value is WAL.ID.
 const Param = "memwal"
 
 var ids atomic.Int64
@@ -55,10 +55,10 @@ func New() (*WAL, error) {
 	return w, nil
 }
 
-// Prefetch names a descriptor of the database, through which the system is asked to read ahead. Call it before the first connection.
+// Prefetch sets the database's file descriptor for read-ahead hints to the kernel. Call it before the first connection.
 func (w *WAL) Prefetch(fd uintptr) { C.memwal_prefetch(w.wal, C.int(fd)) }
 
-// ID returns what the connections name.
+// ID returns the value for Param.
 func (w *WAL) ID() string { return strconv.FormatInt(w.id, 10) }
 
 // ReadAt implements io.ReaderAt. It must not be called while a transaction is open.
@@ -72,12 +72,12 @@ func (w *WAL) ReadAt(p []byte, at int64) (int, error) {
 // Size returns how many bytes the log takes.
 func (w *WAL) Size() int64 { return int64(C.memwal_size(w.wal)) }
 
-// Settle runs fn, in which SQLite copies the log into the database. All of it is there already, so nothing is written.
+// Settle calls fn, which runs a checkpoint, and drops SQLite's writes meanwhile. The file must already have all pages.
 func (w *WAL) Settle(fn func() error) error {
 	C.memwal_settling(w.wal, 1)
 	defer C.memwal_settling(w.wal, 0)
 	return fn()
 }
 
-// Free gives the memory back. All connections must be closed.
+// Free releases the memory. All connections must be closed.
 func (w *WAL) Free() { C.memwal_free(w.wal) }

@@ -60,11 +60,11 @@ func read(t *testing.T, path string) []byte {
 	return data
 }
 
-// TestNothingIsWritten: SQLite cannot write to the database, neither in a checkpoint nor when the last connection is closed, and makes no file beside it.
+// SQLite cannot write the database, either in a checkpoint or on close. It also creates no other file.
 func TestNothingIsWritten(t *testing.T) {
 	path, db, wal := open(t)
 	before := read(t, path)
-	// More than a chunk of memory, and on several connections.
+	// Write more than one chunk of memory.
 	exec(t, db, "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i < 1000) INSERT INTO t SELECT randomblob(1000) FROM n")
 	if wal.Size() < 1000*1000 {
 		t.Errorf("the write-ahead log has %d bytes", wal.Size())
@@ -89,7 +89,7 @@ func TestNothingIsWritten(t *testing.T) {
 	}
 }
 
-// TestSettle: a checkpoint of what is in the database already succeeds without writing, and the write-ahead log begins anew.
+// Inside Settle, a checkpoint succeeds without writing, and the WAL is reset.
 func TestSettle(t *testing.T) {
 	path, db, wal := open(t)
 	db.SetMaxOpenConns(1)
@@ -115,11 +115,11 @@ func TestSettle(t *testing.T) {
 
 func TestRegisterWithoutParent(t *testing.T) {
 	if name, err := memwal.Register("nowhere"); err == nil {
-		t.Fatalf("there is a VFS %q before one that there is not", name)
+		t.Fatalf("registered VFS %q for a missing parent", name)
 	}
 }
 
-// TestJournalIsHidden: who connects while a journal lies beside the database does not roll it back.
+// A new connection does not roll back an existing journal.
 func TestJournalIsHidden(t *testing.T) {
 	path, db, _ := open(t)
 	if err := os.WriteFile(path+"-journal", []byte("\xd9\xd5\x05\xf9\x20\xa1\x63\xd7 and more"), 0o600); err != nil {

@@ -1,5 +1,5 @@
-// Reading ahead for one connection. Pages are small, and a system call costs more than a page.
-// The system's own read-ahead does not help with vacuuming, which walks backwards through two parts of the file.
+// Read-ahead for one connection. Pages are small, so a system call costs more than copying a page. The kernel's read-ahead
+// does not help vacuuming, which walks backwards through two parts of the file.
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,8 +9,8 @@
 enum {
 	WINDOW = 32 << 10,
 	WINDOWS = 8,
-	MISSES = 4, // so many reads of a window go to the file before all of it is read
-	STRIDE = 32, // the system is asked to prefetch once in so many windows
+	MISSES = 4, // a window is loaded after this many reads in it
+	STRIDE = 32, // the number of windows per prefetch hint to the kernel
 };
 
 // A window is a part of the file that was read from recently.
@@ -23,7 +23,7 @@ typedef struct {
 typedef struct {
 	window windows[WINDOWS];
 	int oldest;
-	int fd; // of the same file, or -1
+	int fd; // a descriptor of the same file, or -1
 } reader;
 
 static window *reader_find(reader *r, sqlite3_int64 number) {
@@ -32,7 +32,7 @@ static window *reader_find(reader *r, sqlite3_int64 number) {
 	return NULL;
 }
 
-// reader_forget must be called when the file has changed, and at the end.
+// reader_forget drops all windows. It must be called when the file changes or is closed.
 static void reader_forget(reader *r) {
 	for (int i = 0; i < WINDOWS; i++) {
 		free(r->windows[i].bytes);
@@ -40,7 +40,7 @@ static void reader_forget(reader *r) {
 	}
 }
 
-// reader_enter replaces the oldest window. After three neighbours in a row, it asks the system for the parts around them.
+// reader_enter replaces the oldest window. After three adjacent windows, it asks the kernel to prefetch around them.
 static window *reader_enter(reader *r, sqlite3_int64 number) {
 #ifdef POSIX_FADV_WILLNEED
 	for (int step = -1; step <= 1 && number % STRIDE == 0 && number >= 2 * STRIDE; step += 2)
@@ -53,7 +53,8 @@ static window *reader_enter(reader *r, sqlite3_int64 number) {
 	return w;
 }
 
-// reader_read is xRead. If a window cannot be read, as at the end of the file, it reads only what was asked for.
+// reader_read implements xRead. If a whole window is unreadable, as at the end of the file, it reads only the requested
+// bytes.
 static int reader_read(reader *r, sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
 	window *w = reader_find(r, at / WINDOW + 1);
 	if (!w) w = reader_enter(r, at / WINDOW + 1);

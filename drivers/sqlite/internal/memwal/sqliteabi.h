@@ -1,6 +1,5 @@
-// The part of SQLite's C interface that a VFS needs, as sqlite3.h of any
-// version since 3.7.6 declares it. The library itself comes with go-sqlite3. The functions are
-// weak, so that a package links by itself, without it.
+// The declarations from sqlite3.h that a VFS needs, unchanged since 3.7.6. go-sqlite3 provides the library. The functions are
+// weak symbols, so that a package also links without it.
 #ifndef KEELSON_SQLITE_ABI_H
 #define KEELSON_SQLITE_ABI_H
 

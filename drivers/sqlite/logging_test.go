@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestFailuresAreLoggedAgain: while checkpoints fail, the current reason is logged once a minute.
+// While saves fail, the current reason is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
