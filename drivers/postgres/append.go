@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// Not REPEATABLE READ, which a role may have by default: each statement must see what was committed before it (rule P1).
+	// A role may default to REPEATABLE READ, but each statement must see all earlier commits (rule P1).
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
-	// insertSQL inserts entries after the position $1, which must be the log's last row and have the batch $2. What is
-	// inserted in parts has parts that end in a row without a batch; there $2 is NULL. $3 is the number of the
-	// entry that closes the batch, with $2's successors $4, $5 and $6 as its columns; 0 if none does.
-	// All conditions are answered by the primary key before the first row is inserted, whatever statistics there are.
+	// insertSQL inserts entries if the log's last row has position $1 and batch ID $2. A large batch is inserted in parts,
+	// and $2 is NULL after the first part. $3 is the number of the entry that ends the batch, or 0. That entry gets the batch
+	// columns $4, $5 and $6. All conditions use primary keys, whatever the statistics, and are checked before the first
+	// insert.
 	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
 SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value
 FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[])) WITH ORDINALITY AS e (kind, meta, value, n)
@@ -28,14 +28,14 @@ AND ($1 = 0 OR EXISTS (SELECT FROM {schema}.log WHERE position = $1 AND batch IS
 AND EXISTS (SELECT FROM {schema}.head WHERE id = 1 AND fence = $10)`
 )
 
-// A statement inserts no more than this; a single entry may exceed the bytes. It must arrive within stoppedAfter, also on a slow line.
+// Limits for one INSERT, which must arrive within stoppedAfter even on a slow network. A single entry may exceed insertBytes.
 const (
 	insertRows  = 8192
 	insertBytes = 1 << 20
 )
 
-// Append implements drivers.Log. Of a batch that fits into one statement all is sent at once, its COMMIT included, so it takes
-// one round trip: the conditions are judged by the database. In a turn it is the same, but for the lock.
+// Append implements drivers.Log. A batch that fits into one statement takes one round trip, including COMMIT: the database
+// checks the conditions. The same holds in a turn, where the lock is already held.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if err := batch.Validate(); err != nil {
 		return fmt.Errorf("append: %w: %w", errRefused, err)
@@ -46,7 +46,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	defer l.end()
 	t := l.turn.Swap(nil)
 	if t == nil {
-		if err := l.takeAppending(ctx); err != nil {
+		if err := l.lockAppend(ctx); err != nil {
 			return fmt.Errorf("append: %w", err)
 		}
 	}
@@ -66,8 +66,8 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	return nil
 }
 
-// takeAppending takes the sole right to append in this process.
-func (l *Log) takeAppending(ctx context.Context) error {
+// lockAppend acquires l.appending.
+func (l *Log) lockAppend(ctx context.Context) error {
 	select {
 	case l.appending <- struct{}{}:
 		return nil
@@ -78,7 +78,7 @@ func (l *Log) takeAppending(ctx context.Context) error {
 	}
 }
 
-// parts divides entries into what one statement inserts.
+// parts splits entries into groups that each fit into one INSERT.
 func parts(entries []drivers.Entry) (parts [][]drivers.Entry) {
 	from, size := 0, 0
 	for i := range entries {
@@ -99,7 +99,7 @@ type appender struct {
 	parts [][]drivers.Entry
 }
 
-// run appends, in a turn if there is one, and tries again while it is certain that nothing was written.
+// run appends the batch, in turn t if that is not nil. It retries only if certainly nothing was written.
 func (a *appender) run(ctx context.Context, t *turn) error {
 	l := a.log
 	if a.after.Position < 0 || a.after.Position == 0 && a.after.Batch != (drivers.BatchID{}) ||
@@ -112,8 +112,8 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 	if t != nil {
 		return a.inTurn(ctx, t)
 	}
-	for again := l.tries(); ; {
-		// A scrub's outcome may have become unknown while this waited.
+	for retry := l.newRetrier(); ; {
+		// A scrub's outcome may have become unknown since the last check.
 		if err := l.writable(ctx); err != nil {
 			return err
 		}
@@ -123,23 +123,23 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		}
 		fence := l.fence.Load()
 		var found int64
-		err = l.with(ctx, c, func(ctx context.Context, pc *pgconn.PgConn) (err error) {
-			found, err = a.alone(ctx, pc, fence)
+		err = l.withConn(ctx, c, func(ctx context.Context, pc *pgconn.PgConn) (err error) {
+			found, err = a.withoutTurn(ctx, pc, fence)
 			return err
 		})
 		switch {
 		case errors.Is(err, drivers.ErrConflict) && found != fence:
-			l.fence.Store(found) // somebody has settled a doubt: that is no change of the log
+			l.fence.Store(found) // the fence was raised, but the log may be unchanged
 			continue
-		case err == nil, errors.Is(err, drivers.ErrConflict), errors.Is(err, drivers.ErrUncertain), !again.again(ctx, err):
+		case err == nil, errors.Is(err, drivers.ErrConflict), errors.Is(err, drivers.ErrUncertain), !retry.again(ctx, err):
 			return err
 		}
 	}
 }
 
-// alone appends without a turn. It gives the fence as found.
-func (a *appender) alone(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
-	defer a.log.relieving(ctx)()
+// withoutTurn locks the head row and appends. It returns the fence that it read.
+func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
+	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)
 	first := []statement{{sql: beginSQL}, {sql: a.log.sql.lock}, a.insert(0, fence)}
 	if len(a.parts) == 1 {
@@ -156,7 +156,7 @@ func (a *appender) alone(ctx context.Context, c *pgconn.PgConn, fence int64) (fo
 	if err != nil {
 		return found, a.failed(err, len(a.parts) == 1)
 	}
-	return found, a.rest(ctx, c, touched[2], fence)
+	return found, a.finish(ctx, c, touched[2], fence)
 }
 
 // inTurn appends with the lock held already.
@@ -166,8 +166,8 @@ func (a *appender) inTurn(ctx context.Context, t *turn) error {
 		return drivers.ErrConflict
 	}
 	l := a.log
-	return l.with(ctx, t.conn, func(ctx context.Context, c *pgconn.PgConn) error {
-		defer t.over()
+	return l.withConn(ctx, t.conn, func(ctx context.Context, c *pgconn.PgConn) error {
+		defer t.timer.Stop()
 		takeWarning(c)
 		first := []statement{a.insert(0, t.fence)}
 		if len(a.parts) == 1 {
@@ -177,7 +177,7 @@ func (a *appender) inTurn(ctx context.Context, t *turn) error {
 		if err != nil {
 			return a.failed(err, len(a.parts) == 1)
 		}
-		return a.rest(ctx, c, touched[0], t.fence)
+		return a.finish(ctx, c, touched[0], t.fence)
 	})
 }
 
@@ -199,20 +199,20 @@ func (a *appender) insert(i int, fence int64) statement {
 		int8Param(int64(a.batch.Server)), e[0], e[1], e[2], int8Param(fence)}}
 }
 
-// rest judges the first part by the number of rows it inserted, and inserts and commits the others.
-func (a *appender) rest(ctx context.Context, c *pgconn.PgConn, inserted, fence int64) error {
+// finish checks the row count of the first part, and then inserts and commits the remaining parts.
+func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence int64) error {
 	if inserted == 0 {
 		return drivers.ErrConflict
 	}
 	for i := 1; i < len(a.parts); i++ {
 		if before := a.parts[i-1]; inserted != int64(len(before)) {
-			return a.log.doubt(fmt.Errorf("%d rows of %d were inserted", inserted, len(before)))
+			return a.log.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(before)))
 		}
 		next := []statement{a.insert(i, fence)}
 		if i == len(a.parts)-1 {
 			next = append(next, statement{sql: commitSQL})
 		}
-		// Each part has as long as the whole of a small batch.
+		// Each part gets the full timeout.
 		pctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.log.opts.Answer)
 		touched, err := pipeline(pctx, c, next, nil)
 		cancel()
@@ -222,16 +222,16 @@ func (a *appender) rest(ctx context.Context, c *pgconn.PgConn, inserted, fence i
 		inserted = touched[0]
 	}
 	if last := a.parts[len(a.parts)-1]; inserted != int64(len(last)) {
-		// P1 and P2 make this impossible: a database that does this is no Postgres.
-		return a.log.doubt(fmt.Errorf("%d rows of %d were inserted", inserted, len(last)))
+		// Rules P1 and P2 make this impossible in a real PostgreSQL.
+		return a.log.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(last)))
 	}
 	if w := takeWarning(c); w != "" {
-		return a.log.doubt(fmt.Errorf("warning from the database: %s", w))
+		return a.log.markUncertain(fmt.Errorf("warning from the database: %s", w))
 	}
 	return nil
 }
 
-// failed judges an error; committing says that a COMMIT was sent with what failed.
+// failed maps err to a conflict, a certain failure or an unknown outcome. committing is set if COMMIT was sent.
 func (a *appender) failed(err error, committing bool) error {
 	switch {
 	case code(err) == codeUniqueViolation:
@@ -239,13 +239,13 @@ func (a *appender) failed(err error, committing bool) error {
 	case !committing || aborted(err):
 		return err
 	}
-	return a.log.doubt(err)
+	return a.log.markUncertain(err)
 }
 
-// committed takes note of an append of this log's own.
+// committed records an append by this log, and asks Run to notify the other servers.
 func (l *Log) committed(end drivers.End) {
-	l.seen.committed(end)
-	if l.company.Load() {
+	l.cache.committed(end)
+	if l.hasPeers.Load() {
 		select {
 		case l.appended <- struct{}{}:
 		default:
@@ -265,13 +265,13 @@ type turn struct {
 	timer  *time.Timer // ends a turn that nobody uses
 }
 
-// Hold implements drivers.Shared: one round trip for the lock, the bounds and the entries that are new.
+// Hold implements drivers.Shared. One round trip takes the lock, and reads the bounds and the new entries.
 func (l *Log) Hold(ctx context.Context) (drivers.Turn, error) {
 	if err := l.begin(ctx); err != nil {
 		return nil, fmt.Errorf("hold: %w", err)
 	}
 	defer l.end()
-	if err := l.takeAppending(ctx); err != nil {
+	if err := l.lockAppend(ctx); err != nil {
 		return nil, fmt.Errorf("hold: %w", err)
 	}
 	t, err := l.hold(ctx)
@@ -283,7 +283,7 @@ func (l *Log) Hold(ctx context.Context) (drivers.Turn, error) {
 }
 
 func (l *Log) hold(ctx context.Context) (*turn, error) {
-	for again := l.tries(); ; {
+	for retry := l.newRetrier(); ; {
 		if err := l.writable(ctx); err != nil {
 			return nil, err
 		}
@@ -297,22 +297,22 @@ func (l *Log) hold(ctx context.Context) (*turn, error) {
 			l.turn.Store(t)
 			return t, nil
 		}
-		if !again.again(ctx, err) {
-			return nil, l.ended(ctx, err)
+		if !retry.again(ctx, err) {
+			return nil, l.finalError(ctx, err)
 		}
 	}
 }
 
-// begin takes the lock, reads the tail, and keeps the connection if that went well.
+// begin locks the head row and reads the new entries. On failure it releases the connection.
 func (t *turn) begin(ctx context.Context) error {
 	l, pc := t.log, t.conn.pg
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
-	l.enter(ctx, pc)
-	defer l.relieving(ctx)()
-	q := l.question(true)
+	l.setUpSession(ctx, pc)
+	defer l.watchLockHolder(ctx)()
+	q := l.newHeadQuery(true)
 	err := q.run(ctx, pc, statement{sql: beginSQL}, statement{sql: l.sql.lock})
-	l.answered(pc, err)
+	l.recordResult(pc, err)
 	if err != nil {
 		if !pc.IsClosed() && pc.TxStatus() != 'I' {
 			_ = run(ctx, pc, "ROLLBACK")
@@ -321,7 +321,7 @@ func (t *turn) begin(ctx context.Context) error {
 		return err
 	}
 	t.bounds, t.fence = q.bounds, q.fence
-	q.tell()
+	q.publish()
 	return nil
 }
 
@@ -331,23 +331,20 @@ func (t *turn) Bounds() drivers.Bounds { return t.bounds }
 // Release implements drivers.Turn.
 func (t *turn) Release() {
 	if !t.log.turn.CompareAndSwap(t, nil) {
-		return // an Append has it, or had it
+		return // already used by Append, or released
 	}
 	t.rollback()
 	<-t.log.appending
 }
 
-// rollback ends the transaction of a turn that was taken from the log.
+// rollback ends the turn's transaction. The caller must have removed the turn from Log.turn.
 func (t *turn) rollback() {
-	t.over()
+	t.timer.Stop()
 	pc := t.conn.pg
 	ctx, cancel := context.WithTimeout(context.Background(), t.log.opts.Answer)
 	defer cancel()
 	if !pc.IsClosed() {
-		_ = run(ctx, pc, "ROLLBACK") // a connection on which that fails is closed by Release
+		_ = run(ctx, pc, "ROLLBACK") // if this fails, Release closes the connection
 	}
 	t.conn.Release()
 }
-
-// over stops the clock of a turn.
-func (t *turn) over() { t.timer.Stop() }

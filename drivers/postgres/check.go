@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// checkSQL counts what is there above the mark and what breaks a rule. It reads the whole table, without values that lie beside it.
+// checkSQL counts the rows above the scrub mark, and the rows that break a rule. It reads the whole table, except TOAST
+// values.
 const checkSQL = `SELECT count(*) FILTER (WHERE l.position > h.scrubbed), coalesce(max(l.position), 0), min(h.scrubbed),
 	count(*) FILTER (WHERE l.position < 1),
 	count(*) FILTER (WHERE octet_length(l.meta) = 0),
@@ -19,11 +20,11 @@ const checkSQL = `SELECT count(*) FILTER (WHERE l.position > h.scrubbed), coales
 	(SELECT count(*) FROM {schema}.head)
 FROM {schema}.head h LEFT JOIN {schema}.log l ON true`
 
-// Check implements drivers.Checker: the rules of the contract as far as the database can judge them. The database's own
-// files are for its own tools (pg_amcheck, checksums).
+// Check implements drivers.Checker. It checks the rules that SQL can verify. To check the database's files, use its own tools
+// (pg_amcheck, checksums).
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// A long log takes longer than an answer may.
+		// Checking a long log takes longer than Options.Answer.
 		return query(context.WithoutCancel(ctx), c, statement{sql: l.sql.examine}, func(row [][]byte) error {
 			cols := columns{row: row}
 			above, last, mark := cols.int8(), cols.int8(), cols.int8()

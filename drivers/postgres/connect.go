@@ -16,11 +16,11 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// unheard is how long what was sent may stay without any sign of the other side before the connection is taken for dead.
-const unheard = 10 * time.Second
+// tcpUserTimeout is how long sent data may stay unacknowledged before the connection counts as dead.
+const tcpUserTimeout = 10 * time.Second
 
-// connecting marks the contexts of real connections. pgconn connects once more to cancel what a connection that it gives up was
-// doing; that would end the waiting for a synchronous standby, and show a commit that the standby has not confirmed.
+// connecting is the context key that distinguishes real connections from cancel requests. pgconn sends a cancel request when
+// it abandons a connection. That would end the wait for a synchronous standby, and expose an unconfirmed commit.
 type connecting struct{}
 
 func markConnecting(ctx context.Context) context.Context {
@@ -29,7 +29,7 @@ func markConnecting(ctx context.Context) context.Context {
 
 var errNoCancel = errors.New("nothing that was sent is cancelled")
 
-// noCancels lets only real connections through.
+// noCancels returns a DialFunc that blocks cancel requests.
 func noCancels(dial pgconn.DialFunc) pgconn.DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		if ctx.Value(connecting{}) == nil {
@@ -39,7 +39,7 @@ func noCancels(dial pgconn.DialFunc) pgconn.DialFunc {
 	}
 }
 
-// dial connects, so that a database that has vanished without a word is noticed.
+// dial connects with keepalives and a TCP timeout, to detect a database that disappears silently.
 func dial(ctx context.Context, network, address string) (net.Conn, error) {
 	d := net.Dialer{
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 3},
@@ -49,7 +49,7 @@ func dial(ctx context.Context, network, address string) (net.Conn, error) {
 			}
 			var serr error
 			err := c.Control(func(fd uintptr) {
-				serr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(unheard.Milliseconds()))
+				serr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(tcpUserTimeout.Milliseconds()))
 			})
 			return errors.Join(err, serr)
 		},
@@ -57,13 +57,13 @@ func dial(ctx context.Context, network, address string) (net.Conn, error) {
 	return d.DialContext(ctx, network, address)
 }
 
-// connect makes the pool. Nothing is connected yet.
+// connect creates the pool, without opening a connection yet.
 func (l *Log) connect() error {
 	config, params, err := l.opts.parse()
 	if err != nil {
 		return err
 	}
-	l.equip(config)
+	l.configure(config)
 	if err := l.keepPassword(config); err != nil {
 		return err
 	}
@@ -74,8 +74,8 @@ func (l *Log) connect() error {
 	return err
 }
 
-// equip sets what a connection of this log's has besides what the URL says.
-func (l *Log) equip(cc *pgconn.Config) {
+// configure adds the driver's own settings and callbacks to the configuration from the URL.
+func (l *Log) configure(cc *pgconn.Config) {
 	l.keepCertificate(cc)
 	if l.opts.dial != nil {
 		cc.DialFunc = l.opts.dial
@@ -88,44 +88,45 @@ func (l *Log) equip(cc *pgconn.Config) {
 		switch {
 		case n.SeverityUnlocalized != "WARNING":
 		case n.Routine == "SyncRepWaitForLSN":
-			c.CustomData()[warned] = n.Message // the commit is not confirmed by a synchronous standby
+			c.CustomData()[warningKey] = n.Message // the commit is not confirmed by a synchronous standby
 		default:
-			l.warnOf(n)
+			l.logWarning(n)
 		}
 	}
-	// pgconn knows a fatal error by a word that lc_messages translates.
-	goesOn := cc.OnPgError
+	// pgconn recognizes a fatal error by its localized severity, which depends on lc_messages.
+	keepOpen := cc.OnPgError
 	cc.OnPgError = func(c *pgconn.PgConn, e *pgconn.PgError) bool {
-		return goesOn(c, e) && e.SeverityUnlocalized != "FATAL"
+		return keepOpen(c, e) && e.SeverityUnlocalized != "FATAL"
 	}
 }
 
-// warnOf logs what warning from the database of, once a minute for each place in it that does: near the end of its transaction ids, say, it does so at each append.
-func (l *Log) warnOf(n *pgconn.Notice) {
+// logWarning logs a database warning, once a minute for each routine that raises it. Some warnings come with every append,
+// for example near transaction ID wraparound.
+func (l *Log) logWarning(n *pgconn.Notice) {
 	if l.warningDue(n.Routine, n.Message) {
 		l.logger.Warn("warning from the database", "code", n.Code, "message", n.Message, "hint", n.Hint)
 	}
 }
 
-// warningDue reports whether a warning of this kind is to be logged now.
+// warningDue reports whether a warning of this kind should be logged now.
 func (l *Log) warningDue(kind, text string) bool {
 	r, _ := l.warnings.LoadOrStore(kind, new(reminder.Reminder))
 	return r.(*reminder.Reminder).Due(text)
 }
 
-// warned is the key of a connection's last warning that a commit is not confirmed.
-const warned = "keelson.warned"
+// warningKey is the CustomData key for a connection's last warning about an unconfirmed commit.
+const warningKey = "keelson.warned"
 
-// takeWarning gives what a connection was warned of since the last call, or "".
+// takeWarning returns and clears the connection's warning about an unconfirmed commit. It returns "" if there is none.
 func takeWarning(c *pgconn.PgConn) string {
-	w, _ := c.CustomData()[warned].(string)
-	delete(c.CustomData(), warned)
+	w, _ := c.CustomData()[warningKey].(string)
+	delete(c.CustomData(), warningKey)
 	return w
 }
 
-// acquire takes a connection, and tries again while the database is away, as long as patience lasts. Nothing has been sent when it fails.
+// acquire gets a connection from the pool, and retries for up to Options.Patience. If it fails, nothing was sent.
 func (l *Log) acquire(ctx context.Context) (*pooled, error) {
-	for t := l.tries(); ; {
+	for t := l.newRetrier(); ; {
 		if err := l.usable(ctx); err != nil {
 			return nil, err
 		}
@@ -136,33 +137,33 @@ func (l *Log) acquire(ctx context.Context) (*pooled, error) {
 			return c, nil
 		}
 		if !t.again(ctx, err) {
-			return nil, l.ended(ctx, err)
+			return nil, l.finalError(ctx, err)
 		}
 	}
 }
 
-// The waits between tries double from the first to the last.
+// The delay between retries doubles from firstWait up to lastWait.
 const (
 	firstWait = 10 * time.Millisecond
 	lastWait  = 500 * time.Millisecond
 )
 
-// tries are those of one call.
-type tries struct {
+// retrier holds the backoff state of one call.
+type retrier struct {
 	log   *Log
 	begun time.Time
 	wait  time.Duration
 }
 
-func (l *Log) tries() *tries { return &tries{log: l, begun: time.Now(), wait: firstWait} }
+func (l *Log) newRetrier() *retrier { return &retrier{log: l, begun: time.Now(), wait: firstWait} }
 
-// again waits before another try, unless there is to be none.
-func (t *tries) again(ctx context.Context, err error) bool {
+// again reports whether the call should be retried after err. If so, it waits first.
+func (t *retrier) again(ctx context.Context, err error) bool {
 	l := t.log
-	if ctx.Err() != nil || !passes(err) {
+	if ctx.Err() != nil || !isTransient(err) {
 		return false
 	}
-	lasts := l.outage.noted()
+	lasts := l.outage.record()
 	if l.outage.reminder.Due(err.Error()) {
 		l.logger.Warn("the database cannot be used, trying again", "error", err)
 	}
@@ -181,90 +182,91 @@ func (t *tries) again(ctx context.Context, err error) bool {
 	return false
 }
 
-// ended says why a call ends with err: because it was told to, if it was.
-func (l *Log) ended(ctx context.Context, err error) error {
+// finalError returns err, unless the log was closed or ctx has ended. Then it returns that reason instead.
+func (l *Log) finalError(ctx context.Context, err error) error {
 	if uerr := l.usable(ctx); uerr != nil {
 		return uerr
 	}
 	return err
 }
 
-// exchange runs fn on a connection, and again after a failure that passes, as long as patience lasts. So fn must do no harm
-// when it is run twice. It gives fn a context that ends when the database takes too long.
+// exchange runs fn on a connection, with a context that expires after Options.Answer. It retries transient errors for up to
+// Options.Patience, so fn must be idempotent.
 func (l *Log) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	if l.frozen != nil {
 		return l.frozen.exchange(ctx, fn)
 	}
-	for t := l.tries(); ; {
+	for t := l.newRetrier(); ; {
 		c, err := l.acquire(ctx)
 		if err != nil {
 			return err
 		}
-		err = l.with(ctx, c, fn)
+		err = l.withConn(ctx, c, fn)
 		if err == nil {
 			return nil
 		}
 		if !t.again(ctx, err) {
-			return l.ended(ctx, err)
+			return l.finalError(ctx, err)
 		}
 	}
 }
 
-// with runs fn once on a connection and gives the connection back.
-func (l *Log) with(ctx context.Context, c *pooled, fn func(context.Context, *pgconn.PgConn) error) error {
+// withConn runs fn once, and then releases the connection.
+func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, *pgconn.PgConn) error) error {
 	defer c.Release()
 	pc := c.pg
-	// A client that gives up must not cost a connection: exchanges are short.
+	// Ignore the caller's cancellation, which would close the connection. Exchanges are short.
 	fctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
-	l.enter(fctx, pc)
+	l.setUpSession(fctx, pc)
 	err := fn(fctx, pc)
-	l.answered(pc, err)
+	l.recordResult(pc, err)
 	if !pc.IsClosed() && pc.TxStatus() != 'I' {
-		// What has failed is rolled back; a connection on which that fails is closed by Release.
+		// Roll back the unfinished transaction. If that fails, Release closes the connection.
 		_ = run(fctx, pc, "ROLLBACK")
 	}
 	return err
 }
 
-// plansFrom is the length of a log from which on statements are prepared. A plan made for a table of a page or two
-// would be kept when it has grown.
-const plansFrom = 10_000
+// prepareThreshold is the log length at which the driver starts to prepare statements. Otherwise Postgres would keep a plan
+// for a tiny table after the table has grown.
+const prepareThreshold = 10_000
 
-// enter has a connection prepare its statements and keep the settings, if sessions are this log's own: planning takes a third of the time of an append.
-func (l *Log) enter(ctx context.Context, c *pgconn.PgConn) {
+// setUpSession enables session settings and prepared statements if sessions are private. Planning takes a third of the time
+// of an append.
+func (l *Log) setUpSession(ctx context.Context, c *pgconn.PgConn) {
 	p, has := c.CustomData()[preparedKey].(*prepared)
 	if !has {
 		p = &prepared{names: make(map[string]string)}
 		c.CustomData()[preparedKey] = p
 	}
-	own := l.sessions.Load()
-	p.used = own && l.seen.position() >= plansFrom
+	own := l.privateSessions.Load()
+	p.used = own && l.cache.position() >= prepareThreshold
 	if own && !p.tuned {
-		// Not within a turn. What is wrong with the connection shows in what follows.
+		// Skip this inside a turn. If the connection is broken, the next statement reports it.
 		own = c.TxStatus() == 'I' && run(ctx, c, tuneSessionSQL) == nil
 	}
 	p.tuned = own
 }
 
-// answered takes note of how an exchange has ended.
-func (l *Log) answered(c *pgconn.PgConn, err error) {
+// recordResult updates the outage and session state after an exchange.
+func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 	switch {
-	case err == nil || !passes(err):
-		if d := l.outage.over(); d > 0 {
+	case err == nil || !isTransient(err):
+		if d := l.outage.end(); d > 0 {
 			l.logger.Info("the database works again", "after", d)
 		}
 	case code(err) == codeNoStatement, code(err) == codeStatementExists, code(err) == codeProtocolViolation:
-		// A pooler has come between: what is prepared is somebody else's.
-		l.sessions.Store(false)
+		// A pooler now shares the sessions, so prepared statements are unreliable.
+		l.privateSessions.Store(false)
 	case code(err) == codeReadOnlyTransaction:
-		// All connections lead to a server that is no primary any more.
+		// The server is no longer the primary, so drop all connections to it.
 		_ = c.Close(context.Background())
 		l.pool.Reset()
 	}
 }
 
-// outage remembers since when the database does not answer.
+// outage records when the database stopped answering.
 type outage struct {
 	reminder reminder.Reminder
 
@@ -272,8 +274,8 @@ type outage struct {
 	since time.Time
 }
 
-// noted notes a failure and returns how long the outage lasts.
-func (o *outage) noted() time.Duration {
+// record records a failure and returns the duration of the outage so far.
+func (o *outage) record() time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.since.IsZero() {
@@ -282,8 +284,8 @@ func (o *outage) noted() time.Duration {
 	return time.Since(o.since)
 }
 
-// over ends an outage and gives its length.
-func (o *outage) over() time.Duration {
+// end ends the outage and returns its duration.
+func (o *outage) end() time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.since.IsZero() {
@@ -295,7 +297,7 @@ func (o *outage) over() time.Duration {
 	return d
 }
 
-// usable says why a call cannot begin.
+// usable returns an error if the log is closed or ctx has ended.
 func (l *Log) usable(ctx context.Context) error {
 	select {
 	case <-l.closed:

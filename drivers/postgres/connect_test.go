@@ -12,8 +12,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// TestSignals: notifications are used where a message to oneself comes back, and polling where it does not; either way
-// others' appends are noticed without being asked for.
+// A log notices other servers' appends by itself: through notifications if they work, and otherwise by polling.
 func TestSignals(t *testing.T) {
 	s := sharedServer(t)
 	b, err := pg.StartBouncer(t.Context(), s, pg.BouncerOptions{})
@@ -43,8 +42,8 @@ func TestSignals(t *testing.T) {
 	}
 }
 
-// TestCompany: servers that know of each other send notifications, which arrive long before a poll.
-func TestCompany(t *testing.T) {
+// Servers that know of each other send notifications, and do not depend on polling.
+func TestPeersNotifyEachOther(t *testing.T) {
 	o := place(t)
 	o.PollListening = time.Hour
 	a, b := open(t, o), open(t, o)
@@ -69,7 +68,7 @@ func TestCompany(t *testing.T) {
 	}
 }
 
-// TestCredentials: a client certificate, a password in a file that changes, and one in the environment.
+// A log can authenticate with a client certificate, a changing password file, or PGPASSWORD.
 func TestCredentials(t *testing.T) {
 	s := pg.Run(t, pg.Options{TLS: true})
 	put(t, open(t, Options{URL: s.TLSURL("postgres"), Name: "by_certificate"}), 1)
@@ -92,7 +91,7 @@ func TestCredentials(t *testing.T) {
 	put(t, open(t, Options{URL: bare, Name: "by_environment"}), 1)
 }
 
-// TestNames: logs in one database do not know of each other.
+// Logs in one database are independent.
 func TestNames(t *testing.T) {
 	o := place(t)
 	other := o
@@ -109,7 +108,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestInspection: what is read does not change while it is read, and nothing is written.
+// A ReadOnly log reads from a snapshot and refuses writes.
 func TestInspection(t *testing.T) {
 	o := place(t)
 	l := open(t, o)
@@ -141,7 +140,6 @@ func TestInspection(t *testing.T) {
 	}
 }
 
-// TestCheck: what breaks the rules of a log is found.
 func TestCheck(t *testing.T) {
 	s := sharedServer(t)
 	for sql, finding := range map[string]string{
@@ -174,7 +172,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestDefragment: most of a log that was scrubbed is given back, while others append.
+// Defragment releases most of the space of scrubbed entries.
 func TestDefragment(t *testing.T) {
 	o := place(t)
 	var log lockedBuffer

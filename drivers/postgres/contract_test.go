@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// running is a log with its work in the background.
+// running is a log whose Run method is active.
 type running struct {
 	*Log
 	faults *faults
@@ -68,7 +68,7 @@ var (
 	}
 )
 
-// sharedServer gives the one server that all tests use which do nothing to it.
+// sharedServer returns a server for all tests that do not stop or reconfigure it.
 func sharedServer(t *testing.T) *pg.Server {
 	t.Helper()
 	shared.Lock()
@@ -84,7 +84,7 @@ func sharedServer(t *testing.T) *pg.Server {
 	return shared.server
 }
 
-// place gives options for a log that nobody else uses.
+// place returns options for a new log with a unique name.
 func place(t *testing.T) Options {
 	t.Helper()
 	return Options{URL: sharedServer(t).URL("postgres"), Name: fmt.Sprintf("log_%d_%d", os.Getpid(), shared.n.Add(1)), Logger: slog.New(slog.DiscardHandler)}
@@ -92,7 +92,7 @@ func place(t *testing.T) Options {
 
 func TestContract(t *testing.T) { runContract(t, place, childrenThere) }
 
-// TestContractBouncer: the same through pgbouncer in transaction mode, where a session is whoever's, and in a database whose defaults are as bad as can be.
+// The contract also holds behind pgbouncer in transaction mode, in a database with the worst possible defaults.
 func TestContractBouncer(t *testing.T) {
 	var mu sync.Mutex
 	var bouncer *pg.Bouncer
@@ -112,10 +112,10 @@ func TestContractBouncer(t *testing.T) {
 		}
 		o.URL = bouncer.URL(database)
 		return o
-	}, childrenThere+" AND state <> 'idle'") // it keeps the connections
+	}, childrenThere+" AND state <> 'idle'") // pgbouncer keeps idle connections open
 }
 
-// runContract runs the suite. left asks how much of killed processes the database still has.
+// runContract runs the suite. left is a query that counts the remaining sessions of killed processes.
 func runContract(t *testing.T, place func(*testing.T) Options, left string) {
 	drivertest.Run(t, drivertest.Harness{
 		Durable: true,
@@ -147,16 +147,16 @@ func runContract(t *testing.T, place func(*testing.T) Options, left string) {
 }
 
 const (
-	// child is what processes that are killed call themselves.
+	// child is the application_name of the processes that the crash test kills.
 	child = "child"
-	// childrenThere counts what the database still has of them: what was sent is done, also when the sender is dead.
+	// childrenThere counts the sessions of child processes. A session finishes its statements even after the child has died.
 	childrenThere = "SELECT count(*) FROM pg_stat_activity WHERE application_name = '" + child + "'"
 )
 
-// fault cuts a connection when something is sent that has some bytes in it.
+// fault cuts a connection at the first write that contains the given bytes.
 type fault struct {
 	at      []byte
-	forward bool // after it was sent; what comes back is lost
+	forward bool // deliver that write, but drop the response
 }
 
 // faults make connections fail on request.
@@ -178,7 +178,7 @@ type faultyConn struct {
 	cut    atomic.Bool
 }
 
-// Read reads nothing that comes after the fault: pgconn reads beside a write that takes long.
+// Read fails after the fault. This is needed because pgconn reads concurrently during a slow write.
 func (c *faultyConn) Read(b []byte) (int, error) {
 	if c.cut.Load() {
 		return 0, net.ErrClosed
@@ -201,8 +201,8 @@ func (c *faultyConn) Write(b []byte) (int, error) {
 	return n, errors.Join(err, c.Conn.Close())
 }
 
-// awaitReady reads a whole answer. Its first bytes do not say that the transaction has ended: pgbouncer answers parts of a
-// request itself.
+// awaitReady reads a whole response. The first bytes do not prove that the transaction has ended, because pgbouncer answers
+// some messages itself.
 func awaitReady(r io.Reader) error {
 	for f := pgproto3.NewFrontend(r, nil); ; {
 		m, err := f.Receive()

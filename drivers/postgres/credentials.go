@@ -14,13 +14,13 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// credentials are what connections are made with. The URL is parsed anew for each of them, and with it all files are read that it or the
-// environment names: certificates, passwords, a service. So all may be renewed at any time. What cannot be used, as a file that is half written,
-// leaves in use what was used before.
+// credentials holds the last usable connection settings. Each new connection parses the URL again, and rereads the
+// certificate, password and service files. So these files may be rotated at any time. If a file is unusable, for example half
+// written, its previous content stays in use.
 type credentials struct {
 	mu          sync.Mutex
-	last        *pgconn.Config    // the last that could be used
-	certificate []tls.Certificate // the last that could be read
+	last        *pgconn.Config    // the last usable configuration
+	certificate []tls.Certificate // the last readable certificate
 	reminder    reminder.Reminder
 }
 
@@ -31,7 +31,7 @@ func (l *Log) connConfig() *pgconn.Config {
 	defer c.mu.Unlock()
 	fresh, _, err := l.opts.parse()
 	if err == nil {
-		l.equip(fresh)
+		l.configure(fresh)
 		err = l.keepPassword(fresh)
 		c.last = fresh
 	}
@@ -44,10 +44,10 @@ func (l *Log) connConfig() *pgconn.Config {
 	return c.last.Copy()
 }
 
-// errNoPassword: a file that had a password has none.
+// errNoPassword means that the password has disappeared from its file.
 var errNoPassword = errors.New("the password is gone")
 
-// keepPassword reads the password's file, if one is named, and leaves the last password in use where there is none any more.
+// keepPassword reads Options.PasswordFile, if set. If the password is now missing, it keeps the previous one.
 func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 	if l.opts.PasswordFile != "" {
 		fresh.Password, err = l.opts.password()
@@ -61,8 +61,8 @@ func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 	return err
 }
 
-// keepCertificate has the client certificate in memory. pgx reads it at each handshake, and has nothing to fall back on. It still does so for files that only a
-// service or the home directory names, and for encrypted keys.
+// keepCertificate caches the client certificate. Otherwise pgx reads it at each handshake, with no fallback. pgx still does
+// so for encrypted keys, and for files found through a service or the home directory.
 func (l *Log) keepCertificate(cc *pgconn.Config) {
 	// The files may have become unusable since the URL was parsed. Then the last certificate stays.
 	if pair, err := tls.LoadX509KeyPair(l.opts.parameter("sslcert"), l.opts.parameter("sslkey")); err == nil {
@@ -82,7 +82,7 @@ func (l *Log) keepCertificate(cc *pgconn.Config) {
 	}
 }
 
-// parameter returns one of libpq's parameters, of the URL or else of the environment.
+// parameter returns a libpq parameter from the URL, or else from the environment.
 func (o Options) parameter(name string) string {
 	if u, err := url.Parse(o.URL); err == nil && strings.HasPrefix(u.Scheme, "postgres") {
 		if q := u.Query(); q.Has(name) {

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// install puts the files of a client where its URL names them.
+// install copies a client's TLS files into dir.
 func install(t *testing.T, dir string, from pg.TLSFiles) {
 	t.Helper()
 	for name, path := range map[string]string{"ca.crt": from.CA, "client.crt": from.Cert, "client.key": from.Key} {
@@ -27,17 +27,17 @@ func install(t *testing.T, dir string, from pg.TLSFiles) {
 	}
 }
 
-// reconnects has a log make all its connections anew, and append by one of them.
+// reconnects closes all connections of a log, and appends through a new one.
 func reconnects(t *testing.T, s *pg.Server, l *running, id byte) {
 	t.Helper()
-	if _, err := s.TerminateBackends(t.Context()); err != nil { // the one that listens, too
+	if _, err := s.TerminateBackends(t.Context()); err != nil { // including the listener
 		t.Fatal(err)
 	}
-	l.pool.Reset() // or the append might meet a broken one, and its outcome be unknown
+	l.pool.Reset() // an append on a broken connection would have an unknown outcome
 	put(t, l, id)
 }
 
-// TestRenewedCertificates: when the authority and all certificates are new, new connections use the new files, for every mode and every host.
+// After the CA and all certificates are rotated, new connections use the new files, in every mode and for every host.
 func TestRenewedCertificates(t *testing.T) {
 	s := pg.Run(t, pg.Options{TLS: true})
 	gone, err := pg.StartProxy(s)
@@ -72,9 +72,9 @@ func TestRenewedCertificates(t *testing.T) {
 		reconnects(t, s, l, 2)
 	}
 	if strings.Contains(log.String(), "stays in use") {
-		t.Errorf("files that are sound were refused:\n%s", log.String())
+		t.Errorf("valid files were refused:\n%s", log.String())
 	}
-	// Files that cannot be used leave in use what they had before.
+	// If a file becomes unusable, its previous content stays in use.
 	for i, spoil := range []func() error{
 		func() error { return os.Truncate(dir+"/ca.crt", 100) },
 		func() error { return os.Truncate(dir+"/client.key", 0) },
@@ -101,7 +101,7 @@ func TestRenewedCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.credentials.mu.Lock()
-	l.equip(parsed)
+	l.configure(parsed)
 	l.credentials.mu.Unlock()
 	if len(parsed.TLSConfig.Certificates) != 1 {
 		t.Error("the last certificate was not kept")
@@ -111,11 +111,11 @@ func TestRenewedCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(t.Context(), logs[0].opts); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("opened without the authority's certificate: %v", err)
+		t.Errorf("opened without the authority's certificate: got %v, want ErrNotExist", err)
 	}
 }
 
-// TestRenewedPassword: a password may change in each file that can hold it.
+// A password can be rotated in every kind of file that holds one.
 func TestRenewedPassword(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	dir := t.TempDir()
@@ -159,7 +159,7 @@ func TestRenewedPassword(t *testing.T) {
 	for _, l := range logs {
 		reconnects(t, s, l, 2)
 	}
-	// While a file is written anew it is empty.
+	// A file is briefly empty while it is rewritten.
 	for _, path := range []string{own, home, passfile, service} {
 		write(path, "")
 	}
@@ -172,8 +172,8 @@ func TestRenewedPassword(t *testing.T) {
 	}
 }
 
-// TestUselessAuthorities: the error names the file, and says what it should have.
-func TestUselessAuthorities(t *testing.T) {
+// The error for an unusable CA file names the file and the expected format.
+func TestUnusableCAFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "ca.crt")
 	if err := os.WriteFile(path, []byte("-----BEGIN TRUSTED CERTIFICATE-----\nMAA=\n-----END TRUSTED CERTIFICATE-----\n"), 0o600); err != nil {
 		t.Fatal(err)

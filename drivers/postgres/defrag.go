@@ -7,25 +7,25 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// usedSQL measures what the log takes and what its rows need: their bytes, a row's head, and a tenth for what pages
-// do not fill. It reads the table once, without values that lie beside it.
+// usedSQL returns the table's size and the size that its rows need: data, row headers and 10% for unfilled pages. It reads
+// the table once, except TOAST values.
 const usedSQL = `SELECT pg_table_size('{schema}.log'::regclass), (1.1 * (coalesce(sum(octet_length(meta) + octet_length(value)), 0) + 72 * count(*)))::bigint FROM {schema}.log`
 
-// worthShrinking is the share of the table, in percent, that must be free, and the bytes, before the table is written anew.
+// The table is rewritten only if at least this percentage and this many bytes are free.
 const (
-	worthShrinking = 25
-	worthBytes     = 16 << 20
+	minFreePercent = 25
+	minFreeBytes   = 16 << 20
 )
 
-// Defragment implements drivers.Defragmenter. VACUUM disturbs nobody, frees what dead rows take, and gives back what lies at the
-// table's end. Where more than a quarter is free after it, the table is written anew (VACUUM FULL), and reads and appends of this log
-// wait meanwhile: about a second for 100 MB of what is live.
+// Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without
+// blocking. If over a quarter is still free, it runs VACUUM FULL. That blocks reads and appends for about one second per 100
+// MB of live data.
 func (l *Log) Defragment(ctx context.Context) error {
-	// All of it takes longer than an answer may, and ends with ctx.
+	// Use the caller's ctx: vacuuming takes longer than Options.Answer.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
-		if !l.sessions.Load() {
-			// VACUUM cannot be part of a transaction, and a shared session would keep what is set for it: a timeout of the role's
-			// counts, and the table is not written anew, which needs a bound.
+		if !l.privateSessions.Load() {
+			// VACUUM cannot run in a transaction, and session settings would leak into a shared session. So the role's
+			// timeouts apply. Skip VACUUM FULL, which needs a lock timeout.
 			return run(ctx, c, l.sql.vacuum)
 		}
 		defer c.Close(context.WithoutCancel(ctx))
@@ -42,7 +42,7 @@ func (l *Log) Defragment(ctx context.Context) error {
 			return cols.err("size")
 		})
 		free := size - used
-		if err != nil || free < worthBytes || free < size*worthShrinking/100 {
+		if err != nil || free < minFreeBytes || free < size*minFreePercent/100 {
 			return err
 		}
 		l.logger.Info("rewriting the log's table; reads and writes wait until this is done", "size", size, "free", free)
@@ -54,10 +54,10 @@ func (l *Log) Defragment(ctx context.Context) error {
 	return nil
 }
 
-// shrinkWait is how long writing the table anew may wait for its lock. All reads and appends wait behind it meanwhile.
+// shrinkWait is how long VACUUM FULL may wait for its lock. All reads and appends queue behind it.
 const shrinkWait = "2s"
 
-// shrink writes the table anew, unless somebody else reads it for long, as a dump does. The connection must not be used again.
+// shrink rewrites the table. It fails during a long read, such as a dump. The connection must not be reused.
 func (l *Log) shrink(ctx context.Context, c *pgconn.PgConn) error {
 	err := run(ctx, c, "SET lock_timeout = '"+shrinkWait+"'")
 	if err == nil {

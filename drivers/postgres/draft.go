@@ -13,46 +13,47 @@ import (
 )
 
 var (
-	// ErrExists says that there is a log of the name already.
+	// ErrExists means that the name is already taken by a log.
 	ErrExists = errors.New("a log with this name exists already")
-	// ErrBusy says that somebody else makes a log of the name.
+	// ErrBusy means that another process is creating a log with this name.
 	ErrBusy = errors.New("another process is creating a log with this name")
 )
 
-// Draft is a log that is made beside the place where it is to be, and gets there whole or not at all. No Open finds it before Publish: its schema has a name that
-// Options.Name cannot have. What is left of one whose process was killed is removed by the next NewDraft for the same name.
+// Draft is a log that is built in a temporary schema, and then published atomically. Open cannot find it earlier, because
+// that schema's name is not a valid Options.Name. If the process is killed, the next NewDraft for the same name removes the
+// leftovers.
 //
-// It belongs to one goroutine.
+// A Draft is not safe for concurrent use.
 type Draft struct {
-	place *Log     // of the name that it is for; only its connections are used
-	claim *pooled  // its transaction lasts as long as the draft and holds the name among drafts
-	opts  Options  // of the draft itself
-	last  []string // position and batch of the last row, once it is to be published
+	target *Log     // has the final name; only its connections are used
+	claim  *pooled  // its transaction reserves the name while the draft exists
+	opts   Options  // with the temporary name
+	last   []string // position and batch ID of the last row; set by Publish
 }
 
-// draftSuffix is behind the names of drafts' schemas. No log's name has a dot.
+// draftSuffix ends the name of a draft's schema. A log's name cannot contain a dot.
 const draftSuffix = ".restoring"
 
-// claimSQL begins a draft's transaction. It has neither a snapshot nor an id, so nobody waits for it, however long it lasts. A pooler in transaction
-// mode keeps a connection for it, which it would not do for a lock of a session.
-var claimSQL = beginSQL + "; " + tuneSQL + "; " + unhurriedSQL + "; SELECT set_config('lock_timeout', '10s', true)"
+// claimSQL begins the transaction that reserves a draft's name. It has no snapshot and no ID, so it never holds back vacuum.
+// A pooler in transaction mode pins a connection for a transaction, but not for a session lock.
+var claimSQL = beginSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL + "; SELECT set_config('lock_timeout', '10s', true)"
 
-// NewDraft begins a log for Options.Name, which must not be there. Discard must be called, also after Publish.
+// NewDraft starts a log for Options.Name, which must not exist. The caller must call Discard, even after Publish.
 //
-// Errors: ErrExists, ErrBusy, those of Open.
+// Errors: ErrExists, ErrBusy, and those of Open.
 func NewDraft(ctx context.Context, opts Options) (*Draft, error) {
 	opts = opts.withDefaults()
 	opts.ReadOnly = false
 	if err := opts.validate(); err != nil {
 		return nil, fmt.Errorf("make a log: %w", err)
 	}
-	place, err := newLog(opts)
+	target, err := newLog(opts)
 	if err != nil {
 		return nil, fmt.Errorf("make a log: %w", err)
 	}
-	d := &Draft{place: place, opts: opts}
+	d := &Draft{target: target, opts: opts}
 	d.opts.Name += draftSuffix
-	if err = place.connect(); err == nil {
+	if err = target.connect(); err == nil {
 		err = d.begin(ctx)
 	}
 	if err != nil {
@@ -62,16 +63,16 @@ func NewDraft(ctx context.Context, opts Options) (*Draft, error) {
 	return d, nil
 }
 
-// begin takes the name and makes sure that nothing is at either place.
+// begin reserves the name, checks that no log has it, and removes any old draft.
 func (d *Draft) begin(ctx context.Context) (err error) {
-	if d.claim, err = d.place.acquire(ctx); err != nil {
+	if d.claim, err = d.target.acquire(ctx); err != nil {
 		return err
 	}
 	err = d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		if err := run(ctx, c, claimSQL); err != nil {
 			return err
 		}
-		row, err := one(ctx, c, "SELECT pg_try_advisory_xact_lock("+d.lock()+")::text")
+		row, err := queryRow(ctx, c, "SELECT pg_try_advisory_xact_lock("+d.lock()+")::text")
 		switch {
 		case err != nil:
 			return err
@@ -81,7 +82,7 @@ func (d *Draft) begin(ctx context.Context) (err error) {
 		return run(ctx, c, "SAVEPOINT held")
 	})
 	if err == nil {
-		err = d.vacant(ctx)
+		err = d.checkVacant(ctx)
 	}
 	if err != nil {
 		return err
@@ -89,18 +90,18 @@ func (d *Draft) begin(ctx context.Context) (err error) {
 	return d.remove(ctx)
 }
 
-// lock is the advisory lock that the one draft for a name holds.
+// lock returns the key of the advisory lock that reserves the name.
 func (d *Draft) lock() string {
-	return fmt.Sprintf("%d, hashtext(%s)", migrationLock, quoteLiteral(d.place.opts.Name))
+	return fmt.Sprintf("%d, hashtext(%s)", migrationLock, quoteLiteral(d.target.opts.Name))
 }
 
-// thereSQL counts what there is of a log in a schema. By the catalogue's indexes on names.
-const thereSQL = "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relname IN ('log', 'head', 'servers') AND n.nspname = "
+// countTablesSQL counts the tables of a log in a schema. It uses the catalogue's name indexes.
+const countTablesSQL = "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relname IN ('log', 'head', 'servers') AND n.nspname = "
 
-// vacant is ErrExists if anything of a log is at the place.
-func (d *Draft) vacant(ctx context.Context) error {
+// checkVacant returns ErrExists if the target schema has any table of a log.
+func (d *Draft) checkVacant(ctx context.Context) error {
 	return d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		row, err := one(ctx, c, thereSQL+quoteLiteral(d.place.opts.Name))
+		row, err := queryRow(ctx, c, countTablesSQL+quoteLiteral(d.target.opts.Name))
 		if err == nil && row[0] != "0" {
 			err = ErrExists
 		}
@@ -108,17 +109,17 @@ func (d *Draft) vacant(ctx context.Context) error {
 	})
 }
 
-// claimed runs fn in the claim's transaction, which cannot be begun again.
+// claimed runs fn in the claim's transaction. It does not retry, because that transaction cannot be restarted.
 func (d *Draft) claimed(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.opts.Answer)
 	defer cancel()
 	return fn(ctx, d.claim.pg)
 }
 
-// remove removes a draft, where there is one. What its process had sent when it was killed ends first.
+// remove drops the draft's schema, if it exists. Statements that a killed process had already sent finish first.
 func (d *Draft) remove(ctx context.Context) error {
-	return d.place.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		row, err := one(ctx, c, "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND r.relname NOT IN ('log', 'head', 'servers') AND n.nspname = "+quoteLiteral(d.opts.Name))
+	return d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		row, err := queryRow(ctx, c, "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND r.relname NOT IN ('log', 'head', 'servers') AND n.nspname = "+quoteLiteral(d.opts.Name))
 		switch {
 		case err != nil:
 			return err
@@ -131,7 +132,7 @@ func (d *Draft) remove(ctx context.Context) error {
 
 func (d *Draft) schema() string { return pgclient.Quote(d.opts.Name) }
 
-// Open opens the draft, to be written, or with readOnly for inspection. It must be closed before Publish and Discard.
+// Open opens the draft as a log. The log must be closed before Publish or Discard.
 func (d *Draft) Open(ctx context.Context, readOnly bool) (*Log, error) {
 	opts := d.opts
 	opts.ReadOnly = readOnly
@@ -142,24 +143,24 @@ func (d *Draft) Open(ctx context.Context, readOnly bool) (*Log, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("open the draft of the log %s: %w", d.place.opts.Name, err)
+		return nil, fmt.Errorf("open the draft of the log %s: %w", d.target.opts.Name, err)
 	}
 	return l, nil
 }
 
-// publishSQL moves a draft's tables to their place, and its indexes with them.
+// publishSQL moves a draft's tables and indexes to the target schema.
 const publishSQL = `ALTER TABLE {draft}.log SET SCHEMA {schema};
 ALTER TABLE {draft}.head SET SCHEMA {schema};
 ALTER TABLE {draft}.servers SET SCHEMA {schema};
 DROP SCHEMA {draft};
 COMMIT`
 
-// Publish puts the draft at its place, in one transaction. If a log has come there meanwhile, as by a server that was started, it is ErrExists, and that log
-// stays as it is. Who makes a log where there is none (migrate) holds the same lock, and looks again when it has it.
+// Publish moves the draft to its final name, in one transaction. If a server has created a log there meanwhile, Publish
+// leaves that log alone and returns ErrExists. Both Publish and migrate take migrationLock before they check for a log.
 func (d *Draft) Publish(ctx context.Context) error {
 	err := d.publish(ctx)
 	if err != nil && !errors.Is(err, ErrExists) && !aborted(err) {
-		// The commit may have been done all the same.
+		// The commit may have succeeded despite the error.
 		done, derr := d.published(ctx)
 		switch {
 		case derr != nil:
@@ -169,36 +170,36 @@ func (d *Draft) Publish(ctx context.Context) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("publish the log %s: %w", d.place.opts.Name, classify(err))
+		return fmt.Errorf("publish the log %s: %w", d.target.opts.Name, classify(err))
 	}
 	return nil
 }
 
 func (d *Draft) publish(ctx context.Context) error {
 	err := d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Servers that start wait for this lock: it is not kept by a process that has stopped.
+		// Starting servers wait for this lock. The timeout releases it if this process stalls.
 		return run(ctx, c, fmt.Sprintf("SELECT set_config('idle_in_transaction_session_timeout', '5s', true), pg_advisory_xact_lock(%d)", migrationLock))
 	})
 	if err == nil {
-		err = d.vacant(ctx)
+		err = d.checkVacant(ctx)
 	}
 	if err == nil {
-		err = d.mark(ctx)
+		err = d.readLastRow(ctx)
 	}
 	if err != nil {
 		return err
 	}
 	return d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Making a schema needs a right that is not needed where it is there.
-		row, err := one(ctx, c, "SELECT count(*)::text FROM pg_namespace WHERE nspname = "+quoteLiteral(d.place.opts.Name))
+		// Create the schema only if it is missing, because that needs an extra privilege.
+		row, err := queryRow(ctx, c, "SELECT count(*)::text FROM pg_namespace WHERE nspname = "+quoteLiteral(d.target.opts.Name))
 		if err == nil && row[0] == "0" {
-			err = run(ctx, c, d.place.q("CREATE SCHEMA {schema}"))
+			err = run(ctx, c, d.target.q("CREATE SCHEMA {schema}"))
 		}
 		if err != nil {
 			return err
 		}
 		takeWarning(c)
-		if err := run(ctx, c, strings.ReplaceAll(d.place.q(publishSQL), "{draft}", d.schema())); err != nil {
+		if err := run(ctx, c, strings.ReplaceAll(d.target.q(publishSQL), "{draft}", d.schema())); err != nil {
 			return err
 		}
 		if w := takeWarning(c); w != "" {
@@ -208,10 +209,10 @@ func (d *Draft) publish(ctx context.Context) error {
 	})
 }
 
-// mark takes note of what tells the draft from other logs. By the primary key.
-func (d *Draft) mark(ctx context.Context) error {
+// readLastRow records the draft's last row, which distinguishes the draft from other logs.
+func (d *Draft) readLastRow(ctx context.Context) error {
 	return d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) (err error) {
-		d.last, err = one(ctx, c, "SELECT position::text, batch::text FROM "+d.schema()+".log ORDER BY position DESC LIMIT 1")
+		d.last, err = queryRow(ctx, c, "SELECT position::text, batch::text FROM "+d.schema()+".log ORDER BY position DESC LIMIT 1")
 		if errors.Is(err, errNoRow) {
 			err = nil
 		}
@@ -219,24 +220,24 @@ func (d *Draft) mark(ctx context.Context) error {
 	})
 }
 
-// published tells, after the claim's connection was lost, whether the log is at its place. There may also be one of somebody else's, who came after it was lost, and a server
-// may have gone on with it.
+// published reports whether the draft was published, after the claim's connection was lost. The target schema may instead
+// hold another process's log. A server may also have appended since.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
-	err = d.place.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// The lock comes when that transaction is over.
+	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		// Taking the lock waits for the claim's transaction to end.
 		if err := run(ctx, c, claimSQL+"; SELECT pg_advisory_xact_lock("+d.lock()+")"); err != nil {
 			return err
 		}
-		draft, err := one(ctx, c, thereSQL+quoteLiteral(d.opts.Name))
+		draft, err := queryRow(ctx, c, countTablesSQL+quoteLiteral(d.opts.Name))
 		if err != nil {
 			return err
 		}
-		place, err := one(ctx, c, thereSQL+quoteLiteral(d.place.opts.Name))
-		done = err == nil && draft[0] == "0" && place[0] != "0"
+		target, err := queryRow(ctx, c, countTablesSQL+quoteLiteral(d.target.opts.Name))
+		done = err == nil && draft[0] == "0" && target[0] != "0"
 		if done && d.last != nil {
-			// By the primary key. If a server has gone on with a log so far that the row is scrubbed, nobody can tell whose it was.
+			// Look up the row by primary key. If a server has already scrubbed it, the outcome stays unknown.
 			var there []string
-			there, err = one(ctx, c, d.place.q("SELECT coalesce(batch::text, '') FROM {schema}.log WHERE position = "+d.last[0]))
+			there, err = queryRow(ctx, c, d.target.q("SELECT coalesce(batch::text, '') FROM {schema}.log WHERE position = "+d.last[0]))
 			done = err == nil && there[0] == d.last[1]
 		}
 		return errors.Join(err, run(ctx, c, "ROLLBACK"))
@@ -244,7 +245,7 @@ func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	return done, err
 }
 
-// Discard removes what was not published, and gives the name free.
+// Discard removes the draft unless it was published, and releases the name.
 func (d *Draft) Discard() error {
 	var err error
 	if d.holds() {
@@ -252,12 +253,12 @@ func (d *Draft) Discard() error {
 	}
 	d.end()
 	if err != nil {
-		return fmt.Errorf("remove the draft of the log %s: %w", d.place.opts.Name, classify(err))
+		return fmt.Errorf("remove the draft of the log %s: %w", d.target.opts.Name, classify(err))
 	}
 	return nil
 }
 
-// holds tells whether the claim is held: then nobody else can have a draft for the name.
+// holds reports whether the claim still reserves the name.
 func (d *Draft) holds() bool {
 	if d.claim == nil {
 		return false
@@ -273,10 +274,10 @@ func (d *Draft) end() {
 		if c := d.claim.pg; !c.IsClosed() && c.TxStatus() != 'I' {
 			ctx, cancel := context.WithTimeout(context.Background(), d.opts.Answer)
 			defer cancel()
-			_ = run(ctx, c, "ROLLBACK") // a connection on which that fails is closed by Release
+			_ = run(ctx, c, "ROLLBACK") // if this fails, Release closes the connection
 		}
 		d.claim.Release()
 		d.claim = nil
 	}
-	_ = d.place.Close() // which has no errors
+	_ = d.target.Close() // never fails
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// draft begins one, which is discarded with the test.
+// draft returns a draft that is discarded when the test ends.
 func draft(t *testing.T, o Options) *Draft {
 	t.Helper()
 	d, err := NewDraft(t.Context(), o)
@@ -44,7 +44,7 @@ func fill(t *testing.T, d *Draft, n byte) (at drivers.End) {
 	return at
 }
 
-// schemas lists those of a log and of its drafts, with how many tables are in each.
+// schemas lists the schemas of a log and its draft, with the number of tables in each.
 func schemas(t *testing.T, o Options) string {
 	t.Helper()
 	got, err := sharedServer(t).Query(t.Context(), "SELECT nspname, count(relname) FROM pg_namespace n LEFT JOIN pg_class r ON relnamespace = n.oid AND relkind = 'r' WHERE nspname LIKE '"+o.Name+"%' GROUP BY 1 ORDER BY 1")
@@ -54,10 +54,9 @@ func schemas(t *testing.T, o Options) string {
 	return strings.ReplaceAll(strings.ReplaceAll(got, o.Name, "X"), "\n", " ")
 }
 
-// TestDraft: a log is beside its place until it is published, and then it is as if it had been there from the start.
+// A draft stays in its own schema until Publish. Afterwards it is an ordinary log.
 func TestDraft(t *testing.T) { testDraft(t, place(t)) }
 
-// TestDraftBouncer: the same through pgbouncer in transaction mode, where a session is whoever's.
 func TestDraftBouncer(t *testing.T) {
 	b, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{PoolMode: "transaction"})
 	if err != nil {
@@ -73,7 +72,7 @@ func testDraft(t *testing.T, o Options) {
 	d := draft(t, o)
 	at := fill(t, d, 3)
 	if got := schemas(t, o); got != "X.restoring|3" {
-		t.Errorf("while it is made there is %s", got)
+		t.Errorf("schemas before Publish: got %s, want X.restoring|3", got)
 	}
 	if _, err := NewDraft(t.Context(), o); !errors.Is(err, ErrBusy) {
 		t.Errorf("a second draft: %v", err)
@@ -83,20 +82,20 @@ func testDraft(t *testing.T, o Options) {
 		t.Fatal(err)
 	}
 	if got := end(t, inspected); got != at {
-		t.Errorf("inspected, it ends at %v", got)
+		t.Errorf("inspected, it ends at %v, want %v", got, at)
 	}
 	if err := errors.Join(inspected.Close(), d.Publish(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	if got := schemas(t, o); got != "X|3" {
-		t.Errorf("afterwards there is %s", got)
+		t.Errorf("schemas after Publish: got %s, want X|3", got)
 	}
 	if err := d.Discard(); err != nil {
 		t.Error(err)
 	}
 	l := open(t, o)
 	if got := end(t, l); got != at {
-		t.Errorf("published, it ends at %v, and not at %v", got, at)
+		t.Errorf("the published log ends at %v, want %v", got, at)
 	}
 	put(t, l, 9)
 	if err := l.Scrub(t.Context(), []int64{1}); err != nil {
@@ -106,11 +105,11 @@ func testDraft(t *testing.T, o Options) {
 		t.Errorf("where there is a log: %v", err)
 	}
 	if got := schemas(t, o); got != "X|3" {
-		t.Errorf("in the end there is %s", got)
+		t.Errorf("final schemas: got %s, want X|3", got)
 	}
 }
 
-// TestDraftDiscarded: nothing is left of it, and what a killed process has left is removed.
+// Discard leaves nothing behind. NewDraft removes the leftovers of a killed process.
 func TestDraftDiscarded(t *testing.T) {
 	o := place(t)
 	d := draft(t, o)
@@ -119,7 +118,7 @@ func TestDraftDiscarded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := schemas(t, o); got != "" {
-		t.Errorf("it leaves %s", got)
+		t.Errorf("schemas after Discard: %s", got)
 	}
 	killed, err := NewDraft(t.Context(), o)
 	if err != nil {
@@ -131,7 +130,7 @@ func TestDraftDiscarded(t *testing.T) {
 	}
 	killed.end()
 	if got := schemas(t, o); got != "X.restoring|3" {
-		t.Errorf("a kill leaves %s", got)
+		t.Errorf("schemas after a kill: got %s, want X.restoring|3", got)
 	}
 	next := draft(t, o)
 	fill(t, next, 1)
@@ -143,7 +142,7 @@ func TestDraftDiscarded(t *testing.T) {
 	}
 }
 
-// TestDraftOvertaken: a server that is started meanwhile keeps what it has made.
+// Publish does not replace a log that a server has created meanwhile.
 func TestDraftOvertaken(t *testing.T) {
 	o := place(t)
 	d := draft(t, o)
@@ -157,15 +156,15 @@ func TestDraftOvertaken(t *testing.T) {
 		t.Error(err)
 	}
 	if got := end(t, l); got != at {
-		t.Errorf("its log ends at %v", got)
+		t.Errorf("its log ends at %v, want %v", got, at)
 	}
 	if got := schemas(t, o); got != "X|3" {
-		t.Errorf("there is %s", got)
+		t.Errorf("schemas: got %s, want X|3", got)
 	}
 }
 
-// TestDraftAtOnce: of a server that is started at the very moment and the draft one makes the log, and the server serves whichever it is.
-func TestDraftAtOnce(t *testing.T) {
+// If Publish races with Open, exactly one of them creates the log, and Open returns that log.
+func TestPublishRacesWithOpen(t *testing.T) {
 	for range 20 {
 		o := place(t)
 		d := draft(t, o)
@@ -190,12 +189,12 @@ func TestDraftAtOnce(t *testing.T) {
 			t.Error(err)
 		}
 		if got := schemas(t, o); got != "X|3" {
-			t.Errorf("there is %s", got)
+			t.Errorf("schemas: got %s, want X|3", got)
 		}
 	}
 }
 
-// TestDraftPlaces: a schema that an operator has made is used, one with somebody else's tables is left alone.
+// A draft can use a schema that the operator has created. It leaves a schema with foreign tables alone.
 func TestDraftPlaces(t *testing.T) {
 	query := func(sql string) {
 		t.Helper()
@@ -211,7 +210,7 @@ func TestDraftPlaces(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := end(t, open(t, o)); got != at {
-		t.Errorf("it ends at %v", got)
+		t.Errorf("it ends at %v, want %v", got, at)
 	}
 	other := place(t)
 	query("CREATE SCHEMA " + other.Name + "; CREATE TABLE " + other.Name + ".log (n int)")
@@ -224,21 +223,21 @@ func TestDraftPlaces(t *testing.T) {
 		t.Error(err)
 	}
 	if got := schemas(t, third); got != "X.restoring|1" {
-		t.Errorf("there is %s", got)
+		t.Errorf("schemas: got %s, want X.restoring|1", got)
 	}
 	third.Name = "Wrong"
 	if _, err := NewDraft(t.Context(), third); err == nil {
-		t.Error("a name that no log can have was taken")
+		t.Error("NewDraft accepted an invalid name")
 	}
 }
 
-// TestDraftAnothers: a log that somebody else has put at the place is not taken for the draft, one on which a server has gone on is.
-func TestDraftAnothers(t *testing.T) {
+// published recognizes its draft after a server has appended to it, and does not mistake another log for the draft.
+func TestDraftIsRecognized(t *testing.T) {
 	for _, own := range []bool{false, true} {
 		o := place(t)
 		d := draft(t, o)
 		fill(t, d, 2)
-		if err := d.mark(t.Context()); err != nil {
+		if err := d.readLastRow(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if own {
@@ -272,7 +271,7 @@ func TestDraftAnothers(t *testing.T) {
 	}
 }
 
-// TestTimeouts: no timeout that a role has by default ends what lasts long: a draft's claim, and the transaction in which a log is loaded.
+// Default timeouts do not apply to the long transactions: a draft's claim and the snapshot of Load.
 func TestTimeouts(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	if err := s.CreateDatabase(t.Context(), "impatient"); err != nil {
@@ -302,7 +301,7 @@ func TestTimeouts(t *testing.T) {
 	d := draft(t, o)
 	for _, name := range names {
 		zero := func(ctx context.Context, c *pgconn.PgConn) error {
-			if row, err := one(ctx, c, "SELECT current_setting('"+name+"')"); err != nil || row[0] != "0" {
+			if row, err := queryRow(ctx, c, "SELECT current_setting('"+name+"')"); err != nil || row[0] != "0" {
 				t.Errorf("%s is %v, %v", name, row, err)
 			}
 			return nil
@@ -313,7 +312,7 @@ func TestTimeouts(t *testing.T) {
 	}
 }
 
-// TestDraftLost: a draft that has lost its claim is not published; a commit whose answer is lost is looked up.
+// A draft that has lost its claim is not published. If the response to COMMIT is lost, Publish looks up the outcome.
 func TestDraftLost(t *testing.T) {
 	o := place(t)
 	d := draft(t, o)
@@ -322,10 +321,10 @@ func TestDraftLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := d.Publish(t.Context()); err == nil {
-		t.Error("it was published")
+		t.Error("Publish succeeded without the claim")
 	}
 	if got := schemas(t, o); got != "X.restoring|3" {
-		t.Errorf("there is %s", got)
+		t.Errorf("schemas: got %s, want X.restoring|3", got)
 	}
 	for _, done := range []bool{true, false} {
 		f := new(faults)
@@ -342,11 +341,11 @@ func TestDraftLost(t *testing.T) {
 			want = "X|3"
 		}
 		if got := schemas(t, o); got != want {
-			t.Errorf("done %v: there is %s", done, got)
+			t.Errorf("done %v: schemas: %s", done, got)
 		}
 		if done {
 			if got := end(t, open(t, o)); got != at {
-				t.Errorf("it ends at %v", got)
+				t.Errorf("it ends at %v, want %v", got, at)
 			}
 		}
 	}

@@ -14,19 +14,19 @@ const (
 	// timelineSQL is the timeline on which a primary writes. Each promotion begins another one.
 	timelineSQL = `substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)`
 
-	// stateSQL says whether a server can be written, and its timeline, "" for a standby.
+	// stateSQL returns whether a server is read-only, and its timeline. The timeline is "" for a standby.
 	stateSQL = `SELECT current_setting('transaction_read_only'), CASE WHEN pg_is_in_recovery() THEN '' ELSE ` + timelineSQL + ` END`
 )
 
-// epochs number the timelines that were met, one after the other.
+// epochs counts the changes of the database's timeline.
 type epochs struct {
 	mu  sync.Mutex
-	now string // the timeline met last, "" as long as none is known
+	now string // the latest timeline, or "" if none is known
 	n   uint64
 }
 
-// note takes note of the timeline of a server that was asked.
-func (e *epochs) note(timeline string) {
+// observe records a server's timeline. A different timeline starts a new epoch.
+func (e *epochs) observe(timeline string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if timeline != "" && timeline != e.now {
@@ -35,7 +35,7 @@ func (e *epochs) note(timeline string) {
 	}
 }
 
-// timeline gives that of an epoch, "" if timelines are not told here.
+// timeline returns the epoch's timeline, or "" if the database reports none.
 func (e *epochs) timeline(epoch uint64) (string, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -45,8 +45,8 @@ func (e *epochs) timeline(epoch uint64) (string, error) {
 	return e.now, nil
 }
 
-// current gives the epoch, and whether timelines are told here.
-func (e *epochs) current() (epoch uint64, told bool) {
+// current returns the epoch, and whether the database reports timelines.
+func (e *epochs) current() (epoch uint64, known bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.n, e.now != ""
@@ -58,27 +58,28 @@ func (l *Log) Epoch() uint64 {
 	return n
 }
 
-// validate is called with each new connection: a name may lead elsewhere after a failover. It refuses a server that cannot be
-// written, and takes note of the timeline of one that can.
+// validate refuses a read-only server, and records the timeline of a writable one. It is called for each new connection,
+// because a host name may point to another server after a failover.
 func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
-	row, err := one(ctx, c, stateSQL)
+	row, err := queryRow(ctx, c, stateSQL)
 	switch {
-	case untold(err):
+	case timelineUnavailable(err):
 		return pgconn.ValidateConnectTargetSessionAttrsReadWrite(ctx, c)
 	case err != nil:
 		return err
 	case row[0] == "on" && row[1] != "":
-		// It may be set to fence a server off or to keep its disk from filling up, so it is not overridden.
+		// Do not override this setting. Operators use it to fence off a server, or to keep a disk from filling up.
 		return fmt.Errorf("%w: default_transaction_read_only is on, for the role, the database or the server", pgconn.ErrReadOnlyConnection)
 	case row[0] == "on":
 		return pgconn.ErrReadOnlyConnection
 	}
-	l.epochs.note(row[1])
+	l.epochs.observe(row[1])
 	return nil
 }
 
-// untold tells whether a database refuses to tell its timeline: one that only speaks Postgres' protocol has none.
-func untold(err error) bool {
+// timelineUnavailable reports whether the database refused the timeline query. Other Postgres-compatible databases have no
+// timeline.
+func timelineUnavailable(err error) bool {
 	switch code(err) {
 	case codeUndefinedFunction, codeNotSupported, codeInsufficientPrivilege:
 		return true
@@ -86,16 +87,16 @@ func untold(err error) bool {
 	return false
 }
 
-// locate takes note of the timeline of the server that a snapshot is taken from: behind a pooler it may be another one than when the
-// connection was made.
-func (l *Log) locate(ctx context.Context, f *frozen) error {
-	if _, told := l.epochs.current(); !told {
+// readTimeline records the timeline of the snapshot's server. Behind a pooler, the server can change while the connection
+// stays open.
+func (l *Log) readTimeline(ctx context.Context, f *snapshotTx) error {
+	if _, known := l.epochs.current(); !known {
 		return nil
 	}
 	return f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		row, err := one(ctx, c, stateSQL)
+		row, err := queryRow(ctx, c, stateSQL)
 		if err == nil {
-			l.epochs.note(row[1])
+			l.epochs.observe(row[1])
 		}
 		return err
 	})

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// TestLostScrub: a promoted standby that has every append and not the last scrub is noticed by whoever scrubs on.
+// ScrubIn detects a promoted standby that has every append but lacks the last scrub.
 func TestLostScrub(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	p, err := pg.StartProxy(s)
@@ -42,9 +42,9 @@ func TestLostScrub(t *testing.T) {
 	}
 	p.Redirect(standby)
 	p.Cut()
-	// Its own connections learn of it, too late for a check before.
+	// The log learns the new timeline only when it reconnects inside ScrubIn, so an earlier check would miss it.
 	if err := l.ScrubIn(t.Context(), epoch, []int64{3, 4}); !errors.Is(err, drivers.ErrEpoch) {
-		t.Errorf("scrub: %v", err)
+		t.Errorf("scrub: got %v, want ErrEpoch", err)
 	}
 	if got, err := standby.Query(t.Context(), rows); err != nil || got != "5" {
 		t.Errorf("%s rows are left, %v", got, err)
@@ -57,7 +57,7 @@ func TestLostScrub(t *testing.T) {
 	}
 }
 
-// TestTimelineBehindPooler: connections stay while what they lead to is another server. Both a load and a scrub notice.
+// Load and ScrubIn detect a new server behind an existing connection.
 func TestTimelineBehindPooler(t *testing.T) {
 	for name, notice := range map[string]func(*running, uint64) error{
 		"load": func(l *running, _ uint64) error {
@@ -70,7 +70,7 @@ func TestTimelineBehindPooler(t *testing.T) {
 			l := open(t, place(t))
 			put(t, l, 1)
 			put(t, l, 2)
-			l.epochs.note("FFFFFFFF") // of the server before
+			l.epochs.observe("FFFFFFFF") // the previous server's timeline
 			epoch := l.Epoch()
 			if err := notice(l, epoch); (name == "scrub") != errors.Is(err, drivers.ErrEpoch) {
 				t.Error(err)
@@ -85,7 +85,7 @@ func TestTimelineBehindPooler(t *testing.T) {
 	}
 }
 
-// TestNoTimelines: a database that does not tell its timeline can be used; it has one epoch.
+// A database that reports no timeline is usable, and has one epoch.
 func TestNoTimelines(t *testing.T) {
 	s := sharedServer(t)
 	name := fmt.Sprintf("plain_%d_%d", os.Getpid(), shared.n.Add(1))

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// code gives the SQLSTATE of an error of the database's, or "".
+// code returns the SQLSTATE of a database error, or "".
 func code(err error) string {
 	var e *pgconn.PgError
 	if errors.As(err, &e) {
@@ -20,7 +20,7 @@ func code(err error) string {
 	return ""
 }
 
-// codes of Postgres that are judged one by one.
+// SQLSTATE codes that the driver handles specially.
 const (
 	codeReadOnlyTransaction = "25006"
 	codeUniqueViolation     = "23505"
@@ -34,12 +34,11 @@ const (
 	codeNotSupported        = "0A000"
 )
 
-// passes tells whether what failed may succeed soon: the database is away, is starting, is full of connections, has chosen this
-// transaction to be tried again, or was told to stop it. What was refused for good does not pass.
-func passes(err error) bool {
+// isTransient reports whether a retry may succeed soon.
+func isTransient(err error) bool {
 	switch c := code(err); {
 	case c == "":
-		return err != nil && !judged(err)
+		return err != nil && !isPermanent(err)
 	case strings.HasPrefix(c, "08"), // connection
 		strings.HasPrefix(c, "40"), // serialization failure, deadlock
 		c == "53200", c == "53300", // memory, connections
@@ -53,11 +52,11 @@ func passes(err error) bool {
 	return false
 }
 
-// errRefused marks what this driver refuses itself.
+// errRefused marks a request that the driver itself refuses.
 var errRefused = errors.New("refused")
 
-// judged tells errors that are no failure of a connection: contexts', this package's own, and those of options.
-func judged(err error) bool {
+// isPermanent reports whether err comes from a cancellation, this package or the options, and not from a broken connection.
+func isPermanent(err error) bool {
 	for _, e := range [...]error{
 		context.Canceled, errRefused, errNoRow, errFence, errPassword,
 		drivers.ErrConflict, drivers.ErrUncertain, drivers.ErrUnresolved, drivers.ErrScrubbed, drivers.ErrDiverged, drivers.ErrEpoch, drivers.ErrNoSpace,
@@ -71,15 +70,15 @@ func judged(err error) bool {
 	return errors.As(err, &parse)
 }
 
-// aborted tells whether an error proves that the transaction it was given for is not committed: the database said so
-// itself, with the connection intact. (What pgconn calls safe to retry is not: it says so of a connection that broke
-// after everything was sent, when the results of a batch are closed.)
+// aborted reports whether err proves that the transaction did not commit: the database said so on an intact connection.
+// pgconn.SafeToRetry is no proof. When a batch's results are closed, it is also true if the connection broke after everything
+// was sent.
 func aborted(err error) bool {
 	var e *pgconn.PgError
 	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && e.Code != codeCompletionUnknown && e.Code != codeTransactionUnknown
 }
 
-// classify puts the contract's sentinel and, where there is something to do, what to do around an error.
+// classify wraps err with the matching error of package drivers and, if possible, advice for the operator.
 func classify(err error) error {
 	if err == nil {
 		return nil

@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// open opens a log of its own on a server.
+// open opens and runs a log until the test ends.
 func open(t *testing.T, o Options) *running {
 	t.Helper()
 	if o.Logger == nil {
@@ -65,7 +65,7 @@ func end(t *testing.T, l drivers.Log) drivers.End {
 	return b.End
 }
 
-// TestRestarts: what ends all connections is bridged, as long as it does not last, and nothing is written twice.
+// The log survives a short loss of all connections, and writes nothing twice.
 func TestRestarts(t *testing.T) {
 	s := pg.Run(t, pg.Options{Durable: true})
 	l := open(t, Options{URL: s.URL("postgres"), Patience: 30 * time.Second})
@@ -82,7 +82,7 @@ func TestRestarts(t *testing.T) {
 		if got := end(t, l); got != before {
 			t.Fatalf("fault %d: the log ends at %v, want %v", i, got, before)
 		}
-		// The append itself meets the broken connections, too.
+		// Fail again, so that Append is the first to use the broken connections.
 		if err := fail(); err != nil {
 			t.Fatal(err)
 		}
@@ -106,8 +106,8 @@ func TestRestarts(t *testing.T) {
 	}
 }
 
-// TestAway: a database that stays away is told in bounded time, and when it is back everything goes on.
-func TestAway(t *testing.T) {
+// During a long outage, calls fail in bounded time. They work again when the database is back.
+func TestLongOutage(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	var log lockedBuffer
 	l := open(t, Options{URL: s.URL("postgres"), Patience: 300 * time.Millisecond, Logger: slog.New(slog.NewTextHandler(&log, nil))})
@@ -117,7 +117,7 @@ func TestAway(t *testing.T) {
 	}
 	for range 3 {
 		err := l.Append(t.Context(), before, batch(2))
-		// The connection's end may come when the append is on its way.
+		// ErrUncertain is allowed: the connection may break after the append was sent.
 		if err == nil || errors.Is(err, drivers.ErrConflict) {
 			t.Errorf("append while the database is away: %v", err)
 		}
@@ -135,7 +135,7 @@ func TestAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, l, 3)
-	said := map[string]int{} // each reason once, since it did not take a minute
+	said := map[string]int{} // each reason is logged once, because the outage is shorter than a minute
 	for line := range strings.Lines(log.String()) {
 		if _, reason, ok := strings.Cut(line, "cannot be used, trying again"); ok {
 			said[reason]++
@@ -149,7 +149,7 @@ func TestAway(t *testing.T) {
 	}
 }
 
-// TestNothingLeaks: closed logs leave neither connections nor goroutines behind, whatever they went through.
+// Close leaves no connections or goroutines behind, even after faults.
 func TestNothingLeaks(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	before := runtime.NumGoroutine()
@@ -181,11 +181,11 @@ func TestNothingLeaks(t *testing.T) {
 	}
 	if n := runtime.NumGoroutine(); n > before+2 {
 		buf := make([]byte, 1<<16)
-		t.Errorf("%d goroutines were there, %d are\n%s", before, n, buf[:runtime.Stack(buf, true)])
+		t.Errorf("%d goroutines before, %d after\n%s", before, n, buf[:runtime.Stack(buf, true)])
 	}
 }
 
-// TestRefused: what cannot work is refused at the start, with what to do.
+// Open refuses an unusable configuration, and the error says what to do.
 func TestRefused(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	standby, err := s.Standby(t.Context())
@@ -241,7 +241,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestPromotedStandby: a standby that was promoted without the last commits of its primary has another history, and says so.
+// The log detects a standby that was promoted without its primary's last commits.
 func TestPromotedStandby(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	p, err := pg.StartProxy(s)
@@ -260,7 +260,7 @@ func TestPromotedStandby(t *testing.T) {
 	if err := standby.Await(t.Context(), "SELECT count(*) FROM keelson.log", "1"); err != nil {
 		t.Fatal(err)
 	}
-	// What comes now does not get there.
+	// The standby misses the next append.
 	if err := standby.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -280,33 +280,33 @@ func TestPromotedStandby(t *testing.T) {
 		t.Errorf("the epoch was %d and is %d", epoch, now)
 	}
 	if err := l.ScrubIn(t.Context(), epoch, []int64{1}); !errors.Is(err, drivers.ErrEpoch) {
-		t.Errorf("scrub in the epoch before: %v", err)
+		t.Errorf("scrub in the epoch before: got %v, want ErrEpoch", err)
 	}
 	if err := l.Append(t.Context(), lost, batch(3)); !errors.Is(err, drivers.ErrConflict) {
-		t.Errorf("append after what is lost: %v", err)
+		t.Errorf("append after the lost batch: got %v, want ErrConflict", err)
 	}
 	if err := l.Follow(t.Context(), lost, func(*drivers.Batch) error { return errors.New("a batch") }); !errors.Is(err, drivers.ErrDiverged) {
-		t.Errorf("follow after what is lost: %v", err)
+		t.Errorf("follow after the lost batch: got %v, want ErrDiverged", err)
 	}
 	if err := l.Moved(t.Context(), lost); err != nil {
 		t.Errorf("moved: %v", err)
 	}
-	// The place is taken by another batch.
+	// Another batch reuses the lost position.
 	put(t, l, 4)
 	put(t, l, 7)
 	if err := l.ScrubIn(t.Context(), epoch, []int64{1, 2}); !errors.Is(err, drivers.ErrEpoch) {
-		t.Errorf("scrub of what was found before the failover: %v", err)
+		t.Errorf("scrub of what was found before the failover: got %v, want ErrEpoch", err)
 	}
 	if err := l.Append(t.Context(), lost, batch(5)); !errors.Is(err, drivers.ErrConflict) {
-		t.Errorf("append after what is lost: %v", err)
+		t.Errorf("append after the lost batch: got %v, want ErrConflict", err)
 	}
 	put(t, l, 6)
 	if err := l.Follow(t.Context(), lost, func(*drivers.Batch) error { return errors.New("a batch") }); !errors.Is(err, drivers.ErrDiverged) {
-		t.Errorf("follow after what is lost: %v", err)
+		t.Errorf("follow after the lost batch: got %v, want ErrDiverged", err)
 	}
 }
 
-// TestUnconfirmed: a commit that a synchronous standby has not confirmed is no success, and not settled before it has.
+// A commit stays uncertain until the synchronous standby confirms it.
 func TestUnconfirmed(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	standby, err := s.Standby(t.Context())
@@ -314,7 +314,7 @@ func TestUnconfirmed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer standby.Close()
-	// The commit's warning is all that tells.
+	// Only a warning reveals an unconfirmed commit. The driver must get it even if the role hides warnings.
 	if _, err := s.Query(t.Context(), "ALTER ROLE postgres SET client_min_messages = error"); err != nil {
 		t.Fatal(err)
 	}
@@ -337,7 +337,7 @@ func TestUnconfirmed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-done; !errors.Is(err, drivers.ErrUncertain) {
-		t.Fatalf("an unconfirmed commit: %v", err)
+		t.Fatalf("an unconfirmed commit: got %v, want ErrUncertain", err)
 	}
 	settled := make(chan error, 1)
 	go func() { _, err := l.ReadIndex(context.Background()); settled <- err }()
@@ -360,8 +360,8 @@ func TestUnconfirmed(t *testing.T) {
 	}
 }
 
-// TestNothingIsCancelled: who gives up an append that waits for a synchronous standby must not end the waiting: others would see what
-// the standby has not confirmed.
+// An append that times out must not cancel the wait for a synchronous standby. Other servers would see the unconfirmed
+// commit.
 func TestNothingIsCancelled(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	l := open(t, Options{URL: s.URL("postgres"), Patience: 100 * time.Millisecond, Answer: time.Second})
@@ -371,7 +371,7 @@ func TestNothingIsCancelled(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := l.Append(t.Context(), before, batch(2)); !errors.Is(err, drivers.ErrUncertain) {
-		t.Fatalf("append without the standby: %v", err)
+		t.Fatalf("append without the standby: got %v, want ErrUncertain", err)
 	}
 	for range 20 {
 		if got := end(t, other); got != before {
@@ -393,7 +393,7 @@ func TestNothingIsCancelled(t *testing.T) {
 	}
 }
 
-// TestFrozenHolder: a server that stops in the middle of its turn does not keep the others from appending.
+// A server that stops in the middle of its turn does not block other servers' appends.
 func TestFrozenHolder(t *testing.T) {
 	o := place(t)
 	a, b := open(t, o), open(t, o)
@@ -402,17 +402,17 @@ func TestFrozenHolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.turn.Load().timer.Stop() // it does not come to release it
+	a.turn.Load().timer.Stop() // a stopped server never releases its turn
 	if err := b.Append(t.Context(), before, batch(2)); err != nil {
 		t.Errorf("append beside a server that holds a turn for ever: %v", err)
 	}
 	if err := a.Append(t.Context(), turn.Bounds().End, batch(3)); err == nil {
-		t.Error("the turn is over, and was used")
+		t.Error("Append succeeded in an expired turn")
 	}
 	put(t, a, 4)
 }
 
-// TestConnections: no more are open than were allowed.
+// The log opens at most Options.Connections connections.
 func TestConnections(t *testing.T) {
 	s := pg.Run(t, pg.Options{Settings: map[string]string{"max_connections": "20"}})
 	l := open(t, Options{URL: s.URL("postgres"), Connections: 5})
@@ -455,11 +455,11 @@ func TestConnections(t *testing.T) {
 	}
 }
 
-// lockedBuffer is a buffer for several goroutines, that can be waited for.
+// lockedBuffer is a buffer that is safe for concurrent use.
 type lockedBuffer struct {
 	mu      sync.Mutex
 	b       bytes.Buffer
-	written chan struct{} // holds a token when something was written since it was last empty
+	written chan struct{} // signalled by each write
 }
 
 func (b *lockedBuffer) Write(p []byte) (int, error) {
@@ -472,7 +472,7 @@ func (b *lockedBuffer) Write(p []byte) (int, error) {
 	return b.b.Write(p)
 }
 
-// signal gives the channel. Called with mu held.
+// signal returns b.written. The caller must hold mu.
 func (b *lockedBuffer) signal() chan struct{} {
 	if b.written == nil {
 		b.written = make(chan struct{}, 1)

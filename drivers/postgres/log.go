@@ -27,55 +27,56 @@ var (
 type Log struct {
 	opts   Options
 	logger *slog.Logger
-	quoted string // the schema's name as statements have it
+	quoted string // the schema's name, quoted for SQL
 	sql    statements
-	// self tells this process's notifications from others'.
+	// self identifies this process in notifications.
 	self drivers.BatchID
 
 	credentials credentials
 	pool        *pool
 	outage      outage
-	// epochs are told apart by the timelines of the servers that connections lead to.
-	epochs epochs
-	// frozen is the one transaction from which everything is read when the log was opened for inspection.
-	frozen *frozen
+	epochs      epochs
+	// frozen serves all reads if the log was opened with ReadOnly.
+	frozen *snapshotTx
 
 	// reading bounds the connections that reads of values and history use.
 	reading chan struct{}
 
-	// appending is held (by having sent into it) by an Append, and from Hold until its turn ends.
+	// appending is a semaphore, held during an Append and during a turn.
 	appending chan struct{}
 	turn      atomic.Pointer[turn]
-	// doubts numbers the last write whose outcome is unknown; 0 when there is none. doubted counts them.
-	doubts, doubted atomic.Int64
-	warnings        sync.Map // a reminder.Reminder for each routine of the database that has warned
-	// fence is the head row's fence as far as is known (rule P3).
+	// uncertainCount counts the writes with an unknown outcome. unresolved is the number of the latest one, or 0 once
+	// resolved.
+	unresolved, uncertainCount atomic.Int64
+	warnings                   sync.Map // a reminder.Reminder for each routine of the database that has warned
+	// fence is the last known value of the head row's fence (rule P3).
 	fence atomic.Int64
 
 	flights flights
-	seen    seen
-	// busy is set while the last question for the end found new entries: then the next one asks for them at once.
+	cache   tailCache
+	// busy is set if the last headQuery found new entries. The next one then fetches entries in the same round trip.
 	busy atomic.Bool
-	// sessions is set while notifications arrive, which proves that nobody shares this log's sessions: then they prepare statements.
-	sessions atomic.Bool
-	// answeredAt is when the last question was answered, in nanoseconds since opened.
+	// privateSessions is set while notifications arrive. That proves that no pooler shares this log's sessions (rule P6).
+	privateSessions atomic.Bool
+	// answeredAt is when the last headQuery returned, in nanoseconds since opened.
 	answeredAt atomic.Int64
 	opened     time.Time
-	// company is set while other servers are known to be there: only then it is worth notifying them.
-	company atomic.Bool
-	// appended tells Run that there is an end to notify others of.
+	// hasPeers is set while other servers are known. Only then does an append cause a notification.
+	hasPeers atomic.Bool
+	// appended asks Run to notify the other servers.
 	appended chan struct{}
 
 	closed    chan struct{}
 	closeOnce sync.Once
-	under     sync.WaitGroup // calls that Close waits for
-	closing   sync.RWMutex   // so that none begins while Close begins to wait
+	calls     sync.WaitGroup // calls that Close waits for
+	closing   sync.RWMutex   // keeps new calls from racing with Close
 }
 
-// Open opens the log in Options.Name and makes it if it does not exist. It starts no goroutine but those
-// of the connection pool: call Run for the work in the background.
+// Open opens the log in Options.Name, and creates it if needed. It starts only the pool's goroutines: call Run for the
+// background work.
 //
-// Errors: drivers.ErrReadOnly (a standby, missing rights), ErrForeign, ErrNewer, ErrCorrupt, or one of the connection. None shows a password.
+// Errors: drivers.ErrReadOnly (a standby, missing privileges), ErrForeign, ErrNewer, ErrCorrupt, or a connection error. No
+// error contains a password.
 func Open(ctx context.Context, opts Options) (*Log, error) {
 	opts = opts.withDefaults()
 	if err := opts.validate(); err != nil {
@@ -91,7 +92,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	return l, nil
 }
 
-// newLog makes a Log of valid options. Nothing is connected yet.
+// newLog returns an unconnected Log. The options must be valid.
 func newLog(opts Options) (*Log, error) {
 	l := &Log{
 		opts:      opts,
@@ -104,7 +105,7 @@ func newLog(opts Options) (*Log, error) {
 		opened:    time.Now(),
 	}
 	l.sql = l.newStatements()
-	l.seen.init()
+	l.cache.init()
 	_, err := rand.Read(l.self[:])
 	return l, err
 }
@@ -125,27 +126,26 @@ func (l *Log) open(ctx context.Context) error {
 	return err
 }
 
-// doubt notes that the outcome of a write is unknown, and gives the error that says so.
-func (l *Log) doubt(why error) error {
-	l.doubts.Store(l.doubted.Add(1))
+// markUncertain records that a write's outcome is unknown, and wraps why in ErrUncertain.
+func (l *Log) markUncertain(why error) error {
+	l.unresolved.Store(l.uncertainCount.Add(1))
 	return fmt.Errorf("%w: %w", drivers.ErrUncertain, why)
 }
 
-// begin notes that a call is under way, for Close to wait for.
+// begin registers a call that Close must wait for. On success the caller must call end.
 func (l *Log) begin(ctx context.Context) error {
 	l.closing.RLock()
 	defer l.closing.RUnlock()
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	l.under.Add(1)
+	l.calls.Add(1)
 	return nil
 }
 
-// end ends what begin began.
-func (l *Log) end() { l.under.Done() }
+func (l *Log) end() { l.calls.Done() }
 
-// writable says why nothing can be written.
+// writable returns an error if the log cannot be written now.
 func (l *Log) writable(ctx context.Context) error {
 	if err := l.usable(ctx); err != nil {
 		return err
@@ -153,13 +153,13 @@ func (l *Log) writable(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("%w: it was opened for inspection", drivers.ErrReadOnly)
 	}
-	if l.doubts.Load() != 0 {
+	if l.unresolved.Load() != 0 {
 		return drivers.ErrUnresolved
 	}
 	return nil
 }
 
-// Close waits for calls that are under way, ends those that wait (ErrClosed), and closes the connections.
+// Close waits for running calls, fails blocked calls with ErrClosed, and closes the connections.
 func (l *Log) Close() error {
 	l.closeOnce.Do(func() {
 		l.closing.Lock()
@@ -168,7 +168,7 @@ func (l *Log) Close() error {
 		if t := l.turn.Load(); t != nil {
 			t.Release()
 		}
-		l.under.Wait()
+		l.calls.Wait()
 		if l.frozen != nil {
 			l.frozen.close()
 		}
@@ -181,34 +181,32 @@ func (l *Log) Close() error {
 
 // statements are the package's statements with the schema's name in them.
 type statements struct {
-	lock, insert, head, slice, metas, times, check, fence, scrub, scrubOn, values, size, relieve, here, gone, alive, examine, vacuum, shrink, used string
+	lock, insert, head, slice, metas, times, check, fence, scrub, scrubOn, values, size, unblock, announce, leave, alive, examine, vacuum, shrink, used string
 }
 
 func (l *Log) newStatements() statements {
 	return statements{
-		// By the primary key; it has one row.
-		lock:    l.q("SELECT fence, scrubbed FROM {schema}.head WHERE id = 1 FOR UPDATE"),
-		insert:  l.q(insertSQL),
-		head:    l.q(headSQL),
-		slice:   l.q(sliceSQL),
-		metas:   l.q(metasSQL),
-		times:   l.q(timesSQL),
-		size:    l.q(sizeSQL),
-		relieve: l.q(relieveSQL),
-		here:    l.q(hereSQL),
-		gone:    l.q(goneSQL),
-		alive:   l.q(aliveSQL),
-		vacuum:  l.q("VACUUM (ANALYZE) {schema}.log"),
-		shrink:  l.q("VACUUM (FULL, ANALYZE) {schema}.log"),
-		used:    l.q(usedSQL),
-		examine: l.q(checkSQL),
-		// By the primary key.
-		check: l.q("SELECT batch FROM {schema}.log WHERE position = $1"),
-		fence: l.q("UPDATE {schema}.head SET fence = fence + 1 WHERE id = 1 RETURNING fence"),
-		// On whatever timeline, and on one alone.
+		// The statements lock, check and values use a primary key.
+		lock:     l.q("SELECT fence, scrubbed FROM {schema}.head WHERE id = 1 FOR UPDATE"),
+		insert:   l.q(insertSQL),
+		head:     l.q(headSQL),
+		slice:    l.q(sliceSQL),
+		metas:    l.q(metasSQL),
+		times:    l.q(timesSQL),
+		size:     l.q(sizeSQL),
+		unblock:  l.q(unblockSQL),
+		announce: l.q(announceSQL),
+		leave:    l.q(leaveSQL),
+		alive:    l.q(aliveSQL),
+		vacuum:   l.q("VACUUM (ANALYZE) {schema}.log"),
+		shrink:   l.q("VACUUM (FULL, ANALYZE) {schema}.log"),
+		used:     l.q(usedSQL),
+		examine:  l.q(checkSQL),
+		check:    l.q("SELECT batch FROM {schema}.log WHERE position = $1"),
+		fence:    l.q("UPDATE {schema}.head SET fence = fence + 1 WHERE id = 1 RETURNING fence"),
+		// The statement scrubOn checks the timeline; scrub does not.
 		scrub:   strings.ReplaceAll(l.q(scrubSQL), "{timeline}", "''"),
 		scrubOn: strings.ReplaceAll(l.q(scrubSQL), "{timeline}", timelineSQL),
-		// By the primary key.
-		values: l.q("SELECT position, value FROM {schema}.log WHERE position = ANY($1)"),
+		values:  l.q("SELECT position, value FROM {schema}.log WHERE position = ANY($1)"),
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// Rename gives a log another name. It returns drivers.ErrLocked while a server is alive on the log.
-// A server that was only cut off finds its tables gone, so it cannot write either.
+// Rename renames a log. It returns drivers.ErrLocked while a server is alive on the log. A server that was only disconnected
+// finds its tables gone, so it cannot write.
 func Rename(ctx context.Context, opts Options, to string) error {
 	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
-		row, err := one(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))
+		row, err := queryRow(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))
 		if err != nil {
 			return err
 		}
@@ -28,7 +28,7 @@ func Rename(ctx context.Context, opts Options, to string) error {
 // Exists reports whether the database has a log with this name.
 func Exists(ctx context.Context, opts Options) (exists bool, err error) {
 	err = unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
-		row, err := one(ctx, c, thereSQL+quoteLiteral(l.opts.Name))
+		row, err := queryRow(ctx, c, countTablesSQL+quoteLiteral(l.opts.Name))
 		exists = err == nil && row[0] != "0"
 		return err
 	})

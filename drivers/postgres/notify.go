@@ -17,26 +17,24 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// Times of the work in the background.
 const (
-	// notifyEvery is the least time between two notifications: each tells of all appends before it.
+	// notifyEvery is the minimum time between notifications. Each one covers all earlier appends.
 	notifyEvery = 2 * time.Millisecond
-	// echoWithin is how long a message to oneself may take.
+	// echoWithin is how long the log waits for its own notification to come back.
 	echoWithin = 3 * time.Second
-	// listenAgain is the time after which listening is tried anew where it did not work.
+	// listenAgain is the delay before LISTEN is retried after errNoEcho.
 	listenAgain = time.Minute
-	// reconnect is the pause before a lost listening connection is made anew.
+	// reconnect is the delay before a broken listening connection is replaced.
 	reconnect = 250 * time.Millisecond
 )
 
-// Run listens for the appends of other servers, polls for them as a safety net, or instead where messages do not come, and
-// tells the others of this log's own. It returns when ctx ends or the log is closed.
+// Run listens for other servers' appends, and notifies them of this log's appends. It also polls, in case notifications are
+// lost or unavailable. It returns when ctx ends or the log is closed.
 func (l *Log) Run(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		<-ctx.Done()
 		return nil
 	}
-	// It ends with the log, too.
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
 	b := background{log: l, nudge: make(chan struct{}, 1)}
@@ -55,29 +53,29 @@ func (l *Log) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// background is what Run does.
+// background is the state that Run's goroutines share.
 type background struct {
 	log       *Log
 	listening atomic.Bool
 	nudge     chan struct{} // tells poll that listening has changed
 }
 
-// channel is the name under which notifications go.
+// channel returns the channel name for LISTEN and NOTIFY.
 func (l *Log) channel() string { return "keelson_" + l.opts.Name }
 
-// listen keeps a connection that listens.
+// listen keeps a listening connection open until ctx ends.
 func (b *background) listen(ctx context.Context) error {
 	l := b.log
-	told := false
+	logged := false
 	for ctx.Err() == nil {
 		err := b.listenOnce(ctx)
 		b.set(false)
 		pause := reconnect
 		if errors.Is(err, errNoEcho) {
-			if !told {
+			if !logged {
 				l.logger.Info("the database's notifications do not arrive, as is usual behind a pooler in transaction mode; polling instead", "every", l.opts.PollAlone)
 			}
-			told, pause = true, listenAgain
+			logged, pause = true, listenAgain
 		}
 		sleep(ctx, pause)
 	}
@@ -93,9 +91,9 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// set says whether notifications arrive.
+// set records whether notifications arrive.
 func (b *background) set(listening bool) {
-	b.log.sessions.Store(listening)
+	b.log.privateSessions.Store(listening)
 	if b.listening.Swap(listening) != listening {
 		select {
 		case b.nudge <- struct{}{}:
@@ -104,7 +102,7 @@ func (b *background) set(listening bool) {
 	}
 }
 
-// errNoEcho: a message to oneself has not come back.
+// errNoEcho means that the log's own notification did not come back.
 var errNoEcho = errors.New("no notification arrives")
 
 // listenOnce listens on one connection until it fails.
@@ -137,7 +135,7 @@ func (b *background) listenOnce(ctx context.Context) error {
 		select {
 		case <-echo:
 			if !b.listening.Load() {
-				// The session is this log's own, and may be idle for long.
+				// The session is private and may be idle for long, so turn off its timeouts.
 				if err := run(cctx, pc, tuneSessionSQL); err != nil {
 					return err
 				}
@@ -155,12 +153,12 @@ func (b *background) listenOnce(ctx context.Context) error {
 	}
 }
 
-// A notification's payload is the sender, and the end of its last append.
+// payload encodes a notification: the sender, and the end of its last append.
 func (l *Log) payload(end drivers.End) string {
 	return fmt.Sprintf("%x %d %x", l.self, end.Position, end.Batch)
 }
 
-// notified takes in a notification. One that cannot be read is none of this version's.
+// notified handles a notification. It ignores payloads that this version cannot parse.
 func (l *Log) notified(payload string, echo chan<- struct{}) {
 	parts := strings.Split(payload, " ")
 	if len(parts) != 3 {
@@ -181,23 +179,23 @@ func (l *Log) notified(payload string, echo chan<- struct{}) {
 		}
 		return
 	}
-	l.company.Store(true)
-	l.seen.signal(end)
+	l.hasPeers.Store(true)
+	l.cache.signal(end)
 }
 
-// notifySQL is a transaction of its own, after the append's: NOTIFY takes a lock of the whole database cluster when
-// it commits. Nobody waits for it to be on disk.
+// notifySQL runs in a separate transaction after the append, because committing a NOTIFY takes a lock of the whole Postgres
+// instance. The commit does not wait for the disk.
 const notifySQL = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)"
 
-// sendNotification tells others of the newest own append.
+// sendNotification announces this log's latest append.
 func (l *Log) sendNotification(ctx context.Context) error {
-	end := l.seen.ownEnd()
+	end := l.cache.ownEnd()
 	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		return query(ctx, c, statement{notifySQL, []param{textParam(l.channel()), textParam(l.payload(end))}}, nil)
 	})
 }
 
-// notify sends notifications of own appends, as many as can be had.
+// notify sends a notification after appends, at most once per notifyEvery.
 func (b *background) notify(ctx context.Context) error {
 	for {
 		select {
@@ -205,18 +203,18 @@ func (b *background) notify(ctx context.Context) error {
 			return nil
 		case <-b.log.appended:
 		}
-		// One that is lost is made up for by the polls of others.
+		// If the notification is lost, the other servers find the append by polling.
 		_ = b.log.sendNotification(ctx)
 		sleep(ctx, notifyEvery)
 	}
 }
 
-// sinceAnswer is how long ago the last question was answered.
+// sinceAnswer returns the time since the last headQuery returned.
 func (l *Log) sinceAnswer() time.Duration {
 	return time.Since(l.opened) - time.Duration(l.answeredAt.Load())
 }
 
-// poll looks at the log's end when nobody else has for a while.
+// poll reads the log's end whenever no other caller has done so for a poll interval.
 func (b *background) poll(ctx context.Context) error {
 	l := b.log
 	for {
@@ -231,7 +229,7 @@ func (b *background) poll(ctx context.Context) error {
 			timer.Stop()
 			return nil
 		case <-b.nudge:
-			// What came before anybody listened was not told.
+			// Catch up on appends from before LISTEN took effect.
 			timer.Stop()
 			_, _ = l.ReadIndex(ctx)
 			continue
@@ -241,7 +239,7 @@ func (b *background) poll(ctx context.Context) error {
 			continue
 		}
 		if _, err := l.ReadIndex(ctx); err != nil {
-			sleep(ctx, every) // who needs the database will say that it is away
+			sleep(ctx, every) // callers that need the database report the outage
 		}
 	}
 }
@@ -252,7 +250,7 @@ func (l *Log) Moved(ctx context.Context, than drivers.End) error {
 		if err := l.usable(ctx); err != nil {
 			return err
 		}
-		moved, changed := l.seen.moved(than)
+		moved, changed := l.cache.moved(than)
 		if moved {
 			return nil
 		}

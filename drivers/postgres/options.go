@@ -15,49 +15,49 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// Options says which log and how it is reached. Only URL is required.
+// Options selects a log and configures its connections. Only URL is required.
 type Options struct {
-	// URL names the database, as libpq does: postgres://user@host:port/database?parameter=value, or key=value
-	// pairs. All of libpq's usual parameters are understood (sslmode, sslcert, sslkey, sslrootcert, passfile, service,
-	// target_session_attrs, connect_timeout, application_name, several hosts, …), and the PG* environment
-	// variables where it leaves something out. The files that they name are read anew for every connection, and so is PasswordFile: all may
-	// be renewed without a restart.
+	// URL is a libpq connection string: postgres://user@host:port/database?parameter=value, or key=value pairs. The usual
+	// parameters work: sslmode, sslcert, sslkey, sslrootcert, passfile, service, target_session_attrs, connect_timeout,
+	// application_name, several hosts, and others. The PG* environment variables supply defaults. Every new connection
+	// rereads the named files and PasswordFile, so they can be rotated without a restart.
 	URL string
 
-	// PasswordFile is a file that holds the password and nothing else, but for a final end of line. It goes before a password in URL.
+	// PasswordFile contains only the password and an optional final newline. It overrides a password in URL.
 	PasswordFile string
 
-	// Name is the schema that holds the log, made if it does not exist; each log in a database has its own. Default: keelson.
+	// Name is the log's schema, which is created if needed. Each log has its own schema. Default: keelson.
 	Name string
 
-	// ReadOnly opens the log for inspection: nothing is made, migrated or written, every method that would write
-	// returns ErrReadOnly, and all that is read is read as it was when the log was opened. Default: false.
+	// ReadOnly opens the log for inspection: nothing is created or migrated, and writes return ErrReadOnly. All reads see the
+	// log as it was when it was opened.
 	ReadOnly bool
 
-	// Connections is the most connections that are open at a time, at least 4. Default: 8.
+	// Connections is the maximum number of open connections. It must be at least 4. Default: 8.
 	Connections int
 
 	// IdleConnections is how many unused connections stay open. The others are closed within a minute. Default: all.
 	IdleConnections int
 
-	// IdleTime is how long an unused connection stays open. Lifetime is the age at which any connection is replaced. Defaults: 5 minutes and 1 hour.
+	// IdleTime is how long an unused connection stays open. Default: 5 minutes.
+	// Lifetime is the age at which any connection is replaced. Default: 1 hour.
 	IdleTime, Lifetime time.Duration
 
-	// Patience is how long a database that cannot be reached, that is starting, or that refuses for the moment, is
-	// tried again before a call fails; it counts from the first failure of an outage. Default: 5 s.
+	// Patience is how long calls retry while the database is unreachable, starting or temporarily refusing. It counts from
+	// the first failure of an outage. Default: 5 s.
 	Patience time.Duration
 
-	// Answer is how long the database may take for one answer. Then the connection is given up. Default: 15 s.
+	// Answer is the timeout for one response of the database. After a timeout the connection is closed. Default: 15 s.
 	Answer time.Duration
 
-	// Poll is the time after which the log's end is looked at without any signal: PollListening where the database sends
-	// signals, as a safety net, and PollAlone where it cannot. Defaults: 1 s and 50 ms.
+	// PollListening is the poll interval while notifications arrive, in case one is lost. Default: 1 s.
+	// PollAlone is the poll interval without notifications. Default: 50 ms.
 	PollListening, PollAlone time.Duration
 
-	// Logger gets what an operator should know. Default: slog.Default().
+	// Logger receives messages for the operator. Default: slog.Default().
 	Logger *slog.Logger
 
-	// dial connects instead of the package's own way; tests set it.
+	// dial replaces the default dialer in tests.
 	dial pgconn.DialFunc
 }
 
@@ -75,10 +75,10 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// name keeps schemas, and the channel that is named after one, within what Postgres takes.
+// name matches the names that Postgres accepts both for a schema and for its notification channel.
 var name = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,47}$`)
 
-// ValidName tells whether a log may have this name.
+// ValidName reports whether a log may have this name.
 func ValidName(s string) bool { return name.MatchString(s) && !strings.HasPrefix(s, "pg_") }
 
 func (o Options) validate() error {
@@ -95,22 +95,22 @@ func (o Options) validate() error {
 	return nil
 }
 
-// readsAtOnce is how many connections reads of values and history may use: two are for appends and the
-// question of ReadIndex, two for housekeeping, one listens.
+// readsAtOnce returns how many connections reads of values and history may use. Five are reserved: one for appends, one for
+// ReadIndex, two for housekeeping and one for LISTEN.
 func (o Options) readsAtOnce() int { return max(o.Connections-5, 1) }
 
 // parse reads the URL, as pgclient.Parse does. Errors do not show its password.
 func (o Options) parse() (*pgconn.Config, map[string]string, error) {
 	cc, params, err := pgclient.Parse(o.URL)
 	if reason := errors.Unwrap(err); reason != nil && strings.Contains(err.Error(), "failed to configure TLS (") {
-		// Only parameters that have to do with TLS are in the reason, and no password.
+		// The reason contains only TLS parameters, never a password.
 		if strings.Contains(reason.Error(), "unable to add CA") {
 			reason = fmt.Errorf("sslrootcert %s has no readable BEGIN CERTIFICATE (openssl x509 -in FILE -out NEW converts a TRUSTED CERTIFICATE)", o.parameter("sslrootcert"))
 		}
 		return nil, nil, fmt.Errorf("the TLS files or parameters of the database's URL or environment cannot be used: %w", reason)
 	}
 	if err != nil {
-		// What is wrong with it may be what makes a password in it show.
+		// Drop the parser's error: it may show the password of a malformed URL.
 		return nil, nil, errors.New("cannot parse the database's URL: it must be postgres://user@host:port/database?parameter=value, or key=value pairs. It is not shown, because it may have a password")
 	}
 	if cc.ConnectTimeout == 0 {
@@ -132,10 +132,9 @@ func (o Options) ConnConfig() (*pgconn.Config, error) {
 	return config, err
 }
 
-// errPassword: the file with the password cannot be read.
 var errPassword = errors.New("read the database's password")
 
-// password reads the file anew.
+// password reads PasswordFile.
 func (o Options) password() (string, error) {
 	b, err := os.ReadFile(o.PasswordFile)
 	if err != nil {

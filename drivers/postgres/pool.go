@@ -10,11 +10,12 @@ import (
 	"github.com/jackc/puddle/v2"
 )
 
-// pool keeps a log's connections. It follows the rules of pgxpool, on the same library. Package pgclient says why it is not pgxpool.
+// pool holds a log's connections. It behaves like pgxpool, and also uses puddle. Package pgclient explains why pgxpool is not
+// used.
 type pool struct {
 	*puddle.Pool[session]
 	opts Options
-	// A connection is replaced after lifetime, plus a random part of jitter. A lifetime of 0 has no end.
+	// A connection is replaced after lifetime, plus a random part of jitter. A lifetime of 0 is unlimited.
 	lifetime, jitter time.Duration
 	sweepEvery       time.Duration
 }
@@ -42,7 +43,7 @@ func newPool(o Options, params map[string]string, config func() *pgconn.Config) 
 		}
 	}
 	p.Pool, err = puddle.NewPool(&puddle.Config[session]{
-		MaxSize: int32(o.Connections - 1), // one listens, beside the pool
+		MaxSize: int32(o.Connections - 1), // the listening connection is outside the pool
 		Constructor: func(ctx context.Context) (s session, err error) {
 			s.pg, err = pgconn.ConnectConfig(ctx, config())
 			if p.lifetime > 0 {
@@ -79,8 +80,8 @@ func (p *pool) get(ctx context.Context) (*pooled, error) {
 	}
 }
 
-// ping reports whether a connection works. If it reports false, the caller no longer owns the connection.
-// The ping goes on when ctx ends: a client that gives up must not cost a connection.
+// ping reports whether a connection works. If it reports false, the caller no longer owns the connection. The ping continues
+// after ctx ends, because cancelling it would close the connection.
 func (p *pool) ping(ctx context.Context, r *puddle.Resource[session]) bool {
 	works := make(chan bool)
 	go func() {
@@ -105,7 +106,7 @@ func (p *pool) ping(ctx context.Context, r *puddle.Resource[session]) bool {
 	}
 }
 
-// sweepUntil sweeps from time to time.
+// sweepUntil calls sweep periodically until the log is closed.
 func (p *pool) sweepUntil(closed <-chan struct{}) {
 	for tick := time.Tick(max(p.sweepEvery, time.Second)); ; {
 		select {

@@ -36,7 +36,7 @@ func TestPoolLimits(t *testing.T) {
 				t.Fatalf("%s: %v", name, err)
 			}
 		}
-		if err := run(t.Context(), taken[0].pg, "BEGIN"); err != nil { // this one must not come back
+		if err := run(t.Context(), taken[0].pg, "BEGIN"); err != nil { // the pool must drop this connection
 			t.Fatal(err)
 		}
 		for _, conn := range taken {

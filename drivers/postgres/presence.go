@@ -10,20 +10,20 @@ import (
 )
 
 const (
-	// hereSQL writes down that a server is there. Who comes again under an id with another instance is there since now.
-	hereSQL = `INSERT INTO {schema}.servers AS s (id, instance, info, position, since, seen)
+	// announceSQL records that a server is alive. A new instance with the same ID resets the column since.
+	announceSQL = `INSERT INTO {schema}.servers AS s (id, instance, info, position, since, seen)
 VALUES ($1, $2, $3, $4, clock_timestamp(), clock_timestamp())
 ON CONFLICT (id) DO UPDATE SET instance = excluded.instance, info = excluded.info, position = excluded.position,
 	since = CASE WHEN s.instance = excluded.instance THEN s.since ELSE excluded.since END, seen = excluded.seen`
 
-	// goneSQL removes a server that leaves, and those that have not been seen for long. Both by a scan of a small table.
-	goneSQL = `DELETE FROM {schema}.servers WHERE id = $1 AND instance = $2 OR seen < clock_timestamp() - interval '1 day'`
+	// leaveSQL removes a leaving server, and servers not seen for a day. It scans the table, which is small.
+	leaveSQL = `DELETE FROM {schema}.servers WHERE id = $1 AND instance = $2 OR seen < clock_timestamp() - interval '1 day'`
 
 	aliveSQL = `SELECT id, instance, info, position FROM {schema}.servers
 WHERE seen > clock_timestamp() - $1 * interval '1 millisecond' ORDER BY since, id`
 
-	// lazySQL lets a transaction be lost when power fails.
-	lazySQL = `SELECT set_config('synchronous_commit', 'off', true)`
+	// asyncCommitSQL skips the wait for the disk, so a power loss may undo the transaction.
+	asyncCommitSQL = `SELECT set_config('synchronous_commit', 'off', true)`
 )
 
 // Announce implements drivers.Shared, in one round trip.
@@ -35,14 +35,14 @@ func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Serv
 	if l.opts.ReadOnly {
 		return nil, fmt.Errorf("announce: %w: the log was opened for inspection", drivers.ErrReadOnly)
 	}
-	change := statement{l.sql.here, []param{int8Param(int64(self.ID)), uuidParam(self.Instance), byteaParam(self.Info), int8Param(self.Position)}}
+	change := statement{l.sql.announce, []param{int8Param(int64(self.ID)), uuidParam(self.Instance), byteaParam(self.Info), int8Param(self.Position)}}
 	if self.Leaving {
-		change = statement{l.sql.gone, []param{int8Param(int64(self.ID)), uuidParam(self.Instance)}}
+		change = statement{l.sql.leave, []param{int8Param(int64(self.ID)), uuidParam(self.Instance)}}
 	}
 	var alive []drivers.Server
 	err := l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		alive = nil
-		_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: lazySQL}, change, {l.sql.alive, []param{int8Param(drivers.PresenceTTL.Milliseconds())}}, {sql: commitSQL}}, func(i int, row [][]byte) error {
+		_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: asyncCommitSQL}, change, {l.sql.alive, []param{int8Param(drivers.PresenceTTL.Milliseconds())}}, {sql: commitSQL}}, func(i int, row [][]byte) error {
 			if i != 3 {
 				return nil
 			}
@@ -58,6 +58,6 @@ func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Serv
 	if err != nil {
 		return nil, fmt.Errorf("announce: %w", classify(err))
 	}
-	l.company.Store(len(alive) > 1 || len(alive) == 1 && alive[0].ID != self.ID)
+	l.hasPeers.Store(len(alive) > 1 || len(alive) == 1 && alive[0].ID != self.ID)
 	return alive, nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// read runs fn on one of the connections that are for reading; see exchange.
+// read is like exchange, but limits the number of concurrent reads.
 func (l *Log) read(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	if err := l.begin(ctx); err != nil {
 		return err
@@ -30,13 +30,13 @@ func (l *Log) read(ctx context.Context, fn func(context.Context, *pgconn.PgConn)
 // Reading returns how many reads are open.
 func (l *Log) Reading() int { return len(l.reading) }
 
-// Follow implements drivers.Log. What came along with a question is at hand; the rest is read in slices.
+// Follow implements drivers.Log. It serves batches from the cache if possible, and reads the others in slices.
 func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
 	for first := true; ; first = false {
 		if err := l.usable(ctx); err != nil {
 			return fmt.Errorf("follow after %d: %w", after.Position, err)
 		}
-		b, changed, news := l.seen.next(after)
+		b, changed, news := l.cache.next(after)
 		batches := []*drivers.Batch{b}
 		if b == nil && (news || first) {
 			var err error
@@ -66,14 +66,14 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// after reads batches that come after an end: one whole batch at least, if there is any.
+// after returns batches that follow an end. It returns at least one whole batch, unless the log ends there.
 func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, error) {
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
 	}
 	rows := collector{last: after.Position}
 	for {
-		q := question{log: l, entries: true, known: after}
+		q := headQuery{log: l, entries: true, known: after}
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 			q.rows = collector{}
 			return q.more(ctx, c, rows.last)
@@ -81,7 +81,7 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 		if err != nil {
 			return nil, err
 		}
-		if err := q.continues(); err != nil {
+		if err := q.checkFollow(); err != nil {
 			return nil, err
 		}
 		rows.open = append(rows.open, q.rows.open...)
@@ -100,8 +100,8 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	}
 }
 
-// more asks for the rows after a position, which is q.known's or lies in the batch after it.
-func (q *question) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
+// more reads the rows after a position. That position is q.known.Position, or is inside the next batch.
+func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
 	l := q.log
 	q.follows = q.known.Position == 0
 	missing := q.known.Position > 0
@@ -122,8 +122,8 @@ func (q *question) more(ctx context.Context, c *pgconn.PgConn, after int64) erro
 	return err
 }
 
-// continues says why the log cannot be followed from q.known on.
-func (q *question) continues() error {
+// checkFollow returns an error if the log cannot be followed from q.known.
+func (q *headQuery) checkFollow() error {
 	at, mark, end := q.known.Position, q.bounds.Scrubbed, q.bounds.End.Position
 	switch {
 	case end < at:
@@ -167,19 +167,19 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	return l.usable(ctx)
 }
 
-// slice is a part of a scan, and then the next one.
+// slice holds the current part of a scan.
 type slice struct {
 	opts    drivers.ScanOptions
-	span    int64 // how many positions are looked at, without values; at least metaRows
+	span    int64 // how many positions a read without values covers; at least metaRows
 	entries []drivers.Entry
-	next    int64 // where the scan goes on
+	next    int64 // the next slice starts after this position
 }
 
 // metaRows is how many rows are read at once without their values.
 const metaRows = 20_000
 
-// metasSQL reads up to $3 rows after $1 and up to $2 along the primary key, without values, timesSQL with the times of batches too. Without statistics
-// the planner may read all rows between the two and sort them: so $2 is only as far from $1 as slice.span says.
+// metasSQL reads up to $3 rows in ($1, $2], without values. timesSQL also reads the batches' times. Without statistics the
+// planner may read and sort the whole range, so slice.span limits the range.
 const (
 	metasSQL = "SELECT position, kind, meta FROM {schema}.log WHERE position > $1 AND position <= $2 ORDER BY position LIMIT $3"
 	timesSQL = "SELECT position, kind, meta, batch, written FROM {schema}.log WHERE position > $1 AND position <= $2 ORDER BY position LIMIT $3"
@@ -197,7 +197,7 @@ func (s *slice) read(ctx context.Context, c *pgconn.PgConn, l *Log) error {
 			s.entries = append(s.entries, b.Entries...)
 		}
 		if s.entries = append(s.entries, rows.open...); len(s.entries) > 0 {
-			s.next = rows.last // the next slice says whether it was the last one
+			s.next = rows.last // only the next read shows whether more rows follow
 		}
 		s.cut()
 		return err
@@ -214,14 +214,14 @@ func (s *slice) read(ctx context.Context, c *pgconn.PgConn, l *Log) error {
 	return err
 }
 
-// wanted gives the last position that is looked at, and how many rows are asked for.
+// wanted returns the upper bound and the row limit of the next read.
 func (s *slice) wanted() (upTo, most int64) {
 	n := min(max(s.span, metaRows), s.opts.UpTo-s.opts.After)
 	return s.opts.After + n, min(metaRows, n)
 }
 
-// advance notes where the next slice begins, and how far it looks: as far as this one's rows went if there were enough, otherwise farther, so that many holes
-// do not take many slices.
+// advance sets the start and the span of the next slice. After a full slice, the span is the range that its rows covered.
+// After a sparse slice the span doubles, so that large holes take few reads.
 func (s *slice) advance(upTo, most int64) {
 	n := int64(len(s.entries))
 	s.next = upTo
@@ -233,7 +233,7 @@ func (s *slice) advance(upTo, most int64) {
 	}
 }
 
-// cut leaves out what lies beyond the last position wanted, of rows with values.
+// cut drops the entries after opts.UpTo, because sliceSQL has no upper bound.
 func (s *slice) cut() {
 	n := len(s.entries)
 	for n > 0 && s.entries[n-1].Position > s.opts.UpTo {
@@ -242,7 +242,7 @@ func (s *slice) cut() {
 	s.entries = s.entries[:n]
 }
 
-// add takes in a row of metasSQL or timesSQL.
+// add decodes a row of metasSQL or timesSQL.
 func (s *slice) add(row [][]byte) error {
 	cols := columns{row: row}
 	e := drivers.Entry{Position: cols.int8()}
@@ -260,7 +260,7 @@ func (s *slice) add(row [][]byte) error {
 	return nil
 }
 
-// Load implements drivers.Shared, in one transaction that sees one state. It keeps the database from removing dead rows meanwhile.
+// Load implements drivers.Shared. It reads from one snapshot, which keeps vacuum from removing dead rows meanwhile.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	if err := l.begin(ctx); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("load: %w", err)
@@ -271,10 +271,10 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 		return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
 	}
 	defer f.close()
-	if err := l.locate(ctx, f); err != nil {
+	if err := l.readTimeline(ctx, f); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
 	}
-	q := l.question(false)
+	q := l.newHeadQuery(false)
 	if err := f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return q.run(ctx, c) }); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
 	}
@@ -320,7 +320,7 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 				p, value := cols.int8(), cols.bytes()
 				for i, at := range wanted[p] {
 					if i > 0 {
-						value = slices.Clone(value) // each belongs to the caller
+						value = slices.Clone(value) // a repeated position gets its own copy
 					}
 					dst[at] = value
 				}
@@ -342,8 +342,8 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	return nil
 }
 
-// Size implements drivers.Sizer. Postgres counts live and dead rows as it goes, so what is in use is an estimate. What is free since dead rows were removed counts
-// as in use.
+// Size implements drivers.Sizer. inUse is estimated from Postgres' counts of live and dead rows. Space that vacuum has
+// already freed counts as in use.
 func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	err = l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		return query(ctx, c, statement{sql: l.sql.size}, func(row [][]byte) error {
@@ -362,11 +362,12 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	return total, max(inUse, min(total, 8192)), nil
 }
 
-// Needs implements drivers.Estimator: what rows and their places in the index take, and a fifth for what pages do not fill and what is dead until autovacuum
-// has been there. Of values of 300 and 1000 bytes it is a fifth and a seventh more than was measured; of such as 3000, of which two fill a page, an eighth less.
+// Needs implements drivers.Estimator. It adds a fifth for unfilled pages and dead rows. In measurements it was a fifth too
+// high for values of 300 bytes, and a seventh too high for 1000 bytes. It was an eighth too low for 3000 bytes, where two
+// values fill a page.
 func (l *Log) Needs(entries, bytes int64) int64 { return (bytes + rowBytes*entries) * 6 / 5 }
 
-// rowBytes is what a row takes besides its key and value: its head, the other columns, and its place in the index.
+// rowBytes is the overhead of a row: its header, the other columns and its index entry.
 const rowBytes = 110
 
 const sizeSQL = `SELECT pg_total_relation_size(o) + pg_total_relation_size('{schema}.head'::regclass) + pg_total_relation_size('{schema}.servers'::regclass),

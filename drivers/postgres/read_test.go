@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestSliceAsksForWhatIsWanted: who looks at a few positions does not have the database read thousands of rows.
-func TestSliceAsksForWhatIsWanted(t *testing.T) {
+// A scan of a few positions does not request thousands of rows.
+func TestSliceLimits(t *testing.T) {
 	for opts, want := range map[drivers.ScanOptions][2]int64{
 		{After: 100, UpTo: 356}:      {356, 256},
 		{UpTo: 1}:                    {1, 1},
@@ -26,7 +26,7 @@ func TestSliceAsksForWhatIsWanted(t *testing.T) {
 	}
 }
 
-// counted counts what comes from the database.
+// counted counts the bytes received from the database.
 type counted struct {
 	net.Conn
 	bytes *atomic.Int64
@@ -38,8 +38,8 @@ func (c counted) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// TestScanOfHoles: what lies beyond the last position wanted is not fetched, however little lies before it, and many holes do not take many statements,
-// while where there are none a statement looks at no more positions than rows are read at once.
+// A scan fetches nothing beyond UpTo, and crosses large holes in few statements. Where there are no holes, a statement covers
+// at most metaRows positions.
 func TestScanOfHoles(t *testing.T) {
 	o := place(t)
 	first, err := Open(t.Context(), o)
@@ -47,7 +47,7 @@ func TestScanOfHoles(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer first.Close()
-	// Rows at 1 and 2, 50,000 from 10 million on, and the last one far behind them.
+	// Insert rows at 1 and 2, then 50,000 rows from 10 million on, and one row at 60 million.
 	const dense, rows, last = 10_000_000, 50_000, 60_000_000
 	_, err = sharedServer(t).Query(t.Context(), first.q(`INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
 SELECT p, 1, gen_random_uuid(), now(), 1, convert_to(repeat('m', 50), 'UTF8'), '' FROM (
@@ -88,7 +88,7 @@ UPDATE {schema}.head SET scrubbed = 60000000`))
 			}
 		}
 		few := slice{opts: drivers.ScanOptions{UpTo: 1, Times: times}}
-		read(&few) // the statement is prepared
+		read(&few) // prepares the statement
 		few.opts = drivers.ScanOptions{After: 1, UpTo: 15_000, Times: times}
 		before := bytes.Load()
 		if read(&few); len(few.entries) != 1 || few.next != 15_000 {

@@ -13,18 +13,17 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// migrations lead from each schema to the next, forward only: migrations[n] takes a schema n to n+1. A released one is
-// never changed. {schema} stands for the quoted name of the Postgres schema that holds one log.
+// migrations[n] upgrades version n to n+1. There are no downgrades, and a released migration must not change. {schema} stands
+// for the quoted name of the log's Postgres schema. The tables are:
 //
-// log: one row for each entry; the primary key on position is its only index. batch, written and
-// server stand on the last row of each batch alone (a null costs a bit). Values of more than 2 kB lie beside the table
-// (TOAST) and are not compressed, which would cost the database more time than the rest of an append;
-// reading rows without values does not touch them. Metas of up to 64 kB must fit too. Rows are inserted
-// once, never updated, and deleted when they are superseded, so autovacuum is told to come early and not to rest.
+// log has one row per entry, and no index except the primary key. Only a batch's last row sets batch, written and server (a
+// NULL costs one bit). Values over 2 kB go to TOAST, so reads without values skip them. They are not compressed, which would
+// take longer than the rest of an append. Metas of up to 64 kB must fit too. Rows are never updated but often deleted, so
+// autovacuum is tuned to start early and run fast.
 //
-// head: one row. Appends lock it and do not change it, so it has no dead versions. scrubbed is the scrub mark, fence see rule P3.
+// head has one row, with the scrub mark and the fence (rule P3). Appends only lock it, so they leave no dead row versions.
 //
-// servers: who has the log open. It is not worth being logged, or replicated.
+// servers lists the servers that have the log open. It needs neither durability nor replication.
 var migrations = [...]string{
 	`CREATE TABLE {schema}.log (
 	position bigint PRIMARY KEY,
@@ -56,10 +55,10 @@ COMMENT ON TABLE {schema}.log IS 'Keelson: the log of an etcd v3 server';
 INSERT INTO {schema}.head (id, version, scrubbed, fence) VALUES (1, 1, 0, 0)`,
 }
 
-// schemaVersion is what this code reads and writes.
+// schemaVersion is the version that this code reads and writes.
 const schemaVersion = len(migrations)
 
-// The codes of Postgres' errors that mean something here; see its manual, appendix A.
+// SQLSTATE codes from appendix A of the PostgreSQL manual.
 const (
 	codeUndefinedTable        = "42P01"
 	codeUndefinedColumn       = "42703"
@@ -67,8 +66,7 @@ const (
 	codeInsufficientPrivilege = "42501"
 )
 
-// prepare makes sure that the schema is there and of today's version, that the server can be written, and that it keeps what it
-// acknowledges.
+// prepare creates or migrates the schema. It also checks that the server is writable, and warns if commits are not durable.
 func (l *Log) prepare(ctx context.Context) error {
 	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		if err := l.examineServer(ctx, c); err != nil {
@@ -91,15 +89,15 @@ func (l *Log) prepare(ctx context.Context) error {
 	})
 }
 
-// oldest is the oldest Postgres that has all that is used here.
-const oldest = 130000
+// minServerVersion is the oldest Postgres version with all features that the driver uses.
+const minServerVersion = 130000
 
 func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
-	row, err := one(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), pg_is_in_recovery()::text, current_database()")
+	row, err := queryRow(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), pg_is_in_recovery()::text, current_database()")
 	if err != nil {
 		return err
 	}
-	if n, err := strconv.Atoi(row[0]); err == nil && n < oldest {
+	if n, err := strconv.Atoi(row[0]); err == nil && n < minServerVersion {
 		return fmt.Errorf("the database server is PostgreSQL %s: 13 or later is needed", row[1])
 	}
 	if row[4] == "true" && !l.opts.ReadOnly {
@@ -112,9 +110,9 @@ func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
 	return nil
 }
 
-// version gives the schema's version, 0 if there is none yet.
+// version returns the schema's version, or 0 if the log does not exist yet.
 func (l *Log) version(ctx context.Context, c *pgconn.PgConn) (int, error) {
-	row, err := one(ctx, c, l.q("SELECT version::text FROM {schema}.head"))
+	row, err := queryRow(ctx, c, l.q("SELECT version::text FROM {schema}.head"))
 	var pgErr *pgconn.PgError
 	switch {
 	case err == nil:
@@ -130,7 +128,7 @@ func (l *Log) version(ctx context.Context, c *pgconn.PgConn) (int, error) {
 	return 0, err
 }
 
-// migrationLock is the advisory lock under which schemas are made, so that two servers that start at once do not disturb each other.
+// migrationLock is the advisory lock that serializes schema creation between servers.
 const migrationLock = 0x4b65656c
 
 func (l *Log) migrate(ctx context.Context, c *pgconn.PgConn) error {
@@ -145,8 +143,8 @@ func (l *Log) migrate(ctx context.Context, c *pgconn.PgConn) error {
 }
 
 func (l *Log) migrateLocked(ctx context.Context, c *pgconn.PgConn) error {
-	// Both need rights that are not needed where the thing is there.
-	row, err := one(ctx, c, "SELECT count(*) FILTER (WHERE relname IS NULL)::text, count(relname)::text FROM pg_namespace n LEFT JOIN pg_class r ON r.relnamespace = n.oid AND r.relname = 'head' WHERE n.nspname = "+quoteLiteral(l.opts.Name))
+	// Check first whether the schema and the tables exist, because creating them needs extra privileges.
+	row, err := queryRow(ctx, c, "SELECT count(*) FILTER (WHERE relname IS NULL)::text, count(relname)::text FROM pg_namespace n LEFT JOIN pg_class r ON r.relnamespace = n.oid AND r.relname = 'head' WHERE n.nspname = "+quoteLiteral(l.opts.Name))
 	if err != nil {
 		return err
 	}
@@ -170,12 +168,12 @@ func (l *Log) migrateLocked(ctx context.Context, c *pgconn.PgConn) error {
 	return run(ctx, c, l.q(fmt.Sprintf("UPDATE {schema}.head SET version = %d WHERE version < %[1]d", schemaVersion)))
 }
 
-// examineRights refuses a role that could read and then not write.
+// examineRights returns an error if the role lacks a privilege that a server needs.
 func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 	if l.opts.ReadOnly {
 		return nil
 	}
-	row, err := one(ctx, c, l.q(`SELECT (has_table_privilege(r.log, 'SELECT') AND has_table_privilege(r.log, 'INSERT') AND has_table_privilege(r.log, 'DELETE')
+	row, err := queryRow(ctx, c, l.q(`SELECT (has_table_privilege(r.log, 'SELECT') AND has_table_privilege(r.log, 'INSERT') AND has_table_privilege(r.log, 'DELETE')
 	AND has_table_privilege(r.head, 'SELECT') AND has_table_privilege(r.head, 'UPDATE')
 	AND has_table_privilege(r.servers, 'SELECT') AND has_table_privilege(r.servers, 'INSERT') AND has_table_privilege(r.servers, 'UPDATE') AND has_table_privilege(r.servers, 'DELETE'))::text,
 	current_user FROM (SELECT '{schema}.log'::regclass::oid AS log, '{schema}.head'::regclass::oid AS head, '{schema}.servers'::regclass::oid AS servers) r`))

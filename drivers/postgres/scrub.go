@@ -10,9 +10,12 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// scrubSQL moves the mark to $2 and removes the rows at $1, unless the fence is another one than $3, the log does not go on
-// after $2, it has another history than the one in which batch $5 closed at position $4 (what stands at $1 may live there), or the
-// timeline is another one than $6. All by the primary key. It gives whether it did, and the fence, the end and the timeline as found.
+// scrubSQL raises the scrub mark to $2 and deletes the positions $1, using primary keys. It does so only if:
+//   - the fence is $3, and the timeline is $6;
+//   - the log ends after $2;
+//   - batch $5 ends at position $4, or that position is scrubbed. In another history, the rows at $1 may be live.
+//
+// It returns whether it scrubbed, the number of deleted rows, the fence, the last position and the timeline.
 const scrubSQL = `WITH mark AS (
 	UPDATE {schema}.head SET scrubbed = greatest(scrubbed, $2) WHERE id = 1 AND fence = $3
 	AND $2 < (SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1)
@@ -34,7 +37,7 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	return l.scrubWhere(ctx, positions, func() (string, error) { return l.epochs.timeline(epoch) })
 }
 
-// scrubWhere scrubs on the timeline that where gives, or on any if that is "". It is asked before every try.
+// scrubWhere scrubs only on the timeline that the callback returns before each attempt. "" matches any timeline.
 func (l *Log) scrubWhere(ctx context.Context, positions []int64, where func() (string, error)) error {
 	if len(positions) == 0 {
 		return l.usable(ctx)
@@ -55,7 +58,7 @@ func (l *Log) scrubWhere(ctx context.Context, positions []int64, where func() (s
 }
 
 func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string, error)) error {
-	for again := l.tries(); ; {
+	for retry := l.newRetrier(); ; {
 		if err := l.writable(ctx); err != nil {
 			return err
 		}
@@ -63,7 +66,7 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 		if err != nil {
 			return err
 		}
-		err = l.with(ctx, c, func(ctx context.Context, c *pgconn.PgConn) error {
+		err = l.withConn(ctx, c, func(ctx context.Context, c *pgconn.PgConn) error {
 			timeline, err := where()
 			if err != nil {
 				return err
@@ -73,18 +76,18 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 		switch {
 		case errors.Is(err, errFence):
 			continue
-		case err == nil, errors.Is(err, drivers.ErrUncertain), errors.Is(err, errRefused), !again.again(ctx, err):
+		case err == nil, errors.Is(err, drivers.ErrUncertain), errors.Is(err, errRefused), !retry.again(ctx, err):
 			return err
 		}
 	}
 }
 
-// errFence: the fence was another one than was known. Nothing was done.
+// errFence means that the cached fence was stale. Nothing was scrubbed.
 var errFence = errors.New("the fence was raised")
 
 func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64, timeline string) error {
 	highest, fence := positions[len(positions)-1], l.fence.Load()
-	known, _ := l.seen.snapshot()
+	known, _ := l.cache.snapshot()
 	var done, found, end int64
 	var on string
 	sql := l.sql.scrub
@@ -108,15 +111,15 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 	case err != nil && aborted(err):
 		return err
 	case err != nil:
-		return l.doubt(err)
+		return l.markUncertain(err)
 	case done == 1:
 		if w := takeWarning(c); w != "" {
-			return l.doubt(fmt.Errorf("warning from the database: %s", w))
+			return l.markUncertain(fmt.Errorf("warning from the database: %s", w))
 		}
-		l.seen.scrubbedTo(highest)
+		l.cache.scrubbedTo(highest)
 		return nil
 	case on != timeline:
-		l.epochs.note(on)
+		l.epochs.observe(on)
 		return fmt.Errorf("%w: the database's timeline is %s, and was %s", drivers.ErrEpoch, on, timeline)
 	case highest >= end:
 		return fmt.Errorf("%w: position %d is not below the log's last, %d", errRefused, highest, end)
@@ -127,8 +130,8 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 	return errFence
 }
 
-// scrubbedTo takes note of the mark.
-func (s *seen) scrubbedTo(mark int64) {
+// scrubbedTo raises the cached scrub mark.
+func (s *tailCache) scrubbedTo(mark int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if mark > s.scrubbed {

@@ -2,35 +2,37 @@ package postgres
 
 import "strings"
 
-// settings are those that this package relies on and that a role, a database, postgresql.conf or somebody else's use of a
-// pooler's connection may have changed. Every transaction sets them for itself, since a session may be shared (rule P6). Only reads, which cannot lose
-// anything, rely on those of the session where notifications have proven that it is this log's own.
+// settings lists the Postgres settings that the driver relies on. A role, a database, postgresql.conf or another client of a
+// pooler may have changed them. So every transaction sets them for itself (rule P6). Only reads in a private session rely on
+// the session's settings, because a read cannot lose data.
 //
-// Left out are those that cannot change a result here: statements and their answers are binary or plain ASCII (client_encoding,
-// DateStyle, IntervalStyle, TimeZone, bytea_output, standard_conforming_strings), errors and warnings are told apart by code and
-// routine (lc_messages), and the tables have no policies (row_security). Costs of the planner, commit_delay and where tables are
-// stored are the operator's choice. Transactions that write name their isolation level; see beginSQL.
-// default_transaction_read_only is respected: see Log.validate.
+// These settings are omitted on purpose:
+//   - client_encoding, DateStyle, IntervalStyle, TimeZone, bytea_output, standard_conforming_strings: all data is binary or
+//     ASCII.
+//   - lc_messages: errors and warnings are identified by code and routine.
+//   - row_security: the tables have no policies.
+//   - Planner costs, commit_delay and tablespaces: the operator chooses them.
+//   - The isolation level: see beginSQL.
+//   - default_transaction_read_only: see Log.validate.
 var settings = [...]struct{ name, value string }{
-	// What is acknowledged must be durable, and a warning must arrive that says that a standby has not confirmed it (rule P4).
+	// Acknowledged commits must be durable, and the warning about an unconfirmed commit must arrive (rule P4).
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},
 	{"client_min_messages", "'warning'"},
-	// A timeout of statements would end the waiting for a standby, and leave the commit unconfirmed. The client has its own
-	// limit, Options.Answer.
+	// A timeout would end the wait for a standby, and leave the commit unconfirmed. Options.Answer applies instead.
 	{"statement_timeout", "'0'"},
 	{"transaction_timeout", "'0'"},
-	{"idle_session_timeout", "'0'"}, // of use where a session is this log's own
-	// Nobody keeps a lock without doing anything or being there; see also Log.relieve. Only who writes waits for others' locks for a
-	// limited time: reads wait while the table is written anew.
+	{"idle_session_timeout", "'0'"}, // matters only in a private session
+	// An idle or vanished client must not keep a lock; see also Log.unblock. Only writes have a lock timeout, because reads
+	// must outlast a VACUUM FULL.
 	{"lock_timeout", "'0'"},
 	{"idle_in_transaction_session_timeout", "'2s'"},
 	{"tcp_keepalives_idle", "'5'"},
 	{"tcp_keepalives_interval", "'2'"},
 	{"tcp_keepalives_count", "'3'"},
 	{"tcp_user_timeout", "'10s'"},
-	// Functions and operators are the database's own.
+	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
-	// Without these the log's last row is found by reading all of them, or each statement is planned or compiled anew.
+	// Otherwise Postgres may scan the whole log for its last row, or plan or compile each statement again.
 	{"enable_indexscan", "'on'"},
 	{"enable_indexonlyscan", "'on'"},
 	{"enable_nestloop", "'on'"},
@@ -38,8 +40,8 @@ var settings = [...]struct{ name, value string }{
 	{"jit", "'off'"},
 }
 
-// conditions are those under which a server has a setting. Versions 14 and 17 brought new ones. Only Linux has the last one: elsewhere the server would write to its log
-// at each transaction that it is not supported.
+// conditions guards the settings that some servers lack. The first two are new in versions 14 and 17. Only Linux has
+// tcp_user_timeout; elsewhere the server would log a complaint in every transaction.
 var conditions = map[string]string{
 	"idle_session_timeout": "pg_catalog.current_setting('idle_session_timeout', true) IS NOT NULL",
 	"transaction_timeout":  "pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL",
@@ -54,10 +56,11 @@ var (
 	tuneSessionSQL = setSQL("false")
 )
 
-// unhurriedSQL follows tuneSQL in a transaction whose owner may take his time between two statements.
-const unhurriedSQL = "SELECT set_config('idle_in_transaction_session_timeout', '0', true)"
+// noIdleTimeoutSQL follows tuneSQL in a transaction that may pause between statements.
+const noIdleTimeoutSQL = "SELECT set_config('idle_in_transaction_session_timeout', '0', true)"
 
-// setSQL makes the statement that sets the settings. local is set_config's last argument. The names of functions are qualified, since search_path is not set yet.
+// setSQL returns the statement that applies the settings. local is set_config's last argument. Function names are qualified,
+// because search_path is not set yet.
 func setSQL(local string) string {
 	var calls []string
 	for _, s := range settings {

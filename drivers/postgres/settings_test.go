@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// hostileSettings are as bad as a role, a database or postgresql.conf can have them. Timeouts are such that nothing fails that is merely slow on a busy machine;
-// TestSettings looks at whether they count.
+// hostileSettings are the worst defaults that a role, a database or postgresql.conf can set. The timeouts are long enough for
+// a busy machine. TestSettings checks that the driver overrides them.
 const hostileSettings = `client_min_messages = error
 synchronous_commit = off
 default_transaction_isolation = serializable
@@ -41,7 +41,8 @@ plan_cache_mode = force_custom_plan
 commit_delay = 1000
 commit_siblings = 0`
 
-// hostileDatabase creates a database with these settings, without any kind of plan, and with functions that shadow the database's own.
+// hostileDatabase creates a database with hostileSettings, all planner methods disabled, and functions that shadow built-in
+// ones.
 func hostileDatabase(t *testing.T, s *pg.Server, name string) {
 	t.Helper()
 	if err := s.CreateDatabase(t.Context(), name); err != nil {
@@ -66,7 +67,7 @@ CREATE FUNCTION hostile.clock_timestamp() RETURNS timestamptz LANGUAGE sql AS 'S
 	}
 }
 
-// TestSettings: every kind of transaction has the settings that it relies on, whatever the defaults are, and leaves none in a session that may be shared.
+// Every kind of transaction overrides the defaults that matter. No setting leaks into a shared session.
 func TestSettings(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	hostileDatabase(t, s, "hostile")
@@ -97,13 +98,13 @@ func TestSettings(t *testing.T) {
 				return err
 			}
 			err := l.exchange(t.Context(), func(ctx context.Context, c *pgconn.PgConn) error {
-				row, err := one(ctx, c, ask)
+				row, err := queryRow(ctx, c, ask)
 				if err == nil {
 					check("one", row[0])
 				}
 				left, lerr := c.Exec(ctx, "SELECT setting = reset_val OR '"+name+"' = 'direct' FROM pg_settings WHERE name = '"+setting+"'").ReadAll()
 				if lerr == nil && string(left[0].Rows[0][0]) != "t" {
-					t.Errorf("%s: %s is left as it was in a transaction before", name, setting)
+					t.Errorf("%s: %s leaked from an earlier transaction", name, setting)
 				}
 				return errors.Join(err, lerr, text(c, "read", statement{sql: ask}), text(c, "write", statement{sql: beginSQL}, statement{sql: ask}, statement{sql: commitSQL}))
 			})
@@ -119,7 +120,7 @@ func TestSettings(t *testing.T) {
 		for i := range 20 {
 			after := put(t, l, byte(i+1))
 			if err := l.Append(t.Context(), drivers.End{}, batch(77)); !errors.Is(err, drivers.ErrConflict) {
-				t.Fatalf("%s: a stale append: %v", name, err)
+				t.Fatalf("%s: a stale append: got %v, want ErrConflict", name, err)
 			}
 			if got := end(t, l); got != after {
 				t.Fatalf("%s: the log ends at %v, want %v", name, got, after)
@@ -137,8 +138,8 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-// TestSettingsElsewhere: a server that does not run on Linux is not asked for what it would complain about in its log.
-func TestSettingsElsewhere(t *testing.T) {
+// The driver sets tcp_user_timeout only on Linux. Other servers would log a complaint.
+func TestSettingsOutsideLinux(t *testing.T) {
 	sql := strings.ReplaceAll(tuneSQL, "pg_catalog.version()", "'PostgreSQL 18.1 on aarch64-apple-darwin24.6.0, compiled by Apple clang, 64-bit'")
 	got, err := sharedServer(t).Query(t.Context(), "BEGIN; "+sql+"; SELECT 'timeout ' || current_setting('tcp_user_timeout') || ', keepalives ' || current_setting('tcp_keepalives_count'); COMMIT")
 	if err != nil || !strings.Contains(got, "timeout 0, keepalives ") {

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// The object ids of the types that are sent.
+// The OIDs of the parameter types.
 const (
 	oidBytea       = 17
 	oidInt8        = 20
@@ -51,10 +51,10 @@ func uuidParam(id drivers.BatchID) param { return param{oidUUID, id[:]} }
 
 func nullParam(oid uint32) param { return param{oid: oid} }
 
-// epoch is the beginning of Postgres' time.
+// epoch is the zero point of Postgres timestamps.
 var epoch = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// timeParam keeps milliseconds.
+// timeParam encodes t, truncated to milliseconds.
 func timeParam(t time.Time) param {
 	ms := t.UnixMilli() - epoch.UnixMilli()
 	return param{oidTimestamptz, binary.BigEndian.AppendUint64(nil, uint64(ms*1000))}
@@ -83,7 +83,7 @@ func arrayHeader(element uint32, n, room int) []byte {
 	return b
 }
 
-// entryParams makes arrays of the kinds, metas and values of entries.
+// entryParams encodes entries as three arrays: kinds, metas and values.
 func entryParams(entries []drivers.Entry) [3]param {
 	var metas, values int
 	for i := range entries {
@@ -101,7 +101,6 @@ func entryParams(entries []drivers.Entry) [3]param {
 	return [3]param{{oidInt2Array, kind}, {oidByteaArray, meta}, {oidByteaArray, value}}
 }
 
-// statement is one statement and its parameters.
 type statement struct {
 	sql    string
 	params []param
@@ -119,17 +118,17 @@ var binaryFormat = []int16{1}
 
 const commitSQL = "COMMIT"
 
-// prepared are the statements that a connection has prepared: see Log.sessions.
+// prepared is the session state of a connection. See Log.privateSessions.
 type prepared struct {
-	names map[string]string // by their text
-	used  bool              // now; the names stay
-	tuned bool              // the session has the settings, and is nobody else's
+	names map[string]string // statement names by SQL text
+	used  bool              // prepared statements are enabled; names is kept either way
+	tuned bool              // the session is private and has the settings
 }
 
-// preparedKey is the key of a connection's prepared statements; without it none are.
+// preparedKey is the CustomData key for a *prepared. A connection without one prepares nothing.
 const preparedKey = "keelson.prepared"
 
-// prepare gives the name of a statement that the connection has prepared, or "" if it prepares none.
+// prepare prepares s if needed, and returns its name. It returns "" if s should run unprepared.
 func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32) (string, error) {
 	p, ok := c.CustomData()[preparedKey].(*prepared)
 	if !ok || !p.used || s.sql == beginSQL || s.sql == commitSQL {
@@ -137,7 +136,7 @@ func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32)
 	}
 	name, ok := p.names[s.sql]
 	if !ok {
-		// By its text, so that in a session that is somebody else's after all it is nobody else's statement.
+		// Derive the name from the text. Even in a shared session, it then cannot mean a different statement.
 		sum := sha256.Sum256([]byte(s.sql))
 		name = fmt.Sprintf("keelson_%x", sum[:12])
 		if _, err := c.Prepare(ctx, name, s.sql, oids); err != nil {
@@ -159,11 +158,11 @@ func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]b
 	return err
 }
 
-// pipeline sends statements together, in one round trip, and returns the number of rows that each of them touched.
-// Without a BEGIN among them they are one transaction. fn gets the rows of statement i. A transaction that begins here gets the settings first,
-// but for one that only reads in a session that has them.
+// pipeline sends statements in one round trip, and returns the number of rows that each one affected. Without a BEGIN they
+// form one transaction. fn receives the rows of statement i. A new transaction applies the settings first, unless it only
+// reads and the session already has them.
 func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn func(i int, row [][]byte) error) ([]int64, error) {
-	tune := -1 // where the settings go
+	tune := -1 // the index of the statement that applies the settings
 	p, _ := c.CustomData()[preparedKey].(*prepared)
 	switch writes := statements[0].sql == beginSQL; {
 	case c.TxStatus() != 'I':
@@ -198,7 +197,7 @@ func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn 
 		}
 		tag, err := r.Close()
 		if err != nil {
-			break // Close says it again
+			break // m.Close returns the same error
 		}
 		if n != tune {
 			touched = append(touched, tag.RowsAffected())
@@ -207,16 +206,15 @@ func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn 
 	return touched, errors.Join(m.Close(), ferr)
 }
 
-// run runs statements without parameters or results of interest.
+// run executes statements without parameters, and discards their results.
 func run(ctx context.Context, c *pgconn.PgConn, sql string) error {
 	return c.Exec(ctx, sql).Close()
 }
 
-// errNoRow: a statement that gives a row gave none.
 var errNoRow = errors.New("the database gave no row")
 
-// one returns the first row of a statement as texts. A transaction that begins here gets the settings first.
-func one(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, error) {
+// queryRow returns the first row of a statement as strings. A new transaction applies the settings first.
+func queryRow(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, error) {
 	if c.TxStatus() == 'I' {
 		sql = tuneSQL + "; " + sql
 	}
@@ -234,7 +232,7 @@ func one(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, error) {
 	return row, nil
 }
 
-// columns reads the columns of a row one after the other; bad stays set once one is not as expected.
+// columns decodes the columns of a row in order. A missing or malformed column sets bad.
 type columns struct {
 	row [][]byte
 	bad bool
@@ -289,7 +287,7 @@ func (c *columns) time() time.Time {
 // bytes reads a bytea, which is copied.
 func (c *columns) bytes() []byte { return bytes.Clone(c.next()) }
 
-// err says what is wrong with the row.
+// err returns ErrCorrupt if any column was bad.
 func (c *columns) err(what string) error {
 	if c.bad {
 		return fmt.Errorf("%w: %s: the row is not Keelson's", drivers.ErrCorrupt, what)

@@ -12,108 +12,109 @@ import (
 // tailBytes bounds the entries kept in memory for followers.
 const tailBytes = 8 << 20
 
-// seen is what is known of the log's end, and the newest entries of other servers: those that came along
-// with a question and that a follower, who is about to need them, need not ask for again.
-type seen struct {
+// tailCache holds the last known end of the log, and the newest entries of other servers. A headQuery fills it, so that
+// followers need no query of their own.
+type tailCache struct {
 	mu sync.Mutex
-	// end is the newest end that is known, own the end of this log's own last append.
+	// end is the newest known end. own is the end of this log's last append.
 	end, own drivers.End
 	scrubbed int64
-	// news counts own appends, and signals of others'. An answer to a question from before one says nothing about now, unless it has seen more.
-	news uint64
-	// tail are whole batches that follow each other, from tailFrom to tailEnd.
+	// version counts this log's appends and other servers' notifications. A query from an older version is stale, unless it
+	// found a later end.
+	version uint64
+	// tail holds the consecutive whole batches from tailFrom to tailEnd.
 	tail              []*drivers.Batch
 	tailFrom, tailEnd drivers.End
 	bytes             int
-	// changed is closed, and replaced, when any of this changes.
+	// changed is closed and replaced when the state changes.
 	changed chan struct{}
 }
 
-func (s *seen) init() { s.changed = make(chan struct{}) }
+func (s *tailCache) init() { s.changed = make(chan struct{}) }
 
-// snapshot gives what a question begins with.
-func (s *seen) snapshot() (known drivers.End, news uint64) {
+// snapshot returns the starting point for a headQuery.
+func (s *tailCache) snapshot() (known drivers.End, version uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.tailEnd, s.news
+	return s.tailEnd, s.version
 }
 
-// position is that of the newest end that is known.
-func (s *seen) position() int64 {
+// position returns the position of the newest known end.
+func (s *tailCache) position() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.end.Position
 }
 
-// lacks tells whether the entries up to an end are neither own nor in memory.
-func (s *seen) lacks(end drivers.End) bool {
+// lacks reports whether end is beyond the cached tail.
+func (s *tailCache) lacks(end drivers.End) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return end.Position > s.tailEnd.Position
 }
 
-// committed takes note of an own append: whoever appends has seen all before, and needs none of it again.
-func (s *seen) committed(end drivers.End) {
+// committed records an append by this log. It empties the tail, because the writer has seen all earlier entries.
+func (s *tailCache) committed(end drivers.End) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.news++
+	s.version++
 	s.own = end
 	if end.Position > s.end.Position {
-		s.end = end // otherwise others' appends after it have been signalled already
+		s.end = end // otherwise a notification has already reported a later end
 	}
 	s.reset(end)
 	s.wakeLocked()
 }
 
-func (s *seen) ownEnd() drivers.End {
+func (s *tailCache) ownEnd() drivers.End {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.own
 }
 
-func (s *seen) reset(end drivers.End) {
+func (s *tailCache) reset(end drivers.End) {
 	s.tail, s.bytes, s.tailFrom, s.tailEnd = nil, 0, end, end
 }
 
-func (s *seen) wakeLocked() {
+func (s *tailCache) wakeLocked() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
 
-// answer takes in the answer to a question, with the whole batches after q.known that came along.
-func (s *seen) answer(q *question, batches []*drivers.Batch) {
+// update stores the result of q. batches are the whole batches after q.known.
+func (s *tailCache) update(q *headQuery, batches []*drivers.Batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	end, before := q.bounds.End, s.end
-	current := q.news == s.news
+	current := q.version == s.version
 	if !current && end.Position <= s.end.Position {
-		return // older than what is known
+		return // a stale result
 	}
 	mark := s.scrubbed
 	s.scrubbed = max(s.scrubbed, q.bounds.Scrubbed)
 	s.end = end
 	s.feed(q.known, batches)
 	if end.Position < s.tailEnd.Position || end.Position == s.tailEnd.Position && end.Batch != s.tailEnd.Batch || q.entries && !q.follows {
-		s.reset(end) // the log has a different history than the one that was seen: followers will find out
+		s.reset(end) // the log has diverged; followers detect that when they read
 	}
 	if s.end != before || s.scrubbed != mark {
 		s.wakeLocked()
 	}
 }
 
-// signal takes in an end that another server has told of.
-func (s *seen) signal(end drivers.End) {
+// signal records the end from another server's notification.
+func (s *tailCache) signal(end drivers.End) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if end.Position > s.end.Position {
-		s.news++
+		s.version++
 		s.end = end
 		s.wakeLocked()
 	}
 }
 
-// feed adds those of the batches after known that the tail lacks. Called with mu held.
-func (s *seen) feed(known drivers.End, batches []*drivers.Batch) {
+// feed extends the tail with batches, which begin after known. The caller must hold mu.
+func (s *tailCache) feed(known drivers.End, batches []*drivers.Batch) {
 	at := known
 	for _, b := range batches {
 		next := drivers.End{Position: at.Position + int64(len(b.Entries)), Batch: b.ID}
@@ -140,9 +141,9 @@ func size(b *drivers.Batch) (n int) {
 	return n
 }
 
-// next gives the batch after an end if it is in memory, and otherwise what to wait for, and whether there may be
-// news for who is at that end.
-func (s *seen) next(after drivers.End) (b *drivers.Batch, changed <-chan struct{}, news bool) {
+// next returns the batch after an end if it is cached. Otherwise it returns a channel to wait on, and reports whether the
+// caller should query the database first.
+func (s *tailCache) next(after drivers.End) (b *drivers.Batch, changed <-chan struct{}, news bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i, found := slices.BinarySearchFunc(s.tail, after.Position+1, func(b *drivers.Batch, first int64) int { return cmp.Compare(b.Entries[0].Position, first) })
@@ -158,21 +159,22 @@ func (s *seen) next(after drivers.End) (b *drivers.Batch, changed <-chan struct{
 	return nil, s.changed, s.end != after || s.scrubbed >= after.Position && s.scrubbed > 0
 }
 
-// moved tells whether the log is known to end elsewhere than at an end, not by an own append, or what to wait for.
-func (s *seen) moved(than drivers.End) (bool, <-chan struct{}) {
+// moved reports whether the known end differs from than, ignoring this log's own appends. It also returns a channel to wait
+// on.
+func (s *tailCache) moved(than drivers.End) (bool, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.end != than && (s.end != s.own || than.Position >= s.own.Position), s.changed
 }
 
-// collector makes batches of rows that come in order.
+// collector groups ordered rows into batches.
 type collector struct {
-	batches []*drivers.Batch // whole ones
-	open    []drivers.Entry  // of a batch whose last row has not come yet
+	batches []*drivers.Batch // the complete batches
+	open    []drivers.Entry  // the entries of the incomplete last batch
 	last    int64            // the last row's position
 }
 
-// add takes in a row of sliceSQL.
+// add decodes a row of sliceSQL.
 func (c *collector) add(row [][]byte) error {
 	cols := columns{row: row}
 	e := drivers.Entry{Position: cols.int8()}

@@ -7,26 +7,26 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// frozen is a transaction that sees the log as it is at one moment, however long it is read.
-type frozen struct {
+// snapshotTx is a read-only transaction that sees one state of the log.
+type snapshotTx struct {
 	log  *Log
 	mu   sync.Mutex
 	conn *pooled
 }
 
-// snapshotSQL begins it. Its first statement decides which moment that is. Whoever reads may take his time between two statements.
-var snapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; " + tuneSQL + "; " + unhurriedSQL
+// snapshotSQL begins a snapshotTx. The first statement fixes the snapshot. The reader may pause between statements.
+var snapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; " + tuneSQL + "; " + noIdleTimeoutSQL
 
 // snapshot begins a transaction that must be closed.
-func (l *Log) snapshot(ctx context.Context) (*frozen, error) {
+func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {
 	if l.frozen != nil {
-		return &frozen{log: l, conn: l.frozen.conn}, nil
+		return &snapshotTx{log: l, conn: l.frozen.conn}, nil
 	}
 	c, err := l.acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
-	f := &frozen{log: l, conn: c}
+	f := &snapshotTx{log: l, conn: c}
 	err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, snapshotSQL) })
 	if err != nil {
 		f.close()
@@ -35,14 +35,14 @@ func (l *Log) snapshot(ctx context.Context) (*frozen, error) {
 	return f, nil
 }
 
-// freeze makes everything be read from one transaction.
+// freeze makes all later reads use one snapshot.
 func (l *Log) freeze(ctx context.Context) (err error) {
 	l.frozen, err = l.snapshot(ctx)
 	return err
 }
 
-// exchange runs fn in the transaction, once: it cannot be begun again.
-func (f *frozen) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
+// exchange runs fn in the transaction. It does not retry, because the snapshot cannot be restarted.
+func (f *snapshotTx) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	if err := f.log.usable(ctx); err != nil {
 		return err
 	}
@@ -53,8 +53,8 @@ func (f *frozen) exchange(ctx context.Context, fn func(context.Context, *pgconn.
 	return fn(ctx, f.conn.pg)
 }
 
-// close ends the transaction, unless everything is read from it.
-func (f *frozen) close() {
+// close ends the transaction, unless f only borrows it from a read-only log.
+func (f *snapshotTx) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if l := f.log; l.frozen != nil && l.frozen != f {
@@ -63,7 +63,7 @@ func (f *frozen) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), f.log.opts.Answer)
 	defer cancel()
 	if pc := f.conn.pg; !pc.IsClosed() {
-		_ = run(ctx, pc, "ROLLBACK") // a connection on which that fails is closed by Release
+		_ = run(ctx, pc, "ROLLBACK") // if this fails, Release closes the connection
 	}
 	f.conn.Release()
 }

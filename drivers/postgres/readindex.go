@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// headSQL asks for the mark, the fence and the last row, by the primary keys.
+	// headSQL reads the scrub mark, the fence and the last row, using primary keys.
 	headSQL = `SELECT h.scrubbed, h.fence, l.position, l.batch FROM {schema}.head h
 LEFT JOIN LATERAL (SELECT position, batch FROM {schema}.log ORDER BY position DESC LIMIT 1) l ON true WHERE h.id = 1`
 
-	// sliceSQL reads up to $2 rows after $1, and no more than the first of those with $3 bytes together or more. It goes along
-	// the primary key, and no upper bound tempts the planner away from it; how long a value is, is known without reading it.
+	// sliceSQL reads up to $2 rows after position $1. It stops after the row that brings the total to $3 bytes. It has no
+	// upper bound, so that the planner uses the primary key. octet_length does not read the value.
 	sliceSQL = `SELECT position, kind, batch, written, server, meta, value FROM (
 	SELECT *, sum(octet_length(meta) + octet_length(value)) OVER (ORDER BY position) - octet_length(meta) - octet_length(value) AS before
 	FROM (SELECT * FROM {schema}.log WHERE position > $1 ORDER BY position LIMIT $2) rows
@@ -30,31 +30,31 @@ const (
 	sliceBytes = 2 << 20
 )
 
-// question asks the database where the log ends, and for the entries after what is known of it.
-type question struct {
+// headQuery reads the log's bounds and, if entries is set, the entries after known.
+type headQuery struct {
 	log     *Log
 	entries bool
-	known   drivers.End // see seen.tailEnd
-	news    uint64      // see seen.news
+	known   drivers.End // see tailCache.tailEnd
+	version uint64      // see tailCache.version
 
 	bounds drivers.Bounds
 	fence  int64
-	// follows is set if the log goes on after known, and not after something else at its position.
+	// follows is set if the row at known.Position ends the batch known.Batch.
 	follows bool
 	// gone is set if there is no row at known's position.
 	gone bool
 	rows collector
 }
 
-// question makes a question about the log as it is known now.
-func (l *Log) question(entries bool) *question {
-	q := &question{log: l, entries: entries}
-	q.known, q.news = l.seen.snapshot()
+// newHeadQuery returns a query that starts at the end of the cached tail.
+func (l *Log) newHeadQuery(entries bool) *headQuery {
+	q := &headQuery{log: l, entries: entries}
+	q.known, q.version = l.cache.snapshot()
 	return q
 }
 
-// run asks, in one round trip, after statements that come before.
-func (q *question) run(ctx context.Context, c *pgconn.PgConn, before ...statement) error {
+// run sends the given statements and then the query, in one round trip.
+func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...statement) error {
 	l := q.log
 	statements := before
 	check, slice := -1, -1
@@ -96,20 +96,20 @@ func (l *Log) sliceStatement(after int64) statement {
 	return statement{l.sql.slice, []param{int8Param(after), int8Param(sliceRows), int8Param(sliceBytes)}}
 }
 
-// tell makes the answer known to whoever waits for news.
-func (q *question) tell() {
+// publish stores the result in the cache, and wakes followers.
+func (q *headQuery) publish() {
 	l := q.log
 	l.answeredAt.Store(int64(time.Since(l.opened)))
 	l.fence.Store(q.fence)
 	var batches []*drivers.Batch
-	// With holes in between nothing can be said of what is whole.
+	// Cache the batches only if they cannot have holes.
 	if q.entries && q.follows && q.bounds.Scrubbed <= q.known.Position {
 		batches = q.rows.batches
 	}
-	l.seen.answer(q, batches)
+	l.cache.update(q, batches)
 }
 
-// ReadIndex implements drivers.Log. All who ask while a question is on its way share the next one.
+// ReadIndex implements drivers.Log. All callers that arrive while a query is running share the next query.
 func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	if err := l.begin(ctx); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", err)
@@ -117,7 +117,7 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	defer l.end()
 	f := l.flights.join(l)
 	select {
-	case <-f.landed:
+	case <-f.done:
 	case <-ctx.Done():
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", ctx.Err())
 	case <-l.closed:
@@ -129,86 +129,86 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	return f.bounds, nil
 }
 
-// flights are the questions of ReadIndex: one is on its way, one takes those who come meanwhile.
+// flights groups the calls of ReadIndex. While one query runs, new callers join the next one.
 type flights struct {
-	mu     sync.Mutex
-	next   *flight
-	flying bool
+	mu      sync.Mutex
+	next    *flight
+	running bool
 }
 
-// flight is one question for many.
+// flight is one query whose result several callers share.
 type flight struct {
-	landed chan struct{}
+	done   chan struct{}
 	bounds drivers.Bounds
 	err    error
 }
 
-// join gives the flight that starts next.
+// join returns the flight that starts next.
 func (f *flights) join(l *Log) *flight {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.next == nil {
-		f.next = &flight{landed: make(chan struct{})}
+		f.next = &flight{done: make(chan struct{})}
 	}
 	joined := f.next
-	if !f.flying {
-		f.flying = true
-		l.under.Add(1) // the caller is under way, so Close is still to come or waits for it
-		go f.fly(l)
+	if !f.running {
+		f.running = true
+		l.calls.Add(1) // safe, because the caller is still counted in l.calls
+		go f.run(l)
 	}
 	return joined
 }
 
-// fly asks as long as anybody waits.
-func (f *flights) fly(l *Log) {
-	defer l.under.Done()
+// run executes flights until no caller is waiting.
+func (f *flights) run(l *Log) {
+	defer l.calls.Done()
 	for {
 		f.mu.Lock()
 		now := f.next
 		f.next = nil
-		f.flying = now != nil
+		f.running = now != nil
 		f.mu.Unlock()
 		if now == nil {
 			return
 		}
-		now.bounds, now.err = l.ask(context.Background())
-		close(now.landed)
+		now.bounds, now.err = l.readBounds(context.Background())
+		close(now.done)
 	}
 }
 
-// ask settles what is in doubt, and asks where the log ends. When it finds that the log has grown elsewhere, it brings the new entries along.
-func (l *Log) ask(ctx context.Context) (bounds drivers.Bounds, err error) {
+// readBounds resolves any uncertain write, and reads the log's bounds. It also caches new entries from other servers.
+func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error) {
 	err = l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		if l.doubts.Load() != 0 {
-			if err := l.settle(ctx, c); err != nil {
+		if l.unresolved.Load() != 0 {
+			if err := l.resolve(ctx, c); err != nil {
 				return err
 			}
 		}
-		q := l.question(l.busy.Load())
+		q := l.newHeadQuery(l.busy.Load())
 		if err := q.run(ctx, c); err != nil {
 			return err
 		}
-		q.tell()
+		q.publish()
 		bounds = q.bounds
-		news := l.seen.lacks(q.bounds.End)
+		news := l.cache.lacks(q.bounds.End)
 		if l.busy.Store(news || len(q.rows.batches) > 0); !news || q.entries || len(l.appending) > 0 {
 			return nil
 		}
-		more := l.question(true)
+		more := l.newHeadQuery(true)
 		if err := more.run(ctx, c); err != nil {
 			return err
 		}
-		more.tell()
+		more.publish()
 		return nil
 	})
 	return bounds, err
 }
 
-// settle makes sure that no write whose outcome is unknown takes effect from now on (rule P3). It is durable: should a
-// synchronous standby not have confirmed what was in doubt, it has when it has confirmed this.
-func (l *Log) settle(ctx context.Context, c *pgconn.PgConn) error {
-	defer l.relieving(ctx)()
-	doubt := l.doubts.Load()
+// resolve raises the fence, so that no uncertain write can take effect later (rule P3). The update is durable. When a
+// synchronous standby confirms it, the standby has also confirmed all earlier commits.
+func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
+	defer l.watchLockHolder(ctx)()
+	doubt := l.unresolved.Load()
 	takeWarning(c)
 	_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: l.sql.fence}, {sql: commitSQL}}, nil)
 	if err != nil {
@@ -217,7 +217,7 @@ func (l *Log) settle(ctx context.Context, c *pgconn.PgConn) error {
 	if w := takeWarning(c); w != "" {
 		return fmt.Errorf("find the outcome of a write: warning from the database: %s", w)
 	}
-	// A doubt that has come meanwhile is not settled by this.
-	l.doubts.CompareAndSwap(doubt, 0)
+	// A write that became uncertain meanwhile stays unresolved.
+	l.unresolved.CompareAndSwap(doubt, 0)
 	return nil
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// stopping makes connections of a process that stops: in the middle of the first large write or, with reading set, of the first large answer; or
-// before it sends a text.
+// stopping is a dialer that simulates a stopped process. By default it stops in the middle of the first large write. It can
+// instead stop in the first large response (reading), or before it sends a text (before).
 type stopping struct {
 	reading bool
 	before  string
-	stopped chan struct{} // closed when it has
-	resume  chan struct{} // closed when it goes on
+	stopped chan struct{} // closed when the process stops
+	resume  chan struct{} // close this to resume the process
 	once    sync.Once
 }
 
@@ -29,12 +29,12 @@ func (s *stopping) dial(ctx context.Context, network, address string) (net.Conn,
 	s.standStill()
 	c, err := dial(ctx, network, address)
 	if err == nil {
-		err = c.(*net.TCPConn).SetReadBuffer(large) // or the kernel would take in much of what is not read
+		err = c.(*net.TCPConn).SetReadBuffer(large) // otherwise the kernel buffers much of the unread response
 	}
 	return &stoppingConn{Conn: c, s: s}, err
 }
 
-// standStill has all else that the process does stop with it.
+// standStill blocks while the process is stopped.
 func (s *stopping) standStill() {
 	select {
 	case <-s.stopped:
@@ -54,7 +54,7 @@ type stoppingConn struct {
 	read atomic.Int64
 }
 
-// large is more than what is sent or answered before a log is used.
+// large exceeds the number of bytes that Open sends or receives.
 const large = 100_000
 
 func (c *stoppingConn) Write(b []byte) (int, error) {
@@ -84,7 +84,8 @@ func (c *stoppingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// asOwner returns the URL of a role that acts as another one, which owns what it makes. So it is where passwords, and roles with them, are changed often.
+// asOwner returns the URL of a login role that acts as a separate owner role. This is common where credentials are rotated
+// often.
 func asOwner(t *testing.T, s *pg.Server) string {
 	t.Helper()
 	if _, err := s.Query(t.Context(), `CREATE ROLE owning; GRANT CREATE ON DATABASE postgres TO owning;
@@ -99,8 +100,8 @@ CREATE ROLE acting LOGIN PASSWORD 'acting' IN ROLE owning; ALTER ROLE acting SET
 	return u.String()
 }
 
-// TestStoppedHolder: a server that stops while it holds the lock, in the middle of what it sends or of what it is sent, does not keep the others from
-// writing, and learns when it goes on that its append did not happen.
+// A server that stops in the middle of a message while it holds the lock does not block other writers. When it resumes, it
+// learns that its append failed.
 func TestStoppedHolder(t *testing.T) {
 	big := &drivers.Batch{ID: drivers.BatchID{99}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m"), Value: make([]byte, 20<<20)}}}
 	bouncer, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{})
@@ -119,7 +120,7 @@ func TestStoppedHolder(t *testing.T) {
 			return l.Append(context.Background(), after, big)
 		},
 		"hold": func(l drivers.Shared, after drivers.End) error {
-			turn, err := l.Hold(context.Background()) // it may try again, and has the lock in the end
+			turn, err := l.Hold(context.Background()) // Hold may retry and succeed
 			if err == nil {
 				turn.Release()
 			}
@@ -144,7 +145,7 @@ func TestStoppedHolder(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
-			if s.reading { // the answer has what is new
+			if s.reading { // Hold's response includes new entries, so this makes it large
 				if err := other.Append(t.Context(), after, big); err != nil {
 					t.Fatal(err)
 				}
@@ -153,28 +154,28 @@ func TestStoppedHolder(t *testing.T) {
 			wrote := make(chan error, 1)
 			go func() { wrote <- write(l, after) }()
 			<-s.stopped
-			// This waits for the lock. It fails if that takes longer than 5 s.
+			// This append waits for the lock, and fails after 5 s.
 			if err := other.Append(t.Context(), after, batch(2)); err != nil {
 				t.Errorf("append beside a server that has stopped: %v", err)
 			}
 			close(s.resume)
 			if err := <-wrote; err == nil && !s.reading {
-				t.Error("a server that was stopped was told that it has written")
+				t.Error("the stopped server's append succeeded")
 			}
 			got, err := l.ReadIndex(t.Context())
 			if want := (drivers.End{Position: after.Position + 1, Batch: drivers.BatchID{2}}); err != nil || got.End != want {
 				t.Errorf("the log ends at %v, want %v, %v", got.End, want, err)
 			}
 			if err := l.Append(t.Context(), after, batch(3)); !errors.Is(err, drivers.ErrConflict) {
-				t.Errorf("append where the log ended before: %v", err)
+				t.Errorf("append where the log ended before: got %v, want ErrConflict", err)
 			}
 			put(t, l, 4)
 		})
 	}
 }
 
-// TestStoppedMaker: a server that stops while it makes its log's tables does not keep others from making theirs.
-func TestStoppedMaker(t *testing.T) {
+// A server that stops while it creates its tables does not block the creation of other logs.
+func TestStoppedDuringMigration(t *testing.T) {
 	s := &stopping{before: "CREATE TABLE", stopped: make(chan struct{}), resume: make(chan struct{})}
 	o := place(t)
 	o.dial = s.dial
@@ -189,7 +190,7 @@ func TestStoppedMaker(t *testing.T) {
 	<-s.stopped
 	put(t, open(t, place(t)), 1)
 	close(s.resume)
-	if err := <-opened; err != nil { // it may have been away for too long
+	if err := <-opened; err != nil { // Open may have timed out
 		t.Logf("the one that was stopped: %v", err)
 	}
 	o.dial = nil

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestFailuresAreLoggedAgain: while the database is away, warns, or cannot be connected to with the files that there are, that is logged once a minute.
+// Outages, database warnings and unusable credential files are logged once a minute while they last.
 func TestFailuresAreLoggedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
@@ -20,8 +20,8 @@ func TestFailuresAreLoggedAgain(t *testing.T) {
 		l.credentials.last = &pgconn.Config{}
 		for _, reason := range []string{"refused", "timeout"} {
 			for range 120 {
-				l.tries().again(t.Context(), errors.New(reason))
-				l.warnOf(&pgconn.Notice{Routine: "GetNewTransactionId", Message: "wraparound"})
+				l.newRetrier().again(t.Context(), errors.New(reason))
+				l.logWarning(&pgconn.Notice{Routine: "GetNewTransactionId", Message: "wraparound"})
 				l.connConfig()
 				time.Sleep(time.Second)
 			}

@@ -1,0 +1,90 @@
+package postgres
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+const (
+	// stoppedAfter is how long the holder of the head row's lock may take to send a message or read a response. After that it
+	// counts as stopped. The time must suffice for insertBytes on a slow network, and must be below the writers'
+	// lock_timeout.
+	stoppedAfter = 3 * time.Second
+	// probeInterval is the time between probes. A connection is terminated only if two probes see no progress.
+	probeInterval = 300 * time.Millisecond
+
+	// ownRoleSQL switches to the login role, which may terminate its own connections. A role from ALTER ROLE … SET role may
+	// not.
+	ownRoleSQL = "SELECT set_config('role', 'none', true)"
+
+	// unblockSQL finds a connection that holds the head row's lock, blocks another transaction, and waits for its client. It
+	// terminates the connection if the previous probe found the same process ($2) at the same message ($3).
+	//
+	// The row's xmax is the transaction that locked or updated it last. A commit that waits for a synchronous standby never
+	// matches, because it does not wait for its client.
+	unblockSQL = `SELECT a.pid::bigint, a.state_change, CASE WHEN a.pid = $2 AND a.state_change = $3 THEN pg_terminate_backend(a.pid) ELSE false END
+FROM {schema}.head h
+JOIN pg_locks l ON l.locktype = 'transactionid' AND l.transactionid = h.xmax AND l.mode = 'ExclusiveLock' AND l.granted
+JOIN pg_stat_activity a ON a.pid = l.pid
+WHERE h.id = 1 AND a.usename = session_user AND a.wait_event IN ('ClientRead', 'ClientWrite')
+AND a.state_change < clock_timestamp() - $1 * interval '1 millisecond'
+AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.transactionid = h.xmax AND NOT w.granted)`
+)
+
+// watchLockHolder is called before an exchange that waits for the head row's lock. After a long wait, it terminates the
+// connection of a server that stopped while holding the lock. No database timeout applies in the middle of a pipeline. The
+// stopped server's append is rolled back, which that server learns when it resumes (rule P3).
+//
+// The caller must call stop, and cancel ctx soon afterwards. Once probing has started, it continues until ctx ends.
+func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {
+	return time.AfterFunc(stoppedAfter-probeInterval, func() {
+		var s suspect
+		for ; ctx.Err() == nil; sleep(ctx, probeInterval) {
+			l.unblock(ctx, &s)
+		}
+	}).Stop
+}
+
+// suspect is the connection that a probe has found.
+type suspect struct {
+	pid   int64
+	since int64 // when its last message began, in the database's microseconds
+}
+
+// unblock probes once. It terminates the suspect if that has made no progress since the previous probe.
+func (l *Log) unblock(ctx context.Context, s *suspect) {
+	if l.begin(ctx) != nil {
+		return
+	}
+	defer l.end()
+	before, ended := *s, false
+	err := l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		since := int8Param(before.since)
+		since.oid = oidTimestamptz
+		probe := statement{l.sql.unblock, []param{int8Param((stoppedAfter - probeInterval).Milliseconds()), int8Param(before.pid), since}}
+		_, err := pipeline(ctx, c, []statement{{sql: ownRoleSQL}, probe}, func(i int, row [][]byte) error {
+			if i == 0 {
+				return nil
+			}
+			cols := columns{row: row}
+			s.pid, s.since = cols.int8(), cols.int8()
+			ended = string(cols.next()) == "\x01"
+			return cols.err("activity")
+		})
+		return err
+	})
+	if err != nil && isTransient(err) {
+		return // the waiting exchange gets the same error, and reports it
+	}
+	if err != nil {
+		if l.warningDue(unblockSQL, err.Error()) {
+			l.logger.Warn("a server stopped in the middle of a write and blocks all others; its connection cannot be ended", "error", err)
+		}
+		return
+	}
+	if ended {
+		l.logger.Warn("a server stopped in the middle of a write and blocked all others; its connection was ended", "pid", s.pid)
+	}
+}
