@@ -1,11 +1,9 @@
 // Package memory is a log in memory. It keeps the contract of package drivers, except for durability.
 //
-// A server uses a [Datastore]. The rest is for tests, and fails on request: see [Log.Inject].
+// A server uses a [Datastore]. The other types are for tests, which can inject faults with [Log.Inject].
 //
-// A [Store] plays the database and outlives the [Log]s opened on it, each of which
-// plays one server's connection. Opening a store twice makes two writers that
-// compete as two servers on one Postgres do; closing a log and opening
-// another one is a restart.
+// A [Store] acts as the database, and each [Log] as one server's connection to it. Two logs on one store compete like two
+// servers on one Postgres. To simulate a restart, close a log and open another one.
 //
 // Every read returns copies.
 package memory

@@ -2,7 +2,7 @@ package memory
 
 import "context"
 
-// Op names the method of a log that a fault is meant for.
+// Op names the method of Log that a fault applies to.
 type Op int
 
 // The methods that can be made to fail.
@@ -17,31 +17,25 @@ const (
 	OpAnnounce
 )
 
-// Fault is what happens to one call. Its parts come in the order of the fields.
+// Fault changes the behaviour of one call. Its fields are optional, and take effect in order.
 type Fault struct {
-	// Entered is closed when the call has arrived. nil: nobody is told.
+	// Entered is closed when the call begins.
 	Entered chan<- struct{}
-	// Hold keeps the call until it is closed. A context that ends first ends the
-	// call, with nothing done. nil: no wait.
+	// Hold blocks the call until the channel is closed. If the context ends first, the call fails without effect.
 	Hold <-chan struct{}
-	// Before runs before the call does its work, for instance to let a
-	// foreign writer append, which makes an append conflict. nil: nothing.
+	// Before runs before the call does its work. For example, it can append another batch to cause a conflict.
 	Before func()
-	// Apply lets the call do its work before Err is returned: with Err =
-	// ErrUncertain an append whose answer was lost. Without it nothing is done.
-	// It has no meaning when Err is nil, since the call does its work then.
+	// Apply lets the call do its work although it returns Err. With ErrUncertain, this simulates a lost response. Apply is
+	// ignored if Err is nil.
 	Apply bool
-	// Late, with Err = ErrUncertain and without Apply, leaves the append in
-	// flight: it is tried when the log's next ReadIndex begins, as a
-	// COMMIT does that arrives after the connection broke. It may conflict then.
+	// Late delays an append until the next ReadIndex, like a COMMIT that arrives after the connection broke. The append may
+	// conflict then. Use it with ErrUncertain and without Apply.
 	Late bool
-	// Err is what the call returns; nil for its own result. Append's must be an error of the
-	// contract.
+	// Err replaces the call's result. For Append it must be an error of package drivers.
 	Err error
 }
 
-// Inject makes the next call of the method suffer the fault. Several faults
-// for one method are queued, one for each call.
+// Inject queues a fault for a method. Each call of the method consumes one fault.
 func (l *Log) Inject(op Op, f Fault) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -51,7 +45,7 @@ func (l *Log) Inject(op Op, f Fault) {
 	l.faults[op] = append(l.faults[op], f)
 }
 
-// Pending says how many faults of the method have not been suffered yet.
+// Pending returns the number of faults that are queued for the method.
 func (l *Log) Pending(op Op) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -69,8 +63,8 @@ func (l *Log) takeFault(op Op) Fault {
 	return queue[0]
 }
 
-// suffer takes the next fault of the method and does what comes before the work.
-func (l *Log) suffer(ctx context.Context, op Op) (Fault, error) {
+// applyFault consumes the method's next fault, and runs the steps that precede the call's work.
+func (l *Log) applyFault(ctx context.Context, op Op) (Fault, error) {
 	f := l.takeFault(op)
 	if f.Entered != nil {
 		close(f.Entered)

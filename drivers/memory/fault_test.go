@@ -37,7 +37,7 @@ func TestInjectedErrorLeavesTheLogAlone(t *testing.T) {
 	l := NewStore().Open()
 	l.Inject(OpAppend, Fault{Err: drivers.ErrNoSpace})
 	if err := l.Append(t.Context(), drivers.End{}, batch(1, 2)); !errors.Is(err, drivers.ErrNoSpace) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want ErrNoSpace", err)
 	}
 	if got := end(t, l); got != (drivers.End{}) {
 		t.Fatalf("the log ends at %v", got)
@@ -58,10 +58,10 @@ func TestUncertainAppends(t *testing.T) {
 			l := NewStore().Open()
 			l.Inject(OpAppend, c.fault)
 			if err := l.Append(t.Context(), drivers.End{}, batch(1, 2)); !errors.Is(err, drivers.ErrUncertain) {
-				t.Fatalf("got %v", err)
+				t.Fatalf("got %v, want ErrUncertain", err)
 			}
 			if err := l.Append(t.Context(), drivers.End{}, batch(2, 1)); !errors.Is(err, drivers.ErrUnresolved) {
-				t.Fatalf("an append before ReadIndex: %v", err)
+				t.Fatalf("an append before ReadIndex: got %v, want ErrUnresolved", err)
 			}
 			want := drivers.End{}
 			if c.applied {
@@ -84,7 +84,7 @@ func TestForeignWriterMakesAConflict(t *testing.T) {
 		}
 	}})
 	if err := l.Append(t.Context(), drivers.End{}, batch(1, 1)); !errors.Is(err, drivers.ErrConflict) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want ErrConflict", err)
 	}
 	if got := end(t, l); got.Batch != (drivers.BatchID{9}) {
 		t.Fatalf("the log ends at %v", got)
@@ -124,6 +124,6 @@ func TestRewindMakesFollowersDiverge(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 	if err := l.Append(t.Context(), second, batch(4, 1)); !errors.Is(err, drivers.ErrConflict) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want ErrConflict", err)
 	}
 }

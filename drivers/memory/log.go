@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// scanSlice is how many entries a scan gives to its callback at once.
+// scanSlice is how many entries a scan passes to its callback at once.
 const scanSlice = 256
 
 var _ drivers.Log = (*Log)(nil)
@@ -20,13 +20,12 @@ type Log struct {
 	closed chan struct{}
 	once   sync.Once
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	faults map[Op][]Fault
-	// uncertain is set from an ErrUncertain to the next ReadIndex; late is
-	// the append that is still in flight then, if any.
+	// uncertain is set from an ErrUncertain until the next ReadIndex. late is the delayed append, if any.
 	uncertain bool
 	late      func()
-	// own is the end of this log's last append that it knows of, turn the one it holds.
+	// own is the end of this log's last acknowledged append. turn is the turn that it holds, if any.
 	own  drivers.End
 	turn *turn
 }
@@ -51,7 +50,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	if l.isUncertain() {
 		return fmt.Errorf("append: %w", drivers.ErrUnresolved)
 	}
-	f, err := l.suffer(ctx, OpAppend)
+	f, err := l.applyFault(ctx, OpAppend)
 	if err != nil {
 		if f.Late && errors.Is(err, drivers.ErrUncertain) {
 			l.setLate(after, batch)
@@ -104,14 +103,14 @@ func (l *Log) setLate(after drivers.End, batch *drivers.Batch) {
 	l.late = func() {
 		l.store.mu.Lock()
 		defer l.store.mu.Unlock()
-		// A conflict is an outcome too: somebody else was first.
+		// A conflict is a valid outcome: another writer was first.
 		_ = l.store.appendLocked(after, &kept)
 	}
 }
 
 // ReadIndex implements drivers.Log.
 func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
-	f, err := l.suffer(ctx, OpReadIndex)
+	f, err := l.applyFault(ctx, OpReadIndex)
 	if err != nil {
 		return drivers.Bounds{}, err
 	}
@@ -133,7 +132,7 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 
 // Scan implements drivers.Log.
 func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
-	f, err := l.suffer(ctx, OpScan)
+	f, err := l.applyFault(ctx, OpScan)
 	if err != nil {
 		return err
 	}
@@ -160,7 +159,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 
 // Follow implements drivers.Log.
 func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
-	f, err := l.suffer(ctx, OpFollow)
+	f, err := l.applyFault(ctx, OpFollow)
 	if err != nil {
 		return err
 	}
@@ -192,7 +191,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// next gives the batch after the end, or what to wait for if there is none.
+// next returns the batch after the end, or nil. The channel is closed at the next change.
 func (l *Log) next(after drivers.End) (*drivers.Batch, <-chan struct{}, error) {
 	s := l.store
 	s.mu.Lock()
@@ -205,7 +204,7 @@ func (l *Log) next(after drivers.End) (*drivers.Batch, <-chan struct{}, error) {
 
 // Values implements drivers.Log.
 func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error {
-	f, err := l.suffer(ctx, OpValues)
+	f, err := l.applyFault(ctx, OpValues)
 	if err != nil {
 		return err
 	}
@@ -238,7 +237,7 @@ func (l *Log) scrub(ctx context.Context, fn func() error) error {
 	if l.isUncertain() {
 		return fmt.Errorf("scrub: %w", drivers.ErrUnresolved)
 	}
-	f, err := l.suffer(ctx, OpScrub)
+	f, err := l.applyFault(ctx, OpScrub)
 	if err != nil {
 		return l.noteUncertain(err)
 	}

@@ -14,7 +14,7 @@ var _ drivers.Shared = (*Log)(nil)
 
 // Load implements drivers.Shared.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
-	f, err := l.suffer(ctx, OpScan)
+	f, err := l.applyFault(ctx, OpScan)
 	if err != nil {
 		return drivers.Bounds{}, err
 	}
@@ -39,7 +39,7 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	return bounds, f.Err
 }
 
-// Epoch implements drivers.Shared. Unlike a database's, it is known at once.
+// Epoch implements drivers.Shared. It is never stale in this driver.
 func (l *Log) Epoch() uint64 {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
@@ -63,12 +63,12 @@ type turn struct {
 	once   sync.Once
 }
 
-// Hold implements drivers.Shared. A turn here does not end by itself.
+// Hold implements drivers.Shared. Turns do not expire in this driver.
 func (l *Log) Hold(ctx context.Context) (drivers.Turn, error) {
 	if l.isUncertain() {
 		return nil, drivers.ErrUnresolved
 	}
-	if _, err := l.suffer(ctx, OpHold); err != nil {
+	if _, err := l.applyFault(ctx, OpHold); err != nil {
 		return nil, err
 	}
 	select {
@@ -98,7 +98,7 @@ func (t *turn) Release() {
 	})
 }
 
-// takeTurn waits for the end of others' turns, unless it is this log's. end gives the turn back.
+// takeTurn waits for the turn, unless this log already holds it. end releases the turn.
 func (l *Log) takeTurn(ctx context.Context) (end func(), err error) {
 	l.mu.Lock()
 	t := l.turn
@@ -144,9 +144,9 @@ type present struct {
 	since, seen time.Time
 }
 
-// Announce implements drivers.Shared, by the process's clock.
+// Announce implements drivers.Shared. It uses the process's clock.
 func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
-	if _, err := l.suffer(ctx, OpAnnounce); err != nil {
+	if _, err := l.applyFault(ctx, OpAnnounce); err != nil {
 		return nil, err
 	}
 	s := l.store

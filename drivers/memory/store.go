@@ -14,19 +14,19 @@ import (
 // Store holds a log. Its methods may be called from any number of goroutines.
 type Store struct {
 	mu sync.Mutex
-	// records is in the order of positions. The last one is never gone (rule D5).
+	// records is sorted by position. The last record is never scrubbed (rule D5).
 	records []record
-	gone    int   // how many records are gone
-	bytes   int64 // of the others
+	gone    int   // the number of scrubbed records
+	bytes   int64 // the size of the remaining records
 	// undoable keeps the content of scrubbed records, for Unscrub.
 	undoable bool
 	scrubbed int64
-	// scrubs are those done so far, for Unscrub.
+	// scrubs is the undo history for Unscrub.
 	scrubs []scrub
 	epoch  uint64
 	// moved is closed and replaced whenever the log grows or is scrubbed.
 	moved chan struct{}
-	// turns is held (by having sent into it) by the log that may append: for an append, or longer. Taken before mu.
+	// turns is a semaphore, held during an append or a turn. Acquire it before mu.
 	turns   chan struct{}
 	servers []present
 }
@@ -40,10 +40,10 @@ type record struct {
 	last *closing
 }
 
-// scrub is what one scrub has changed.
+// scrub records the changes of one call of Scrub.
 type scrub struct {
 	gone     []int64
-	scrubbed int64 // the mark before
+	scrubbed int64 // the previous scrub mark
 	end      drivers.End
 }
 
@@ -51,7 +51,6 @@ type closing struct {
 	id     drivers.BatchID
 	time   time.Time
 	server uint64
-	first  int64
 }
 
 // NewStore returns an empty log for tests. It never frees memory, so that scrubs can be undone.
@@ -64,8 +63,7 @@ func (s *Store) Open() *Log {
 	return &Log{store: s, closed: make(chan struct{})}
 }
 
-// AppendForeign appends a batch wherever the log ends, as another server
-// would at that moment, and gives the new end.
+// AppendForeign simulates an append by another server, and returns the new end.
 func (s *Store) AppendForeign(batch *drivers.Batch) (drivers.End, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,15 +73,14 @@ func (s *Store) AppendForeign(batch *drivers.Batch) (drivers.End, error) {
 	return s.endLocked(), nil
 }
 
-// Bounds gives the extent of the log.
+// Bounds returns the extent of the log.
 func (s *Store) Bounds() drivers.Bounds {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return drivers.Bounds{End: s.endLocked(), Scrubbed: s.scrubbed}
 }
 
-// Rewind cuts the log back to a position that closes a batch, as the promotion of a standby does
-// that had not got its primary's last commits.
+// Rewind truncates the log at the end of a batch. It simulates a failover that loses the last commits.
 func (s *Store) Rewind(position int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -99,7 +96,7 @@ func (s *Store) Rewind(position int64) error {
 	return nil
 }
 
-// Scrubs gives the number of scrubs since the last append: those that can be lost while that is not.
+// Scrubs returns the number of scrubs since the last append. A failover can lose these without losing an append.
 func (s *Store) Scrubs() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,7 +106,7 @@ func (s *Store) Scrubs() (n int) {
 	return n
 }
 
-// Unscrub undoes the last n scrubs, or all if there are fewer, as the promotion of a standby does that had not got them.
+// Unscrub undoes up to n of the latest scrubs. It simulates a failover that loses them.
 func (s *Store) Unscrub(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -150,7 +147,6 @@ func (s *Store) appendLocked(after drivers.End, batch *drivers.Batch) error {
 		id:     batch.ID,
 		time:   batch.Time.Truncate(time.Millisecond),
 		server: batch.Server,
-		first:  after.Position + 1,
 	}
 	s.wakeLocked()
 	return nil
@@ -161,7 +157,7 @@ func (s *Store) wakeLocked() {
 	s.moved = make(chan struct{})
 }
 
-// checkLocked says whether a follower can go on after the end.
+// checkLocked returns an error if a follower cannot continue after the given end.
 func (s *Store) checkLocked(after drivers.End) error {
 	switch {
 	case after.Position < s.scrubbed:
@@ -174,7 +170,7 @@ func (s *Store) checkLocked(after drivers.End) error {
 	r := s.at(after.Position)
 	switch {
 	case r == nil:
-		// The mark is exactly here: nothing can be compared any more.
+		// The entry at the scrub mark is gone, so its batch ID cannot be compared.
 		return fmt.Errorf("follow after %d: %w up to it", after.Position, drivers.ErrScrubbed)
 	case r.last == nil || r.last.id != after.Batch:
 		return fmt.Errorf("follow after %d: %w", after.Position, drivers.ErrDiverged)
@@ -182,7 +178,7 @@ func (s *Store) checkLocked(after drivers.End) error {
 	return nil
 }
 
-// batchLocked gives the batch that begins after the position, nil if there is none yet.
+// batchLocked returns the batch that begins after the position, or nil.
 func (s *Store) batchLocked(after int64) *drivers.Batch {
 	if after == s.endLocked().Position {
 		return nil
@@ -197,7 +193,7 @@ func (s *Store) batchLocked(after int64) *drivers.Batch {
 	}
 }
 
-// slice collects up to limit entries in (after, upTo] and says where to go on.
+// slice returns up to limit entries in (after, opts.UpTo], and the last position that it visited.
 func (s *Store) slice(after int64, opts drivers.ScanOptions, limit int) ([]drivers.Entry, int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -272,7 +268,7 @@ func (s *Store) at(position int64) *record {
 	return nil
 }
 
-// recordOverhead is about the memory that a record needs beside its bytes.
+// recordOverhead is the approximate memory of a record without its meta and value.
 const recordOverhead = 128
 
 func (r *record) size() int64 { return int64(len(r.meta) + len(r.value) + recordOverhead) }
@@ -285,7 +281,7 @@ func (r *record) entry(withValue bool) drivers.Entry {
 	return e
 }
 
-// clone copies b and gives an empty slice, not nil, for nothing.
+// clone returns a copy of b that is never nil.
 func clone(b []byte) []byte {
 	return append(make([]byte, 0, len(b)), b...)
 }
