@@ -10,7 +10,7 @@ import (
 )
 
 func testEmpty(f *fixture) {
-	f.wantError("scrub on an empty log", nilIsBad(f.l.Scrub(f.Context(), []int64{1})), errRefused)
+	f.wantError("scrub on an empty log", asRefusal(f.l.Scrub(f.Context(), []int64{1})), errRefused)
 	if err := f.l.Scrub(f.Context(), nil); err != nil {
 		f.Errorf("scrub of nothing: %v", err)
 	}
@@ -46,7 +46,7 @@ func testRoundTrip(f *fixture) {
 		b := &drivers.Batch{ID: ids[i], Time: at, Server: []uint64{0, 1, math.MaxInt64 + 1, math.MaxUint64}[i], Entries: few}
 		f.append(b)
 	}
-	// Each of them alone too, so that each is a batch's last once.
+	// Also append each entry alone, so that each one ends a batch.
 	for i := range entries {
 		f.append(&drivers.Batch{ID: drivers.BatchID{2, byte(i)}, Time: time.Now(), Entries: entries[i : i+1]})
 	}
@@ -72,7 +72,7 @@ func testBadBatch(f *fixture) {
 		"an entry without a meta": bad,
 	} {
 		err := f.l.Append(f.Context(), f.want.end(), b)
-		f.wantError(what, nilIsBad(err), errRefused)
+		f.wantError(what, asRefusal(err), errRefused)
 	}
 }
 
@@ -97,7 +97,7 @@ func testConflict(f *fixture) {
 	f.conflicts(f.want.endOf(len(f.want.batches) - 1))
 }
 
-// conflicts tries to append after ends that are not the log's.
+// conflicts checks that an append after each of the ends fails with ErrConflict.
 func (f *fixture) conflicts(ends ...drivers.End) {
 	f.Helper()
 	for _, end := range ends {
@@ -105,8 +105,7 @@ func (f *fixture) conflicts(ends ...drivers.End) {
 	}
 }
 
-// testConflictOverHoles: where scrubbing has left room a primary key alone
-// would let a stale append in.
+// A primary key alone would let a stale append fill the holes that a scrub has left.
 func testConflictOverHoles(f *fixture) {
 	f.grow(1, 4)
 	stale := f.want.end()
@@ -118,7 +117,7 @@ func testConflictOverHoles(f *fixture) {
 	f.wantError("append into holes", f.l.Append(f.Context(), stale, f.batch(2, 10)), drivers.ErrConflict)
 }
 
-func testBytesOfTheCaller(f *fixture) {
+func testByteOwnership(f *fixture) {
 	b := f.batch(5, 100)
 	for i := range b.Entries {
 		b.Entries[i].Position = 77 // ignored
@@ -133,7 +132,7 @@ func testBytesOfTheCaller(f *fixture) {
 		clear(e.Meta)
 		clear(e.Value)
 	}
-	// What was read is the reader's to change.
+	// A reader may modify the bytes that it gets.
 	for _, opts := range []drivers.ScanOptions{{}, {Values: true}} {
 		got, err := scan(f.Context(), f.l, opts)
 		if err != nil {
@@ -179,7 +178,7 @@ func testDoubt(f *fixture, d Doubt) {
 			f.Fatalf("the bounds are %v, want %v", got, f.want.bounds())
 		}
 		if d.Done {
-			f.wantError("append where it was", f.l.Append(f.Context(), after, f.batch(1, 1)), drivers.ErrConflict)
+			f.wantError("append at the old end", f.l.Append(f.Context(), after, f.batch(1, 1)), drivers.ErrConflict)
 		}
 		f.examine()
 		f.grow(2, 4)
@@ -200,7 +199,7 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a context that has ended, and of which that is seen only when a later question has been answered, and so an earlier one too.
+// belated is a cancelled context whose Done first completes a second ReadIndex. By then the first one has its answer too.
 type belated struct {
 	context.Context
 	f *fixture
@@ -217,7 +216,7 @@ func testEndedContext(f *fixture) {
 	f.grow(3, 4)
 	ctx, cancel := context.WithCancel(f.Context())
 	cancel()
-	for range 30 { // a driver that has both the answer and the context's end before it chooses by chance
+	for range 30 { // a select between the answer and ctx.Done chooses at random
 		_, err := f.l.ReadIndex(belated{ctx, f})
 		f.wantError("read index", err, context.Canceled)
 	}

@@ -18,17 +18,17 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// childEnv holds the place, in a process that is to be killed.
+// childEnv passes the log's place to the child process.
 const childEnv = "KEELSON_DRIVERTEST_PLACE"
 
-// linePrefix tells the child's reports from other output.
+// linePrefix distinguishes the child's reports from other output.
 const linePrefix = "drivertest: "
 
 // crashRounds is how often a child is killed on one log.
 const crashRounds = 12
 
-// testCrash kills processes that write, at random moments: afterwards every acknowledged
-// batch is there, and at most the one that was being appended, whole. A Lazy log is as it was at some moment since the last save.
+// testCrash kills a writing process at random moments. Every acknowledged batch must survive. The batch in flight may survive
+// too, but only whole. A Lazy log may return to any state since the last save.
 func testCrash(t *testing.T, h Harness) {
 	f := newFixture(t, h)
 	for round := range crashRounds {
@@ -37,7 +37,7 @@ func testCrash(t *testing.T, h Harness) {
 		}
 		lines := f.runAndKill(f.rand.IntN(200))
 		f.l = f.open()
-		f.takeIn(lines)
+		f.replay(lines)
 		f.compare()
 		f.grow(1, 3)
 		if t.Failed() {
@@ -47,7 +47,7 @@ func testCrash(t *testing.T, h Harness) {
 	f.finish()
 }
 
-// runAndKill starts a process that writes, kills it some lines later, and gives all that it has reported.
+// runAndKill starts a child, kills it after the given number of reports, and returns all its reports.
 func (f *fixture) runAndKill(after int) []string {
 	f.Helper()
 	// The test function that called Run.
@@ -80,7 +80,7 @@ func (f *fixture) runAndKill(after int) []string {
 			killed = true
 			if !f.h.Shared {
 				_, err := f.h.Open(f.place)
-				f.wantError("open what another process has open", err, drivers.ErrLocked)
+				f.wantError("open a log that another process has open", err, drivers.ErrLocked)
 			}
 			if err := cmd.Process.Kill(); err != nil {
 				f.Fatal(err)
@@ -94,15 +94,15 @@ func (f *fixture) runAndKill(after int) []string {
 	return lines
 }
 
-// takeIn makes the model what the child's reports and the log say together.
-func (f *fixture) takeIn(lines []string) {
+// replay applies the child's reports to the model. Where several outcomes are valid, it picks the one that the log has.
+func (f *fixture) replay(lines []string) {
 	f.Helper()
 	switch {
 	case f.h.Lazy:
-		f.takeInSome(lines)
+		f.replayLazy(lines)
 		return
 	case f.h.ScrubsReturn:
-		f.takeInAppends(lines)
+		f.replayAppends(lines)
 		return
 	}
 	var doing string
@@ -117,12 +117,12 @@ func (f *fixture) takeIn(lines []string) {
 	if doing == "" || f.same(&f.want) {
 		return
 	}
-	// Acknowledged or not, it is there: then all of it.
+	// The unacknowledged operation changed the log, so it must be complete.
 	f.apply(&f.want, doing)
 }
 
-// takeInSome makes the model what the log is, if it has been that since the last save.
-func (f *fixture) takeInSome(lines []string) {
+// replayLazy applies the reports up to the last save, and then continues until the model matches the log.
+func (f *fixture) replayLazy(lines []string) {
 	f.Helper()
 	saved := 0
 	for i := range lines {
@@ -140,8 +140,8 @@ func (f *fixture) takeInSome(lines []string) {
 	}
 }
 
-// takeInAppends makes the model what the log is: with all batches, and with the first scrubs, however many.
-func (f *fixture) takeInAppends(lines []string) {
+// replayAppends applies all appends, and then applies scrubs in order until the model matches the log.
+func (f *fixture) replayAppends(lines []string) {
 	f.Helper()
 	var scrubs []string
 	for i, line := range lines {
@@ -158,7 +158,7 @@ func (f *fixture) takeInAppends(lines []string) {
 	}
 }
 
-// same compares the log's extent and rows with a model.
+// same reports whether the log's bounds and entries match a model.
 func (f *fixture) same(want *model) bool {
 	if f.bounds() != want.bounds() {
 		return false
@@ -167,7 +167,7 @@ func (f *fixture) same(want *model) bool {
 	return err == nil && equalEntries(got, want.entries(drivers.ScanOptions{})) == nil
 }
 
-// apply does to a model what a line of the child's says.
+// apply applies one report of the child to a model.
 func (f *fixture) apply(m *model, line string) {
 	f.Helper()
 	op, arg, _ := strings.Cut(line, " ")
@@ -194,7 +194,7 @@ func (f *fixture) apply(m *model, line string) {
 	}
 }
 
-// child writes until it is killed, and reports what it does before and after.
+// child writes until it is killed. It reports the start and the end of each operation.
 func child(t *testing.T, h Harness, place string) {
 	l, err := h.Open(place)
 	if err != nil {
@@ -257,7 +257,7 @@ func (w *childWriter) scrub(ctx context.Context) error {
 	return w.report("scrub "+line, func() error { return w.l.Scrub(ctx, positions) })
 }
 
-// report says what is about to be done, does it, and says that it was done.
+// report prints what, calls do, and prints "done".
 func (w *childWriter) report(what string, do func() error) error {
 	if _, err := fmt.Fprintln(w.out, linePrefix+what); err != nil {
 		return err

@@ -1,15 +1,11 @@
-// Package drivertest is the contract of package drivers as a test: a driver
-// keeps it when Run passes on it, under the race detector too.
+// Package drivertest tests the contract of package drivers. Every driver must pass Run, also with the race detector.
 //
 //	func TestContract(t *testing.T) {
 //		drivertest.Run(t, drivertest.Harness{New: …, Open: …, Doubt: …})
 //	}
 //
-// Every log that a test has used is examined afterwards: all that was
-// acknowledged is there, nothing else is, all ways of reading agree, the same
-// after it was closed and opened again, and its own Check, if it has one,
-// finds nothing.
+// After each test, the log must hold exactly the acknowledged entries, before and after it is reopened. All read methods must
+// agree, and Check, if the driver has it, must find nothing.
 //
-// There is no timing in it: what happens at random moments (a kill, a scrub
-// beside a follower) may hit or miss a moment, and is right in either case.
+// No test depends on timing. Kills and concurrent scrubs happen at random moments, and a correct driver always passes.
 package drivertest

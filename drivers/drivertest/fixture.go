@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// fixture is a log under test and what must be in it.
+// fixture is a log under test and its expected content.
 type fixture struct {
 	*testing.T
 	h     Harness
@@ -55,7 +55,7 @@ func (f *fixture) reopen() {
 	f.l = f.open()
 }
 
-// finish examines the log, also after it was closed and opened again.
+// finish checks the log before and after reopening it.
 func (f *fixture) finish() {
 	f.Helper()
 	if f.Failed() {
@@ -66,7 +66,7 @@ func (f *fixture) finish() {
 	f.compare()
 }
 
-// examine compares everything that can be read with what must be there, and lets the log check itself.
+// examine compares the result of every read method with the model, and runs the log's own Check.
 func (f *fixture) examine() {
 	f.Helper()
 	f.compare()
@@ -82,7 +82,7 @@ func (f *fixture) examine() {
 	}
 }
 
-// compare compares the log's extent and content with what must be there.
+// compare compares the log's bounds and content with the model.
 func (f *fixture) compare() {
 	f.Helper()
 	if got := f.bounds(); got != f.want.bounds() {
@@ -100,7 +100,7 @@ func (f *fixture) bounds() drivers.Bounds {
 	return b
 }
 
-// append appends the batch where the log must end.
+// append appends the batch to the log and to the model.
 func (f *fixture) append(b *drivers.Batch) drivers.End {
 	f.Helper()
 	if err := f.l.Append(f.Context(), f.want.end(), b); err != nil {
@@ -128,7 +128,6 @@ func (f *fixture) scrub(positions ...int64) {
 	f.want.scrub(positions)
 }
 
-// wantError fails unless err is the one wanted.
 func (f *fixture) wantError(what string, err, want error) {
 	f.Helper()
 	if !errors.Is(err, want) {
@@ -136,7 +135,7 @@ func (f *fixture) wantError(what string, err, want error) {
 	}
 }
 
-// newBatch makes a batch whose content follows from its id and size alone.
+// newBatch returns a random batch that batchOf can rebuild from its ID.
 func newBatch(r *rand.Rand, rows, size int) *drivers.Batch {
 	var id drivers.BatchID
 	binary.BigEndian.PutUint64(id[:], r.Uint64())
@@ -145,7 +144,7 @@ func newBatch(r *rand.Rand, rows, size int) *drivers.Batch {
 	return batchOf(id)
 }
 
-// batchOf makes the batch of an id.
+// batchOf derives a batch from its ID.
 func batchOf(id drivers.BatchID) *drivers.Batch {
 	r := rand.New(rand.NewPCG(binary.BigEndian.Uint64(id[:]), 1))
 	rows, size := int(binary.BigEndian.Uint32(id[8:])), int(binary.BigEndian.Uint32(id[12:]))
@@ -174,7 +173,7 @@ func cloneBatch(b *drivers.Batch) *drivers.Batch {
 	return &c
 }
 
-// model is what a log must hold: batch by batch, with scrubbed entries marked by a nil Meta.
+// model is the expected content of a log. Scrubbed entries have a nil Meta.
 type model struct {
 	batches  []*drivers.Batch
 	firsts   []int64 // position of each batch's first entry
@@ -199,7 +198,7 @@ func (m *model) endOf(n int) drivers.End {
 
 func (m *model) bounds() drivers.Bounds { return drivers.Bounds{End: m.end(), Scrubbed: m.scrubbed} }
 
-// firstEnd is the first end that can be followed from.
+// firstEnd returns the earliest end that Follow accepts.
 func (m *model) firstEnd() drivers.End {
 	for n := range m.batches {
 		if e := m.endOf(n); e.Position > m.scrubbed || m.scrubbed == 0 {
@@ -217,7 +216,7 @@ func (m *model) at(position int64) *drivers.Entry {
 	return &m.batches[n].Entries[position-m.firsts[n]]
 }
 
-// closedBy gives the batch that the position closes, if it closes one.
+// closedBy returns the batch that contains the position, and reports whether the batch ends there.
 func (m *model) closedBy(position int64) (b *drivers.Batch, closes bool) {
 	n, ok := slices.BinarySearch(m.firsts, position)
 	if !ok {
@@ -234,7 +233,7 @@ func (m *model) scrub(positions []int64) {
 	}
 }
 
-// entries gives what a scan must give.
+// entries returns the expected result of a scan.
 func (m *model) entries(opts drivers.ScanOptions) []drivers.Entry {
 	var out []drivers.Entry
 	upTo := m.end().Position
@@ -282,7 +281,7 @@ func (m *model) compareValues(f *fixture) {
 	}
 	for i, p := range positions {
 		if !bytes.Equal(values[i], m.at(p).Value) {
-			f.Errorf("the value at %d is another one", p)
+			f.Errorf("the value at %d differs from the model", p)
 		}
 	}
 }
@@ -294,7 +293,7 @@ func (m *model) compareFollow(f *fixture, after drivers.End) {
 	}
 }
 
-// followTo follows the log after an end up to the end of the first n batches.
+// followTo follows the log until the end of batch n, and compares each batch with the model.
 func (m *model) followTo(ctx context.Context, l drivers.Log, after drivers.End, n int) error {
 	next := slices.IndexFunc(m.firsts, func(p int64) bool { return p == after.Position+1 })
 	err := l.Follow(ctx, after, func(b *drivers.Batch) error {
@@ -312,13 +311,13 @@ func (m *model) followTo(ctx context.Context, l drivers.Log, after drivers.End, 
 	return err
 }
 
-// errEnough ends a callback's loop.
+// A callback returns errEnough to stop a scan or a follower.
 var errEnough = errors.New("enough")
 
 func scan(ctx context.Context, l drivers.Log, opts drivers.ScanOptions) ([]drivers.Entry, error) {
 	var got []drivers.Entry
 	err := l.Scan(ctx, opts, func(e []drivers.Entry) error {
-		got = append(got, e...) // Meta and Value are to be kept
+		got = append(got, e...) // a callback may keep Meta and Value
 		return nil
 	})
 	return got, err

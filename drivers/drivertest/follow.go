@@ -17,13 +17,13 @@ func testFollowFromEverywhere(f *fixture) {
 	for n := range len(f.want.batches) {
 		f.want.compareFollow(f, f.want.endOf(n))
 	}
-	// At the end there is nothing; then what comes.
+	// No batch follows the end of the log.
 	ctx, cancel := context.WithCancel(f.Context())
 	cancel()
 	f.wantError("follow at the end", f.l.Follow(ctx, f.want.end(), noBatch), context.Canceled)
 }
 
-// testFollowCallback: a follower's callback may use the log and holds nobody up.
+// A follower's callback may use the log, and blocks no other call.
 func testFollowCallback(f *fixture) {
 	f.grow(1, 3)
 	n := 0
@@ -35,14 +35,14 @@ func testFollowCallback(f *fixture) {
 			return errEnough
 		}
 		f.grow(1, 3)
-		// Up to it, but not the entry that says where this follower is.
+		// Scrub just before the current batch. The follower needs this batch's last entry.
 		if p := b.Entries[0].Position - 1; p > 0 {
 			f.scrub(p)
 		}
 		return f.l.Values(f.Context(), []int64{f.want.end().Position}, make([][]byte, 1))
 	})
 	f.wantError("follow", err, errEnough)
-	// Its error ends it at once.
+	// An error from the callback stops Follow at once.
 	calls := 0
 	err = f.l.Follow(f.Context(), f.want.endOf(len(f.want.batches)-1), func(*drivers.Batch) error {
 		calls++
@@ -60,9 +60,8 @@ func testFollowCallback(f *fixture) {
 	f.wantError("follow", err, context.Canceled)
 }
 
-// testFollowBesideAppends: several followers get all batches, and scrubs
-// behind them do not disturb them.
-func testFollowBesideAppends(f *fixture) {
+// Concurrent followers get all batches, and scrubs behind them do not disturb them.
+func testFollowDuringAppends(f *fixture) {
 	const followers, batches = 4, 200
 	todo := make([]*drivers.Batch, batches)
 	var all model
@@ -91,7 +90,7 @@ func testFollowBesideAppends(f *fixture) {
 	}
 	for _, b := range todo {
 		f.append(b)
-		// A follower that has just begun to read may be where it began still.
+		// Do not scrub p: the slowest follower may still need that entry.
 		if p := seen.least(followers); p > 2 && f.rand.IntN(3) == 0 {
 			f.scrub(1+f.rand.Int64N(p-2), p-1)
 		}
@@ -101,7 +100,7 @@ func testFollowBesideAppends(f *fixture) {
 	}
 }
 
-// progress is how far several goroutines have come.
+// progress records the position of each follower.
 type progress struct {
 	mu  sync.Mutex
 	pos map[int]int64
@@ -116,7 +115,7 @@ func (p *progress) set(who int, position int64) {
 	p.pos[who] = position
 }
 
-// least is the position that all of n have come to.
+// least returns the lowest position of n followers.
 func (p *progress) least(n int) int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -143,14 +142,14 @@ func testFollowBelowTheMark(f *fixture) {
 	for n := 6; n < 10; n++ {
 		f.want.compareFollow(f, f.want.endOf(n))
 	}
-	// The mark inside a batch.
+	// Move the scrub mark into the middle of a batch.
 	f.scrub(25)
 	f.wantError("follow after batch 6", f.l.Follow(f.Context(), f.want.endOf(6), noBatch), drivers.ErrScrubbed)
 	f.want.compareFollow(f, f.want.endOf(7))
 }
 
-// testFollowOvertaken: scrubbing passes followers that have not read so far. They may
-// give what they had read before, but only whole batches, and then ErrScrubbed.
+// If scrubbing overtakes a follower, the follower may still deliver whole batches that it has read. It must then fail with
+// ErrScrubbed.
 func testFollowOvertaken(f *fixture) {
 	for range 300 {
 		f.append(f.batch(20, 3000))
@@ -175,7 +174,7 @@ func testFollowOvertaken(f *fixture) {
 		})
 	}()
 	<-entered
-	// all shares its entries with f.want: a copy for what goes on here.
+	// Copy the model before scrubbing it: the follower still reads the entries through all.
 	f.want = model{firsts: all.firsts, scrubbed: all.scrubbed}
 	for _, b := range all.batches {
 		f.want.batches = append(f.want.batches, cloneBatch(b))
@@ -183,7 +182,7 @@ func testFollowOvertaken(f *fixture) {
 	f.scrub(f.want.end().Position/2, f.want.end().Position-1)
 	close(hold)
 	if err := <-result; !errors.Is(err, drivers.ErrScrubbed) {
-		f.Errorf("the follower ended with %v", err)
+		f.Errorf("follow: got %v, want ErrScrubbed", err)
 	}
 	f.grow(2, 2)
 }
@@ -205,7 +204,7 @@ func testFollowDiverged(f *fixture) {
 	} {
 		f.wantError(what, f.l.Follow(f.Context(), after, noBatch), drivers.ErrDiverged)
 	}
-	// A log that was written anew, with the same positions.
+	// A second log has the same positions, but other batch IDs.
 	second := newFixture(f.T, f.h)
 	for range 5 {
 		second.append(second.batch(3, 20))

@@ -17,51 +17,49 @@ type Log interface {
 	io.Closer
 }
 
-// Harness is how the suite gets at a driver.
+// Harness connects the suite to a driver.
 type Harness struct {
-	// New makes the place of an empty log for one test: a directory, a database schema. The
-	// place is removed when the test ends.
+	// New creates a place for an empty log, such as a directory or a schema. It is removed when the test ends.
 	New func(t *testing.T) (place string)
 
-	// Open opens the log at a place, with whatever runs in its background, which Close
-	// ends. It may be called in another process than New, for a Durable driver.
+	// Open opens the log at a place and starts its background work, which Close stops. For a Durable driver, child processes
+	// call it too.
 	Open func(place string) (Log, error)
 
-	// Doubt makes the next Append (or Scrub) of an open log, which comes at once, end in ErrUncertain.
+	// Doubt makes the next Append or Scrub return ErrUncertain. The suite makes that call immediately afterwards.
 	Doubt func(t *testing.T, l Log, d Doubt)
 
-	// Doubts are the unknown outcomes that the driver has. Nil: all.
+	// Doubts lists the unknown outcomes that the driver can produce. Nil means all.
 	Doubts []Doubt
 
-	// Shared is set if several logs may be open at one place at once, as
-	// several servers on one database are, and are a drivers.Shared. Otherwise a second one is refused with ErrLocked.
+	// Shared is set if the log is a drivers.Shared. Otherwise a second Open of one place must fail with ErrLocked.
 	Shared bool
 
 	// Durable is set if a place outlives the process.
 	Durable bool
 
-	// Lazy is set if the log is a Saver. If the process ends, it may lose what was not saved.
+	// Lazy is set if the log is a Saver, and a crash may lose unsaved changes.
 	Lazy bool
 
 	// ScrubsReturn is set if a crash may undo the last scrubs.
 	ScrubsReturn bool
 }
 
-// Saver is a log that brings what was written to the disk when it is asked to.
+// Saver is a log that writes its changes to disk on request.
 type Saver interface {
 	Save(ctx context.Context) error
 }
 
 // Doubt is a write whose outcome is unknown.
 type Doubt struct {
-	// Scrub: it is a Scrub, not an Append.
+	// Scrub is set if the write is a Scrub, not an Append.
 	Scrub bool
-	// Done: when ReadIndex has succeeded after it, it turns out to have been done.
+	// Done is set if the write takes effect, as the next ReadIndex shows.
 	Done bool
 }
 
-// Run tests the contract. It is to be called at once by a test function of the driver's: Crash runs the
-// same function in child processes.
+// Run tests the contract. The test function must call it right away, because the crash test reruns that function in child
+// processes.
 func Run(t *testing.T, h Harness) {
 	if place := os.Getenv(childEnv); place != "" {
 		child(t, h, place)
@@ -77,19 +75,19 @@ func Run(t *testing.T, h Harness) {
 		{"BadBatch", testBadBatch},
 		{"Conflict", testConflict},
 		{"ConflictOverHoles", testConflictOverHoles},
-		{"BytesOfTheCaller", testBytesOfTheCaller},
+		{"ByteOwnership", testByteOwnership},
 		{"EndedContext", testEndedContext},
 		{"Closed", testClosed},
 		{"SecondOpen", testSecondOpen},
 		{"ScanBounds", testScanBounds},
 		{"ScanCallback", testScanCallback},
-		{"ScanBesideScrub", testScanBesideScrub},
+		{"ScanDuringScrub", testScanDuringScrub},
 		{"Values", testValues},
 		{"Scrub", testScrub},
 		{"ScrubRefused", testScrubRefused},
 		{"FollowFromEverywhere", testFollowFromEverywhere},
 		{"FollowCallback", testFollowCallback},
-		{"FollowBesideAppends", testFollowBesideAppends},
+		{"FollowDuringAppends", testFollowDuringAppends},
 		{"FollowBelowTheMark", testFollowBelowTheMark},
 		{"FollowOvertaken", testFollowOvertaken},
 		{"FollowDiverged", testFollowDiverged},

@@ -10,11 +10,11 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// errRefused is any error but those which say more than that a call was refused.
+// errRefused stands for any error without a special meaning in the contract.
 var errRefused = errors.New("refused")
 
-// nilIsBad makes errRefused of an error that says no more than that.
-func nilIsBad(err error) error {
+// asRefusal maps an ordinary error to errRefused, and nil to a different error.
+func asRefusal(err error) error {
 	if err == nil {
 		return errors.New("accepted")
 	}
@@ -51,7 +51,7 @@ func testScanBounds(f *fixture) {
 	}
 }
 
-// scrubSome scrubs about one position of n up to the one given, in several calls.
+// scrubSome scrubs about one in n positions up to upTo, in several calls.
 func (f *fixture) scrubSome(upTo int64, n int) {
 	f.Helper()
 	var positions []int64
@@ -65,8 +65,7 @@ func (f *fixture) scrubSome(upTo int64, n int) {
 	}
 }
 
-// testScanCallback: a callback may take as long as it likes and use the log
-// itself; nobody waits for it.
+// A scan's callback may be slow and may use the log. It blocks no other call.
 func testScanCallback(f *fixture) {
 	f.grow(20, 500)
 	want := f.want.entries(drivers.ScanOptions{})
@@ -81,7 +80,7 @@ func testScanCallback(f *fixture) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	// The end is the one of the beginning.
+	// The scan must stop where the log ended when the scan began.
 	if err := equalEntries(got, want); err != nil {
 		f.Error(err)
 	}
@@ -103,9 +102,8 @@ func testScanCallback(f *fixture) {
 	f.wantError("scan", err, context.Canceled)
 }
 
-// testScanBesideScrub: what is scrubbed meanwhile may be seen or not, all
-// else must be.
-func testScanBesideScrub(f *fixture) {
+// A scan may miss entries that are scrubbed concurrently, but no others.
+func testScanDuringScrub(f *fixture) {
 	f.grow(40, 400)
 	end := f.want.end().Position
 	var positions []int64
@@ -156,7 +154,7 @@ func testValues(f *fixture) {
 	for _, n := range []int{1, 2, 17, 5000} {
 		positions, values := make([]int64, n), make([][]byte, n)
 		for i := range positions {
-			positions[i] = 1 + f.rand.Int64N(end) // some come twice
+			positions[i] = 1 + f.rand.Int64N(end) // with duplicates
 		}
 		if err := f.l.Values(f.Context(), positions, values); err != nil {
 			f.Fatal(err)
@@ -172,7 +170,7 @@ func testValues(f *fixture) {
 		f.wantError(fmt.Sprintf("values at %d", p), f.l.Values(f.Context(), []int64{p}, make([][]byte, 1)), drivers.ErrScrubbed)
 		f.wantError(fmt.Sprintf("values at 1, %d, 8", p), f.l.Values(f.Context(), []int64{1, p, 8}, make([][]byte, 3)), drivers.ErrScrubbed)
 	}
-	f.wantError("room for less", nilIsBad(f.l.Values(f.Context(), []int64{1, 2}, make([][]byte, 1))), errRefused)
+	f.wantError("dst too short", asRefusal(f.l.Values(f.Context(), []int64{1, 2}, make([][]byte, 1))), errRefused)
 }
 
 func testScrub(f *fixture) {
@@ -205,17 +203,17 @@ func testScrubRefused(f *fixture) {
 		"a negative position":    {-5, 1},
 		"descending positions":   {2, 1},
 	} {
-		f.wantError(what, nilIsBad(f.l.Scrub(f.Context(), positions)), errRefused)
+		f.wantError(what, asRefusal(f.l.Scrub(f.Context(), positions)), errRefused)
 		if got := f.bounds(); got != f.want.bounds() {
 			f.Fatalf("%s: the bounds are %v, want %v", what, got, f.want.bounds())
 		}
 	}
 	f.examine()
-	// The entry before it in the same batch can go.
+	// Other entries of the last batch may be scrubbed.
 	f.scrub(end - 1)
 }
 
-// testDefragment: it changes nothing that can be read.
+// Defragment does not change the log's content.
 func testDefragment(f *fixture) {
 	f.grow(30, 300)
 	f.scrubSome(f.want.end().Position-1, 2)

@@ -8,21 +8,21 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// runShared tests what servers that share a log need of each other.
+// runShared tests the methods of drivers.Shared.
 func runShared(t *testing.T, h Harness) {
 	for _, c := range []struct {
 		name string
 		run  func(*fixture)
 	}{
 		{"Load", testLoad},
-		{"LoadBesideScrub", testLoadBesideScrub},
+		{"LoadDuringScrub", testLoadDuringScrub},
 		{"Epoch", testEpoch},
 		{"Hold", testHold},
 		{"HoldReleased", testHoldReleased},
 		{"HoldInTurns", testHoldInTurns},
 		{"Moved", testMoved},
 		{"Announce", testAnnounce},
-		{"DoubtBesideOthers", testDoubtBesideOthers},
+		{"DoubtWithOtherWriters", testDoubtWithOtherWriters},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFixture(t, h)
@@ -36,7 +36,7 @@ func (f *fixture) shared(l Log) drivers.Shared {
 	f.Helper()
 	s, ok := l.(drivers.Shared)
 	if !ok {
-		f.Fatal("the log is no drivers.Shared")
+		f.Fatal("the log does not implement drivers.Shared")
 	}
 	return s
 }
@@ -88,14 +88,14 @@ func testLoad(f *fixture) {
 	f.wantError("load", err, context.Canceled)
 }
 
-// testLoadBesideScrub: whatever another server scrubs and appends meanwhile, what is loaded was there at one moment.
-func testLoadBesideScrub(f *fixture) {
+// Load returns a consistent snapshot while another server scrubs.
+func testLoadDuringScrub(f *fixture) {
 	f.grow(40, 400)
 	l, other := f.shared(f.l), f.second()
 	end := f.want.end()
 	done := make(chan error)
 	go func() {
-		// Ascending, one position in three stays: what is gone of them is a beginning.
+		// Scrub in ascending order and keep every third position. So the scrub mark determines all holes.
 		var err error
 		for p := int64(1); p < end.Position && err == nil; p += 300 {
 			var some []int64
@@ -137,7 +137,7 @@ func testLoadBesideScrub(f *fixture) {
 	f.want.scrub(gone)
 }
 
-// testEpoch: in ordinary life there is one epoch, and who names another one scrubs nothing.
+// Without a failover the epoch stays the same. ScrubIn with another epoch removes nothing.
 func testEpoch(f *fixture) {
 	f.grow(5, 4)
 	l, other := f.shared(f.l), f.second()
@@ -160,7 +160,7 @@ func testEpoch(f *fixture) {
 	}
 }
 
-// testHold: who holds the log appends, and others wait and then meet a conflict.
+// The holder of a turn can append. Other servers wait, and then get a conflict.
 func testHold(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()
@@ -190,18 +190,18 @@ func testHold(f *fixture) {
 			f.Fatalf("append in a turn: %v", err)
 		}
 		f.want.append(b)
-		f.wantError("append beside a turn", <-refused, drivers.ErrConflict)
+		f.wantError("append during another server's turn", <-refused, drivers.ErrConflict)
 		t.Release()
 		f.compare()
 	}
 }
 
-// batchOf makes a batch without the fixture's random numbers, for another goroutine.
+// batchOf returns a batch without using f.rand, so any goroutine may call it.
 func (f *fixture) batchOf(id byte) *drivers.Batch {
 	return &drivers.Batch{ID: drivers.BatchID{id}, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}
 }
 
-// testHoldReleased: a turn that comes to nothing leaves no trace, however it ends.
+// A turn that ends by Release or by a conflict leaves no trace.
 func testHoldReleased(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()
@@ -227,7 +227,7 @@ func testHoldReleased(f *fixture) {
 	}
 }
 
-// testHoldInTurns: several servers that take turns all come through.
+// Servers that take turns all complete their appends.
 func testHoldInTurns(f *fixture) {
 	const servers, each = 3, 20
 	logs := []drivers.Shared{f.shared(f.l)}
@@ -277,14 +277,13 @@ func testHoldInTurns(f *fixture) {
 	}
 }
 
-// testMoved: a server hears of others' appends, and not of its own.
+// Moved returns for other servers' appends, but not for the log's own.
 func testMoved(f *fixture) {
 	f.grow(1, 3)
 	l, other := f.shared(f.l), f.second()
 	for range 5 {
 		seen := f.want.end()
 		f.grow(2, 3)
-		// Own appends do not count; the foreign one ends the wait.
 		moved := make(chan error)
 		go func() { moved <- l.Moved(f.Context(), seen) }()
 		b := f.batch(3, 10)
@@ -303,7 +302,7 @@ func testMoved(f *fixture) {
 	f.grow(1, 3)
 	ctx, cancel = context.WithCancel(f.Context())
 	cancel()
-	f.wantError("moved by oneself", l.Moved(ctx, drivers.End{}), context.Canceled)
+	f.wantError("moved after own append", l.Moved(ctx, drivers.End{}), context.Canceled)
 }
 
 func testAnnounce(f *fixture) {
@@ -318,9 +317,9 @@ func testAnnounce(f *fixture) {
 		{a, first, []drivers.Server{first}},
 		{b, second, []drivers.Server{first, second}},
 		{a, drivers.Server{ID: first.ID, Instance: first.Instance, Info: []byte("c"), Position: 9}, []drivers.Server{{ID: first.ID, Instance: first.Instance, Info: []byte("c"), Position: 9}, second}},
-		// One that was started anew is the youngest.
+		// A restarted server is the youngest.
 		{a, drivers.Server{ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}, []drivers.Server{second, {ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}}},
-		// The process that had its id before leaves late, which says nothing of it.
+		// The old process leaves late. That must not remove the new process with the same ID.
 		{a, drivers.Server{ID: first.ID, Instance: first.Instance, Leaving: true}, []drivers.Server{second, {ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}}},
 		{b, drivers.Server{ID: 2, Instance: second.Instance, Leaving: true}, []drivers.Server{{ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}}},
 		{a, drivers.Server{ID: first.ID, Instance: drivers.BatchID{3}, Leaving: true}, nil},
@@ -338,9 +337,8 @@ func testAnnounce(f *fixture) {
 	}
 }
 
-// testDoubtBesideOthers: what became of a doubtful append is told rightly when others have appended since, too, and who settles a
-// doubt does not disturb the others.
-func testDoubtBesideOthers(f *fixture) {
+// An uncertain append is resolved correctly even after other servers have appended. Resolving it does not disturb them.
+func testDoubtWithOtherWriters(f *fixture) {
 	f.grow(2, 3)
 	l, other := f.shared(f.l), f.second()
 	for _, done := range []bool{true, false, true} {
@@ -369,7 +367,7 @@ func testDoubtBesideOthers(f *fixture) {
 		if (first == b.ID) != done {
 			f.Errorf("the batch after the end is %x", first)
 		}
-		// The other one knows nothing of the settlement.
+		// The other server does not know that the append was resolved.
 		foreign = f.batch(1, 20)
 		if err := other.Append(f.Context(), f.want.end(), foreign); err != nil {
 			f.Fatal(err)

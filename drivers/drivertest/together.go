@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// testTogether: one writer, a scrubber, and readers of all kinds at once. Positions
-// that are not multiples of four are scrubbed when the readers have been told so.
+// testTogether runs a writer, a scrubber and all kinds of readers concurrently. Readers rely on the positions that are
+// multiples of four, which are never scrubbed.
 func testTogether(f *fixture) {
 	const batches, readers = 120, 6
 	var shared struct {
@@ -61,7 +61,7 @@ func testTogether(f *fixture) {
 		f.Fatal(failure)
 	}
 	f.want = shared.want
-	// How far the scrubber came is known to the log.
+	// The scrub mark shows how far the scrubber got.
 	var gone []int64
 	for p := int64(1); p <= f.bounds().Scrubbed; p++ {
 		if p%4 != 0 {
@@ -71,7 +71,7 @@ func testTogether(f *fixture) {
 	f.want.scrub(gone)
 }
 
-// scrubBehind scrubs what is not a multiple of four, up to half of the log.
+// scrubBehind scrubs the first half of the log, except for multiples of four.
 func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bounds) error {
 	next := int64(1)
 	for ctx.Err() == nil {
@@ -81,7 +81,7 @@ func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bound
 				positions = append(positions, next)
 			}
 		}
-		// An ended context ends the waiting: then it was not done.
+		// A scrub that fails because ctx has ended removes nothing.
 		if err := l.Scrub(ctx, positions); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("scrub: %w", err)
 		}
@@ -89,7 +89,7 @@ func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bound
 	return nil
 }
 
-// readOne reads in one of several ways and compares with what was there before.
+// readOne reads with the method that how selects, and compares the result with the model.
 func readOne(ctx context.Context, l drivers.Log, want *model, r *rand.Rand, how int) error {
 	end := want.end().Position
 	if end == 0 {
@@ -112,7 +112,7 @@ func readOne(ctx context.Context, l drivers.Log, want *model, r *rand.Rand, how 
 			return err
 		}
 		if !bytes.Equal(v[0], want.at(p).Value) {
-			return fmt.Errorf("the value at %d is another one", p)
+			return fmt.Errorf("the value at %d differs from the model", p)
 		}
 		return nil
 	case 2:
@@ -124,7 +124,7 @@ func readOne(ctx context.Context, l drivers.Log, want *model, r *rand.Rand, how 
 					return fmt.Errorf("scan: position %d after %d", e.Position, next)
 				}
 				if next = e.Position; !bytes.Equal(e.Meta, want.at(next).Meta) {
-					return fmt.Errorf("scan: the entry at %d is another one", next)
+					return fmt.Errorf("scan: the entry at %d differs from the model", next)
 				}
 			}
 			return nil
@@ -143,7 +143,7 @@ func readOne(ctx context.Context, l drivers.Log, want *model, r *rand.Rand, how 
 	}
 }
 
-// testCompetition: several writers, who take in the tail after a conflict and try again.
+// testCompetition runs several writers that retry after conflicts.
 func testCompetition(f *fixture) {
 	const writers, each = 4, 50
 	logs := []Log{f.l}
@@ -165,7 +165,7 @@ func testCompetition(f *fixture) {
 			var o outcome
 			for len(o.batches) < each && o.err == nil {
 				var b *drivers.Batch
-				if b, o.err = appendSomehow(f.Context(), l, r); o.err == nil {
+				if b, o.err = appendWithRetry(f.Context(), l, r); o.err == nil {
 					o.batches = append(o.batches, b)
 				}
 			}
@@ -197,8 +197,8 @@ func testCompetition(f *fixture) {
 	f.wantError("follow", err, errEnough)
 }
 
-// appendSomehow appends a batch after as many conflicts as it takes.
-func appendSomehow(ctx context.Context, l drivers.Log, r *rand.Rand) (*drivers.Batch, error) {
+// appendWithRetry appends a random batch, and retries after each conflict.
+func appendWithRetry(ctx context.Context, l drivers.Log, r *rand.Rand) (*drivers.Batch, error) {
 	b := newBatch(r, 1+r.IntN(5), 50)
 	for {
 		bounds, err := l.ReadIndex(ctx)
