@@ -1,47 +1,36 @@
-// Package drivers is the contract between Keelson and the databases that can
-// hold its log. A driver is one thing: a compare-and-append log.
+// Package drivers is the contract between Keelson and the databases that store its log. A driver is a compare-and-append log.
 //
-// The log is a sequence of entries at positions 1, 2, 3, … An append names the
-// end of the log that its author has seen and succeeds only if that is still
-// the end, so whoever appends has seen everything before. Revisions without
-// gaps, several equal servers on one database, and the rejection of stale
-// writers all follow from this and need nothing else.
+// The log is a sequence of entries at positions 1, 2, 3, … An append names the end of the log that the writer has seen. It
+// succeeds only if the log still ends there, so a successful writer has seen every earlier entry. This alone keeps revisions
+// free of gaps, lets several equal servers share one database, and rejects stale writers.
 //
-// Drivers know nothing of etcd: a kind is a number, a meta and a value are
-// bytes. They must not import anything of the project but this package.
+// Drivers know nothing of etcd: a kind is a number, a meta and a value are bytes. They must not import the packages that
+// interpret entries.
 //
-// # Rules that every driver keeps
+// # Rules for every driver
 //
-// D1. The end of a log is the pair (position, batch id), never a number alone:
-// a standby that was promoted without its primary's last commits may reuse
-// positions, but never a batch id.
+// D1. The end of a log is the pair (position, batch ID), never a position alone. A standby that was promoted without its
+// primary's last commits may reuse positions, but never a batch ID.
 //
-// D2. A batch is in the log whole or not at all, at contiguous positions that
-// begin one after the end it was appended to.
+// D2. A batch is in the log completely or not at all. Its positions are contiguous, and directly follow the previous end.
 //
-// D3. Append returns nil only when the batch is durable: it survives kill -9
-// and loss of power.
+// D3. Append returns nil only when the batch is durable: it survives kill -9 and power loss.
 //
-// D4. Unknown is not no. Append returns [ErrConflict] only if the batch is
-// certainly not in the log and never will be; [ErrUncertain] if it may be or
-// may become part of it; any other error means that it certainly is not.
+// D4. An unknown outcome is not a failure. Append returns [ErrUncertain] if the batch may be in the log, now or later. Any
+// other error, including [ErrConflict], means that the batch is not in the log and never will be.
 //
-// D5. Holes are made by Scrub alone and lie at or below [Bounds.Scrubbed]. The last
-// position is never scrubbed, so the end can always be told.
+// D5. Only Scrub creates holes. All holes are at or below the scrub mark, [Bounds.Scrubbed]. The last position is never
+// scrubbed, so the end is always known.
 //
-// D6. Readers see whole batches: whatever a scan or a follower is given ends
-// at a batch's last entry (or at the bound it asked for).
+// D6. Readers see whole batches. A scan or a follower stops at a batch's last entry, or at the requested bound.
 //
 // # Concurrency
 //
-// All methods of a [Log] may be called from any number of goroutines at once,
-// except that one Append runs at a time per Log (the commit loop is its
-// only caller). Cancelling a context ends waiting and reading; an Append that
-// has begun to commit is not cancelled by it.
+// All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. The commit loop is its only
+// caller. Cancelling a context stops waits and reads. It does not cancel an Append that has begun to commit.
 //
-// # Bytes
+// # Ownership of bytes
 //
-// Slices given to a driver are not changed by it and not kept after the call
-// returns. Slices handed to a callback are the callee's to keep unless said
-// otherwise.
+// A driver does not modify the slices that it receives, and does not keep them after the call. A callback may keep the slices
+// that it receives, unless the method says otherwise.
 package drivers

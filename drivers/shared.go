@@ -8,39 +8,39 @@ import (
 // PresenceTTL is how long a server counts as alive after it has announced itself.
 const PresenceTTL = 15 * time.Second
 
-// Followed is a Log to whose end others may append than the one that has it open, and whose entries may be replaced by
-// newer ones as a whole. None of its powers is needed for correctness, which rests on Append's comparison alone, but for Load, Epoch and ScrubIn.
+// Followed is a Log that other servers may append to, and whose whole content may be replaced by a newer state. Correctness
+// depends only on Append's comparison, and on Load, Epoch and ScrubIn.
 type Followed interface {
 	Log
 
-	// Load gives every entry of the log as it is at one moment, with values or without, in order, and then the
-	// bounds of that moment. Unlike with Scan, what is scrubbed meanwhile is seen whole or
-	// not at all. If Epoch is the same before and after, that moment was in this epoch. fn as in Scan.
+	// Load passes every entry of one snapshot of the log to fn, as Scan does, and returns the snapshot's bounds. Unlike Scan,
+	// it sees a concurrent scrub completely or not at all. If Epoch is the same before and after Load, the snapshot belongs
+	// to that epoch.
 	Load(ctx context.Context, values bool, fn func([]Entry) error) (Bounds, error)
 
-	// Epoch gives a number that rises when this Log learns that the database may have lost its last commits, scrubs among
-	// them, as by a failover to a standby. It asks nobody, so it may be late: what must not be is left to ScrubIn.
+	// Epoch increases when the Log learns that the database may have lost commits, including scrubs, as in a failover. Epoch
+	// does not query the database, so it may be stale. Rely on ScrubIn for safety.
 	Epoch() uint64
 
-	// ScrubIn is Scrub, bound to an epoch: if the database is, where and when the entries would be removed, in
-	// another one, or this Log has learned of another one, nothing is removed and the error is ErrEpoch. What was scrubbed
-	// before in the same epoch is then certainly gone.
+	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, it removes
+	// nothing and returns ErrEpoch. Success proves that no earlier scrub of this epoch was lost.
 	ScrubIn(ctx context.Context, epoch uint64, positions []int64) error
 
-	// Moved waits until this Log has learned that it ends elsewhere than at the given end, other than by its
-	// own append. It says so as soon as the database signals it, and at the latest a poll later.
+	// Moved waits until the log's end differs from the given end. This Log's own appends do not count. Moved returns when the
+	// database signals the change, or at the next poll.
 	Moved(ctx context.Context, than End) error
 }
 
-// Replica is a Followed that has the whole log at hand. What it has was acknowledged, or may be at any time.
+// Replica is a Followed with a full local copy of the log. Its entries were acknowledged, or may be at any time.
 type Replica interface {
 	Followed
 
-	// Known gives the bounds of what this server has, without asking the others: there may be more.
+	// Known returns the bounds of the local copy. Other servers may have more.
 	Known() Bounds
 
-	// Halted gives a channel that is closed once this server's part in what the servers agree on stands still for longer than the others wait for it, as while its disk
-	// hangs. Another one may lead by then, and what was asked of this one waits. Once it goes on there is another channel. Nil if it is alone.
+	// Halted returns a channel that is closed when this server stalls for longer than the others wait, as when its disk
+	// hangs. Requests to this server then block, and another server may become leader. After the stall Halted returns a new
+	// channel. It returns nil for a single server.
 	Halted() <-chan struct{}
 }
 
@@ -48,35 +48,35 @@ type Replica interface {
 type Shared interface {
 	Followed
 
-	// Hold takes a turn: until it is released or the next Append of this Log has ended, no other server
-	// can append. Who has met a conflict takes one, reads the tail, and then cannot meet another. Turns are given
-	// in about the order of asking, so that no server starves. It may be called while no
-	// other Hold or Append of this Log is under way. A turn not used for some seconds ends by
-	// itself. Errors: as Append's, but for ErrConflict and ErrUncertain.
+	// Hold takes a turn: no other server can append until the turn is released or this Log's next Append ends. After a
+	// conflict, a writer takes a turn, reads the new entries, and appends without another conflict. Turns are granted roughly
+	// in order, so no server starves. An unused turn expires after a few seconds.
+	//
+	// Hold must not run concurrently with another Hold or Append of this Log. The errors are those of Append, except
+	// ErrConflict and ErrUncertain.
 	Hold(ctx context.Context) (Turn, error)
 
-	// Announce tells the others that this server is there, or leaves, and gives those that are alive by the database's
-	// clock, this one included unless it leaves, the one that has been there longest first. Who has
-	// not announced itself for PresenceTTL is not alive.
+	// Announce records that this server is alive or leaving. It returns the live servers, oldest first, including this one
+	// unless it leaves. A server is alive for PresenceTTL after its last announcement, by the database's clock.
 	Announce(ctx context.Context, self Server) ([]Server, error)
 }
 
 // Turn is the sole right to append, for a short time. See Shared.Hold.
 type Turn interface {
-	// Bounds are those of the log, as they stay until the turn ends.
+	// Bounds returns the log's bounds, which do not change during the turn.
 	Bounds() Bounds
 	// Release ends the turn. It does nothing if an Append has ended it.
 	Release()
 }
 
-// Server is one of the servers that share a log, as it announces itself.
+// Server is the announcement of one of the servers that share a log.
 type Server struct {
-	// ID is the server's member id, Instance the process's: two processes with one ID are a mistake of an operator.
+	// ID is the member ID, and Instance identifies the process. Two processes with one ID are a configuration error.
 	ID       uint64
 	Instance BatchID
-	// Info is what the server tells of itself; drivers look no further.
+	// Info describes the server. It is opaque to drivers.
 	Info []byte
-	// Position is the position up to which the server has taken in the log.
+	// Position is the last position that the server has applied.
 	Position int64
 	// Leaving is set by a server that stops.
 	Leaving bool

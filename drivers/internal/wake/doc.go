@@ -1,2 +1,2 @@
-// Package wake tells any number of waiters that something has changed. It knows nothing of what.
+// Package wake notifies any number of goroutines of a change. It does not know what has changed.
 package wake

@@ -2,15 +2,15 @@ package wake
 
 import "sync"
 
-// Signal is of one thing that changes. Its zero value is ready, its methods are called concurrently, and it is not copied.
+// Signal broadcasts changes of some state. It is safe for concurrent use, and must not be copied. The zero value is ready.
 //
-// Who waits takes Next first, looks at the thing then, and waits after that: so no change is missed.
+// To see every change, call Next, then check the state, and then wait on the channel.
 type Signal struct {
 	mu sync.Mutex
-	ch chan struct{} // nil if nobody has asked for it
+	ch chan struct{} // nil until Next is called
 }
 
-// Next gives a channel that is closed by the next call of All.
+// Next returns a channel that the next call of All closes.
 func (s *Signal) Next() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -20,7 +20,7 @@ func (s *Signal) Next() <-chan struct{} {
 	return s.ch
 }
 
-// All wakes all who wait.
+// All wakes all waiters.
 func (s *Signal) All() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -11,7 +11,7 @@ func closed(ch <-chan struct{}) bool {
 	}
 }
 
-// TestSignal: all who asked before a change hear of it, and nobody who asks after it.
+// All closes the channels from earlier calls of Next, but not those from later calls.
 func TestSignal(t *testing.T) {
 	var s Signal
 	s.All() // nobody waits
