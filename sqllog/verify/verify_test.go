@@ -441,3 +441,9 @@ func request(r *rand.Rand, ix *mvcc.Index) any {
 	}
 	return put(key(), strings.Repeat("v", r.IntN(20)))
 }
+
+func TestCompactionAtZeroIsValid(t *testing.T) {
+	if findings, _ := walkLog(t, logOf(t, entries(t, put("a", "1"), compaction(0)))); len(findings) > 0 {
+		t.Errorf("got %v, want no findings", findings)
+	}
+}

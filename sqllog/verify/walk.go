@@ -64,7 +64,7 @@ type Options struct {
 
 // Walk checks a log, and reports inconsistencies as findings. It returns an error only if it cannot read the log to the end.
 func Walk(ctx context.Context, log drivers.Log, opts Options) (Summary, error) {
-	w := &walk{log: log, opts: opts, keys: make(map[string]mvcc.Version), authRev: 1,
+	w := &walk{log: log, opts: opts, keys: make(map[string]mvcc.Version), authRev: 1, compact: -1,
 		users: make(map[string]*mvcc.User), roles: make(map[string]*mvcc.Role),
 		members: make(map[uint64]*mvcc.Member), removed: make(map[uint64]bool)}
 	if opts.Progress == nil {
