@@ -24,8 +24,8 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// pki makes certificates as kubeadm has them, under a directory.
-func pki(t *testing.T, dir string) {
+// writeCertificates writes certificates like kubeadm's into dir.
+func writeCertificates(t *testing.T, dir string) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -71,14 +71,14 @@ func pki(t *testing.T, dir string) {
 	}
 }
 
-// container is what is looked at of one.
+// container holds the fields of a Kubernetes container that the test reads.
 type container struct {
 	Name         string
 	Command      []string
 	VolumeMounts []struct{ Name, MountPath string }
 }
 
-// TestCronJob runs the containers of the manifest, one after the other as a kubelet does, against a Keelson with certificates.
+// TestCronJob runs the manifest's containers in order, as a kubelet does, against a server with TLS.
 func TestCronJob(t *testing.T) {
 	text, err := os.ReadFile("../../deploy/cronjob.yaml")
 	if err != nil {
@@ -103,7 +103,7 @@ func TestCronJob(t *testing.T) {
 		t.Fatal(err)
 	}
 	if job.Spec.JobTemplate.Spec.ActiveDeadlineSeconds == 0 {
-		t.Error("a job that hangs keeps all later ones away")
+		t.Error("activeDeadlineSeconds is not set: a hanging job would block all later jobs")
 	}
 	pod := job.Spec.JobTemplate.Spec.Template.Spec
 
@@ -112,7 +112,7 @@ func TestCronJob(t *testing.T) {
 		volumes[v.Name] = t.TempDir()
 	}
 	certs, backups := volumes["certs"], volumes["backup"]
-	pki(t, certs)
+	writeCertificates(t, certs)
 	address := ports.Address(t)
 	process, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, "keelson"), Dir: t.TempDir(), Flags: []string{
 		"--listen-client-urls=https://" + address, "--advertise-client-urls=https://" + address, "--client-cert-auth",
@@ -167,7 +167,7 @@ func TestCronJob(t *testing.T) {
 		left = append(left, e.Name())
 	}
 	if want := []string{"another.db", "etcd-backup-2-c.db", name + ".db"}; !slices.Equal(left, want) {
-		t.Errorf("there are %q, want %q", left, want)
+		t.Errorf("found %q, want %q", left, want)
 	}
 	f, err := etcdfile.Open(filepath.Join(backups, name+".db"), etcdfile.Options{})
 	if err != nil {

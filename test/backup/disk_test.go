@@ -14,11 +14,12 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// namespaceEnv names the test that runs with mounts of its own.
+// namespaceEnv names the test that runs in its own mount namespace.
 const namespaceEnv = "KEELSON_BACKUP_NAMESPACE"
 
-// ownMounts runs the calling test anew in a process whose mounts nobody else sees, as root or where users may have namespaces, and is true in that process.
-func ownMounts(t *testing.T) bool {
+// inMountNamespace reruns the calling test in a child process with private mounts. It returns true in the child.
+// It needs root or user namespaces.
+func inMountNamespace(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(namespaceEnv) == t.Name() {
 		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
@@ -35,14 +36,15 @@ func ownMounts(t *testing.T) bool {
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
 	}
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("with mounts of its own, for which root or user namespaces are needed: %v\n%s", err, out)
+		t.Fatalf("in a mount namespace (needs root or user namespaces): %v\n%s", err, out)
 	}
 	return false
 }
 
-// TestFullDisk: a full disk of the backups costs nothing but them. What is there stays, nothing half is left, and when there is room again the next one is made.
+// TestFullDisk checks that a full backup disk affects only new backups. The last good backup stays, and no partial one is left.
+// Backups resume when there is space again.
 func TestFullDisk(t *testing.T) {
-	if !ownMounts(t) {
+	if !inMountNamespace(t) {
 		return
 	}
 	dir := t.TempDir()
@@ -60,23 +62,24 @@ func TestFullDisk(t *testing.T) {
 	stop := load(t, n)
 	until(t, "backups fail", func() bool { return n.metric(t, failed) >= 2 })
 	stop()
-	if all := p.sound(t); len(all) != 1 {
-		t.Errorf("there are %+v, want the last good one", all)
+	if all := p.validBackups(t); len(all) != 1 {
+		t.Errorf("found %+v, want the last good one", all)
 	}
 	if n.metric(t, "keelson_backup_last_result") != 0 || n.metric(t, "keelson_backup_last_success_timestamp_seconds") == 0 {
-		t.Error("the metrics do not tell that the last one failed, and when one did not")
+		t.Error("the metrics lack the last failure or the time of the last success")
 	}
 	if err := unix.Mount("tmpfs", dir, "tmpfs", unix.MS_REMOUNT, "size=512m"); err != nil {
 		t.Fatal(err)
 	}
 	before := n.metric(t, made)
-	until(t, "one is made again", func() bool { return n.metric(t, made) > before })
-	p.sound(t)
+	until(t, "a backup is made again", func() bool { return n.metric(t, made) > before })
+	p.validBackups(t)
 }
 
-// TestNoRoom: no snapshot is begun for which there is no room, since its disk may be the store's. With room again there are backups.
-func TestNoRoom(t *testing.T) {
-	if !ownMounts(t) {
+// TestNoSpaceForSnapshot checks that a snapshot starts only if it fits: it may share its disk with the store.
+// Backups resume when there is space again.
+func TestNoSpaceForSnapshot(t *testing.T) {
+	if !inMountNamespace(t) {
 		return
 	}
 	temp := t.TempDir()
@@ -90,17 +93,17 @@ func TestNoRoom(t *testing.T) {
 	})
 	p := directory(t)
 	n := start(t, launch.Options{Flags: append(p.flags, "--snapshot-dir="+temp, "--backup-schedule=@every 1s")})[0]
-	until(t, "one is made", func() bool { return n.metric(t, made) >= 1 })
+	until(t, "a backup is made", func() bool { return n.metric(t, made) >= 1 })
 	stop := load(t, n)
-	until(t, "none is begun", func() bool { return strings.Contains(n.LogTail(), "not enough disk space") })
+	until(t, "a backup is refused for lack of space", func() bool { return strings.Contains(n.LogTail(), "not enough disk space") })
 	stop()
 	if n.metric(t, "keelson_backup_last_result") != 0 {
-		t.Error("the metrics do not tell that it failed")
+		t.Error("the metrics do not show the failure")
 	}
 	before := n.metric(t, made)
 	if err := unix.Mount("tmpfs", temp, "tmpfs", unix.MS_REMOUNT, "size=64m"); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "one is made again", func() bool { return n.metric(t, made) > before })
-	p.sound(t)
+	until(t, "a backup is made again", func() bool { return n.metric(t, made) > before })
+	p.validBackups(t)
 }

@@ -1,3 +1,3 @@
-// Package backup has the drills of backups: servers under load that make them by themselves, into a directory and into a real S3 server, killed in the middle,
-// followed by others; and what was made is restored and compared with what was there.
+// Package backup tests backups end to end, into a directory and into a real S3 server. Servers under load are killed
+// during scheduled backups, and other servers take over. The tests restore the backups and compare them with the original data.
 package backup

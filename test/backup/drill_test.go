@@ -45,11 +45,11 @@ func binary(t *testing.T, name string) string {
 	return path
 }
 
-// place is a target with the flags and variables that name it.
+// place is a backup target, with the flags and environment variables that select it.
 type place struct {
 	target  backup.Target
 	flags   []string
-	store   []string // those of them that say where the store is
+	store   []string // the subset of flags that locates the S3 server
 	environ []string
 	options backup.S3Options
 	server  *s3.Server // nil for a directory
@@ -65,11 +65,11 @@ func bucket(t *testing.T) place {
 	return bucketOf(t, s3.Options{Binary: binary(t, "versitygw"), Dir: t.TempDir()})
 }
 
-// securedBucket is one behind TLS, with a certificate that only its own authority vouches for.
+// securedBucket returns a bucket on a TLS server with a private CA.
 func securedBucket(t *testing.T) place {
 	t.Helper()
 	dir := t.TempDir()
-	pki(t, dir)
+	writeCertificates(t, dir)
 	p := bucketOf(t, s3.Options{
 		Binary: binary(t, "versitygw"), Dir: t.TempDir(), CertFile: filepath.Join(dir, "server.crt"), KeyFile: filepath.Join(dir, "server.key"),
 	})
@@ -154,7 +154,7 @@ func start(t *testing.T, all ...launch.Options) (nodes []node) {
 	return nodes
 }
 
-// metric gives a sample of /metrics, 0 if it is not there or the server is not.
+// metric returns a value from /metrics, or 0 if the metric is missing or the server is down.
 func (n node) metric(t *testing.T, name string) float64 {
 	t.Helper()
 	resp, err := http.Get("http://" + n.Endpoint() + "/metrics")
@@ -180,7 +180,7 @@ const (
 	inProgress = "keelson_backup_in_progress"
 )
 
-// hang pauses the store while a server makes a backup.
+// hang pauses the S3 server while n makes a backup.
 func (p place) hang(t *testing.T, n node) {
 	t.Helper()
 	until(t, "the store hangs while a backup is made", func() bool {
@@ -200,20 +200,19 @@ func (p place) hang(t *testing.T, n node) {
 	})
 }
 
-// until waits for something.
 func until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for !is() {
 		select {
 		case <-t.Context().Done():
-			t.Fatalf("in vain: until %s", what)
+			t.Fatalf("gave up waiting until %s", what)
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }
 
-// sound gives the backups that there are, each of which has to be whole.
-func (p place) sound(t *testing.T) []backup.Backup {
+// validBackups returns all backups, and fails the test if one is damaged.
+func (p place) validBackups(t *testing.T) []backup.Backup {
 	t.Helper()
 	all, err := p.target.List(t.Context())
 	if err != nil {
@@ -247,7 +246,7 @@ func (p place) fetch(t *testing.T, b backup.Backup) (string, func()) {
 	return path, cleanup
 }
 
-// load puts pairs of keys that always have the same value, until it is told to stop.
+// load writes pairs of keys until stop is called. Both keys of a pair always have the same value.
 func load(t *testing.T, n node) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -261,9 +260,9 @@ func load(t *testing.T, n node) (stop func()) {
 					key := fmt.Appendf(nil, "pair/%d/%d/%c", w, i%50, side)
 					txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}})
 				}
-				// A server that is killed gives errors.
+				// Errors are expected: the test kills the server.
 				_, _ = pb.NewKVClient(n).Txn(ctx, txn)
-				time.Sleep(2 * time.Millisecond) // the history stays small
+				time.Sleep(2 * time.Millisecond) // keep the history small
 			}
 		})
 	}
@@ -273,8 +272,8 @@ func load(t *testing.T, n node) (stop func()) {
 	}
 }
 
-// restored restores a backup, starts a server on it, and compares what it has with what the server had that the backup is of.
-func (p place) restored(t *testing.T, of node, b backup.Backup) {
+// checkRestore restores a backup, starts a server on it, and compares that server with the original one.
+func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
 	t.Helper()
 	path, cleanup := p.fetch(t, b)
 	defer cleanup()
@@ -310,7 +309,7 @@ func (p place) restored(t *testing.T, of node, b backup.Backup) {
 		}
 	}
 	if hashes[0].Hash != hashes[1].Hash || hashes[0].CompactRevision != hashes[1].CompactRevision {
-		t.Errorf("%s: there were %+v, and came back %+v", b.Name(), hashes[0], hashes[1])
+		t.Errorf("%s: hash before the restore %+v, after %+v", b.Name(), hashes[0], hashes[1])
 	}
 	resp, err := pb.NewKVClient(conn).Range(t.Context(), &pb.RangeRequest{Key: []byte("pair/"), RangeEnd: []byte("pair0")})
 	if err != nil || len(resp.Kvs) == 0 || len(resp.Kvs)%2 != 0 || resp.Header.Revision != b.Revision {
@@ -323,7 +322,7 @@ func (p place) restored(t *testing.T, of node, b backup.Backup) {
 	}
 }
 
-// TestDrill: scheduled backups are on under load, old ones are removed, no kill leaves anything bad, and what there is can be restored.
+// TestDrill kills a server under load during scheduled backups. Old backups must be removed, and the others must be restorable.
 func TestDrill(t *testing.T) {
 	for _, name := range []string{"dir", "s3"} {
 		t.Run(name, func(t *testing.T) {
@@ -331,13 +330,13 @@ func TestDrill(t *testing.T) {
 			n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=3"), Env: p.environ})[0]
 			stop := load(t, n)
 			for round := range 4 {
-				until(t, "two scheduled backups are on", func() bool { return n.metric(t, made) >= 2 })
+				until(t, "two backups are made", func() bool { return n.metric(t, made) >= 2 })
 				hang := p.server != nil && round%2 == 1
 				if hang {
-					// So that it is hit where it has sent something, and not all.
+					// Make the kill happen in the middle of the upload.
 					p.hang(t, n)
 				} else {
-					until(t, "one is being made", func() bool { return n.metric(t, inProgress) == 1 })
+					until(t, "a backup is in progress", func() bool { return n.metric(t, inProgress) == 1 })
 				}
 				if err := n.Kill(); err != nil {
 					t.Fatal(err)
@@ -347,50 +346,49 @@ func TestDrill(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				// The one that was not finished may be there and whole.
-				if got := len(p.sound(t)); got < 1 || got > 4 {
+				// The interrupted backup may have been stored completely.
+				if got := len(p.validBackups(t)); got < 1 || got > 4 {
 					t.Errorf("%d backups", got)
 				}
 				if err := n.Restart(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
-			until(t, "three scheduled backups are on", func() bool { return n.metric(t, made) >= 3 })
+			until(t, "three backups are made", func() bool { return n.metric(t, made) >= 3 })
 			stop()
-			// The last one is made when nothing is written any more.
+			// Wait for a backup that starts after the last write.
 			last := n.metric(t, made)
 			until(t, "another one is made", func() bool { return n.metric(t, made) > last+1 })
 			if n.metric(t, failed) > 0 {
 				t.Errorf("%v backups failed", n.metric(t, failed))
 			}
-			if err := n.withoutBackups(t); err != nil {
+			if err := n.restartWithoutBackups(t); err != nil {
 				t.Fatal(err)
 			}
-			all := p.sound(t)
-			// The stop may have come just before the oldest one was removed.
+			all := p.validBackups(t)
+			// The server may have stopped just before it removed the oldest backup.
 			if len(all) != 3 && len(all) != 4 {
 				t.Errorf("%d backups, want 3", len(all))
 			}
 			for _, b := range all {
-				p.restored(t, n, b)
+				p.checkRestore(t, n, b)
 			}
 			if p.server == nil {
 				left, err := filepath.Glob(p.target.String() + "*.part")
 				if err != nil || len(left) > 1 {
-					t.Errorf("there are %q, %v", left, err)
+					t.Errorf("found %q, %v", left, err)
 				}
 			}
 		})
 	}
 }
 
-// withoutBackups restarts a server without backups.
-func (n node) withoutBackups(t *testing.T) error {
+func (n node) restartWithoutBackups(t *testing.T) error {
 	t.Helper()
 	return errors.Join(n.Stop(), n.RestartWith(t.Context()))
 }
 
-// command runs keelson with the variables of the place. Its temporary files are to be gone after it.
+// command runs keelson with p's environment variables, and checks that it leaves no temporary files.
 func (p place) command(t *testing.T, args ...string) (out string, err error) {
 	t.Helper()
 	temp := t.TempDir()
@@ -417,23 +415,23 @@ func (p place) run(t *testing.T, args ...string) string {
 	return out
 }
 
-// TestCommand: a backup now, and what there is. Both do what the server does with the same flags.
+// TestCommand checks that "keelson backup" and "keelson backup list" treat the backup flags as the server does.
 func TestCommand(t *testing.T) {
 	for name, open := range places() {
 		t.Run(name, func(t *testing.T) {
 			p := open(t)
 			n := start(t, launch.Options{})[0]
 			stop := load(t, n)
-			until(t, "something is there", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
+			until(t, "the server has keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
 			stop()
 			for i := range 3 {
 				out := p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint(), "--backup-keep=2"}, p.flags...)...)
-				all := p.sound(t)
+				all := p.validBackups(t)
 				if len(all) != min(i+1, 2) || !strings.HasPrefix(out, p.target.String()+all[len(all)-1].Name()+"  revision ") {
-					t.Errorf("there are %+v, and it says %q", all, out)
+					t.Errorf("got backups %+v and output %q", all, out)
 				}
 			}
-			all := p.sound(t)
+			all := p.validBackups(t)
 			list := p.run(t, append([]string{"backup", "list"}, p.flags...)...)
 			if lines := strings.Split(strings.TrimSpace(list), "\n"); len(lines) != 2 || !strings.Contains(lines[1], all[1].Name()) {
 				t.Errorf("the list is %q", list)
@@ -442,12 +440,12 @@ func TestCommand(t *testing.T) {
 			if lines := strings.Split(strings.TrimSpace(list), "\n"); len(lines) != 2 || !strings.Contains(lines[0], fmt.Sprintf(`"revision":%d`, all[0].Revision)) {
 				t.Errorf("the list is %q", list)
 			}
-			p.restored(t, n, all[1])
+			p.checkRestore(t, n, all[1])
 		})
 	}
 }
 
-// TestCluster: of three members the leader makes the backups, and then the next one.
+// TestCluster checks that only the leader makes backups, and that the next leader continues.
 func TestCluster(t *testing.T) {
 	p := bucket(t)
 	o := launch.Options{Flags: append(p.flags, "--backup-schedule=@every 2s"), Env: p.environ}
@@ -455,7 +453,7 @@ func TestCluster(t *testing.T) {
 	a.Name, b.Name, c.Name = "a", "b", "c"
 	nodes := start(t, a, b, c)
 	var leader node
-	until(t, "somebody leads and makes backups", func() bool {
+	until(t, "a leader makes backups", func() bool {
 		for _, n := range nodes {
 			if n.metric(t, made) >= 2 {
 				leader = n
@@ -471,13 +469,13 @@ func TestCluster(t *testing.T) {
 			t.Errorf("%s does not lead, and has made %v backups", n.Endpoint(), n.metric(t, made))
 		}
 	}
-	if all := p.sound(t); float64(len(all)) < sum {
+	if all := p.validBackups(t); float64(len(all)) < sum {
 		t.Errorf("%v backups were made, and there are %d", sum, len(all))
 	}
 	if err := leader.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the next one makes them", func() bool {
+	until(t, "the next leader makes backups", func() bool {
 		for _, n := range nodes {
 			if n.Endpoint() != leader.Endpoint() && n.metric(t, made) >= 2 {
 				return true
@@ -485,10 +483,10 @@ func TestCluster(t *testing.T) {
 		}
 		return false
 	})
-	all := p.sound(t)
+	all := p.validBackups(t)
 	for _, b := range all {
 		if b.Cluster != all[0].Cluster {
-			t.Errorf("%+v and %+v are of one cluster", all[0], b)
+			t.Errorf("%+v and %+v have different cluster IDs", all[0], b)
 		}
 	}
 	for i := 1; i < len(all); i++ {
@@ -498,15 +496,14 @@ func TestCluster(t *testing.T) {
 	}
 }
 
-// discreet sees that a server's log has no secret, whatever went wrong.
-func (n node) discreet(t *testing.T) {
+func (n node) checkNoSecretsLogged(t *testing.T) {
 	t.Helper()
 	log, err := os.ReadFile(n.LogPath())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !bytes.Contains(log, []byte("scheduled backups are on")) {
-		t.Error("the log does not tell of backups")
+		t.Error("the log does not mention backups")
 	}
 	for _, secret := range []string{s3.AccessKey, s3.SecretKey} {
 		if bytes.Contains(log, []byte(secret)) {
@@ -515,11 +512,11 @@ func (n node) discreet(t *testing.T) {
 	}
 }
 
-// TestRefused: a store that takes the server for somebody else costs nothing but the backups, and its log tells no secret.
-func TestRefused(t *testing.T) {
+// TestWrongCredentials checks that wrong S3 credentials affect only the backups, and that no secret is logged.
+func TestWrongCredentials(t *testing.T) {
 	p := bucket(t)
 	file := filepath.Join(t.TempDir(), "credentials")
-	// The right one is not there, and the wrong one has both secrets in it.
+	// The wrong credentials contain both real secrets, so the log check would find a leak.
 	text := "[default]\naws_access_key_id = " + s3.AccessKey + "\naws_secret_access_key = not-" + s3.SecretKey + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
@@ -527,17 +524,17 @@ func TestRefused(t *testing.T) {
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--log-level=debug", "--backup-s3-credentials-file="+file)})[0]
 	until(t, "backups fail", func() bool { return n.metric(t, failed) >= 2 })
 	if n.metric(t, "keelson_backup_last_result") != 0 || n.metric(t, made) > 0 {
-		t.Error("a backup was made by somebody else")
+		t.Error("a backup succeeded with wrong credentials")
 	}
 	if err := os.WriteFile(file, []byte(strings.Replace(text, "not-", "", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "they are made with the right credentials", func() bool { return n.metric(t, made) >= 1 })
-	n.discreet(t)
+	until(t, "backups are made with the right credentials", func() bool { return n.metric(t, made) >= 1 })
+	n.checkNoSecretsLogged(t)
 }
 
-// TestAway: a store that is away costs nothing but the backups, and those come when it is back.
-func TestAway(t *testing.T) {
+// TestS3Down checks that an S3 outage affects only the backups, and that they resume afterwards.
+func TestS3Down(t *testing.T) {
 	p := bucket(t)
 	if err := p.server.Kill(); err != nil {
 		t.Fatal(err)
@@ -548,14 +545,14 @@ func TestAway(t *testing.T) {
 		t.Error(err)
 	}
 	if n.metric(t, made) > 0 {
-		t.Error("a backup was made of nothing")
+		t.Error("a backup succeeded while S3 was down")
 	}
 	if err := p.server.Run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "they are made", func() bool { return n.metric(t, made) >= 1 })
-	n.discreet(t)
-	// A stop does not wait for a store that hangs.
+	until(t, "backups are made", func() bool { return n.metric(t, made) >= 1 })
+	n.checkNoSecretsLogged(t)
+	// Shutdown must not wait for an S3 server that hangs.
 	p.hang(t, n)
 	if err := n.Stop(); err != nil {
 		t.Error(err)
@@ -563,11 +560,11 @@ func TestAway(t *testing.T) {
 	if err := p.server.Resume(); err != nil {
 		t.Fatal(err)
 	}
-	p.sound(t)
+	p.validBackups(t)
 }
 
-// TestDirectoryAway: a server serves though it cannot write its backups, tells it, and makes them when it can.
-func TestDirectoryAway(t *testing.T) {
+// TestDirectoryMissing checks that a server runs without its backup directory, reports the failures, and later resumes backups.
+func TestDirectoryMissing(t *testing.T) {
 	above := filepath.Join(t.TempDir(), "mounted")
 	p := place{target: backup.AtDir(filepath.Join(above, "backups")), flags: []string{"--backup-dir=" + filepath.Join(above, "backups")}}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})[0]
@@ -576,10 +573,10 @@ func TestDirectoryAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	until(t, "a backup is made", func() bool { return n.metric(t, made) >= 1 })
-	p.sound(t)
+	p.validBackups(t)
 }
 
-// TestRefusedAtStart: what can never work is told before the server serves.
+// TestRefusedAtStart checks that invalid backup flags stop the server at startup.
 func TestRefusedAtStart(t *testing.T) {
 	for says, flags := range map[string][]string{
 		"--backup-schedule":                  {"--backup-schedule=0 25 * * *", "--backup-dir=" + t.TempDir()},

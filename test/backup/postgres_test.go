@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// TestPostgres: of two servers on one database the keeper makes the backups, and then the other one.
+// TestPostgres runs two servers on one database. Only the keeper makes backups; when it stops, the other server continues.
 func TestPostgres(t *testing.T) {
 	database, err := pg.Start(t.Context(), pg.Options{})
 	if err != nil {
@@ -24,22 +24,22 @@ func TestPostgres(t *testing.T) {
 	until(t, "the first one makes backups", func() bool { return first.metric(t, made) >= 2 })
 	second := start(t, o)[0]
 	before := first.metric(t, made)
-	until(t, "it goes on", func() bool { return first.metric(t, made) >= before+2 })
+	until(t, "backups continue", func() bool { return first.metric(t, made) >= before+2 })
 	if n := second.metric(t, made); n > 0 {
-		t.Errorf("the second one has made %v", n)
+		t.Errorf("the second server made %v backups, want 0", n)
 	}
 	stop := load(t, first)
-	until(t, "it goes on under load", func() bool { return first.metric(t, made) >= before+4 })
+	until(t, "backups continue under load", func() bool { return first.metric(t, made) >= before+4 })
 	stop()
 	if err := first.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the second one makes them", func() bool { return second.metric(t, made) >= 2 })
-	all := p.sound(t)
+	until(t, "the second server makes backups", func() bool { return second.metric(t, made) >= 2 })
+	all := p.validBackups(t)
 	for _, b := range all {
 		if b.Cluster != all[0].Cluster {
-			t.Errorf("%+v and %+v are of one cluster", all[0], b)
+			t.Errorf("%+v and %+v have different cluster IDs", all[0], b)
 		}
 	}
-	p.restored(t, second, all[len(all)-1])
+	p.checkRestore(t, second, all[len(all)-1])
 }

@@ -14,20 +14,20 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// TestDestroyed: a server's data are gone, and come back out of the place of its backups, by the commands that its docs tell of.
-func TestDestroyed(t *testing.T) {
+// TestRestoreAfterDataLoss deletes a server's data and restores a backup with the documented commands.
+func TestRestoreAfterDataLoss(t *testing.T) {
 	for name, open := range places() {
 		t.Run(name, func(t *testing.T) {
 			p := open(t)
 			n := start(t, launch.Options{})[0]
 			stop := load(t, n)
-			until(t, "something is there", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
+			until(t, "the server has keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
 			stop()
-			was := n.furnish(t)
+			was := n.addHistory(t)
 			p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint()}, p.flags...)...)
-			all := p.sound(t)
+			all := p.validBackups(t)
 			if len(all) != 1 || all[0].Revision != was.hash.HashRevision {
-				t.Fatalf("there are %+v, and were %+v", all, was.hash)
+				t.Fatalf("got backups %+v, want one at the revision of %+v", all, was.hash)
 			}
 			from := p.target.String() + all[0].Name()
 			data := filepath.Join(filepath.Dir(n.LogPath()), "data")
@@ -38,7 +38,7 @@ func TestDestroyed(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			altered := p.altered(t, all[0].Name())
+			altered := p.corruptCopy(t, all[0].Name())
 			restore := func(from string) error {
 				_, err := p.command(t, append([]string{"snapshot", "restore", from, "--data-dir=" + data}, p.store...)...)
 				return err
@@ -52,30 +52,30 @@ func TestDestroyed(t *testing.T) {
 					t.Errorf("%s: %v", bad, err)
 				}
 				if left, err := filepath.Glob(data + "*"); err != nil || len(left) > 0 {
-					t.Errorf("of %s there is %q, %v", bad, left, err)
+					t.Errorf("the failed restore of %s left %q, %v", bad, left, err)
 				}
 			}
 			if err := restore(from); err != nil {
 				t.Fatal(err)
 			}
 			if err := restore(from); err == nil || !strings.Contains(err.Error(), data) {
-				t.Errorf("what is there was overwritten: %v", err)
+				t.Errorf("restore over existing data: got %v, want an error that names the directory", err)
 			}
 			if err := n.Restart(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			is := n.state(t, was.hash.HashRevision)
 			if is.hash.Hash != was.hash.Hash || is.hash.CompactRevision != was.hash.CompactRevision || is.hash.Header.Revision != was.hash.Header.Revision {
-				t.Errorf("there was %+v, and came back %+v", was.hash, is.hash)
+				t.Errorf("hash before the restore %+v, after %+v", was.hash, is.hash)
 			}
 			if len(is.leases.Leases) != 1 || is.leases.Leases[0].ID != was.leases.Leases[0].ID {
-				t.Errorf("there were the leases %+v, and came back %+v", was.leases, is.leases)
+				t.Errorf("leases before the restore %+v, after %+v", was.leases, is.leases)
 			}
 		})
 	}
 }
 
-// state is what a server has.
+// state summarizes a server's data for comparison.
 type state struct {
 	hash   *pb.HashKVResponse
 	leases *pb.LeaseLeasesResponse
@@ -93,8 +93,8 @@ func (n node) state(t *testing.T, revision int64) (s state) {
 	return s
 }
 
-// furnish gives a server, beside what it has, a compaction, something deleted, and a lease with a key.
-func (n node) furnish(t *testing.T) state {
+// addHistory deletes keys, compacts, and puts a key with a lease. It returns the resulting state.
+func (n node) addHistory(t *testing.T) state {
 	t.Helper()
 	kv := pb.NewKVClient(n)
 	removed, err := kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("pair/0/"), RangeEnd: []byte("pair/00")})
@@ -119,8 +119,8 @@ func (n node) furnish(t *testing.T) state {
 	return s
 }
 
-// altered puts a copy of a backup beside it of which one bit is another, and gives where.
-func (p place) altered(t *testing.T, name string) string {
+// corruptCopy stores a copy of a backup with one bit flipped, and returns the copy's location.
+func (p place) corruptCopy(t *testing.T, name string) string {
 	t.Helper()
 	r, err := p.target.Open(t.Context(), name)
 	if err != nil {
