@@ -21,7 +21,7 @@ func TestEtcdctl(t *testing.T) {
 			if *datastore == "postgres" {
 				steps = ctl.Shared(steps)
 			}
-			if *datastore == "memory" { // it takes no members: package embed tests the refusal
+			if *datastore == "memory" { // an in-memory server refuses new members; package embed tests that
 				steps = slices.DeleteFunc(steps, func(s ctl.Step) bool { return strings.HasPrefix(s.String(), "member add learner") })
 			}
 			compareEtcdctl(t, *server, format, steps)
@@ -29,13 +29,13 @@ func TestEtcdctl(t *testing.T) {
 	}
 }
 
-// TestEtcdctlOfEtcd proves that the masks leave nothing by which two etcds differ.
+// TestEtcdctlOfEtcd checks that the masks hide all differences between two etcd servers.
 func TestEtcdctlOfEtcd(t *testing.T) {
 	same := slices.DeleteFunc(ctl.Steps("simple"), func(s ctl.Step) bool { return s.Differs != "" })
 	compareEtcdctl(t, "etcd", "simple", same)
 }
 
-// TestEtcdctlChecks runs etcdctl's checks on the server under test. They find it well or slow; here they have to end.
+// TestEtcdctlChecks requires "etcdctl check" to finish on the server under test. It ignores the verdict on speed.
 func TestEtcdctlChecks(t *testing.T) {
 	steps, err := ctl.Checks(strings.Split(*checks, ",")...)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 
 var datastore = flag.String("datastore", "sqlite", "where the server under test keeps its data: sqlite, memory, or postgres for a real PostgreSQL that the tests start")
 
-// database is the PostgreSQL that all servers under test share, each with a name of its own.
+// database is the PostgreSQL server that all servers under test share. Each uses its own datastore name.
 var database struct {
 	sync.Mutex
 	*pg.Server
@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// datastoreFlags are those of an empty store for one more server.
+// datastoreFlags returns the flags that give a new server an empty store.
 func datastoreFlags(tb testing.TB, path string) []string {
 	tb.Helper()
 	if *datastore == "sqlite" || filepath.Base(path) != "keelson" {

@@ -27,7 +27,7 @@ const shrinkTries = 250
 // TestDifferential plays random scripts on etcd and on the server under test.
 func TestDifferential(t *testing.T) { runDifferential(t, *server) }
 
-// TestDifferentialOfEtcd proves that the comparison finds nothing where there is nothing.
+// TestDifferentialOfEtcd checks that the comparison finds no difference between two etcd servers.
 func TestDifferentialOfEtcd(t *testing.T) { runDifferential(t, "etcd") }
 
 func runDifferential(t *testing.T, tested string) {
@@ -78,7 +78,7 @@ func compareRandom(t *testing.T, pair differ.Pair, rounds int, generate func(see
 	}
 }
 
-// freshServers starts a server of its own for every script.
+// freshServers returns a function that starts a new server for each script.
 func freshServers(tb testing.TB, name string, flags []string, opts ...grpc.DialOption) differ.Start {
 	path := binary(tb, name)
 	flags = slices.Concat([]string{"--max-txn-ops=8", "--bcrypt-cost=4"}, flags)

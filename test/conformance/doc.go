@@ -1,2 +1,2 @@
-// Package conformance tests compare servers that speak etcd's API with real etcd.
+// Package conformance compares servers that implement etcd's API with real etcd.
 package conformance

@@ -23,7 +23,7 @@ var (
 	kills     = flag.Int("kills", 3, "how often the server is killed in a history of TestHistoryKilled")
 )
 
-// TestHistory checks what concurrent clients of the server under test saw.
+// TestHistory checks that concurrent clients get consistent answers from the server under test.
 func TestHistory(t *testing.T) { checkHistories(t, *server, 0) }
 
 // TestHistoryOfEtcd proves that the checks hold for etcd.
@@ -51,14 +51,14 @@ func checkHistories(t *testing.T, name string, kills int) {
 	}
 }
 
-// recording is a server, those who load it, and those who watch.
+// recording holds a server, the requests sent to it, and its watchers.
 type recording struct {
 	process  *launch.Process
 	recorder *history.Recorder
 	views    []*history.View
 }
 
-// recordHistory loads a server in rounds, each but the last ended by a kill.
+// recordHistory puts load on a server in rounds. Every round except the last ends with a kill.
 func recordHistory(t *testing.T, name string, seed uint64, kills int) *recording {
 	t.Helper()
 	p := start(t, binary(t, name), nil)
@@ -72,16 +72,16 @@ func recordHistory(t *testing.T, name string, seed uint64, kills int) *recording
 			t.Fatalf("-seed=%d, round %d: %v", seed, round, err)
 		}
 	}
-	// A watcher that comes last sees the same.
+	// A watcher that starts afterwards must see the same events.
 	late := history.NewView("late", []byte("k"), []byte("l"))
 	h.views = append(h.views, late)
-	if err := h.settle(t.Context()); err != nil {
+	if err := h.awaitViews(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return h
 }
 
-// round lets the clients ask and the views watch. With kill the server is killed and started again in the middle.
+// round runs the clients and the watchers. If kill is set, it kills the server halfway and restarts it.
 func (h *recording) round(ctx context.Context, load *history.Load, kill bool) error {
 	var conns []grpc.ClientConnInterface
 	for range 4 {
@@ -116,7 +116,7 @@ func (h *recording) round(ctx context.Context, load *history.Load, kill bool) er
 		}
 		return nil
 	}
-	_ = watchers.Wait() // their streams broke
+	_ = watchers.Wait() // the kill broke the streams
 	if err := errors.Join(killed, h.process.Restart(ctx)); err != nil {
 		return err
 	}
@@ -124,13 +124,13 @@ func (h *recording) round(ctx context.Context, load *history.Load, kill bool) er
 	return nil
 }
 
-// dialHistory connects so that a request fails when the server goes, instead of waiting for another one.
+// dialHistory returns a connection whose requests fail when the server is down, instead of waiting for a restart.
 func dialHistory(p *launch.Process) (*grpc.ClientConn, error) {
 	return grpc.NewClient(p.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 }
 
-// settle waits until every view has seen everything.
-func (h *recording) settle(ctx context.Context) error {
+// awaitViews waits until every view has reached the current revision.
+func (h *recording) awaitViews(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	conn, err := dialHistory(h.process)
@@ -151,6 +151,6 @@ func (h *recording) settle(ctx context.Context) error {
 		err = errors.Join(err, v.Await(ctx, resp.Header.Revision))
 	}
 	stop()
-	_ = watchers.Wait() // they were told to stop
+	_ = watchers.Wait() // stop canceled the watchers
 	return err
 }

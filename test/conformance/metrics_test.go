@@ -20,12 +20,12 @@ import (
 // family is a metric as /metrics shows it.
 type family struct {
 	kind           string
-	labels, bounds map[string]bool // bounds are a histogram's
+	labels, bounds map[string]bool // bounds are the buckets of a histogram
 }
 
 var label = regexp.MustCompile(`(\w+)="((?:[^"\\]|\\.)*)"`)
 
-// metricsOf runs a cluster of a server, has it do something of everything, and returns what its members show together.
+// metricsOf starts a cluster, sends each kind of request, and returns the merged metrics of all members.
 func metricsOf(t *testing.T, path string, members int) map[string]*family {
 	t.Helper()
 	var all []launch.Options
@@ -78,7 +78,7 @@ func useAll(t *testing.T, endpoint string) {
 	}
 }
 
-// readMetrics adds what a server shows.
+// readMetrics adds a server's metrics to the map.
 func readMetrics(t *testing.T, endpoint string, to map[string]*family) {
 	t.Helper()
 	resp, err := http.Get("http://" + endpoint + "/metrics")
@@ -113,7 +113,7 @@ func readMetrics(t *testing.T, endpoint string, to map[string]*family) {
 	}
 }
 
-// tableOfMetrics gives etcd's metrics by name: the type, and what this server does with each.
+// tableOfMetrics returns the type of each etcd metric and Keelson's support for it, by name.
 func tableOfMetrics(t *testing.T) map[string][2]string {
 	t.Helper()
 	text, err := os.ReadFile("../../server/metrics/testdata/etcd.txt")
@@ -129,8 +129,8 @@ func tableOfMetrics(t *testing.T) map[string][2]string {
 	return table
 }
 
-// TestMetrics compares with a real etcd, alone and in a cluster: the table has each of its metrics, and those that the table calls served have the
-// types, labels and buckets that they have there.
+// TestMetrics compares Keelson with real etcd, alone and in a cluster. The table must list every etcd metric.
+// Each metric that Keelson serves must have etcd's type, labels and buckets.
 func TestMetrics(t *testing.T) {
 	table := tableOfMetrics(t)
 	for _, members := range []int{1, 3} {
@@ -138,7 +138,7 @@ func TestMetrics(t *testing.T) {
 			theirs, ours := metricsOf(t, binary(t, "etcd"), members), metricsOf(t, binary(t, "keelson"), members)
 			for _, name := range slices.Sorted(maps.Keys(theirs)) {
 				want, got, row := theirs[name], ours[name], table[name]
-				alone := members == 1 && name == "etcd_disk_wal_write_duration_seconds" // SQLite does not tell
+				alone := members == 1 && name == "etcd_disk_wal_write_duration_seconds" // SQLite does not report this time
 				switch {
 				case row[0] != want.kind:
 					t.Errorf("etcd has %s, a %s, and the table says %q: say there what this server does with it", name, want.kind, row[0])

@@ -12,8 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// faults are servers that are a little wrong: each spoils real etcd's answers
-// on their way to the client.
+// faults simulates slightly wrong servers. Each option alters real etcd's answers on their way to the client.
 func faults() map[string]grpc.DialOption {
 	return map[string]grpc.DialOption{
 		"count is one too high": unary(func(m any, err error) error {
@@ -73,7 +72,7 @@ func faults() map[string]grpc.DialOption {
 			}
 			return err
 		}),
-		"an auth revision of its own": unary(func(m any, err error) error {
+		"a wrong auth revision": unary(func(m any, err error) error {
 			if r, ok := m.(*pb.AuthStatusResponse); ok && r.AuthRevision > 5 {
 				r.AuthRevision--
 			}
@@ -85,7 +84,7 @@ func faults() map[string]grpc.DialOption {
 			}
 			return err
 		}),
-		"a deletion too little": events(func(r *pb.WatchResponse) {
+		"a missing deletion": events(func(r *pb.WatchResponse) {
 			if n := len(r.Events); n > 1 && r.Events[n-1].Type == 1 {
 				r.Events = r.Events[:n-1]
 			}
@@ -107,7 +106,7 @@ func faults() map[string]grpc.DialOption {
 				}
 			}
 		}),
-		"a compact revision of another": events(func(r *pb.WatchResponse) {
+		"a wrong compact revision": events(func(r *pb.WatchResponse) {
 			if r.CompactRevision > 0 {
 				r.CompactRevision++
 			}
@@ -130,7 +129,7 @@ func faults() map[string]grpc.DialOption {
 	}
 }
 
-// unary spoils the answers to unary requests.
+// unary alters the answers to unary requests.
 func unary(spoil func(m any, err error) error) grpc.DialOption {
 	return grpc.WithUnaryInterceptor(func(ctx context.Context, method string, req, reply any,
 		cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
@@ -139,7 +138,7 @@ func unary(spoil func(m any, err error) error) grpc.DialOption {
 	})
 }
 
-// events spoils watch responses.
+// events alters watch responses.
 func events(spoil func(*pb.WatchResponse)) grpc.DialOption {
 	return grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc,
 		cc *grpc.ClientConn, method string, s grpc.Streamer, opts ...grpc.CallOption,
@@ -166,8 +165,7 @@ func (s *spoiled) RecvMsg(m any) error {
 	return err
 }
 
-// TestDifferencesAreFound proves that the comparison sees what is wrong: every
-// fault is found within a few random scripts.
+// TestDifferencesAreFound checks that the comparison detects every fault within a few random scripts.
 func TestDifferencesAreFound(t *testing.T) {
 	for name, fault := range faults() {
 		t.Run(name, func(t *testing.T) {
@@ -178,8 +176,7 @@ func TestDifferencesAreFound(t *testing.T) {
 	}
 }
 
-// TestDifferenceIsShrunk proves that what is left of a script is little and
-// still shows the difference.
+// TestDifferenceIsShrunk checks that a shrunk script is short and still shows the difference.
 func TestDifferenceIsShrunk(t *testing.T) {
 	pair := differ.Pair{Etcd: freshServers(t, "etcd", nil), Tested: freshServers(t, "etcd", nil, faults()["more is missing"])}
 	steps, r := firstDifference(t, pair)
@@ -193,7 +190,7 @@ func TestDifferenceIsShrunk(t *testing.T) {
 	}
 }
 
-// firstDifference plays a few random scripts, always the same, until one shows a difference.
+// firstDifference plays scripts from fixed seeds until one shows a difference.
 func firstDifference(t *testing.T, pair differ.Pair) ([]differ.Step, *differ.Result) {
 	const scripts = 12
 	for seed := range uint64(scripts) {

@@ -20,39 +20,39 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// span is from when to when something was asked and answered.
+// span is the time from a request to its answer.
 type span struct{ from, to time.Duration }
 
-// flip is a change of a user's right. Its end is unknown if the server was killed.
+// flip grants or revokes a user's permission. Its outcome is unknown if the server was killed.
 type flip struct {
 	span
 	grant, known bool
 }
 
-// use is what a user was answered.
+// use is a user's request, and whether the server permitted it.
 type use struct {
 	span
 	op        string
 	permitted bool
 }
 
-// rightsOfUser are the changes of one user's right, and the uses of it.
+// rightsOfUser records one user's permission changes and requests.
 type rightsOfUser struct {
 	mu    sync.Mutex
 	flips []flip
 	uses  []use
 }
 
-// wrong returns a use that the rights of its moment exclude, and counts those that they decide.
+// wrong returns a use that contradicts the permission at its time. It also counts the uses whose permission is certain.
 func (r *rightsOfUser) wrong() (wrong *use, decided int) {
 	for i := range r.uses {
 		u := &r.uses[i]
-		// The last change that was answered before the use began holds, if the next one began after the use had ended.
+		// The last change answered before the use applies, unless another change overlaps the use.
 		last := -1
 		for j, f := range r.flips {
 			if f.from < u.to && (!f.known || f.to > u.from) {
 				last = -1
-				break // under way, or nobody knows
+				break // the change overlaps the use, or its outcome is unknown
 			}
 			if f.to <= u.from {
 				last = j
@@ -69,8 +69,8 @@ func (r *rightsOfUser) wrong() (wrong *use, decided int) {
 	return nil, decided
 }
 
-// TestRightsKilled takes rights away and gives them back under load, and kills the server. No answer may be one that the rights of its moment forbid, and no write in
-// the log either.
+// TestRightsKilled revokes and grants permissions under load, and kills the server.
+// Every answer, and every write in the log, must agree with the permissions at its time.
 func TestRightsKilled(t *testing.T) {
 	const users, keysOf = 3, "k/"
 	flags := []string{"--bcrypt-cost=4"}
@@ -138,7 +138,7 @@ func TestRightsKilled(t *testing.T) {
 					if grant {
 						_, err = root.UserGrantRole(ctx, name, "r")
 					} else if _, err = root.UserRevokeRole(ctx, name, "r"); errors.Is(err, rpctypes.ErrRoleNotGranted) {
-						err = nil // an earlier attempt has done it
+						err = nil // an earlier attempt revoked the role
 					}
 					return err
 				})
@@ -146,10 +146,10 @@ func TestRightsKilled(t *testing.T) {
 				r.flips = append(r.flips, flip{s, grant, err == nil})
 				r.mu.Unlock()
 				if err != nil {
-					continue // whether it was done is known when the next attempt has succeeded
+					continue // the outcome is unknown until a retry succeeds
 				}
 				grant = !grant
-				time.Sleep(50 * time.Millisecond) // a pace: most uses are to fall between two changes
+				time.Sleep(50 * time.Millisecond) // let most uses fall between two changes
 			}
 		})
 		for range 2 {
@@ -192,7 +192,7 @@ func TestRightsKilled(t *testing.T) {
 		t.Error(err)
 	}
 	for i, r := range all {
-		// An attempt without an answer is over when the next one has one.
+		// An unanswered attempt ends when its retry is answered.
 		for j := len(r.flips) - 2; j >= 0; j-- {
 			if !r.flips[j].known && r.flips[j+1].known {
 				r.flips[j].to, r.flips[j].known = r.flips[j+1].to, true
@@ -213,7 +213,7 @@ func TestRightsKilled(t *testing.T) {
 	}
 }
 
-// checkWriters reads a log and makes sure that each change of a key was made by a user who might make it.
+// checkWriters checks that each change in the log comes from a user who had the permission for it.
 func checkWriters(t *testing.T, path string) {
 	t.Helper()
 	log, err := sqlite.Open(t.Context(), sqlite.Options{Path: path, ReadOnly: true})

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
 
-// TestCorpusOnEtcd proves the corpus on real etcd, or writes it with -rewrite.
+// TestCorpusOnEtcd verifies the corpus against real etcd. With -rewrite it records etcd's answers.
 func TestCorpusOnEtcd(t *testing.T) {
 	if !*rewrite {
 		script.RunCorpus(t, starter("etcd"))

@@ -18,7 +18,7 @@ var (
 	rewrite = flag.Bool("rewrite", false, "write etcd's answers into the corpus")
 )
 
-// binary finds a server; without it the tests cannot say anything.
+// binary returns the path of a program, and fails the test if it is missing.
 func binary(tb testing.TB, name string) string {
 	tb.Helper()
 	path, err := filepath.Abs(filepath.Join(*binDir, name))
@@ -51,7 +51,7 @@ func (p *process) Restart(ctx context.Context, kill bool) error {
 	return p.Process.Restart(ctx)
 }
 
-// starter starts servers of one binary, each empty and ended with its test.
+// starter returns a function that starts an empty server. The server stops when its test ends.
 func starter(name string) script.StartFunc {
 	return func(tb testing.TB, flags []string) script.Server {
 		tb.Helper()

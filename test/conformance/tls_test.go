@@ -21,8 +21,8 @@ import (
 type tlsServer struct {
 	t *testing.T
 	*process
-	pair    listen.KeyPair // a certificate that vouches for itself
-	another listen.KeyPair // one that nobody vouches for
+	pair    listen.KeyPair // a self-signed certificate that the server trusts
+	another listen.KeyPair // an untrusted certificate
 	dir     string
 }
 
@@ -61,8 +61,8 @@ func (s *tlsServer) restart(flags ...string) error {
 	return s.RestartWith(s.t.Context(), slices.Concat(s.flags, []string{"--listen-client-urls=" + at, "--advertise-client-urls=" + at}, flags)...)
 }
 
-// answers asks the server for its health, with the certificate of a pair, or without one.
-func (s *tlsServer) answers(pair listen.KeyPair) error {
+// getHealth requests /health with pair as the client certificate. An empty pair sends no certificate.
+func (s *tlsServer) getHealth(pair listen.KeyPair) error {
 	s.t.Helper()
 	config := &tls.Config{InsecureSkipVerify: true}
 	if pair.CertFile != "" {
@@ -80,7 +80,7 @@ func (s *tlsServer) answers(pair listen.KeyPair) error {
 	return err
 }
 
-// TestTLSFiles starts the server with certificates in the forms that people have. Each that works with etcd must work, and some more do.
+// TestTLSFiles tries common formats of certificate files. Keelson must accept all that etcd accepts, and a few more.
 func TestTLSFiles(t *testing.T) {
 	s := newTLSServer(t)
 	cert, key := read(t, s.pair.CertFile), read(t, s.pair.KeyFile)
@@ -107,18 +107,19 @@ func TestTLSFiles(t *testing.T) {
 		both := s.file("both.pem", key, cert)
 		err := s.restart("--cert-file="+both, "--key-file="+both, "--trusted-ca-file="+s.file("ca.pem", c.ca...))
 		if err == nil {
-			err = s.answers(s.pair)
+			err = s.getHealth(s.pair)
 		}
 		if want := !c.notEtcd || *server != "etcd"; (err == nil) != want {
 			t.Errorf("%s: %v", c.what, err)
 		}
-		if err == nil && s.answers(s.another) == nil {
-			t.Errorf("%s: lets everybody in", c.what)
+		if err == nil && s.getHealth(s.another) == nil {
+			t.Errorf("%s: an untrusted certificate was accepted", c.what)
 		}
 	}
 }
 
-// TestUnusedTLSFiles: files that no URL needs may be missing, and so may a revocation list where no certificates are asked for.
+// TestUnusedTLSFiles checks that TLS files may be missing if no URL needs them.
+// The revocation list may be missing if the server does not ask for client certificates.
 func TestUnusedTLSFiles(t *testing.T) {
 	s := newTLSServer(t)
 	plain := []string{"--listen-client-urls=http://" + s.Endpoint(), "--advertise-client-urls=http://" + s.Endpoint()}
@@ -135,7 +136,7 @@ func TestUnusedTLSFiles(t *testing.T) {
 	}
 }
 
-// TestTLSRejections looks for the line about a rejected client, and what it has.
+// TestTLSRejections checks the log line about a rejected client.
 func TestTLSRejections(t *testing.T) {
 	s := newTLSServer(t)
 	files := []string{"--cert-file=" + s.pair.CertFile, "--key-file=" + s.pair.KeyFile, "--trusted-ca-file=" + s.pair.CertFile, "--client-cert-auth"}
@@ -154,8 +155,8 @@ func TestTLSRejections(t *testing.T) {
 			t.Fatal(err)
 		}
 		before := len(read(t, s.LogPath()))
-		if s.answers(c.client) == nil {
-			t.Errorf("%v: let in", c.want)
+		if s.getHealth(c.client) == nil {
+			t.Errorf("the client was accepted, want %v", c.want)
 		}
 		line := s.awaitLine("rejected connection on client endpoint", before)
 		for key, want := range c.want {
@@ -170,7 +171,7 @@ func TestTLSRejections(t *testing.T) {
 	}
 }
 
-// awaitLine waits until the log has a line with this message, behind so many bytes.
+// awaitLine waits for a log line with this message after the given byte offset.
 func (s *tlsServer) awaitLine(message string, from int) map[string]any {
 	s.t.Helper()
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {

@@ -23,14 +23,14 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
 
-// undo is a server, or a cluster, whose past is asked for.
+// undo runs "keelson history" and "keelson rewind" against a server or a cluster.
 type undo struct {
 	t         *testing.T
 	endpoints string
 	kv        pb.KVClient
 	conn      *grpc.ClientConn
 	rand      *rand.Rand
-	flags     []string // of the subcommands
+	flags     []string // passed to every subcommand
 	stderr    string   // of the last subcommand
 }
 
@@ -40,7 +40,7 @@ func newUndo(t *testing.T, conn *grpc.ClientConn, endpoint string) *undo {
 	return &undo{t: t, endpoints: endpoint, kv: pb.NewKVClient(conn), conn: conn, rand: rand.New(rand.NewPCG(seed, 0))}
 }
 
-// TestUndo takes back what was done by mistake, on a server that is alone (or on what -datastore says), and on a cluster of three.
+// TestUndo reverts mistaken changes on a single server (with the chosen -datastore) and on a cluster of three.
 func TestUndo(t *testing.T) {
 	if *server != "keelson" {
 		t.Logf("%s has no history", *server)
@@ -51,7 +51,7 @@ func TestUndo(t *testing.T) {
 	t.Run("one", func(t *testing.T) {
 		p := start(t, path, flags)
 		u := newUndo(t, p.conn, p.Endpoint())
-		u.everything()
+		u.checkAll()
 		u.put("/r/1", 0)
 		u.put("/r/2", 0)
 		before, rev := u.all("/r/")
@@ -64,11 +64,11 @@ func TestUndo(t *testing.T) {
 		}
 		u.put("/other", 0)
 		u.compact()
-		u.rewinds("/r/", rev, before)
-		u.everything()
+		u.checkRewind("/r/", rev, before)
+		u.checkAll()
 	})
 	t.Run("small", func(t *testing.T) {
-		// The server takes less at once than is asked for.
+		// The planned transactions exceed the server's request limit.
 		p := start(t, path, []string{"--history-retention=1h", "--max-request-bytes=20000"})
 		u := newUndo(t, p.conn, p.Endpoint())
 		for i := range 130 {
@@ -80,7 +80,7 @@ func TestUndo(t *testing.T) {
 		if out, code := u.keelson("rewind", "--prefix=/s/", "--to="+fmt.Sprint(rev)); code != 0 || !strings.Contains(out, "this takes 2 transactions") {
 			t.Errorf("the dry run says\n%s", out)
 		}
-		u.rewinds("/s/", rev, before)
+		u.checkRewind("/s/", rev, before)
 	})
 	t.Run("not kept", func(t *testing.T) {
 		p := start(t, path, nil)
@@ -96,7 +96,7 @@ func TestUndo(t *testing.T) {
 		for _, to := range []string{fmt.Sprint(rev), then.Format(time.RFC3339Nano)} {
 			out, code := u.keelson("rewind", "--prefix=/n/", "--to="+to, "--apply")
 			if code != 1 || out != "" || !strings.Contains(u.stderr, "the log does not go back that far: it is complete only from revision ") {
-				t.Errorf("it says %q, %q", u.stderr, out)
+				t.Errorf("got stderr %q and stdout %q, want a refusal", u.stderr, out)
 			}
 		}
 		after, _ := u.all("/n/")
@@ -129,23 +129,23 @@ func TestUndo(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			newUndo(t, conn, m.Endpoint()).everything()
+			newUndo(t, conn, m.Endpoint()).checkAll()
 			conn.Close()
 		}
 		undoDifferent(t, members[0], members[2])
 	})
 }
 
-// everything does what a server that keeps history must do.
-func (u *undo) everything() {
+// checkAll runs the checks that apply to every server that retains history.
+func (u *undo) checkAll() {
 	u.t.Helper()
 	u.mistake()
 	u.changed()
 	u.history()
 }
 
-// rewinds takes a prefix back to a revision, and compares what is there with what was.
-func (u *undo) rewinds(prefix string, rev int64, want []*mvccpb.KeyValue) {
+// checkRewind rewinds a prefix to a revision and compares the keys with want.
+func (u *undo) checkRewind(prefix string, rev int64, want []*mvccpb.KeyValue) {
 	u.t.Helper()
 	if out, code := u.keelson("rewind", "--prefix="+prefix, "--to="+fmt.Sprint(rev), "--apply"); code != 0 {
 		u.t.Errorf("rewind says\n%s%s", out, u.stderr)
@@ -154,7 +154,7 @@ func (u *undo) rewinds(prefix string, rev int64, want []*mvccpb.KeyValue) {
 	u.same("after rewind", got, want)
 }
 
-// undoTLS: whoever has no certificate learns nothing of the past.
+// undoTLS checks that a client without a certificate cannot read the history.
 func undoTLS(t *testing.T, path string) {
 	p := start(t, path, nil)
 	pair, err := listen.SelfSigned(t.TempDir(), []url.URL{{Scheme: "https", Host: "127.0.0.1"}}, 1)
@@ -180,7 +180,7 @@ func undoTLS(t *testing.T, path string) {
 	}
 }
 
-// undoDifferent: each member of a cluster keeps what its own flag says, and tells what it has.
+// undoDifferent checks that each member retains history according to its own flag, and answers from its own log.
 func undoDifferent(t *testing.T, keeps, other *launch.Process) {
 	if err := errors.Join(other.Stop(), other.RestartWith(t.Context())); err != nil {
 		t.Fatal(err)
@@ -195,13 +195,13 @@ func undoDifferent(t *testing.T, keeps, other *launch.Process) {
 	before, rev := a.all("/d/")
 	a.deleteAll("/d/")
 	b.untilGone("/d/", rev)
-	a.rewinds("/d/", rev, before)
+	a.checkRewind("/d/", rev, before)
 }
 
-// untilGone compacts until what was there at a revision is not kept any more.
+// untilGone compacts until the server no longer retains revision rev.
 func (u *undo) untilGone(prefix string, rev int64) {
 	u.t.Helper()
-	patience := time.After(3 * time.Minute)
+	timeout := time.After(3 * time.Minute)
 	for {
 		u.put("/other", 0)
 		u.compact()
@@ -212,14 +212,15 @@ func (u *undo) untilGone(prefix string, rev int64) {
 			return
 		}
 		select {
-		case <-patience:
-			u.t.Fatal("it keeps what it is not told to keep")
+		case <-timeout:
+			u.t.Fatal("the server retains history without --history-retention")
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-// undoShared: of two servers on one log with different flags the keeper's counts, and both tell what there is, not what their flags say.
+// undoShared runs two servers with different retention flags on one log. The keeper's flag applies.
+// Both servers must answer from the log's content, regardless of their own flag.
 func undoShared(t *testing.T, path string) {
 	first := start(t, path, []string{"--history-retention=1h"})
 	second, err := launch.Start(t.Context(), launch.Options{Binary: path, Dir: t.TempDir(), Name: "second", Flags: first.flags[:2]})
@@ -244,8 +245,8 @@ func undoShared(t *testing.T, path string) {
 	b.compact()
 	a.put("/other", 0)
 	a.compact()
-	b.rewinds("/p/", rev, before)
-	// Now the other one is the keeper.
+	b.checkRewind("/p/", rev, before)
+	// Make the second server the keeper.
 	if err := first.Stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -255,7 +256,7 @@ func undoShared(t *testing.T, path string) {
 		t.Fatal(err)
 	}
 	if out, code := a.keelson("rewind", "--prefix=/p/", "--to="+fmt.Sprint(rev), "--apply"); code != 1 || out != "" {
-		t.Errorf("what is gone is told:\n%s", out)
+		t.Errorf("rewind to a scrubbed revision was not refused:\n%s", out)
 	}
 }
 
@@ -266,7 +267,7 @@ func (u *undo) must(_ any, err error) {
 	}
 }
 
-// put puts a value of any bytes.
+// put writes a random value.
 func (u *undo) put(key string, lease int64) {
 	u.t.Helper()
 	value := make([]byte, u.rand.IntN(300))
@@ -276,7 +277,7 @@ func (u *undo) put(key string, lease int64) {
 	u.must(u.kv.Put(u.t.Context(), &pb.PutRequest{Key: []byte(key), Value: value, Lease: lease}))
 }
 
-// all gives everything under a prefix, and the revision.
+// all returns the keys under a prefix and the current revision.
 func (u *undo) all(prefix string) ([]*mvccpb.KeyValue, int64) {
 	u.t.Helper()
 	end := []byte(prefix)
@@ -295,14 +296,14 @@ func (u *undo) deleteAll(prefix string) {
 	u.must(u.kv.DeleteRange(u.t.Context(), &pb.DeleteRangeRequest{Key: []byte(prefix), RangeEnd: end}))
 }
 
-// compact compacts everything, and removes at once what it frees.
+// compact runs a physical compaction at the current revision.
 func (u *undo) compact() {
 	u.t.Helper()
 	_, rev := u.all("/")
 	u.must(u.kv.Compact(u.t.Context(), &pb.CompactionRequest{Revision: rev, Physical: true}))
 }
 
-// keelson runs a subcommand, and gives what it prints and its exit code.
+// keelson runs a subcommand and returns its output and exit code.
 func (u *undo) keelson(args ...string) (stdout string, code int) {
 	u.t.Helper()
 	ctx, cancel := context.WithTimeout(u.t.Context(), time.Minute)
@@ -320,7 +321,7 @@ func (u *undo) keelson(args ...string) (stdout string, code int) {
 	return out.String(), cmd.ProcessState.ExitCode()
 }
 
-// same compares keys with what they were: all but the revisions.
+// same compares keys, values and leases. It ignores revisions.
 func (u *undo) same(what string, got, want []*mvccpb.KeyValue) {
 	u.t.Helper()
 	if len(got) != len(want) {
@@ -334,7 +335,7 @@ func (u *undo) same(what string, got, want []*mvccpb.KeyValue) {
 	}
 }
 
-// mistake deletes a prefix, compacts, and takes it back: by revision, and, after another such mistake, by time.
+// mistake deletes a prefix, compacts, and rewinds it. It does this twice: first to a revision, then to a time.
 func (u *undo) mistake() {
 	u.deleteAll("/a/")
 	lease, err := pb.NewLeaseClient(u.conn).LeaseGrant(u.t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
@@ -352,14 +353,14 @@ func (u *undo) mistake() {
 	for _, by := range []string{"revision", "time"} {
 		to := fmt.Sprint(rev)
 		if by == "time" {
-			// A batch has the time in milliseconds: this one is over by the next.
+			// Batch times have millisecond precision, so the mistake must happen in a later millisecond.
 			to = u.nextMillisecond().Format(time.RFC3339Nano)
 		}
 		u.deleteAll("/a/")
 		u.put("/a/new", 0)
 		u.put("/a/005", 0)
 		u.put("/b", 0)
-		beside, _ := u.all("/b")
+		outside, _ := u.all("/b")
 		u.compact()
 		deletedTo, _ := u.all("/a/")
 		out, code := u.keelson("rewind", "--prefix=/a/", "--to="+to)
@@ -370,7 +371,7 @@ func (u *undo) mistake() {
 			u.t.Errorf("the dry run does not end with %q:\n%s", named, out)
 		}
 		if _, code := u.keelson("rewind", "--prefix=/a/", "--to=1s", "--apply"); code != 2 {
-			u.t.Errorf("how long ago is taken with --apply: exit code %d", code)
+			u.t.Errorf("a relative time with --apply: exit code %d, want 2", code)
 		}
 		now, _ := u.all("/a/")
 		u.same("after the dry run", now, deletedTo)
@@ -380,14 +381,14 @@ func (u *undo) mistake() {
 		after, _ := u.all("/a/")
 		u.same("by "+by, after, before)
 		others, _ := u.all("/b")
-		u.same("what was not asked for", others, beside)
+		u.same("keys outside the prefix", others, outside)
 		if out, code = u.keelson("rewind", "--prefix=/a/", "--to="+to); code != 0 || !strings.Contains(out, "0 created again, 0 changed back, 0 deleted, 0 left alone") {
 			u.t.Errorf("by %s there is more to do:\n%s", by, out)
 		}
 	}
 }
 
-// nextMillisecond waits for the next one.
+// nextMillisecond waits until the current millisecond is over, and returns the start of that millisecond.
 func (u *undo) nextMillisecond() time.Time {
 	now := time.Now().Truncate(time.Millisecond)
 	for !time.Now().Truncate(time.Millisecond).After(now) {
@@ -395,7 +396,8 @@ func (u *undo) nextMillisecond() time.Time {
 	return now
 }
 
-// changed rewinds while somebody else changes a key: that is refused, until it is forced. So are keys whose leases have ended, and those excluded.
+// changed checks that rewind refuses to overwrite a concurrent change without --force.
+// It also checks that rewind skips excluded keys and keys whose lease has ended.
 func (u *undo) changed() {
 	u.deleteAll("/c/")
 	lease, err := pb.NewLeaseClient(u.conn).LeaseGrant(u.t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
@@ -432,9 +434,9 @@ func (u *undo) changed() {
 	after, _ := u.all("/c/")
 	u.same("without those with leases", after, before[:20])
 
-	// The list is made by one, and by the time it is done somebody else has written.
+	// Another client writes after rewind has listed the keys and before it changes them.
 	if u.conflicting(rev, before[:20]) == 0 {
-		u.t.Error("no rewind met the change of another")
+		u.t.Error("no rewind conflicted with the other client")
 	}
 	if out, code := u.keelson("rewind", "--prefix=/c/0", "--to="+fmt.Sprint(rev), "--apply", "--force"); code != 0 {
 		u.t.Errorf("by force:\n%s", out)
@@ -443,8 +445,8 @@ func (u *undo) changed() {
 	u.same("by force", after, before[:20])
 }
 
-// conflicting rewinds over and over while another client writes the same keys, and gives how many of the rewinds were refused. None of them overwrites a change
-// made after its list.
+// conflicting rewinds repeatedly while another client writes the same keys, and returns the number of refused rewinds.
+// A rewind must not overwrite a change made after it listed the keys.
 func (u *undo) conflicting(rev int64, before []*mvccpb.KeyValue) (refused int) {
 	for range 20 {
 		stop := make(chan struct{})
@@ -473,7 +475,7 @@ func (u *undo) conflicting(rev int64, before []*mvccpb.KeyValue) (refused int) {
 			continue
 		}
 		if !strings.Contains(out, "conflict ") {
-			u.t.Errorf("it failed without naming a key:\n%s", out)
+			u.t.Errorf("rewind failed without naming a key:\n%s", out)
 		}
 		if refused++; refused == 2 {
 			break
@@ -482,7 +484,7 @@ func (u *undo) conflicting(rev int64, before []*mvccpb.KeyValue) (refused int) {
 	return refused
 }
 
-// notOverwritten checks, by the history of what came after the list of a rewind, that it has changed no key that somebody else had changed since the list.
+// notOverwritten checks in the history that a rewind skipped every key that another client changed after the listing.
 func (u *undo) notOverwritten(out string, before []*mvccpb.KeyValue) {
 	u.t.Helper()
 	var prefix string
@@ -490,12 +492,12 @@ func (u *undo) notOverwritten(out string, before []*mvccpb.KeyValue) {
 	if _, err := fmt.Sscanf(out, "%s as of revision %d; the current revision is %d", &prefix, &then, &listed); err != nil {
 		u.t.Fatalf("%v:\n%s", err, out)
 	}
-	told, code := u.keelson("history", "/c/0", "-w=json", fmt.Sprint("--since=", listed))
+	changes, code := u.keelson("history", "/c/0", "-w=json", fmt.Sprint("--since=", listed))
 	if code != 0 {
 		u.t.Fatal(u.stderr)
 	}
 	taken := map[string]bool{}
-	for text := range strings.Lines(told) {
+	for text := range strings.Lines(changes) {
 		var change struct {
 			Key   string
 			Value []byte `json:"value_base64"`
@@ -517,7 +519,7 @@ func (u *undo) notOverwritten(out string, before []*mvccpb.KeyValue) {
 	}
 }
 
-// history compares what is told with what was done.
+// history compares the output of "keelson history" with the changes made.
 func (u *undo) history() {
 	u.deleteAll("/h/")
 	_, rev := u.all("/h/")
@@ -554,6 +556,6 @@ func (u *undo) history() {
 		u.t.Errorf("without a prefix the exit code is %d", code)
 	}
 	if _, code = u.keelson("rewind", "--prefix=/h/", "--to=999999999"); code != 1 {
-		u.t.Errorf("to the future the exit code is %d", code)
+		u.t.Errorf("rewind to a future revision: exit code %d, want 1", code)
 	}
 }
