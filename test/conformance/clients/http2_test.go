@@ -23,8 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestOneConnection has health checks and calls on one connection, as a reverse proxy does. Without TLS etcd answers
-// calls alone there.
+// TestOneConnection mixes health checks and gRPC calls on one connection, as a reverse proxy does. etcd supports this only with TLS.
 func TestOneConnection(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		for _, secure := range []bool{true, false} {
@@ -69,8 +68,8 @@ func TestOneConnection(t *testing.T) {
 	})
 }
 
-// TestManyPings sends pings at once, with a call going on and without. gRPC closes such connections, and net/http, which
-// serves etcd's connections with TLS, does not.
+// TestManyPings sends pings without a pause, with and without an open call. gRPC closes such connections.
+// net/http, which serves etcd's TLS connections, keeps them open.
 func TestManyPings(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		for _, secure := range []bool{true, false} {
@@ -111,14 +110,14 @@ func TestManyPings(t *testing.T) {
 					}
 				}
 				if sentAway == secure {
-					t.Errorf("TLS %t, watching %t: sent away %t after %d answers", secure, watching, sentAway, answers)
+					t.Errorf("TLS %t, watching %t: GOAWAY %t after %d answers", secure, watching, sentAway, answers)
 				}
 			}
 		}
 	})
 }
 
-// TestCompression has requests in gzip, which is answered in gzip, too large ones among them, and in what neither server knows.
+// TestCompression checks that gzip requests get gzip responses, and that oversized requests and unknown encodings are refused.
 func TestCompression(t *testing.T) {
 	encoding.RegisterCompressor(foreign{encoding.GetCompressor(gzip.Name)})
 	each(t, func(t *testing.T, s *server) {
@@ -160,7 +159,7 @@ type foreign struct{ encoding.Compressor }
 
 func (foreign) Name() string { return "snappy" }
 
-// encodings notes how the last response was encoded.
+// encodings records the encoding of the last response.
 type encodings struct{ last string }
 
 func (e *encodings) HandleRPC(_ context.Context, s stats.RPCStats) {

@@ -48,7 +48,7 @@ func awaitKeys(t *testing.T, conn *grpc.ClientConn, prefix string, n int64) {
 	}
 }
 
-// TestLockWaits has one client wait for another one's lock, and a third one give up.
+// TestLockWaits checks that a second client waits for a lock, and that a third client can give up waiting.
 func TestLockWaits(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		conn := s.grpcConn(t)
@@ -74,10 +74,10 @@ func TestLockWaits(t *testing.T) {
 		if err := <-gone; status.Code(err) != codes.Canceled {
 			t.Errorf("the third client: %v", err)
 		}
-		awaitKeys(t, conn, "l/", 2) // nobody has to wait for who has gone
+		awaitKeys(t, conn, "l/", 2) // the canceled client has left the queue
 		select {
 		case err := <-got:
-			t.Fatalf("two have the lock: %v", err)
+			t.Fatalf("the second Lock returned while the lock was held: %v", err)
 		default:
 		}
 		if _, err := locks.Unlock(t.Context(), &v3lockpb.UnlockRequest{Key: first.Key}); err != nil {
@@ -104,7 +104,7 @@ func (s *server) post(t *testing.T, path, body string) *http.Response {
 	return resp
 }
 
-// TestLocksAsJSON locks, unlocks, campaigns and observes by the gateway.
+// TestLocksAsJSON locks, unlocks, campaigns and observes through the JSON gateway.
 func TestLocksAsJSON(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		call := func(path, body string, answer any) {

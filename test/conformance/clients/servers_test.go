@@ -15,13 +15,13 @@ import (
 
 var keelson = flag.String("keelson", "../../../.build/bin/keelson", "the server under test")
 
-// server has a port without TLS and one with.
+// server listens on a plain port and on a TLS port.
 type server struct {
 	name          string
 	plain, secure string // addresses
 }
 
-// each runs a test on both servers.
+// each runs a test on etcd and on Keelson.
 func each(t *testing.T, test func(*testing.T, *server)) {
 	for name, path := range map[string]string{"etcd": "../../../.build/bin/etcd", "keelson": *keelson} {
 		t.Run(name, func(t *testing.T) {
@@ -56,7 +56,7 @@ func each(t *testing.T, test func(*testing.T, *server)) {
 	}
 }
 
-// dial connects to the port with TLS or without, for HTTP/2.
+// dial opens a connection for HTTP/2, with TLS if secure is set.
 func (s *server) dial(t *testing.T, secure bool) net.Conn {
 	t.Helper()
 	address := s.plain
@@ -74,7 +74,7 @@ func (s *server) dial(t *testing.T, secure bool) net.Conn {
 	return conn
 }
 
-// client sends all its requests on one such connection.
+// client returns an HTTP/2 client that sends all requests on one connection.
 func (s *server) client(t *testing.T, secure bool) *http.ClientConn {
 	t.Helper()
 	protocols := new(http.Protocols)

@@ -11,29 +11,29 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// headers of responses differ from server to server.
+// header matches response headers, which differ between servers.
 var header = regexp.MustCompile(`"header":\{[^}]*\},?`)
 
-// TestWebSocket has the gateway's streams over WebSockets.
+// TestWebSocket uses the gateway's streams over WebSockets.
 func TestWebSocket(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		put(t, s, `{"key":"aw==","value":"djE="}`)
 		for _, c := range []struct {
 			name, path     string
-			says, hears    []string
+			send, want     []string
 			kind, protocol string
 			ends           bool
 		}{
-			{name: "a watch", path: "/v3/watch", says: []string{`{"create_request":{"key":"aw==","start_revision":1}}`},
-				hears: []string{`{"result":{"created":true}}`, `{"result":{"events":[{"kv":{"key":"aw==","create_revision":"2","mod_revision":"2","version":"1","value":"djE="}}]}}`}},
-			{name: "two requests in a message, one in two", path: "/v3beta/watch", says: []string{`{"create_request":{"key":"eg=="}} {"create_request":{"key":"eQ=="}}`, `{"cancel_request":`, `{"watch_id":1}}`},
-				hears: []string{`{"result":{"created":true}}`, `{"result":{"watch_id":"1","created":true}}`, `{"result":{"watch_id":"1","canceled":true}}`}},
-			{name: "keep-alive of no lease", path: "/v3/lease/keepalive", says: []string{`{"ID":77}`, `{"ID":78}`},
-				hears: []string{`{"result":{"ID":"77"}}`, `{"result":{"ID":"78"}}`}},
-			{name: "no JSON", path: "/v3/kv/range", says: []string{`{"key":}`},
-				hears: []string{`{"code":3,"message":"invalid character '}' looking for beginning of value"}`}, ends: true},
-			{name: "a token", path: "/v3/watch", protocol: "Bearer, a.token", says: []string{`{"create_request":{"key":"eg=="}}`},
-				hears: []string{`{"result":{"created":true}}`}},
+			{name: "a watch", path: "/v3/watch", send: []string{`{"create_request":{"key":"aw==","start_revision":1}}`},
+				want: []string{`{"result":{"created":true}}`, `{"result":{"events":[{"kv":{"key":"aw==","create_revision":"2","mod_revision":"2","version":"1","value":"djE="}}]}}`}},
+			{name: "two requests in a message, one in two", path: "/v3beta/watch", send: []string{`{"create_request":{"key":"eg=="}} {"create_request":{"key":"eQ=="}}`, `{"cancel_request":`, `{"watch_id":1}}`},
+				want: []string{`{"result":{"created":true}}`, `{"result":{"watch_id":"1","created":true}}`, `{"result":{"watch_id":"1","canceled":true}}`}},
+			{name: "keep-alive of no lease", path: "/v3/lease/keepalive", send: []string{`{"ID":77}`, `{"ID":78}`},
+				want: []string{`{"result":{"ID":"77"}}`, `{"result":{"ID":"78"}}`}},
+			{name: "no JSON", path: "/v3/kv/range", send: []string{`{"key":}`},
+				want: []string{`{"code":3,"message":"invalid character '}' looking for beginning of value"}`}, ends: true},
+			{name: "a token", path: "/v3/watch", protocol: "Bearer, a.token", send: []string{`{"create_request":{"key":"eg=="}}`},
+				want: []string{`{"result":{"created":true}}`}},
 		} {
 			t.Run(c.name, func(t *testing.T) {
 				ask := http.Header{"Origin": {"http://elsewhere.example"}}
@@ -48,36 +48,36 @@ func TestWebSocket(t *testing.T) {
 				if chosen := resp.Header.Get("Sec-WebSocket-Protocol"); (chosen == "Bearer") != (c.protocol != "") {
 					t.Errorf("chose the protocol %q", chosen)
 				}
-				for _, text := range c.says {
+				for _, text := range c.send {
 					if err := conn.WriteMessage(websocket.TextMessage, []byte(text)); err != nil {
 						t.Fatal(err)
 					}
 				}
-				for _, want := range c.hears {
+				for _, want := range c.want {
 					kind, message, err := conn.ReadMessage()
-					// Spaces come and go from build to build.
+					// The spaces in the JSON vary between builds.
 					if got := header.ReplaceAllString(strings.ReplaceAll(string(message), `, "`, `,"`), ""); kind != websocket.TextMessage || got != want {
-						t.Fatalf("heard %s (%v), want %s", got, err, want)
+						t.Fatalf("got %s (%v), want %s", got, err, want)
 					}
 				}
 				if c.ends {
 					if _, message, err := conn.ReadMessage(); err == nil {
-						t.Errorf("heard %s, not the end", message)
+						t.Errorf("got %s, want the end of the stream", message)
 					}
 					return
 				}
-				// The answer to a close message is one.
+				// The server answers a close message with a close message.
 				conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""))
 				var closed *websocket.CloseError
 				if _, message, err := conn.ReadMessage(); !errors.As(err, &closed) || closed.Code != websocket.CloseNormalClosure {
-					t.Errorf("heard %s (%v) after a close message", message, err)
+					t.Errorf("got %s (%v) after a close message", message, err)
 				}
 			})
 		}
 	})
 }
 
-// TestWebSocketLargeMessages has an event that is larger than any buffer.
+// TestWebSocketLargeMessages receives an event that is larger than any buffer.
 func TestWebSocketLargeMessages(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		conn, _, err := websocket.DefaultDialer.DialContext(t.Context(), "ws://"+s.plain+"/v3/watch", nil)
@@ -105,7 +105,7 @@ func TestWebSocketLargeMessages(t *testing.T) {
 	})
 }
 
-// put puts a key by the JSON gateway.
+// put writes a key through the JSON gateway.
 func put(t *testing.T, s *server, body string) {
 	t.Helper()
 	resp, err := http.Post("http://"+s.plain+"/v3/kv/put", "application/json", strings.NewReader(body))
