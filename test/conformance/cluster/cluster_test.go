@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -26,7 +27,7 @@ var (
 
 const answers = "testdata/etcd.txt"
 
-// TestMembers plays the script and compares.
+// TestMembers plays the script and compares the answers with etcd's.
 func TestMembers(t *testing.T) {
 	c := newCluster(t)
 	c.play()
@@ -55,7 +56,7 @@ func TestMembers(t *testing.T) {
 	}
 }
 
-// node is one server, with stubs of what it is asked.
+// node is one server and its gRPC clients.
 type node struct {
 	*launch.Process
 	name    string
@@ -67,7 +68,7 @@ type node struct {
 	pb.KVClient
 }
 
-// cluster is the servers under test and what they answered.
+// cluster holds the servers under test and their recorded answers.
 type cluster struct {
 	t     *testing.T
 	path  string
@@ -125,7 +126,7 @@ func (c *cluster) connect(p *launch.Process, name, peerURL string) *node {
 	return n
 }
 
-// join starts a server that was added under a peer URL.
+// join starts a server that was already added as a member with peerURL.
 func (c *cluster) join(name, peerURL string) *node {
 	c.t.Helper()
 	var all []string
@@ -143,31 +144,31 @@ func (c *cluster) join(name, peerURL string) *node {
 	return c.connect(p, name, peerURL)
 }
 
-// freeURL is a peer URL that nobody uses.
+// freeURL returns an unused peer URL.
 func (c *cluster) freeURL() string { return "http://" + ports.Address(c.t) }
 
-// soon bounds what the script waits for.
-const soon = 30 * time.Second
+// waitTimeout limits each wait of the script.
+const waitTimeout = 30 * time.Second
 
-// until asks again and again until it is so.
-func (c *cluster) until(what string, so func(ctx context.Context) bool) {
+// until polls a condition until it holds.
+func (c *cluster) until(what string, done func(ctx context.Context) bool) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	again := time.NewTicker(100 * time.Millisecond)
 	defer again.Stop()
-	for !so(ctx) {
+	for !done(ctx) {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			c.t.Fatalf("waited in vain for %s; so far:\n%s", what, strings.Join(c.lines, "\n"))
+			c.t.Fatalf("timed out waiting for %s; so far:\n%s", what, strings.Join(c.lines, "\n"))
 		}
 	}
 }
 
 func (c *cluster) status(n *node) *pb.StatusResponse {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	s, err := n.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
@@ -176,8 +177,8 @@ func (c *cluster) status(n *node) *pb.StatusResponse {
 	return s
 }
 
-// led waits until all the nodes say that the same one of them leads, and gives it and one that does not.
-func (c *cluster) led() (leader, follower *node) {
+// awaitLeader waits until all nodes agree on a leader. It returns the leader and a follower.
+func (c *cluster) awaitLeader() (leader, follower *node) {
 	c.t.Helper()
 	c.until("a leader", func(context.Context) bool {
 		leader, follower = nil, nil
@@ -198,9 +199,9 @@ func (c *cluster) led() (leader, follower *node) {
 	return leader, follower
 }
 
-// steady waits until every node has been connected to the others for five seconds, which the answer to a request that is refused
-// one way or the other tells.
-func (c *cluster) steady() {
+// awaitAllConnected waits until every node has been connected to the others for five seconds.
+// It polls with a MemberAdd that always fails, but with a different error once that time has passed.
+func (c *cluster) awaitAllConnected() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		c.until("steady connections", func(ctx context.Context) bool {
@@ -210,13 +211,7 @@ func (c *cluster) steady() {
 	}
 }
 
-// forget leaves out a node that is no member any more.
-func (c *cluster) forget(gone *node) {
-	var left []*node
-	for _, n := range c.nodes {
-		if n != gone {
-			left = append(left, n)
-		}
-	}
-	c.nodes = left
+// dropNode takes a removed member out of c.nodes.
+func (c *cluster) dropNode(gone *node) {
+	c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == gone })
 }

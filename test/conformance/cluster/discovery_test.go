@@ -17,7 +17,8 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
 
-// TestDiscovery: three members find each other through another server, and then do without it. With -server etcd it proves the answers.
+// TestDiscovery checks that three members find each other through a discovery service, and restart without it.
+// Run it with -server etcd to verify the expected answers.
 func TestDiscovery(t *testing.T) {
 	for _, service := range []string{"keelson", "etcd"} {
 		t.Run("through "+service, func(t *testing.T) {
@@ -42,18 +43,18 @@ func TestDiscovery(t *testing.T) {
 					t.Errorf("the id of %s is %x, not %x", n.name, n.id, ids[i])
 				}
 			}
-			c.writes()
+			c.writeToAll()
 			if got := c.status(c.nodes[0]).Header.ClusterId; got != uint64(membership.ClusterID(ids)) {
 				t.Errorf("the cluster's id is %x", got)
 			}
 
-			refused(t, "failed to join discovery cluster (discovery: cluster is full)", flags...)
-			refused(t, "failed to join discovery cluster (discovery: size key not found)", "--discovery-token=none", flags[1])
+			checkStartFails(t, "failed to join discovery cluster (discovery: cluster is full)", flags...)
+			checkStartFails(t, "failed to join discovery cluster (discovery: size key not found)", "--discovery-token=none", flags[1])
 			s.put("/_etcd/registry/bad/_config/size", "three")
-			refused(t, "failed to join discovery cluster (discovery: size key is bad)", "--discovery-token=bad", flags[1])
-			refused(t, "discovery URL should not be set when joining existing initial cluster", append(flags, "--initial-cluster-state=existing")...)
+			checkStartFails(t, "failed to join discovery cluster (discovery: size key is bad)", "--discovery-token=bad", flags[1])
+			checkStartFails(t, "discovery URL should not be set when joining existing initial cluster", append(flags, "--initial-cluster-state=existing")...)
 			s.enableAuth()
-			refused(t, "etcdserver: authentication failed, invalid user ID or password", append(flags, "--discovery-user=root", "--discovery-password=s3cret")...)
+			checkStartFails(t, "etcdserver: authentication failed, invalid user ID or password", append(flags, "--discovery-user=root", "--discovery-password=s3cret")...)
 
 			if err := s.Kill(); err != nil {
 				t.Fatal(err)
@@ -70,9 +71,9 @@ func TestDiscovery(t *testing.T) {
 			if err := again.Wait(); err != nil {
 				t.Fatal(err)
 			}
-			c.writes()
-			// Nobody answers now: the server says so, and asks again.
-			refused(t, "failed to get cluster size from discovery service", flags...)
+			c.writeToAll()
+			// The discovery service is down now. The server logs the failure and retries.
+			checkStartFails(t, "failed to get cluster size from discovery service", flags...)
 		})
 	}
 }
@@ -86,12 +87,12 @@ func binary(t *testing.T, name string) string {
 	return path
 }
 
-// refused starts a server that cannot find the others, and looks for what it says. No password may be in it.
-func refused(t *testing.T, says string, flags ...string) {
+// checkStartFails starts a server whose discovery must fail. The log must contain the given text, and no password.
+func checkStartFails(t *testing.T, says string, flags ...string) {
 	t.Helper()
 	p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, *server), Dir: t.TempDir(), Name: "late", Discovers: true, Flags: flags, StartTimeout: 8 * time.Second})
 	if err == nil {
-		t.Errorf("%q: it starts", flags)
+		t.Errorf("%q: the server started, want an error", flags)
 		if err := p.Kill(); err != nil {
 			t.Error(err)
 		}
@@ -102,7 +103,7 @@ func refused(t *testing.T, says string, flags ...string) {
 	}
 }
 
-// service is a server through which others find each other.
+// service is a server that acts as the discovery service.
 type service struct {
 	*launch.Process
 	t *testing.T
@@ -131,7 +132,7 @@ func newService(t *testing.T, name string) *service {
 
 func (s *service) put(key, value string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := s.Put(ctx, &pb.PutRequest{Key: []byte(key), Value: []byte(value)}); err != nil {
 		s.t.Fatal(err)
@@ -140,7 +141,7 @@ func (s *service) put(key, value string) {
 
 func (s *service) enableAuth() {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	_, err := s.UserAdd(ctx, &pb.AuthUserAddRequest{Name: "root", Password: "right", Options: &authpb.UserAddOptions{}})
 	if err == nil {

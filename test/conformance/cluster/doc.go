@@ -1,11 +1,8 @@
-// Package cluster asks a cluster of three for changes of its members, one after the other, and holds the answers against what
-// etcd said to the same: codes, texts, and the fields that do not differ from run to run.
+// Package cluster sends a sequence of membership changes to a cluster of three and compares the answers with etcd's.
+// It compares codes, error texts, and the fields that are equal in every run. Another test moves a cluster from http to https.
 //
-// The answers stand in testdata/etcd.txt, a line for each call; -rewrite asks etcd and writes them anew. A call that has to end by
-// itself gets a deadline well beyond the one that etcd has for a request, so that a line also says that the answer came in time.
+// testdata/etcd.txt has etcd's answers, one line per call; -rewrite records them again. If the server must end a call,
+// the client's deadline is much longer than etcd's request timeout. So each line also shows that the answer came in time.
 //
-// Another test takes such a cluster from http to https.
-//
-// What is waited for is asked for again and again until it is so: that the members have been connected for
-// five seconds, that there is a leader, that there is none any more.
+// The tests poll for conditions: the members have been connected for five seconds, a leader exists, or the leader is gone.
 package cluster

@@ -8,11 +8,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestHashOfCompactions: every member answers HashKV at a revision that was compacted with the hash that an etcd has, however far each is with freeing
-// what the compactions left over.
+// TestHashOfCompactions checks that HashKV at a compacted revision returns etcd's hash on every member.
+// The result must not depend on how far the member has scrubbed.
 func TestHashOfCompactions(t *testing.T) {
 	c := newCluster(t)
-	_, follower := c.led()
+	_, follower := c.awaitLeader()
 	for i := range 8 {
 		if _, err := follower.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: fmt.Appendf(nil, "v%d", i+1)}); err != nil {
 			t.Fatal(err)
@@ -23,7 +23,7 @@ func TestHashOfCompactions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, want := range []*pb.HashKVResponse{ // as an etcd 3.7.4 that is alone has them
+	for _, want := range []*pb.HashKVResponse{ // recorded from a single etcd 3.7.4
 		{HashRevision: 3, CompactRevision: -1, Hash: 3318701102},
 		{HashRevision: 5, CompactRevision: 3, Hash: 945550306},
 		{HashRevision: 6, CompactRevision: 5, Hash: 797920300},

@@ -8,10 +8,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestAliveWithoutQuorum: a write that waits for members that are gone is no reason to restart the one that is left.
+// TestAliveWithoutQuorum checks that /livez succeeds without a quorum. A blocked write is no reason to restart the last member.
 func TestAliveWithoutQuorum(t *testing.T) {
 	c := newCluster(t)
-	leader, _ := c.led()
+	leader, _ := c.awaitLeader()
 	for _, n := range c.nodes {
 		if n != leader {
 			if err := n.Kill(); err != nil {
@@ -22,7 +22,7 @@ func TestAliveWithoutQuorum(t *testing.T) {
 	if _, err := leader.Put(t.Context(), &pb.PutRequest{Key: []byte("k")}); err == nil {
 		t.Error("a put without a majority was acknowledged")
 	}
-	c.until("/livez is well", func(ctx context.Context) bool {
+	c.until("/livez to succeed", func(ctx context.Context) bool {
 		r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+leader.Endpoint()+"/livez", http.NoBody)
 		if err != nil {
 			t.Fatal(err)

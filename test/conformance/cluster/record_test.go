@@ -17,20 +17,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// inTime is the deadline of calls that have to end by themselves. A request of etcd's takes seven seconds at most, and a
-// linearizable read up to fourteen: those that come while others are being confirmed wait for them first.
-const inTime = 20 * time.Second
+// callTimeout is the deadline of calls that the server must end. An etcd request takes at most seven seconds.
+// A linearizable read takes up to fourteen, because it first waits until earlier reads are confirmed.
+const callTimeout = 20 * time.Second
 
 // call is one request to one node.
 type call struct {
 	name string
 	node *node
 	do   func(ctx context.Context) (proto.Message, error)
-	// deadline is the client's, where the call ends by that.
+	// deadline replaces callTimeout, for calls that the client must end.
 	deadline time.Duration
 }
 
-// record makes a call, writes the answer down and gives the response.
+// record makes a call, records the answer and returns the response.
 func (c *cluster) record(call call) proto.Message {
 	c.t.Helper()
 	resp, line := c.answer(call)
@@ -38,8 +38,8 @@ func (c *cluster) record(call call) proto.Message {
 	return resp
 }
 
-// together makes calls at once and writes their answers down in the order given.
-func (c *cluster) together(calls ...call) {
+// recordConcurrently makes the calls at the same time and records their answers in argument order.
+func (c *cluster) recordConcurrently(calls ...call) {
 	lines := make([]string, len(calls))
 	var g sync.WaitGroup
 	for i, call := range calls {
@@ -51,7 +51,7 @@ func (c *cluster) together(calls ...call) {
 
 func (c *cluster) answer(call call) (proto.Message, string) {
 	if call.deadline == 0 {
-		call.deadline = inTime
+		call.deadline = callTimeout
 	}
 	ctx, cancel := context.WithTimeout(c.t.Context(), call.deadline)
 	defer cancel()
@@ -59,7 +59,7 @@ func (c *cluster) answer(call call) (proto.Message, string) {
 	if err != nil {
 		s, by := status.Convert(err), ""
 		if s.Code() == codes.DeadlineExceeded && strings.Contains(s.Message(), "RST_STREAM") {
-			<-ctx.Done() // the server's clock has counted the client's deadline a moment sooner
+			<-ctx.Done() // the server noticed the deadline just before the client
 			s = status.FromContextError(ctx.Err())
 		}
 		if ctx.Err() != nil {
@@ -70,7 +70,7 @@ func (c *cluster) answer(call call) (proto.Message, string) {
 	return resp, fmt.Sprintf("%s: OK%s", call.name, fields(call.node, resp))
 }
 
-// fields writes down what is the same in every run.
+// fields formats the response fields that are equal in every run.
 func fields(n *node, resp proto.Message) string {
 	var b strings.Builder
 	switch r := resp.(type) {
@@ -105,7 +105,7 @@ func requireLeader(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 }
 
-// The calls that the script is made of.
+// The functions below build the script's calls.
 
 func list(name string, n *node, linearizable bool) call {
 	return call{name: name, node: n, do: func(ctx context.Context) (proto.Message, error) {
@@ -171,7 +171,7 @@ func grant(name string, n *node) call {
 	}}
 }
 
-// watch opens a watch and gives what the stream says first, or the error that it ends with.
+// watch opens a watch. The call returns the stream's first response or its error.
 func watch(name string, n *node) call {
 	return call{name: name, node: n, do: func(ctx context.Context) (proto.Message, error) {
 		s, err := pb.NewWatchClient(n.conn).Watch(ctx)
@@ -180,7 +180,7 @@ func watch(name string, n *node) call {
 		}
 		create := &pb.WatchCreateRequest{Key: []byte("k")}
 		err = s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
-		if err != nil && !errors.Is(err, io.EOF) { // what was wrong is told by Recv
+		if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, Recv returns the real error
 			return nil, err
 		}
 		return s.Recv()
@@ -197,8 +197,8 @@ func keepAlive(name string, n *node) call {
 	}}
 }
 
-// led makes a call one of a client that wants a leader.
-func led(c call) call {
+// withRequireLeader adds the require-leader metadata to a call.
+func withRequireLeader(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context) (proto.Message, error) { return do(requireLeader(ctx)) }
 	return c

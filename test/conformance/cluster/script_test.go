@@ -10,10 +10,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// nobody is no member's id.
+// nobody is an ID that no member has.
 const nobody = 12345
 
-// play is the whole script. Each part leaves three members that vote, or says so.
+// play runs the whole script. Each part leaves three voting members, unless its comment says otherwise.
 func (c *cluster) play() {
 	c.until("all to be listed as started", func(ctx context.Context) bool {
 		started := 0
@@ -27,7 +27,7 @@ func (c *cluster) play() {
 		}
 		return started == 9
 	})
-	c.steady()
+	c.awaitAllConnected()
 	c.refusals()
 	c.moveLeader()
 	learner := c.addLearner()
@@ -37,9 +37,9 @@ func (c *cluster) play() {
 	c.withoutQuorum()
 }
 
-// refusals changes nothing.
+// refusals sends requests that leave the membership unchanged.
 func (c *cluster) refusals() {
-	leader, follower := c.led()
+	leader, follower := c.awaitLeader()
 	c.record(list("list", leader, false))
 	c.record(list("list, linearizable, by a follower", follower, true))
 	c.record(stat("status", leader))
@@ -65,22 +65,22 @@ func (c *cluster) refusals() {
 }
 
 func (c *cluster) moveLeader() {
-	leader, follower := c.led()
+	leader, follower := c.awaitLeader()
 	c.record(move("move the leader, by a follower", follower, follower.id))
 	c.record(move("move the leader to nobody", leader, nobody))
 	c.record(move("move the leader to itself", leader, leader.id))
 	c.record(move("move the leader to a follower", leader, follower.id))
-	if now, _ := c.led(); now != follower {
-		c.t.Errorf("%s leads, and not %s", now.name, follower.name)
+	if now, _ := c.awaitLeader(); now != follower {
+		c.t.Errorf("the leader is %s, want %s", now.name, follower.name)
 	}
 	c.record(put("put after that", leader))
 }
 
-// addLearner adds a learner, which has not started, and gives its URL and id.
+// addLearner adds a learner without starting it, and returns the new member.
 func (c *cluster) addLearner() *pb.Member {
-	leader, follower := c.led()
+	leader, follower := c.awaitLeader()
 	url := c.freeURL()
-	c.connected(follower)
+	c.awaitConnected(follower)
 	added, ok := c.record(addLearner("add a learner, by a follower", follower, url)).(*pb.MemberAddResponse)
 	if !ok {
 		c.t.Fatal(c.lines[len(c.lines)-1])
@@ -88,7 +88,7 @@ func (c *cluster) addLearner() *pb.Member {
 	learner := added.Member
 	c.record(list("list with it", leader, true))
 	c.record(addLearner("add a second learner", leader, c.freeURL()))
-	// With another URL beside it: in the same second the same URLs make the same id, and another refusal.
+	// Add a second URL. Equal URLs in the same second would yield the same member ID, and a different error.
 	c.record(addLearner("add a second learner of its URL", leader, url, c.freeURL()))
 	c.record(add("add a voter of its URL", follower, url, c.freeURL()))
 	c.record(promote("promote what has not started", leader, learner.ID))
@@ -98,18 +98,18 @@ func (c *cluster) addLearner() *pb.Member {
 	return learner
 }
 
-// connected waits until the members have been connected for as long as a change of them takes. A member whose URL is taken is not added, but
-// that is looked at last.
-func (c *cluster) connected(n *node) {
+// awaitConnected waits until n has been connected long enough to accept membership changes.
+// It polls by adding a URL that is in use: the server checks the connections first, and the URL last.
+func (c *cluster) awaitConnected(n *node) {
 	c.until("the members to be connected for long enough", func(ctx context.Context) bool {
 		_, err := n.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{n.peerURL}})
 		return !errors.Is(rpctypes.Error(err), rpctypes.ErrUnhealthy)
 	})
 }
 
-// addVoters adds two that do not start, and takes them away again.
+// addVoters adds two voters that never start, and removes them again.
 func (c *cluster) addVoters() {
-	leader, follower := c.led()
+	leader, follower := c.awaitLeader()
 	var added []*pb.Member
 	for _, name := range []string{"add a voter", "add a second voter"} {
 		resp, ok := c.record(add(name, leader, c.freeURL())).(*pb.MemberAddResponse)
@@ -130,14 +130,14 @@ func (c *cluster) addVoters() {
 	c.record(list("list without them", follower, true))
 }
 
-// learner starts the learner, asks it, and promotes it: four members vote afterwards.
+// learner starts the learner, sends it requests, and promotes it. Four members vote afterwards.
 func (c *cluster) learner(m *pb.Member) {
 	n := c.join("m3", m.PeerURLs[0])
 	c.until("the learner to follow", func(ctx context.Context) bool {
 		r, err := n.Range(ctx, &pb.RangeRequest{Key: []byte("k"), Serializable: true})
 		return err == nil && r.Count == 1 && c.status(n).Leader != 0
 	})
-	leader, follower := c.led()
+	leader, follower := c.awaitLeader()
 	c.record(list("list with the learner started", follower, true))
 	c.record(stat("learner: status", n))
 	c.record(get("learner: get, serializable", n, true))
@@ -149,7 +149,7 @@ func (c *cluster) learner(m *pb.Member) {
 	c.record(move("learner: move the leader", n, n.id))
 	c.record(grant("learner: grant a lease", n))
 	c.record(watch("learner: watch", n))
-	c.record(led(get("learner: get, serializable, with a leader", n, true)))
+	c.record(withRequireLeader(get("learner: get, serializable, with a leader", n, true)))
 	c.record(keepAlive("learner: keep a lease alive", n))
 	c.record(call{name: "learner: hash", node: n, do: func(ctx context.Context) (proto.Message, error) { return n.HashKV(ctx, &pb.HashKVRequest{}) }})
 	c.record(call{name: "learner: alarms", node: n, do: func(ctx context.Context) (proto.Message, error) { return n.Alarm(ctx, &pb.AlarmRequest{}) }})
@@ -163,31 +163,31 @@ func (c *cluster) learner(m *pb.Member) {
 	c.record(promote("promote it again", leader, n.id))
 }
 
-// removeLeader has a follower remove the leader. An etcd that is to remove itself says that it did, or that it has stopped.
+// removeLeader removes the leader through a follower. The leader's own answer would vary: etcd reports success or that it stopped.
 func (c *cluster) removeLeader() {
-	c.steady()
-	leader, follower := c.led()
+	c.awaitAllConnected()
+	leader, follower := c.awaitLeader()
 	c.record(remove("remove the leader", follower, leader.id))
-	c.forget(leader)
-	now, follower := c.led()
+	c.dropNode(leader)
+	now, follower := c.awaitLeader()
 	c.record(list("list without it", now, true))
 	c.record(put("put without it", follower))
 	c.record(remove("remove it again", now, leader.id))
 	select {
 	case <-leader.Exited():
 		c.lines = append(c.lines, "whom was removed ends by itself")
-	case <-time.After(soon):
+	case <-time.After(waitTimeout):
 		c.lines = append(c.lines, "whom was removed goes on")
 	}
 }
 
-// withoutQuorum leaves one of three, asks it, and starts the others again.
+// withoutQuorum kills two of three members, sends requests to the third, and restarts the two.
 func (c *cluster) withoutQuorum() {
-	leader, last := c.led()
+	leader, last := c.awaitLeader()
 	open := make(chan string, 1)
 	ready := make(chan struct{})
 	go func() {
-		_, line := c.answer(led(call{name: "a watch that was open, with a leader", node: last, deadline: soon, do: func(ctx context.Context) (proto.Message, error) {
+		_, line := c.answer(withRequireLeader(call{name: "a watch that was open, with a leader", node: last, deadline: waitTimeout, do: func(ctx context.Context) (proto.Message, error) {
 			s, err := pb.NewWatchClient(last.conn).Watch(ctx)
 			if err != nil {
 				return nil, err
@@ -219,11 +219,11 @@ func (c *cluster) withoutQuorum() {
 	c.until("no leader", func(context.Context) bool { return c.status(last).Leader == 0 })
 	slow := remove("no quorum: remove one that is down", last, leader.id)
 	slow.deadline = time.Second
-	c.together(
+	c.recordConcurrently(
 		stat("no quorum: status", last), list("no quorum: list", last, false), list("no quorum: list, linearizable", last, true),
 		put("no quorum: put", last), get("no quorum: get", last, false), get("no quorum: get, serializable", last, true), grant("no quorum: grant a lease", last),
-		led(put("no quorum: put, with a leader", last)), led(get("no quorum: get, serializable, with a leader", last, true)), led(list("no quorum: list, with a leader", last, false)),
-		led(watch("no quorum: watch, with a leader", last)), watch("no quorum: watch", last),
+		withRequireLeader(put("no quorum: put, with a leader", last)), withRequireLeader(get("no quorum: get, serializable, with a leader", last, true)), withRequireLeader(list("no quorum: list, with a leader", last, false)),
+		withRequireLeader(watch("no quorum: watch, with a leader", last)), watch("no quorum: watch", last),
 		add("no quorum: add", last, "http://127.0.0.1:1"), addLearner("no quorum: add a learner", last, "http://127.0.0.1:1"),
 		remove("no quorum: remove itself", last, last.id), slow,
 		promote("no quorum: promote", last, nobody), move("no quorum: move the leader", last, leader.id),
@@ -236,7 +236,7 @@ func (c *cluster) withoutQuorum() {
 			}
 		}
 	}
-	c.led()
+	c.awaitLeader()
 	c.record(put("put with the quorum back", last))
 	c.record(list("list with the quorum back", last, true))
 }

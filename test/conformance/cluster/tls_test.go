@@ -12,31 +12,31 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// TestToPeerTLS takes a cluster from http to https between its members, by the steps of "Change from http to https" in docs/tls.md.
-// Every member takes writes at every step, also between the change of a member's URL and its restart.
+// TestToPeerTLS moves the peer URLs to https, following "Change from http to https" in docs/tls.md.
+// Every member must accept writes at every step, even between the change of a member's URL and its restart.
 func TestToPeerTLS(t *testing.T) {
 	c := newCluster(t)
-	// One certificate for all, that vouches for itself.
+	// All members share one self-signed certificate.
 	pair, err := listen.SelfSigned(t.TempDir(), []url.URL{{Scheme: "https", Host: "127.0.0.1"}}, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
 	files := []string{"--peer-cert-file=" + pair.CertFile, "--peer-key-file=" + pair.KeyFile, "--peer-trusted-ca-file=" + pair.CertFile, "--peer-client-cert-auth"}
-	c.writes()
+	c.writeToAll()
 	for _, n := range c.nodes {
 		c.restart(n, files...)
-		c.writes()
+		c.writeToAll()
 	}
 	for i, n := range c.nodes {
 		n.peerURL = strings.Replace(n.peerURL, "http:", "https:", 1)
-		ctx, cancel := context.WithTimeout(t.Context(), soon)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
 		if _, err := c.nodes[(i+1)%3].MemberUpdate(ctx, &pb.MemberUpdateRequest{ID: n.id, PeerURLs: []string{n.peerURL}}); err != nil {
 			t.Fatal(err)
 		}
-		c.writes()
+		c.writeToAll()
 		c.restart(n, append([]string{"--listen-peer-urls=" + n.peerURL, "--initial-advertise-peer-urls=" + n.peerURL}, files...)...)
-		c.writes()
+		c.writeToAll()
 	}
 	for _, n := range c.nodes {
 		l, err := n.MemberList(t.Context(), &pb.MemberListRequest{Linearizable: true})
@@ -59,8 +59,8 @@ func (c *cluster) restart(n *node, flags ...string) {
 	}
 }
 
-// writes has every member take a write.
-func (c *cluster) writes() {
+// writeToAll waits until every member has accepted a write.
+func (c *cluster) writeToAll() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		c.until("a write by "+n.name, func(ctx context.Context) bool {
