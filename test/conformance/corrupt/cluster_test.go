@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -27,10 +28,10 @@ var (
 	rounds = flag.Int("rounds", 6, "how often a member is killed while nothing is to be found")
 )
 
-// soon bounds what the tests wait for.
-const soon = time.Minute
+// waitTimeout limits each wait of the tests.
+const waitTimeout = time.Minute
 
-// member is one server, with stubs of what it is asked.
+// member is one server and its gRPC clients.
 type member struct {
 	*launch.Process
 	dir string
@@ -84,18 +85,18 @@ func newCluster(t *testing.T, flags ...string) *cluster {
 	return c
 }
 
-// until asks again and again until it is so.
-func (c *cluster) until(what string, so func(ctx context.Context) bool) {
+// until polls a condition until it holds.
+func (c *cluster) until(what string, done func(ctx context.Context) bool) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
-	for !so(ctx) {
+	for !done(ctx) {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			c.t.Fatalf("waited in vain for %s", what)
+			c.t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -110,7 +111,7 @@ func (c *cluster) status(m *member) (s *pb.StatusResponse) {
 	return s
 }
 
-// leader waits until one of some members leads, and all of them say so. It gives it and the rest of all members.
+// leader waits until the given members agree that one of them is the leader. It returns the leader and all other members.
 func (c *cluster) leader(among ...*member) (leader *member, rest []*member) {
 	c.t.Helper()
 	c.until("a leader", func(context.Context) bool {
@@ -126,27 +127,17 @@ func (c *cluster) leader(among ...*member) (leader *member, rest []*member) {
 		}
 		return leader != nil
 	})
-	return leader, c.but(leader)
+	return leader, c.allExcept(leader)
 }
 
-// but gives all members but some.
-func (c *cluster) but(some ...*member) (rest []*member) {
-next:
-	for _, m := range c.members {
-		for _, s := range some {
-			if m == s {
-				continue next
-			}
-		}
-		rest = append(rest, m)
-	}
-	return rest
+func (c *cluster) allExcept(some ...*member) []*member {
+	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return slices.Contains(some, m) })
 }
 
-// put puts a key by a member, and waits until all the members that are given have it.
+// put writes a key through one member, and checks that the members in all can read it.
 func (c *cluster) put(by *member, key, value string, all ...*member) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := by.Put(ctx, &pb.PutRequest{Key: []byte(key), Value: []byte(value)}); err != nil {
 		c.t.Fatalf("put %s: %v", key, err)
@@ -159,8 +150,8 @@ func (c *cluster) put(by *member, key, value string, all ...*member) {
 	}
 }
 
-// alarmed waits until a member says that exactly these alarms are raised, and not before.
-func (c *cluster) alarmed(by *member, members ...uint64) {
+// awaitAlarms waits until a member lists CORRUPT alarms for exactly the given member IDs.
+func (c *cluster) awaitAlarms(by *member, members ...uint64) {
 	c.t.Helper()
 	c.until(fmt.Sprintf("CORRUPT alarms for %x", members), func(ctx context.Context) bool {
 		r, err := by.Alarm(ctx, &pb.AlarmRequest{})
@@ -176,17 +167,16 @@ func (c *cluster) alarmed(by *member, members ...uint64) {
 	})
 }
 
-// alarm changes the CORRUPT alarm of a member, and waits until some members know of it.
+// alarm raises or disarms the CORRUPT alarm of the member with this id.
 func (c *cluster) alarm(by *member, action pb.AlarmRequest_AlarmAction, id uint64) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := by.Alarm(ctx, &pb.AlarmRequest{Action: action, MemberID: id, Alarm: pb.AlarmType_CORRUPT}); err != nil {
 		c.t.Fatalf("%v %x: %v", action, id, err)
 	}
 }
 
-// health asks for /health.
 func (c *cluster) health(m *member) (code int, body string) {
 	c.t.Helper()
 	resp, err := http.Get("http://" + m.Endpoint() + "/health")
@@ -216,8 +206,8 @@ func (c *cluster) alter(m *member, fn func(*sql.DB) error) {
 	}
 }
 
-// value replaces one value in a database by another one of the same size.
-func value(from, to string) func(*sql.DB) error {
+// replaceValue returns a function that replaces one value in a database. Both values must have the same size.
+func replaceValue(from, to string) func(*sql.DB) error {
 	return func(db *sql.DB) error {
 		r, err := db.Exec("UPDATE log SET value = ? WHERE value = ?", []byte(to), []byte(from))
 		if err != nil {
@@ -230,8 +220,8 @@ func value(from, to string) func(*sql.DB) error {
 	}
 }
 
-// chain changes the hash of the log that the last row has with it.
-func chain(db *sql.DB) error {
+// corruptLogHash changes the log hash that is stored in the last row.
+func corruptLogHash(db *sql.DB) error {
 	var position int64
 	var batch []byte
 	if err := db.QueryRow("SELECT position, batch FROM log ORDER BY position DESC LIMIT 1").Scan(&position, &batch); err != nil {

@@ -13,18 +13,18 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// TestInitialCheck: a member whose database was altered does not start, and one whose database is as it was does.
+// TestInitialCheck checks that a member with an altered database refuses to start, and starts once the change is undone.
 func TestInitialCheck(t *testing.T) {
 	c := newCluster(t, "--feature-gates=InitialCorruptCheck=true")
 	m := c.members[0]
 	c.put(m, "k", "before", c.members...)
-	c.alter(m, value("before", "BEFORE"))
+	c.alter(m, replaceValue("before", "BEFORE"))
 	const message = "found data inconsistency with peers"
 	if err := m.Restart(t.Context()); !errors.Is(err, launch.ErrExited) || !strings.Contains(err.Error(), message) {
 		t.Errorf("the start of a member with another value: %v", err)
 	}
 	c.put(c.members[1], "k2", "after", c.members[1:]...)
-	c.alter(m, value("BEFORE", "before"))
+	c.alter(m, replaceValue("BEFORE", "before"))
 	if err := m.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -35,28 +35,28 @@ func TestInitialCheck(t *testing.T) {
 	}
 }
 
-// TestPeriodicCheck: a member whose database was altered is found and stops serving; the others go on.
+// TestPeriodicCheck checks that a member with an altered database is detected and stops serving. The others keep serving.
 func TestPeriodicCheck(t *testing.T) {
 	c := newCluster(t, "--corrupt-check-time=1s")
 	c.put(c.members[0], "k", "before", c.members...)
 	leader, _ := c.leader(c.members...)
-	for name, m := range map[string]*member{"leader": leader, "follower": c.but(leader)[0]} {
-		c.alter(m, value("before", "BEFORE"))
+	for name, m := range map[string]*member{"leader": leader, "follower": c.allExcept(leader)[0]} {
+		c.alter(m, replaceValue("before", "BEFORE"))
 		if err := m.Restart(t.Context()); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		others := c.but(m)
-		c.alarmed(others[0], m.id)
+		others := c.allExcept(m)
+		c.awaitAlarms(others[0], m.id)
 		c.leader(others...)
-		c.refuses(m)
+		c.checkRefuses(m)
 		c.put(others[1], "k2", name, others...)
 		for _, o := range others {
-			c.serves(o)
+			c.checkServes(o)
 		}
-		// It is raised again as long as the databases differ, by whichever member the alarm is disarmed.
+		// The alarm returns as long as the databases differ, whichever member disarms it.
 		c.alarm(m, pb.AlarmRequest_DEACTIVATE, m.id)
-		c.alarmed(m, m.id)
-		c.alter(m, value("BEFORE", "before"))
+		c.awaitAlarms(m, m.id)
+		c.alter(m, replaceValue("BEFORE", "before"))
 		if err := m.Restart(t.Context()); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
@@ -65,21 +65,21 @@ func TestPeriodicCheck(t *testing.T) {
 			_, err := m.Range(ctx, &pb.RangeRequest{Key: []byte("k"), Serializable: true})
 			return err == nil
 		})
-		c.serves(m)
+		c.checkServes(m)
 	}
 }
 
-// TestNoMajority: three databases that all differ stop all members.
+// TestNoMajority checks that all members stop serving if all three databases differ.
 func TestNoMajority(t *testing.T) {
 	c := newCluster(t, "--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=1s")
 	c.put(c.members[0], "k", "before", c.members...)
 	for i, m := range c.members[1:] {
-		c.alter(m, value("before", []string{"BEFORE", "Before"}[i]))
+		c.alter(m, replaceValue("before", []string{"BEFORE", "Before"}[i]))
 		if err := m.Restart(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	put, err := c.members[0].Put(ctx, &pb.PutRequest{Key: []byte("k2")})
 	if err == nil {
@@ -88,42 +88,43 @@ func TestNoMajority(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.alarmed(c.members[0], 0)
+	c.awaitAlarms(c.members[0], 0)
 	for _, m := range c.members {
-		c.refuses(m)
+		c.checkRefuses(m)
 	}
 }
 
-// TestLog: a member that has applied another command than the others is found though its data are the same, and though it leads.
-func TestLog(t *testing.T) {
+// TestDivergedLog checks that a member that applied a different command is detected, even as the leader and with equal data.
+func TestDivergedLog(t *testing.T) {
 	c := newCluster(t)
 	c.put(c.members[0], "k", "v", c.members...)
 	m := c.members[2]
-	c.alter(m, chain)
+	c.alter(m, corruptLogHash)
 	if err := m.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	leader, _ := c.leader(c.members...)
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := leader.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: m.id}); err != nil {
-		t.Logf("move the lead: %v", err)
+		t.Logf("MoveLeader: %v", err)
 	}
-	c.alarmed(c.members[0], m.id)
+	c.awaitAlarms(c.members[0], m.id)
 	c.leader(c.members[:2]...)
-	c.refuses(m)
+	c.checkRefuses(m)
 	if log, err := os.ReadFile(m.LogPath()); err == nil {
-		t.Logf("as the leader it has found itself: %v", strings.Contains(string(log), "raising the CORRUPT alarm"))
+		t.Logf("the member raised its own alarm as the leader: %v", strings.Contains(string(log), "raising the CORRUPT alarm"))
 	}
 	c.put(c.members[0], "k", "w", c.members[:2]...)
 }
 
-// TestAlarm: an alarm that a client raises for the leader ends its watches and its lead, for good until it is disarmed; one for member 0 stops all.
+// TestAlarm raises alarms as a client. An alarm for the leader ends its watches and its leadership until it is disarmed.
+// An alarm for member 0 stops all members.
 func TestAlarm(t *testing.T) {
 	c := newCluster(t)
 	c.put(c.members[0], "k", "v", c.members...)
 	leader, others := c.leader(c.members...)
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	watching, err := leader.Watch(ctx)
 	if err == nil {
@@ -136,15 +137,15 @@ func TestAlarm(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.alarm(others[0], pb.AlarmRequest_ACTIVATE, leader.id)
-	c.put(others[0], "k", "w") // also by one that still takes it for the leader
+	c.put(others[0], "k", "w") // works even if this member does not know the new leader yet
 	if r, err := watching.Recv(); !errors.Is(err, rpctypes.ErrGRPCCorrupt) {
 		t.Errorf("the leader's watch: %v, %v", r, err)
 	}
 	next, _ := c.leader(others...)
-	c.refuses(leader)
-	// It may be elected, and hands over again.
+	c.checkRefuses(leader)
+	// The member with the alarm may be elected, but hands over the leadership again.
 	if _, err := next.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: leader.id}); err != nil {
-		t.Logf("move the lead: %v", err)
+		t.Logf("MoveLeader: %v", err)
 	}
 	c.leader(others...)
 	c.put(others[1], "k", "x", others...)
@@ -153,22 +154,22 @@ func TestAlarm(t *testing.T) {
 		_, err := leader.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 		return err == nil
 	})
-	c.serves(leader)
+	c.checkServes(leader)
 
 	c.alarm(leader, pb.AlarmRequest_ACTIVATE, 0)
 	for _, m := range c.members {
-		c.alarmed(m, 0)
-		c.refuses(m)
+		c.awaitAlarms(m, 0)
+		c.checkRefuses(m)
 	}
 	c.alarm(leader, pb.AlarmRequest_DEACTIVATE, 0)
 	c.leader(c.members...)
 	c.put(leader, "k", "y")
 }
 
-// refuses waits until a member answers nothing about keys, and holds what it still answers against what it should.
-func (c *cluster) refuses(m *member) {
+// checkRefuses waits until a member refuses all key requests, then checks its health, status and hash responses.
+func (c *cluster) checkRefuses(m *member) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	key := []byte("k")
 	c.until("a refusal", func(ctx context.Context) bool {
@@ -204,10 +205,10 @@ func (c *cluster) refuses(m *member) {
 	}
 }
 
-// serves: a member answers, and says that it is well.
-func (c *cluster) serves(m *member) {
+// checkServes checks that a member answers reads and reports that it is healthy.
+func (c *cluster) checkServes(m *member) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := m.Range(ctx, &pb.RangeRequest{Key: []byte("k")}); err != nil {
 		c.t.Errorf("a range at member %x: %v", m.id, err)

@@ -12,13 +12,13 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestQuiet: members that are written to, compacted and killed all the time are compared all the time, and nothing is found.
-func TestQuiet(t *testing.T) {
+// TestNoFalseAlarm checks that frequent corruption checks find nothing during writes, compactions and kills.
+func TestNoFalseAlarm(t *testing.T) {
 	c := newCluster(t, "--corrupt-check-time=100ms", "--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true", "--compact-hash-check-time=100ms")
 	for round := range *rounds {
 		m := c.members[round%len(c.members)]
 		var load sync.WaitGroup
-		for i, o := range c.but(m) {
+		for i, o := range c.allExcept(m) {
 			load.Go(func() { c.load(o, fmt.Sprintf("%d-%d", round, i)) })
 		}
 		if err := m.Kill(); err != nil {
@@ -32,7 +32,7 @@ func TestQuiet(t *testing.T) {
 	compared := 0
 	for _, m := range c.members {
 		c.put(m, "end", fmt.Sprint(m.id), c.members...)
-		c.alarmed(m)
+		c.awaitAlarms(m)
 		log, err := os.ReadFile(m.LogPath())
 		if err != nil {
 			t.Fatal(err)
@@ -48,13 +48,13 @@ func TestQuiet(t *testing.T) {
 	}
 	t.Logf("all three databases were compared %d times", compared)
 	if compared == 0 {
-		t.Error("they were not compared")
+		t.Error("the databases were never compared")
 	}
 }
 
-// load puts, deletes and compacts by a member. What fails while there is no leader is passed over.
+// load puts, deletes and compacts through a member. It ignores errors, because the cluster has no leader at times.
 func (c *cluster) load(m *member, name string) {
-	ctx, cancel := context.WithTimeout(c.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	for i := range 300 {
 		key := fmt.Appendf(nil, "%s/%d", name, i%20)
