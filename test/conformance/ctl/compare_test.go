@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// two servers, each with values of its own.
-func two() (*names, *names) {
+// twoServers returns the names of two servers with different addresses and IDs.
+func twoServers() (*names, *names) {
 	var n [2]*names
 	for i := range uint64(len(n)) {
 		n[i] = newNames(Target{Endpoint: []string{"127.0.0.1:2379", "127.0.0.1:40001"}[i], Peer: []string{"127.0.0.1:2380", "127.0.0.1:40002"}[i], Dir: []string{"/tmp/a", "/tmp/other"}[i]})
@@ -21,7 +21,7 @@ func two() (*names, *names) {
 	return n[0], n[1]
 }
 
-// TestMasks proves that what must differ is masked, and nothing else.
+// TestMasks checks that server-specific values are masked, and nothing else.
 func TestMasks(t *testing.T) {
 	tests := []struct {
 		name, command, format string
@@ -47,7 +47,7 @@ func TestMasks(t *testing.T) {
 		{"tables", "member list", "table", "┌──────┐\n│ 123456789abcdef │", "┌───┐\n│  123456789abce00 │", true},
 		{"text of an error", "get a", "simple", `{"ts":"2026-01-01T00:00:00Z","target":"etcd-endpoints://0xc0001/127.0.0.1:2379","error":"desc = a"}`, `{"ts":"2026-01-01T00:00:01Z","target":"etcd-endpoints://0xc2/127.0.0.1:40001","error":"desc = b"}`, false},
 	}
-	e, s := two()
+	e, s := twoServers()
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			step := run(test.command)
@@ -59,9 +59,9 @@ func TestMasks(t *testing.T) {
 	}
 }
 
-// TestMasksOfMessages does so for a message in protobuf.
+// TestMasksOfMessages is like TestMasks, for protobuf output.
 func TestMasksOfMessages(t *testing.T) {
-	e, s := two()
+	e, s := twoServers()
 	message := func(member uint64, count int64) []byte {
 		b, err := proto.Marshal(&pb.RangeResponse{Header: &pb.ResponseHeader{MemberId: member}, Count: count})
 		if err != nil {
@@ -84,7 +84,7 @@ func TestMasksOfMessages(t *testing.T) {
 	}
 }
 
-// TestCompare proves that each kind of difference is found, and a mark that is no longer due.
+// TestCompare checks that Compare finds each kind of difference, and an outdated Step.Differs.
 func TestCompare(t *testing.T) {
 	all := func() []Result {
 		return []Result{
@@ -107,8 +107,8 @@ func TestCompare(t *testing.T) {
 		{"output", spoil(func(r []Result) []Result { r[0].Stdout = []byte("a\n2\n"); return r }), 1},
 		{"error", spoil(func(r []Result) []Result { r[1].Stderr = []byte("Error: y\n"); return r }), 1},
 		{"code", spoil(func(r []Result) []Result { r[1].Code = 2; return r }), 1},
-		{"a mark that is not due", all(), 1},
-		{"a command less", spoil(func(r []Result) []Result { return r[:2] }), 1},
+		{"an outdated Differs", all(), 1},
+		{"a missing command", spoil(func(r []Result) []Result { return r[:2] }), 1},
 	}
 	for _, test := range tests {
 		if found := Compare(all(), test.tested); len(found) != test.found {

@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// output collects what a command writes, and tells when there is more.
+// output collects a command's output and signals each write.
 type output struct {
-	changed chan struct{} // has an element after a write that nobody saw yet
+	changed chan struct{} // holds an element after a write, until a reader receives it
 
 	mu  sync.Mutex
 	buf []byte
@@ -35,7 +35,7 @@ func (o *output) bytes() []byte {
 	return bytes.Clone(o.buf)
 }
 
-// interrupt asks a command that stays to end. It may have ended by itself.
+// interrupt asks a long-running command to exit. The command may have exited already.
 func interrupt(p *os.Process) error {
 	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err

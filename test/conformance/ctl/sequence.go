@@ -17,10 +17,10 @@ const (
 	equals        = "servers on one database join by being started with its --datastore"
 )
 
-// run is a step of words that hold no blanks.
+// run returns a step for a command, split at spaces.
 func run(command string) Step { return Step{Args: strings.Fields(command)} }
 
-// words is a step whose arguments may hold anything.
+// words returns a step whose arguments may contain spaces.
 func words(args ...string) Step { return Step{Args: args} }
 
 func (s Step) in(text string) Step         { s.Stdin = text; return s }
@@ -33,7 +33,7 @@ func (s Step) differsShared(because string) Step {
 	return s
 }
 
-// each is a step for each command.
+// each returns a step for each command.
 func each(commands ...string) []Step {
 	var steps []Step
 	for _, c := range commands {
@@ -42,8 +42,8 @@ func each(commands ...string) []Step {
 	return steps
 }
 
-// wrong is a step for each command that is refused, with the same text in every format.
-func wrong(commands ...string) []Step {
+// invalid returns steps for commands that fail. One format is enough: the error text is the same in all.
+func invalid(commands ...string) []Step {
 	steps := each(commands...)
 	for i := range steps {
 		steps[i] = steps[i].only("simple")
@@ -51,9 +51,9 @@ func wrong(commands ...string) []Step {
 	return steps
 }
 
-// Steps is the sequence for an empty server, in one format. Revisions in it are counted from the start.
+// Steps returns the sequence for one format. Its revision numbers assume that the server starts empty.
 func Steps(format string) []Step {
-	if format == "table" { // few commands print one
+	if format == "table" { // few commands print a table
 		return append(slices.Concat(puts(), cluster(), alarms()), each("endpoint hashkv", "endpoint hashkv --rev=5", "endpoint hashkv --rev=99", "get a", "lease list", "auth status")...)
 	}
 	var all []Step
@@ -65,7 +65,7 @@ func Steps(format string) []Step {
 	return all
 }
 
-// Shared is a sequence for a server whose database others may share.
+// Shared adapts steps to a server that may share its database with other servers.
 func Shared(steps []Step) []Step {
 	steps = slices.Clone(steps)
 	for i := range steps {
@@ -74,7 +74,7 @@ func Shared(steps []Step) []Step {
 	return steps
 }
 
-// puts leaves the keys a, b, bin and others at revisions 2 to 13.
+// puts writes the keys a, b, bin and others at revisions 2 to 13.
 func puts() []Step {
 	steps := each("get nothing", "get --prefix=true --count-only x", "put a 1", "put a 2", "put a 3 --prev-kv", "put b 1 --prev-kv")
 	return append(steps,
@@ -95,7 +95,7 @@ func puts() []Step {
 func gets() []Step {
 	steps := each("get a", "get b c", "get a zz", "get b --prefix", "get b --from-key", "get --prefix=true --keys-only a",
 		"get a --consistency=s", "get a --consistency=l")
-	steps = append(steps, wrong("get a --consistency=x", "get", "get a b c", "get a b --prefix", "get a --prefix --from-key")...)
+	steps = append(steps, invalid("get a --consistency=x", "get", "get a b c", "get a b --prefix", "get a --prefix --from-key")...)
 	steps = append(steps, words("get", "", "--prefix"), words("get", "", "--from-key"), words("get", ""), words("get", "\x01\xfe"))
 	for _, flags := range []string{
 		"--limit=2", "--limit=2 --order=DESCEND", "--limit=-1", "--order=ASCEND", "--order=DESCEND", "--order=SIDEWAYS",
@@ -110,15 +110,15 @@ func gets() []Step {
 	return steps
 }
 
-// deletes takes revisions 14 to 19.
+// deletes writes revisions 14 to 19.
 func deletes() []Step {
-	return append(append(wrong("del", "del a b c", "del d/ d/9 --prefix"), each("put d/1 1", "put d/2 2", "put d/3 3", "put d/4 4",
+	return append(append(invalid("del", "del a b c", "del d/ d/9 --prefix"), each("put d/1 1", "put d/2 2", "put d/3 3", "put d/4 4",
 		"del nothing", "del d/1", "del d/2 d/4 --range --prev-kv", "del d/ --prefix --prev-kv", "del nothing --prefix --prev-kv",
 		"del zz --from-key --prev-kv", "del c --range", "del c --range=false", "put c again")...),
 		words("del", ""))
 }
 
-// txns are transactions from standard input, first without and then with -i.
+// txns reads transactions from standard input, first without and then with -i.
 func txns() []Step {
 	inputs := []string{
 		"\n\n\n",
@@ -139,10 +139,10 @@ func txns() []Step {
 	return append(steps, run("txn -i").in(inputs[1]).only("simple", "json", "fields"), run("txn --hex").in(inputs[1]))
 }
 
-// watches watch what has been and what comes.
+// watches covers past and future events.
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
-	// In text, what is compared ends before the last event that is waited for.
+	// Text output is compared only up to the start of the last awaited event.
 	script := `echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; echo PUT`
 	return []Step{
 		run("watch a --rev=1").until(6).only(watched...),
@@ -170,7 +170,7 @@ func leases() []Step {
 		// Errors.
 		"lease grant 0", "lease grant -- -1", "lease grant 9999999999", "lease timetolive 4d2",
 		"lease timetolive 4d2 --keys", "lease keep-alive --once 4d2", "lease keep-alive 4d2", "lease revoke 4d2")
-	return append(steps, wrong("lease", "lease grant x", "lease grant", "lease revoke", "lease revoke xyz", "lease timetolive", "lease timetolive xyz", "lease keep-alive")...)
+	return append(steps, invalid("lease", "lease grant x", "lease grant", "lease revoke", "lease revoke xyz", "lease timetolive", "lease timetolive xyz", "lease keep-alive")...)
 }
 
 func cluster() []Step {
@@ -181,11 +181,12 @@ func cluster() []Step {
 		"member add x", "member add x --peer-urls=bad", "member add x --peer-urls=http://$peer", "member add x --learner --peer-urls=http://$peer",
 		"downgrade validate 3.6", "downgrade validate 3.5", "downgrade validate 3.8", "downgrade validate x", "downgrade validate", "downgrade cancel", "downgrade enable x",
 		"version")
-	return append(steps, wrong("alarm", "move-leader", "move-leader xyz", "member", "member remove", "member remove xyz", "member update", "member promote", "member add",
+	return append(steps, invalid("alarm", "move-leader", "move-leader xyz", "member", "member remove", "member remove xyz", "member update", "member promote", "member add",
 		"endpoint", "no-such-command", "get a --no-such-flag")...)
 }
 
-// alarms are shown, stop writes or everything, and end when they are disarmed. There is one at a time: etcd has no order of them.
+// alarms checks that alarms are listed, block writes or all requests, and can be disarmed.
+// It raises one alarm at a time, because etcd lists alarms in no fixed order.
 func alarms() []Step {
 	raise := func(a pb.AlarmType) Step { return Step{Args: []string{"raise", a.String()}, Alarm: a} }
 	seen := []string{"alarm list", "endpoint health", "endpoint status", "put alarmed 1", "lease grant 100", "get alarmed", "del alarmed"}
@@ -195,13 +196,13 @@ func alarms() []Step {
 		[]Step{raise(pb.AlarmType_CORRUPT)}, each(seen...), each(gone...))
 }
 
-// auth is about an etcd whose auth is off and that has no users.
+// auth runs the auth commands while authentication is off and no user exists.
 func auth() []Step {
-	return append(each("auth status", "user list", "role list", "auth enable", "auth disable", "get a --user=x:y", "get a --user=x --password=y", "auth status --hex"), wrong("user get x", "role get x", "user delete x", "role delete x",
+	return append(each("auth status", "user list", "role list", "auth enable", "auth disable", "get a --user=x:y", "get a --user=x --password=y", "auth status --hex"), invalid("user get x", "role get x", "user delete x", "role delete x",
 		"user grant-role x y", "user revoke-role x y", "user passwd x --interactive=false", "role grant-permission x read a", "role revoke-permission x a")...)
 }
 
-// users are kept while auth is off, and roles.
+// users manages users and roles while authentication is off.
 func users() []Step {
 	steps := each("user add u:secret", "user add u:secret", "user add plain --no-password", "user list", "role add r", "role add r", "role add s", "role list",
 		"role grant-permission r read a", "role grant-permission r write b c", "role grant-permission r readwrite d/ --prefix", "role grant-permission s read e --from-key", "role grant-permission x read a",
@@ -210,10 +211,10 @@ func users() []Step {
 		"role delete s", "user get u", "role delete s", "user delete plain", "user delete plain", "user list", "role list", "auth status", "auth enable")
 	steps = append(steps, run("user grant-role u r"), run("user get u --detail").only("simple", "json", "fields"))
 	return append(append(steps, run("user passwd u --interactive=false").in("other\n"), run("user add v --interactive=false").in("secret\n")),
-		wrong("user add", "role add", "user grant-role u", "role grant-permission r fly a", "role grant-permission r read a b --prefix", "user get", "role get")...)
+		invalid("user add", "role add", "user grant-role u", "role grant-permission r fly a", "role grant-permission r read a b --prefix", "user get", "role get")...)
 }
 
-// compactions compares the hashes before and after; no key has a lease yet whose id the server chose.
+// compactions compares hashes before and after the compact revision. No key may have a server-chosen lease ID yet.
 func compactions() []Step {
 	return append(each("compaction 5", "get a --rev=4", "get a --rev=5", "compaction 5", "compaction 4", "compaction 9999", "compaction", "compaction x", "compaction -- -1",
 		"compaction 12 --physical", "get a --rev=11", "get a --rev=12", "txn"),
@@ -222,7 +223,7 @@ func compactions() []Step {
 		run("endpoint hashkv"), run("endpoint hashkv --rev=12").only("simple", "json", "fields").differsShared(hashCompacted), run("endpoint hashkv --rev=20"), run("endpoint hashkv --rev=9999"), run("endpoint hashkv --rev=11"), run("endpoint hashkv --cluster"))
 }
 
-// locks are made by the client of leases, transactions and watches.
+// locks covers locks and elections, which the client builds from leases, transactions and watches.
 func locks() []Step {
 	text := []string{"simple", "fields"} // the lease is in the key's name
 	elected := run("elect theelection me").until(1).only(text...).during(
@@ -238,7 +239,7 @@ func locks() []Step {
 	}
 }
 
-// mirror copies a prefix to another on the same server, what was there before and what comes.
+// mirror copies existing keys and later changes from one prefix to another on the same server.
 func mirror() []Step {
 	return []Step{
 		run("put m/1 1"), run("put m/2 2"),
@@ -251,7 +252,7 @@ func mirror() []Step {
 	}
 }
 
-// last is what leaves etcd without a quorum, or is not there yet.
+// last returns the final steps, which save a snapshot and change the membership.
 func last() []Step {
 	return []Step{
 		run("snapshot").only("simple"), run("snapshot save").only("simple"),
@@ -260,7 +261,7 @@ func last() []Step {
 	}
 }
 
-// Checks are the commands that put load on the server and judge it by its speed, which no test does.
+// Checks returns "etcdctl check" steps. They load the server and judge its speed; the tests ignore that verdict.
 func Checks(names ...string) ([]Step, error) {
 	var steps []Step
 	for _, name := range names {

@@ -17,13 +17,13 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Formats are etcdctl's output formats.
+// Formats returns etcdctl's output formats.
 func Formats() []string { return []string{"simple", "table", "json", "fields", "protobuf"} }
 
-// patience bounds every wait for a command or for its output.
-const patience = 10 * time.Second
+// waitTimeout limits every wait for a command or for its output.
+const waitTimeout = 10 * time.Second
 
-// ErrNoOutput means that a command did not show what was expected of it in time.
+// ErrNoOutput means that a command did not print the expected output in time.
 var ErrNoOutput = errors.New("ctl: the command did not show what was waited for")
 
 // Target is the server that commands are sent to.
@@ -32,17 +32,17 @@ type Target struct {
 	Etcdctl string
 	// Endpoint is the server's client address, host and port.
 	Endpoint string
-	// Peer is its peer address, host and port.
+	// Peer is the server's peer address, host and port.
 	Peer string
 	// Dir is an existing directory for the files that commands write.
 	Dir string
-	// Conn is a connection to the server, to learn ids from.
+	// Conn is a connection to the server. The session uses it to look up IDs.
 	Conn *grpc.ClientConn
 }
 
-// Result is what one command gave.
+// Result is the output and exit code of one command.
 type Result struct {
-	// Args are the command's words, as the step has them.
+	// Args is the command line, before variables are expanded.
 	Args           string
 	Stdout, Stderr []byte
 	// Code is the exit code, -1 after a signal.
@@ -56,10 +56,10 @@ type Session struct {
 	format  string
 	names   *names
 	results []Result
-	watches int // how many staying steps are watching from now on
+	watches int // number of running steps that watch from the current revision
 }
 
-// Run plays the steps and returns what each command gave. The results are masked.
+// Run plays the steps and returns the masked result of each command.
 func Run(ctx context.Context, target Target, format string, steps []Step) ([]Result, error) {
 	s := &Session{target: target, format: format, names: newNames(target)}
 	if err := s.learnMember(ctx); err != nil {
@@ -92,9 +92,9 @@ func (s *Session) play(ctx context.Context, steps []Step) error {
 	return nil
 }
 
-// do runs one command to its end, or until it has shown what was waited for.
+// do runs one command until it exits or has printed the awaited output.
 func (s *Session) do(ctx context.Context, step Step) error {
-	ctx, cancel := context.WithTimeout(ctx, patience+step.Takes)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout+step.Takes)
 	defer cancel()
 	args := []string{"--endpoints=" + s.target.Endpoint, "--write-out=" + s.format}
 	for _, a := range step.Args {
@@ -104,7 +104,7 @@ func (s *Session) do(ctx context.Context, step Step) error {
 	cmd.Env = []string{"PATH=/usr/local/bin:/usr/bin:/bin"}
 	stdout, stderr := newOutput(), newOutput()
 	cmd.Stdout, cmd.Stderr = stdout, stderr
-	cmd.WaitDelay = patience
+	cmd.WaitDelay = waitTimeout
 	feed, err := s.input(cmd, step)
 	if err != nil {
 		return err
@@ -135,7 +135,7 @@ func (s *Session) do(ctx context.Context, step Step) error {
 	return err
 }
 
-// raise raises an alarm of the server's member.
+// raise raises the step's alarm for the server.
 func (s *Session) raise(ctx context.Context, step Step) error {
 	member, err := strconv.ParseUint(s.names.expand("$member"), 16, 64)
 	if err != nil {
@@ -145,8 +145,8 @@ func (s *Session) raise(ctx context.Context, step Step) error {
 	return err
 }
 
-// input prepares the command's standard input; feed is called once it has started. The input of a
-// command that stays is left open until it ends.
+// input prepares the command's standard input. The caller calls feed after starting the command.
+// The input of a long-running command stays open until the command exits.
 func (s *Session) input(cmd *exec.Cmd, step Step) (feed func() error, err error) {
 	text := s.names.expand(step.Stdin)
 	if !step.stays() {
@@ -160,16 +160,16 @@ func (s *Session) input(cmd *exec.Cmd, step Step) (feed func() error, err error)
 	return func() error { _, err := io.WriteString(in, text); return err }, nil
 }
 
-// during runs the steps that belong between a staying command's start and end.
+// during runs step.During while the step's own command is running.
 func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
-	if step.watchesOn() {
+	if step.watchesFromNow() {
 		s.watches++
 		defer func() { s.watches-- }()
 	}
 	if err := s.awaitWatchers(ctx, step); err != nil {
 		return err
 	}
-	if !step.is("watch") { // what it shows does not come from the steps during it
+	if !step.is("watch") { // the output of other commands does not depend on step.During
 		if err := s.awaitShown(ctx, step, stdout); err != nil {
 			return err
 		}
@@ -180,7 +180,7 @@ func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
 	return s.awaitShown(ctx, step, stdout)
 }
 
-// awaitShown waits until a staying command has shown what is waited for.
+// awaitShown waits until a long-running command has printed step.Until items.
 func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) error {
 	for step.shown(s.format, stdout.bytes()) < step.Until {
 		select {
@@ -194,10 +194,10 @@ func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) err
 
 var watcherTotal = regexp.MustCompile(`(?m)^etcd_debugging_mvcc_watcher_total (\d+)`)
 
-// awaitWatchers waits until the server has as many watchers as the session knows of, for a step that
-// watches from now on: before it begins, those of earlier steps must be gone, so that its own is seen to come.
+// awaitWatchers waits until the server has s.watches watchers, if the step watches from the current revision.
+// The watchers of earlier steps must be gone first. Otherwise the count would not show that the new watch has started.
 func (s *Session) awaitWatchers(ctx context.Context, step Step) error {
-	if !step.watchesOn() {
+	if !step.watchesFromNow() {
 		return nil
 	}
 	ask := time.NewTicker(5 * time.Millisecond)
@@ -215,7 +215,7 @@ func (s *Session) awaitWatchers(ctx context.Context, step Step) error {
 	}
 }
 
-// watchers asks how many watchers the server has.
+// watchers returns the number of watchers from the server's metrics.
 func (s *Session) watchers(ctx context.Context) (int, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.target.Endpoint+"/metrics", nil)
 	if err != nil {
@@ -247,7 +247,7 @@ func (s *Session) learnMember(ctx context.Context) error {
 	return nil
 }
 
-// learnLeases gives each new lease a name, by its place in the order of grants.
+// learnLeases names the new leases, numbered in the order of their grants.
 func (s *Session) learnLeases(ctx context.Context) error {
 	resp, err := pb.NewLeaseClient(s.target.Conn).LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 	if err != nil {
@@ -259,8 +259,8 @@ func (s *Session) learnLeases(ctx context.Context) error {
 	return nil
 }
 
-// Compare says how two servers' results differ, an entry for each command that differs
-// and is not expected to, or is expected to and does not. Both must stem from the same steps.
+// Compare returns an entry for each unexpected difference, and for each expected difference that is missing.
+// Both results must come from the same steps.
 func Compare(etcd, tested []Result) []string {
 	var found []string
 	if len(etcd) != len(tested) {
@@ -280,13 +280,12 @@ func Compare(etcd, tested []Result) []string {
 	return found
 }
 
-// Judged says whether a check ran to its end: it says so, and how much memory or how many writes it saw,
-// whatever it thinks of that.
+// Judged reports whether "etcdctl check" finished without errors. Both PASS and FAIL count as finished.
 func Judged(r Result) bool {
 	return regexp.MustCompile(`(?m)^(PASS|FAIL)`).Match(r.Stdout) && !bytes.Contains(r.Stdout, []byte("ERROR"))
 }
 
-// String shows all that the command gave.
+// String returns the exit code and both outputs.
 func (r Result) String() string {
 	return fmt.Sprintf("exit %d\n%s\n%s\n", r.Code, r.Stdout, r.Stderr)
 }

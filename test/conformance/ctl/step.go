@@ -10,34 +10,33 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Step is one command. In Args and Stdin, $member, $endpoint, $peer, $dir and $lease1,
-// $lease2, … (in hexadecimal, in the order of grants) stand for the server's own.
+// Step is one command. Args and Stdin may use the variables $member, $endpoint, $peer, $dir and $lease1, $lease2, and so on.
+// Lease IDs are hexadecimal, and the variables are numbered in the order of the grants.
 type Step struct {
 	Args  []string
 	Stdin string
-	// Formats in which the step is run; nil means all.
+	// Formats lists the formats in which the step runs; nil means all.
 	Formats []string
-	// Until is how many events, or keys of an election, a command that does not end by
-	// itself shows before it is interrupted. What a watch writes as text is compared up to
-	// the last of these: of that one nothing but the beginning is waited for.
+	// Until is the number of events or election keys after which a long-running command is interrupted.
+	// The last event may be incomplete then, so it is cut from a watch's text output.
 	Until int
-	// Stays marks a command that does not end by itself and shows nothing.
+	// Stays marks a command that runs until it is interrupted and prints nothing.
 	Stays bool
-	// During are the steps to run while this command stays.
+	// During lists the steps to run while this command is running.
 	During []Step
-	// Alarm raises an alarm instead of running a command, which etcdctl cannot.
+	// Alarm is raised instead of running a command. etcdctl cannot raise alarms.
 	Alarm pb.AlarmType
-	// Takes is how long the command needs at most, where that is long.
+	// Takes extends the timeout for a slow command.
 	Takes time.Duration
-	// Differs says why the answers differ, where they must; and then they must.
+	// Differs is the reason for a known difference. If it is set, the two results must differ.
 	Differs string
-	// DiffersShared says so of servers that share a database.
+	// DiffersShared is like Differs, for servers that share a database.
 	DiffersShared string
 }
 
 func (s Step) String() string { return strings.Join(s.Args, " ") }
 
-// message is an empty one of the kind that the command writes in the format protobuf, or nil for text.
+// message returns an empty message of the type that the command prints as protobuf, or nil if it prints text.
 func (s Step) message() proto.Message {
 	messages := []struct {
 		command string
@@ -50,7 +49,7 @@ func (s Step) message() proto.Message {
 		{"member add", &pb.MemberAddResponse{}}, {"auth status", &pb.AuthStatusResponse{}},
 		{"downgrade", &pb.DowngradeResponse{}}, {"user list", &pb.AuthUserListResponse{}}, {"role list", &pb.AuthRoleListResponse{}},
 		{"user get", &pb.AuthUserGetResponse{}}, {"role get", &pb.AuthRoleGetResponse{}},
-		{"user", &pb.AuthUserAddResponse{}}, {"role", &pb.AuthRoleAddResponse{}}, // the others have a header alone
+		{"user", &pb.AuthUserAddResponse{}}, {"role", &pb.AuthRoleAddResponse{}}, // the other user and role responses have only a header
 	}
 	for _, m := range messages {
 		if s.is(strings.Fields(m.command)...) {
@@ -70,8 +69,8 @@ func (s Step) is(command ...string) bool {
 	return len(s.Args) >= len(command) && slices.Equal(s.Args[:len(command)], command)
 }
 
-// watchesOn says whether the step watches from now on, so that it must have begun before what it is to see.
-func (s Step) watchesOn() bool {
+// watchesFromNow reports whether the step watches from the current revision. Such a watch must start before the changes.
+func (s Step) watchesFromNow() bool {
 	return s.is("watch") && s.During != nil && !slices.ContainsFunc(s.Args, func(a string) bool { return strings.HasPrefix(a, "--rev") })
 }
 
@@ -81,7 +80,7 @@ var shownBy = map[string]*regexp.Regexp{
 	"fields": regexp.MustCompile(`(?m)^"Type" : `),
 }
 
-// shown counts the events that a watch has written, or whether another command wrote anything.
+// shown counts the events in a watch's output. For other commands it returns 1 if there is any output.
 func (s Step) shown(format string, out []byte) int {
 	if !s.is("watch") {
 		return min(len(out), 1)
@@ -89,14 +88,14 @@ func (s Step) shown(format string, out []byte) int {
 	if format != "protobuf" {
 		return len(shownBy[format].FindAll(out, -1))
 	}
-	var all pb.WatchResponse // messages one after another are one message with all their events
+	var all pb.WatchResponse // concatenated messages decode as one message with all the events
 	if proto.Unmarshal(out, &all) != nil {
 		return 0
 	}
 	return len(all.Events)
 }
 
-// cut takes away what a watch wrote as text from the last event on that was waited for.
+// cut truncates a watch's text output at the start of the last awaited event.
 func (s Step) cut(format string, out []byte) []byte {
 	if !s.is("watch") || s.Until == 0 || format != "simple" && format != "fields" {
 		return out
