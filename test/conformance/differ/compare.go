@@ -15,17 +15,17 @@ type Start func(ctx context.Context) (script.Server, func(), error)
 // Pair is the two sides of a comparison.
 type Pair struct{ Etcd, Tested Start }
 
-// Result is what a script gave on both sides, up to the first difference.
+// Result holds the answers of both servers to a script, and locates the first difference.
 type Result struct {
 	Commands     []string
-	Etcd, Tested []string // answers, as many as were played
+	Etcd, Tested []string // one answer for each command played
 	// At is the index of the first command whose answers differ, or -1.
 	At int
-	// Step is the index of its step.
+	// Step is the index of the step that contains command At.
 	Step int
 }
 
-// Compare plays the steps on fresh servers of both sides.
+// Compare plays the steps on a new server for each side.
 func (p Pair) Compare(ctx context.Context, steps []Step) (*Result, error) {
 	r := &Result{At: -1}
 	var stepOf []int
@@ -72,8 +72,7 @@ func play(ctx context.Context, start Start, commands []string) ([]string, error)
 	return answers, nil
 }
 
-// Script writes the result as a script that can be replayed: etcd's answers,
-// and where they differ the other server's as a comment above them.
+// Script formats the result as a script with etcd's answers. A differing answer of the other server becomes a comment.
 func (r *Result) Script() string {
 	var out strings.Builder
 	for i, c := range r.Commands {
@@ -91,8 +90,7 @@ func (r *Result) Script() string {
 	return out.String()
 }
 
-// differing returns the lines of got that want does not have there, and the
-// lines of want that they stand for.
+// differing returns up to 20 numbered lines of got that differ from want.
 func differing(want, got string) []string {
 	w, g := strings.Split(want, "\n"), strings.Split(got, "\n")
 	var lines []string

@@ -1,15 +1,12 @@
-// Package differ makes random scripts, plays each on real etcd and on a server
-// under test, compares every answer, and shrinks a script on which they differ.
+// Package differ generates random scripts and plays each on real etcd and on a server under test.
+// It compares every answer, and shrinks a script whose answers differ. A script depends only on its seed.
 //
-// A script is a list of steps; a step is one command or several that belong
-// together, so that shrinking does not part them. Revisions in the commands are
-// mostly relative to the newest one, so that a step still means the same when
-// those before it are taken away. What a seed makes depends on nothing else.
+// A script is a list of steps. A step is one or more commands that shrinking must keep together. Most revisions are relative
+// to the newest one, so a step keeps its meaning when earlier steps are removed.
 //
-// Requests are sequential, so that a correct server has only one answer to give.
-// Not made: what etcd itself does not survive (a transaction that deletes from a
-// key on and puts what it deleted), and leases short enough to expire.
+// Requests are sequential, so each has only one correct answer. Leases are too long to expire.
+// No transaction deletes an open-ended range and puts a key in that range, because that crashes etcd.
 //
-// Some scripts enable authentication, and several users play them. These leave out what docs/differences.md names: a watch whose user loses
-// the right to its range, and requests that are both invalid and not permitted.
+// Some scripts enable authentication and have several users. They avoid two cases from docs/differences.md:
+// a watch whose user loses the permission for its range, and requests that are both invalid and not permitted.
 package differ

@@ -12,8 +12,7 @@ import (
 // Step is one command, or some that have to stay together.
 type Step []string
 
-// keys are few, so that requests meet, and awkward: prefixes of each other,
-// zero and 0xff bytes at either end.
+// keys returns few keys, so that requests collide. They cover edge cases: prefixes of each other, and 0 or 0xff at either end.
 func keys() []string {
 	return []string{
 		"a", "a\x00", "a\x00\x00", "a\xff", "aa", "ab", "b", "b/", "b/1", "b/\xff", "c",
@@ -26,7 +25,7 @@ type generator struct {
 	keys    []string
 	watches int
 	grants  int
-	// forward leaves out the ends of ranges that end before they begin.
+	// forward suppresses ranges that end before they begin.
 	forward bool
 }
 
@@ -34,7 +33,7 @@ func newGenerator(seed uint64) *generator {
 	return &generator{Rand: rand.New(rand.NewPCG(seed, 0)), keys: keys()}
 }
 
-// Generate makes a script of n steps, and last ones that look at everything.
+// Generate returns a script of n random steps, followed by steps that read the whole state.
 func Generate(seed uint64, n int) []Step {
 	g := newGenerator(seed)
 	steps := make([]Step, 0, n+6)
@@ -50,8 +49,8 @@ func finalStep() Step {
 	return Step{"events", "progress", "progress s2", "history", "events"}
 }
 
-// one returns true once in n times.
-func (g *generator) one(n int) bool { return g.IntN(n) == 0 }
+// oneIn returns true with probability 1/n.
+func (g *generator) oneIn(n int) bool { return g.IntN(n) == 0 }
 
 func pick[T any](g *generator, of ...T) T { return of[g.IntN(len(of))] }
 
@@ -89,13 +88,13 @@ func (g *generator) step() Step {
 }
 
 func (g *generator) key() string {
-	if g.one(60) {
+	if g.oneIn(60) {
 		return `""`
 	}
 	return script.Quote([]byte(pick(g, g.keys...)))
 }
 
-// span is a key, or a range.
+// span returns a key or a range.
 func (g *generator) span() string {
 	key, end := g.key(), g.end()
 	if g.forward && backward(key, end) {
@@ -116,7 +115,7 @@ func unquoted(word string) string {
 	return word
 }
 
-// end is a range_end with the blank before it, or nothing for one key.
+// end returns a space and a range_end, or "" for a single key.
 func (g *generator) end() string {
 	switch g.IntN(9) {
 	case 0, 1:
@@ -141,7 +140,7 @@ func (g *generator) value() string {
 	return fmt.Sprintf("v%d", g.IntN(6))
 }
 
-// revision is one that a read may ask for.
+// revision returns a revision argument for a read.
 func (g *generator) revision() string {
 	switch g.IntN(12) {
 	case 0:
@@ -156,11 +155,11 @@ func (g *generator) revision() string {
 	return fmt.Sprintf("@-%d", 1+g.IntN(12))
 }
 
-// flags returns each of the flags once in n times.
+// flags includes each flag with probability 1/n.
 func (g *generator) flags(n int, flags ...string) string {
 	var out strings.Builder
 	for _, f := range flags {
-		if g.one(n) {
+		if g.oneIn(n) {
 			out.WriteString(" " + f)
 		}
 	}
@@ -171,8 +170,7 @@ func (g *generator) leaseID() string {
 	return pick(g, "1", "2", "3", "4", "5", "-3", "max", "77", "$g1", "$g2")
 }
 
-// ownLease is an id that the client has chosen, or nobody: what is attached to
-// one that the server chose would be in HashKV.
+// ownLease returns a client-chosen or unused lease ID. A key with a server-chosen lease would make HashKV differ.
 func (g *generator) ownLease() string {
 	return pick(g, "1", "2", "1", "2", "3", "4", "5", "-3", "max", "77")
 }
@@ -196,36 +194,36 @@ func (g *generator) rangeCommand() string { return "range " + g.rangeWords() }
 
 func (g *generator) rangeWords() string {
 	line := g.span()
-	if g.one(4) { // much of the store
+	if g.oneIn(4) { // a range that covers most keys
 		line = pick(g, `"\x00" "\x00"`, `a "\x00"`, `a c`)
 	}
-	if g.one(3) {
+	if g.oneIn(3) {
 		line += " limit=" + pick(g, "0", "1", "2", "3", "5", "14", "15", "100", "-1", "max", "min")
 	}
-	if g.one(3) {
+	if g.oneIn(3) {
 		line += " rev=" + g.revision()
 	}
-	if g.one(4) {
+	if g.oneIn(4) {
 		line += " order=" + pick(g, "none", "ascend", "descend", "ascend", "descend", "3", "-1")
 	}
-	if g.one(4) {
+	if g.oneIn(4) {
 		line += " target=" + pick(g, "key", "version", "create", "mod", "value", "5", "-7")
 	}
-	if g.one(5) {
+	if g.oneIn(5) {
 		line += fmt.Sprintf(" %s=%s", pick(g, "min_mod", "max_mod", "min_create", "max_create"), g.revision())
 	}
 	return line + g.flags(6, "keys_only", "count_only", "serializable")
 }
 
 func (g *generator) rangeStream() string {
-	if g.one(4) {
+	if g.oneIn(4) {
 		return "rangestream " + g.rangeWords()
 	}
 	line := "rangestream " + g.span()
-	if g.one(3) {
+	if g.oneIn(3) {
 		line += " limit=" + pick(g, "0", "1", "3", "9", "10", "11", "12", "-1", "max")
 	}
-	if g.one(3) {
+	if g.oneIn(3) {
 		line += " rev=" + g.revision()
 	}
 	return line + g.flags(6, "keys_only", "count_only", "serializable")
@@ -238,7 +236,7 @@ func (g *generator) compact() string {
 
 func (g *generator) lease() Step {
 	switch g.IntN(12) {
-	case 0: // short ones end at once, before they could expire
+	case 0: // revoke short leases at once, before they can expire
 		id := g.leaseID()
 		if strings.HasPrefix(id, "$") {
 			id = "6"

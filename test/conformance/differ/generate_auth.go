@@ -2,31 +2,31 @@ package differ
 
 import "github.com/keelson-io/keelson/test/conformance/script"
 
-// Users and roles are few, so that requests meet; one of each cannot be.
+// There are few users and roles, so that requests collide. The empty name is invalid.
 func users() []string { return []string{"u", "v", "root", `"\x00"`, `""`} }
 func roles() []string { return []string{"r", "s", "root", "é", `""`} }
 
 func (g *generator) user() string { return pick(g, users()...) }
 func (g *generator) role() string { return pick(g, roles()...) }
 
-// password is that of a user, given in one way or another.
+// password returns a plain, hashed, invalid or missing password argument.
 func (g *generator) password() string {
 	return pick(g, "", " password=p", " password=q", " password=p*73", " hashedPassword=aGFzaA==", ` hashedPassword="no base64!"`)
 }
 
-// permitted is the range of a permission, each field after prefix. Mostly it is none that cannot be.
-func (g *generator) permitted(prefix string) string {
+// permissionRange returns the key and range_end fields, with prefix before their names. Most of the ranges are valid.
+func (g *generator) permissionRange(prefix string) string {
 	line := ""
-	if !g.one(20) {
+	if !g.oneIn(20) {
 		line += " " + prefix + "key=" + script.Quote([]byte(pick(g, "a", "b", "b", "c", "\x00")))
 	}
-	if !g.one(3) {
+	if !g.oneIn(3) {
 		line += " " + prefix + "range_end=" + script.Quote([]byte(pick(g, "\x00", "c", "d", "\xff", "a\x00")))
 	}
 	return line
 }
 
-// auth makes a request about users and roles. None turns authentication on or off.
+// auth returns a request about users or roles. It never turns authentication on or off.
 func (g *generator) auth() Step {
 	switch g.IntN(14) {
 	case 0, 1:
@@ -44,19 +44,19 @@ func (g *generator) auth() Step {
 	case 8:
 		return Step{"call Auth.RoleDelete role=" + g.role()}
 	case 9, 10, 11:
-		if g.one(20) {
+		if g.oneIn(20) {
 			return Step{"call Auth.RoleGrantPermission name=" + g.role()}
 		}
 		kind := " perm.permType=" + pick(g, "read", "write", "readwrite", "7")
-		return Step{"call Auth.RoleGrantPermission name=" + g.role() + kind + g.permitted("perm.")}
+		return Step{"call Auth.RoleGrantPermission name=" + g.role() + kind + g.permissionRange("perm.")}
 	case 12:
-		return Step{"call Auth.RoleRevokePermission role=" + g.role() + g.permitted("")}
+		return Step{"call Auth.RoleRevokePermission role=" + g.role() + g.permissionRange("")}
 	}
 	return Step{pick(g, "call Auth.UserGet name="+g.user(), "call Auth.RoleGet role="+g.role(),
 		"call Auth.UserList", "call Auth.RoleList", "call Auth.AuthStatus")}
 }
 
-// everyAuth looks at all users and roles that there may be.
+// everyAuth reads every user and role that a script can create.
 func everyAuth() Step {
 	all := Step{"call Auth.AuthStatus", "call Auth.UserList", "call Auth.RoleList"}
 	for _, name := range users() {

@@ -5,23 +5,22 @@ import (
 	"strings"
 )
 
-// GenerateWithTokens makes a script as Generate does, with authentication on: several users send the requests, and some come from a client
-// that has not logged in.
+// GenerateWithTokens is like Generate, with authentication on. Requests come from several users and from an anonymous client.
 func GenerateWithTokens(seed uint64, n int) []Step { return generateWithAuth(seed, n, nil) }
 
-// GenerateWithJWT does the same for servers whose tokens are JWTs. Users have to log in again after each change of users and roles, and do.
+// GenerateWithJWT is like GenerateWithTokens, for JWTs. All users log in again after each change of users or roles.
 func GenerateWithJWT(seed uint64, n int) []Step { return generateWithAuth(seed, n, everybodyLogsIn()) }
 
-// generateWithAuth adds some commands to each change of users and roles.
+// generateWithAuth appends afterChange to each step that calls the Auth service.
 func generateWithAuth(seed uint64, n int, afterChange Step) []Step {
 	g := newGenerator(seed)
-	g.forward = true // whether a user needs rights to a range without keys depends on the order of grants, in etcd
+	g.forward = true // in etcd, the permission for an empty range depends on the order of grants
 	steps := make([]Step, 0, n+10)
 	steps = append(steps, Step{"grant 10000 id=1"}, Step{"grant 20000 id=2"})
 	for _, key := range []string{"a", "aa", "b", "b/1", "c"} {
 		steps = append(steps, Step{"put " + key + " v0 lease=" + pick(g, "0", "0", "1", "2")})
 	}
-	steps = append(steps, enabled())
+	steps = append(steps, enableAuth())
 	for range n {
 		s := g.stepOfSomebody()
 		if strings.Contains(s[0], "call Auth.") {
@@ -29,12 +28,12 @@ func generateWithAuth(seed uint64, n int, afterChange Step) []Step {
 		}
 		steps = append(steps, s)
 	}
-	return append(steps, by("auditor", everyAuth()), by("auditor", finalStep()))
+	return append(steps, asUser("auditor", everyAuth()), asUser("auditor", finalStep()))
 }
 
-// enabled is all that has to be there for the users to send requests. The rights of reader and auditor do not change, so these two can keep
-// watches: others lose theirs with the right to the range, unlike in etcd.
-func enabled() Step {
+// enableAuth creates users and roles, enables authentication and logs everyone in. Only reader and auditor can keep watches,
+// because their permissions never change. Unlike etcd, Keelson ends a watch whose user loses the permission.
+func enableAuth() Step {
 	s := Step{
 		"call Auth.RoleAdd name=readers",
 		`call Auth.RoleGrantPermission name=readers perm.permType=read perm.key=a perm.range_end=c`,
@@ -54,8 +53,7 @@ func everybodyLogsIn() Step {
 	return Step{"login auditor p", "login reader p", "login root p", "login u p", "login v p"}
 }
 
-// by has a user play the commands of a step.
-func by(user string, s Step) Step {
+func asUser(user string, s Step) Step {
 	played := make(Step, 0, len(s))
 	for _, command := range s {
 		played = append(played, "as "+user+" "+command)
@@ -72,30 +70,31 @@ func (g *generator) stepOfSomebody() Step {
 	case n < 3:
 		return Step{"login " + g.user() + pick(g, " p", " p", " q", "")}
 	case n == 3:
-		return g.switched()
+		return g.toggleAuth()
 	}
 	s := g.step()
 	verb, rest, _ := strings.Cut(s[0], " ")
 	switch verb {
 	case "watch":
-		if g.one(3) {
+		if g.oneIn(3) {
 			name, _, _ := strings.Cut(rest, " ")
-			return by(g.somebody(), append(s, "cancel "+name))
+			return asUser(g.somebody(), append(s, "cancel "+name))
 		}
-		return by(pick(g, "auditor", "reader"), s)
+		return asUser(pick(g, "auditor", "reader"), s)
 	case "cancel", "cancelid", "closestream", "progress":
-		return by(pick(g, "auditor", "reader"), s)
+		return asUser(pick(g, "auditor", "reader"), s)
 	case "call":
-		// Half of these come from somebody who may make changes. So do all with a password that is too long: etcd tells everybody so.
-		if g.one(2) || strings.Contains(s[0], "p*73") {
-			return by("auditor", s)
+		// The auditor, who may make changes, sends half of these calls. It also sends all passwords that are too long,
+		// because etcd reports that error even to users without permission.
+		if g.oneIn(2) || strings.Contains(s[0], "p*73") {
+			return asUser("auditor", s)
 		}
 	}
-	return by(g.somebody(), s)
+	return asUser(g.somebody(), s)
 }
 
-// switched turns authentication off for some requests. The tokens of before are not good afterwards.
-func (g *generator) switched() Step {
+// toggleAuth turns authentication off for a few requests. This invalidates the earlier tokens.
+func (g *generator) toggleAuth() Step {
 	s := Step{"as auditor closestream default", "as auditor closestream s2", "as auditor closestream s3",
 		"as reader closestream default", "as reader closestream s2", "as reader closestream s3",
 		"as " + g.somebody() + " call Auth.AuthDisable", "as auditor call Auth.AuthDisable"}

@@ -39,7 +39,7 @@ func (g *generator) txnOp(margin, branch string, depth int) []string {
 		return []string{margin + branch + g.del()}
 	case n < 19:
 		return []string{margin + branch + g.rangeCommand()}
-	case n == 19 && g.one(4):
+	case n == 19 && g.oneIn(4):
 		return []string{margin + branch + "empty"}
 	case depth < 3:
 		return append([]string{margin + branch + "txn"}, g.txnLines(margin+"  ", depth+1)...)
@@ -61,19 +61,19 @@ func (g *generator) compare() string {
 	default:
 		operand = pick(g, "0", "@", "@-1", "@-2", "@-5", "max", "-1")
 	}
-	if g.one(25) {
+	if g.oneIn(25) {
 		target = pick(g, "5", "9", "-1")
 		operand += pick(g, " union=none", " union=mod", " union=version")
 		if strings.HasPrefix(operand, "v") || strings.HasPrefix(operand, "x") || strings.HasPrefix(operand, `"`) {
 			operand = "1 union=none"
 		}
 	}
-	if g.one(30) {
+	if g.oneIn(30) {
 		operator = pick(g, "4", "-1")
 	}
 	key := g.key()
 	line := fmt.Sprintf("%s %s %s %s", target, key, operator, operand)
-	if g.one(4) {
+	if g.oneIn(4) {
 		if end := strings.TrimSpace(g.end()); end != "" && !(g.forward && backward(key, end)) {
 			line += " end=" + end
 		}
@@ -90,8 +90,8 @@ func hasPut(lines []string) bool {
 	return false
 }
 
-// avoidFromKey closes the deletes from a key on: etcd's overlap check does not
-// see them, and a put in such a range makes etcd panic, now and at every start.
+// avoidFromKey adds an end to open-ended deletes, which etcd's overlap check misses.
+// A put in such a range makes etcd panic, immediately and at every later start.
 func avoidFromKey(lines []string) []string {
 	fromKey := regexp.MustCompile(`( del \S+) "\\x00"( prev_kv)?$`)
 	for i := range lines {
@@ -111,13 +111,13 @@ func (g *generator) watch() string {
 	case 4:
 		line += " start=" + pick(g, "1", "2", "-1", "min", "max", "0")
 	}
-	if g.one(8) {
+	if g.oneIn(8) {
 		line += " id=" + pick(g, "1", "2", "3", "9", "-5", "max")
 	}
-	if g.one(6) {
+	if g.oneIn(6) {
 		line += " filters=" + pick(g, "noput", "nodelete", "noput,nodelete", "5", "nodelete,nodelete")
 	}
-	if g.one(3) {
+	if g.oneIn(3) {
 		line += " stream=" + pick(g, "s2", "s3")
 	}
 	return line + g.flags(2, "prev_kv") + g.flags(6, "fragment", "progress_notify")

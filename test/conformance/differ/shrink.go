@@ -7,10 +7,9 @@ import (
 	"strings"
 )
 
-// Shrink takes away what a difference does not need: whole steps first, then
-// lines of transactions and distance in relative revisions, then steps again. It
-// plays at most tries scripts, each on fresh servers, and returns the result of
-// the shortest one that still shows a difference in the same kind of command.
+// Shrink returns the result of the shortest script it finds that still differs in the same kind of command.
+// It removes steps, then lines of transactions, then reduces relative revisions, then removes steps again.
+// It plays at most tries scripts, each on new servers.
 func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int) (*Result, error) {
 	s := &shrinker{
 		pair: p, steps: slices.Clone(steps[:found.Step+1]), best: found, left: tries,
@@ -24,7 +23,7 @@ func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int
 	return s.best, nil
 }
 
-// kind is the first word of a command, whoever plays it.
+// kind returns the first word of a command, skipping "as USER".
 func kind(command string) string {
 	if rest, ok := strings.CutPrefix(command, "as "); ok {
 		_, command, _ = strings.Cut(rest, " ")
@@ -33,7 +32,7 @@ func kind(command string) string {
 	return name
 }
 
-// whole takes away runs of steps, longer ones first, from the end.
+// whole removes runs of steps. It starts at the end of the script, with the longest runs.
 func (s *shrinker) whole(ctx context.Context) error {
 	for size := len(s.steps) / 2; size > 0; size /= 2 {
 		for from := len(s.steps) - size; from > -size; {
@@ -48,7 +47,7 @@ func (s *shrinker) whole(ctx context.Context) error {
 	return nil
 }
 
-// distances brings relative revisions nearer, so that less has to lie between.
+// distances moves relative revisions closer to the newest one, so that fewer steps are needed in between.
 func (s *shrinker) distances(ctx context.Context) error {
 	relative := regexp.MustCompile(`@-\d+`)
 	for i := 0; i < len(s.steps); i++ {
@@ -92,7 +91,7 @@ func (s *shrinker) try(ctx context.Context, steps []Step) (bool, error) {
 	return true, nil
 }
 
-// lines takes lines out of transactions, with the lines below them.
+// lines removes lines from transactions, each with its nested lines.
 func (s *shrinker) lines(ctx context.Context) error {
 	for i := 0; i < len(s.steps); i++ {
 		for line := 1; i < len(s.steps) && line < len(linesOf(s.steps[i])); {
@@ -110,7 +109,7 @@ func (s *shrinker) lines(ctx context.Context) error {
 	return nil
 }
 
-// linesOf returns the lines of a step of one command.
+// linesOf returns the lines of a step, or nil if the step has several commands.
 func linesOf(s Step) []string {
 	if len(s) != 1 {
 		return nil
