@@ -8,11 +8,11 @@ import (
 
 // block is a piece of a page that a reader pastes into a shell.
 type block struct {
-	heading string // under which it stands
+	heading string // of the section that contains the block
 	script  string
 }
 
-// blocks gives those of a page that are marked as sh.
+// blocks returns the code blocks of a page that are marked as sh.
 func blocks(t *testing.T, path string) (all []block) {
 	t.Helper()
 	page, err := os.ReadFile(path)

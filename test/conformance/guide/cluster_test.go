@@ -22,7 +22,7 @@ func TestCluster(t *testing.T) {
 	}
 	all := blocks(t, "../../../docs/cluster.md")
 	if len(all) != 1 {
-		t.Fatalf("the page has %d blocks to run, and 1 is known", len(all))
+		t.Fatalf("the page has %d blocks to run, want 1", len(all))
 	}
 	port := func() string {
 		_, port, err := net.SplitHostPort(ports.Address(t))
@@ -44,7 +44,7 @@ etcdctl --endpoints http://127.0.0.1:2379 get member --print-value-only
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euc", "trap 'kill $(jobs -p); wait' EXIT\n"+local.Replace(all[0].script+check))
 	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
-	// The members end with the shell, which a signal that it can catch must end.
+	// Send a signal that the shell can catch, so that its trap stops the members.
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	out, err := cmd.CombinedOutput()
 	if err != nil || string(out) != "OK\nOK\nOK\ns3\n" {

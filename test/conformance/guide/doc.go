@@ -1,3 +1,3 @@
-// Package guide runs the command blocks of docs/operate.md as an operator would: one after the other in a shell, against servers with the
-// certificates and flags that kubeadm gives etcd. It also starts the cluster of docs/cluster.md. A block is run if it is marked as sh.
+// Package guide runs the sh blocks of docs/operate.md in order, as an operator would. The servers use the certificates
+// and flags that kubeadm gives etcd. The package also starts the cluster of docs/cluster.md.
 package guide

@@ -23,14 +23,14 @@ var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson, et
 
 const page = "../../../docs/operate.md"
 
-// node is a control plane node, or several: servers with kubeadm's certificates and flags, and the directories that the page names.
+// node simulates one or more control plane nodes, with kubeadm's certificates and flags and the page's directories.
 type node struct {
 	t         *testing.T
 	dir, bin  string
-	tools     string // where etcdctl and etcdutl are looked for first
+	tools     string // the first directory searched for etcdctl and etcdutl
 	members   []*member
-	prelude   string   // of every shell
-	datastore []string // flags; nil if the data directory has the data
+	prelude   string   // runs before every script
+	datastore []string // datastore flags; nil if the data is in the data directory
 }
 
 type member struct {
@@ -61,7 +61,7 @@ func newNode(t *testing.T, members int, datastore ...string) *node {
 	return n
 }
 
-// initial is what --initial-cluster says.
+// initial returns the value of --initial-cluster.
 func (n *node) initial() string {
 	var all []string
 	for _, m := range n.members {
@@ -119,7 +119,7 @@ func (n *node) stop() {
 	}
 }
 
-// sh runs a script on a member's node, and gives what it writes.
+// sh runs a script on a member's node and returns its output.
 func (n *node) sh(m *member, script string) string {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), time.Minute)
@@ -142,7 +142,7 @@ func (n *node) sh(m *member, script string) string {
 	return string(out)
 }
 
-// restore starts the members on what the block of the page has restored; on Postgres, which etcdutl knows nothing of, keelson restores.
+// restore restarts the members on the data that the page's block restored. etcdutl cannot restore to Postgres, so keelson does.
 func (n *node) restore(script string) {
 	n.t.Helper()
 	const all = "etcdctl get /registry --prefix\n"
@@ -162,14 +162,15 @@ func (n *node) restore(script string) {
 	}
 	n.start()
 	if got := n.sh(n.members[0], all); got != want {
-		n.t.Errorf("restored: %s, and not %s", got, want)
+		n.t.Errorf("restored: %s, want %s", got, want)
 	}
-	// Whoever has cached what was there after the snapshot must list anew: the revision is above all of that, and what is below can no longer be watched.
+	// Clients may have cached data newer than the snapshot, and must list again.
+	// So the new revision must be higher than any they saw, and watches from older revisions must fail.
 	if out := n.sh(n.members[0], "etcdctl get none --write-out=json\n"); !regexp.MustCompile(`"revision":1\d{9}\b`).MatchString(out) {
 		n.t.Errorf("the revision was not raised: %s", out)
 	}
 	if out := n.sh(n.members[0], "timeout 20 etcdctl watch /registry --prefix --rev=9 2>&1 || true\n"); !strings.Contains(out, "required revision has been compacted") {
-		n.t.Errorf("a watch from before goes on: %s", out)
+		n.t.Errorf("a watch from an old revision was not refused: %s", out)
 	}
 }
 
@@ -184,7 +185,7 @@ exit 1
 `)
 }
 
-// expectation is what a block of the page has to write.
+// expectation describes the output that a block of the page must print.
 type expectation struct {
 	heading string
 	writes  []string // regular expressions
@@ -193,7 +194,7 @@ type expectation struct {
 }
 
 func expectations(members int) []expectation {
-	// Before 3.6 etcdutl counts what is in all buckets.
+	// Before 3.6, etcdutl counts the keys of all buckets.
 	rows := strings.Repeat(`[^\n]*started[^\n]*\n`, members)
 	const healthy = `https://127.0.0.1:\d+ is healthy: successfully committed proposal: took = `
 	return []expectation{
@@ -216,7 +217,7 @@ func expectations(members int) []expectation {
 			heading: "Free up space", writes: []string{`memberID:\d+ +alarm:NOSPACE`},
 			after: func(n *node, _ string) {
 				if out := n.sh(n.members[0], "etcdctl alarm list 2>&-; etcdctl put /registry/after space 2>&-\n"); out != "OK\n" {
-					n.t.Errorf("after it: %s", out)
+					n.t.Errorf("after disarming the alarm: got %s, want OK", out)
 				}
 			},
 		},
@@ -232,7 +233,7 @@ func TestGuide(t *testing.T) {
 	})
 }
 
-// TestOldTools: operators do not change their tools with the server. Where a package has etcdctl alone, etcdutl is a newer one.
+// TestOldTools uses older tools, which operators keep when they change the server. A missing etcdutl is replaced by a newer one.
 func TestOldTools(t *testing.T) {
 	for _, tools := range []string{"etcd36", "etcd35", "distribution"} {
 		t.Run(tools, func(t *testing.T) {
@@ -247,17 +248,17 @@ func TestOldTools(t *testing.T) {
 	}
 }
 
-// follow does what the page says.
+// follow runs the page's blocks and checks their output.
 func follow(t *testing.T, n *node) {
 	want := expectations(len(n.members))
 	all := blocks(t, page)
 	if len(all) != len(want) {
-		t.Fatalf("the page has %d blocks, and %d are known", len(all), len(want))
+		t.Fatalf("the page has %d blocks, want %d", len(all), len(want))
 	}
 	for i, b := range all {
 		e := want[i]
 		if b.heading != e.heading {
-			t.Fatalf("block %d stands under %q, and not %q", i, b.heading, e.heading)
+			t.Fatalf("block %d is under %q, want %q", i, b.heading, e.heading)
 		}
 		if e.before != nil {
 			e.before(n)

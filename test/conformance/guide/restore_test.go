@@ -8,16 +8,18 @@ import (
 	"testing"
 )
 
-// present are the headings under which a restore puts back what was there a moment ago, or makes a server beside the others: no client has seen anything later.
+// present lists the sections whose restore needs no revision bump, because no client has seen a later revision.
+// They restore the current state, or start a separate server.
 var present = map[string]bool{
 	"restore.md: Move a store between etcd and Keelson": true, // saved with every kube-apiserver stopped
-	"undo.md: If the history is gone":                   true, // a server beside the others
+	"undo.md: If the history is gone":                   true, // starts a separate server
 	"restore.md: Practise a restore":                    true,
-	"kubernetes.md: Move from etcd to Keelson":          true, // likewise
+	"kubernetes.md: Move from etcd to Keelson":          true, // saved with every kube-apiserver stopped
 	"kubernetes.md: Move back to etcd":                  true,
 }
 
-// TestRestores: every command of the docs that goes back in time raises the revision, and its section, or the page of the steps, stops kube-apiserver first.
+// TestRestores checks each documented command that restores older data. The command must raise the revision,
+// and its section must tell the reader to stop kube-apiserver.
 func TestRestores(t *testing.T) {
 	pages, err := filepath.Glob("../../../docs/*.md")
 	if err != nil {
@@ -43,7 +45,7 @@ func TestRestores(t *testing.T) {
 						t.Errorf("%s: the revision is not raised:\n%s", name, line)
 					}
 					if !regexp.MustCompile(`(?i)stop[a-z]* every kube-apiserver|every kube-apiserver has to be stopped`).MatchString(section) {
-						t.Errorf("%s: kube-apiserver goes on", name)
+						t.Errorf("%s: the section does not say to stop kube-apiserver", name)
 					}
 				}
 			}
