@@ -10,14 +10,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// maxFound bounds how much one check reports.
+// maxFound limits the number of errors that one check reports.
 const maxFound = 20
 
-// checker holds what the rules share.
+// checker holds the state that all rules share.
 type checker struct {
 	ops   []*Op
 	model *Model
-	by    map[int64]*Op // who made a revision
+	by    map[int64]*Op // the request that created each revision
 	found []error
 }
 
@@ -27,8 +27,8 @@ func (c *checker) fail(format string, args ...any) {
 	}
 }
 
-// Check holds requests and views against each other. The first view is that of a watch of
-// everything from the first revision on; it must reach as far as any answer does.
+// Check verifies that the requests and the views are consistent. The first view must cover all keys,
+// from revision 1 to the highest revision of any answer.
 func Check(ops []*Op, views []*View) error {
 	if len(views) == 0 {
 		return errors.New("history: no view of the revisions")
@@ -51,7 +51,7 @@ func Check(ops []*Op, views []*View) error {
 	return errors.Join(c.found...)
 }
 
-// Changed says whether an answer says that it changed something; that of a revocation does not say.
+// Changed reports whether a response shows a change. It returns false for LeaseRevoke, whose response does not show one.
 func Changed(response proto.Message) bool {
 	switch r := response.(type) {
 	case *pb.PutResponse:
@@ -66,7 +66,7 @@ func Changed(response proto.Message) bool {
 	return false
 }
 
-// answer explains one answer by the state at its revision.
+// answer checks one response against the state at its revision.
 func (c *checker) answer(op *Op) {
 	h := op.header()
 	if h == nil {
@@ -106,7 +106,7 @@ func (c *checker) answer(op *Op) {
 	}
 }
 
-// WithoutHeaders is a copy of an answer without its headers, inner ones too.
+// WithoutHeaders returns a copy of a response with all headers removed, including nested ones.
 func WithoutHeaders(response proto.Message) proto.Message {
 	m := proto.Clone(response)
 	switch r := m.(type) {
@@ -139,7 +139,7 @@ func WithoutHeaders(response proto.Message) proto.Message {
 	return m
 }
 
-// SameEvents compares events, but leaves previous values aside: they are checked when events are replayed.
+// SameEvents reports whether events are equal. It ignores previous values, which are checked when events are replayed.
 func SameEvents(a, b []*mvccpb.Event) bool {
 	return slices.EqualFunc(a, b, func(a, b *mvccpb.Event) bool { return a.Type == b.Type && proto.Equal(a.Kv, b.Kv) })
 }

@@ -2,6 +2,7 @@ package history
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -17,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// fake is a server that is the model itself.
+// fake is a server that answers from the model.
 type fake struct {
 	grpc.ClientConnInterface
 
@@ -27,8 +28,8 @@ type fake struct {
 	leases map[int64]bool
 }
 
-// travel is a message's way, so that requests overlap.
-func (f *fake) travel() {
+// networkDelay sleeps for a random time, so that requests overlap.
+func (f *fake) networkDelay() {
 	f.mu.Lock()
 	takes := time.Duration(f.rng.Int64N(int64(time.Millisecond)))
 	f.mu.Unlock()
@@ -36,8 +37,8 @@ func (f *fake) travel() {
 }
 
 func (f *fake) Invoke(_ context.Context, _ string, args, reply any, _ ...grpc.CallOption) error {
-	f.travel()
-	defer f.travel()
+	f.networkDelay()
+	defer f.networkDelay()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	m, request := f.model, args.(proto.Message)
@@ -65,7 +66,7 @@ func (f *fake) Invoke(_ context.Context, _ string, args, reply any, _ ...grpc.Ca
 	response, events := m.execute(request, rev, rev+1)
 	if len(events) > 0 {
 		rev++
-		next := cloneState(m.states[rev-1])
+		next := maps.Clone(m.states[rev-1])
 		for _, e := range events {
 			if e.Type == mvccpb.Event_DELETE {
 				delete(next, string(e.Kv.Key))
@@ -80,7 +81,7 @@ func (f *fake) Invoke(_ context.Context, _ string, args, reply any, _ ...grpc.Ca
 	return nil
 }
 
-// recorded is a history of the fake, and what can be spoiled in it.
+// recorded is a history of the fake server. Tests inject faults into it.
 type recorded struct {
 	t     *testing.T
 	ops   []*Op
@@ -88,7 +89,7 @@ type recorded struct {
 	model *Model
 }
 
-// record makes a history, the same each time: here, how clients meet is a function of the seed too.
+// record returns the same history each time: with a fake clock, the seed also decides how requests interleave.
 func record(t *testing.T) *recorded {
 	const seed = 1
 	f := &fake{rng: rand.New(rand.NewPCG(seed, 0)), model: &Model{events: make([][]*mvccpb.Event, 2), states: []State{nil, {}}}, leases: map[int64]bool{}}
@@ -106,14 +107,14 @@ func record(t *testing.T) *recorded {
 					events = append(events, &mvccpb.Event{Type: e.Type, Kv: proto.CloneOf(e.Kv), PrevKv: proto.CloneOf(f.model.states[rev-1][string(e.Kv.Key)])})
 				}
 			}
-			v.responses = append(v.responses, seen{rev, events}) // without events: progress
+			v.responses = append(v.responses, watchResponse{rev, events}) // a response without events reports progress
 		}
 		r.views = append(r.views, v)
 	}
 	return r
 }
 
-// find returns the first request late in the history for which is holds.
+// find returns the first answered request that matches, in the second half of the history.
 func (r *recorded) find(is func(*Op) bool) *Op {
 	ops := slices.Clone(r.ops)
 	slices.SortFunc(ops, func(a, b *Op) int { return int(a.Begin - b.Begin) })
@@ -134,8 +135,8 @@ func isRead(op *Op) bool {
 	return ok && len(r.Kvs) > 0 && !q.Serializable && q.Revision == 0
 }
 
-// response returns the first response late in what a view saw that has so many events.
-func (r *recorded) response(view, events int) *seen {
+// response returns the first response with this number of events, in the second half of a view.
+func (r *recorded) response(view, events int) *watchResponse {
 	all := r.views[view].responses
 	for i := len(all) / 2; i < len(all); i++ {
 		if len(all[i].events) == events {
@@ -146,10 +147,10 @@ func (r *recorded) response(view, events int) *seen {
 	return nil
 }
 
-// spoilers are the faults to be found.
-func spoilers() map[string]func(*recorded) {
+// faults returns the faults that Check must detect.
+func faults() map[string]func(*recorded) {
 	return map[string]func(*recorded){
-		"a value of nobody": func(r *recorded) {
+		"a value that was never written": func(r *recorded) {
 			r.find(isRead).Response.(*pb.RangeResponse).Kvs[0].Value = []byte("?")
 		},
 		"a count": func(r *recorded) { r.find(isRead).Response.(*pb.RangeResponse).Count++ },
@@ -196,7 +197,7 @@ func spoilers() map[string]func(*recorded) {
 			op.Response, op.Err = nil, rpctypes.ErrGRPCLeaseNotFound
 		},
 		"a lease that nobody revoked": func(r *recorded) {
-			op := r.find(func(op *Op) bool { _, ok := op.Response.(*pb.LeaseRevokeResponse); return ok && r.frees(op) })
+			op := r.find(func(op *Op) bool { _, ok := op.Response.(*pb.LeaseRevokeResponse); return ok && r.deletedKeys(op) })
 			r.ops = slices.DeleteFunc(r.ops, func(o *Op) bool { return o == op })
 		},
 		"an event is missing": func(r *recorded) { s := r.response(1, 1); s.events = nil },
@@ -211,15 +212,15 @@ func spoilers() map[string]func(*recorded) {
 		},
 		"half a revision": func(r *recorded) {
 			v := r.views[0]
-			at := slices.IndexFunc(v.responses, func(s seen) bool { return len(s.events) == 2 })
+			at := slices.IndexFunc(v.responses, func(s watchResponse) bool { return len(s.events) == 2 })
 			s := v.responses[at]
 			v.responses[at].events = s.events[:1]
-			v.responses = slices.Insert(v.responses, at+1, seen{s.rev, s.events[1:]})
+			v.responses = slices.Insert(v.responses, at+1, watchResponse{s.rev, s.events[1:]})
 		},
 		"progress ahead of an event": func(r *recorded) {
 			v := r.views[1]
-			at := slices.IndexFunc(v.responses, func(s seen) bool { return len(s.events) == 1 })
-			v.responses = slices.Insert(v.responses, at, seen{rev: v.responses[at].rev})
+			at := slices.IndexFunc(v.responses, func(s watchResponse) bool { return len(s.events) == 1 })
+			v.responses = slices.Insert(v.responses, at, watchResponse{rev: v.responses[at].rev})
 		},
 		"a header behind its events":    func(r *recorded) { r.response(1, 1).rev-- },
 		"a previous value of an event":  func(r *recorded) { r.response(1, 1).events[0].PrevKv = &mvccpb.KeyValue{} },
@@ -235,14 +236,14 @@ func spoilers() map[string]func(*recorded) {
 	}
 }
 
-// frees says whether a revocation deleted keys, and not somebody who was just before it.
-func (r *recorded) frees(op *Op) bool {
+// deletedKeys reports whether the revocation op deleted keys itself, rather than a request just before it.
+func (r *recorded) deletedKeys(op *Op) bool {
 	rev := op.header().Revision
 	_, events := r.model.execute(op.Request, rev-1, rev)
 	return len(events) > 0 && !slices.ContainsFunc(r.ops, func(o *Op) bool { return Changed(o.Response) && o.header().Revision == rev })
 }
 
-// TestRealTime proves that a look back is found, unless it was asked to be possible.
+// TestRealTime checks that a stale read is detected, unless it is serializable.
 func TestRealTime(t *testing.T) {
 	put := func(value string, rev int64, begin, end time.Duration) *Op {
 		return &Op{
@@ -255,7 +256,7 @@ func TestRealTime(t *testing.T) {
 	}
 	all := NewView("all", []byte("k"), nil)
 	all.PrevKV = false
-	all.responses = []seen{{2, []*mvccpb.Event{{Kv: kv("a", 2)}}}, {3, []*mvccpb.Event{{Kv: kv("b", 3)}}}}
+	all.responses = []watchResponse{{2, []*mvccpb.Event{{Kv: kv("a", 2)}}}, {3, []*mvccpb.Event{{Kv: kv("b", 3)}}}}
 	read := func(begin, end time.Duration, serializable bool) *Op {
 		return &Op{
 			Request:  &pb.RangeRequest{Key: []byte("k"), Serializable: serializable},
@@ -281,7 +282,7 @@ func TestRealTime(t *testing.T) {
 	}
 }
 
-// TestCheck proves that a right history passes, also if some answers are lost, and that each fault is found.
+// TestCheck checks that a correct history passes, even with lost answers, and that each fault is detected.
 func TestCheck(t *testing.T) {
 	r := record(t)
 	if err := Check(r.ops, r.views); err != nil {
@@ -295,13 +296,13 @@ func TestCheck(t *testing.T) {
 	if err := Check(r.ops, r.views); err != nil {
 		t.Errorf("with lost answers: %v", err)
 	}
-	for name, spoil := range spoilers() {
+	for name, spoil := range faults() {
 		t.Run(name, func(t *testing.T) {
 			r := record(t)
 			spoil(r)
 			err := Check(r.ops, r.views)
 			if err == nil {
-				t.Fatal("nothing was found")
+				t.Fatal("Check did not detect the fault")
 			}
 			t.Log(strings.SplitN(err.Error(), "\n", 2)[0])
 		})

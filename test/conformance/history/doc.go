@@ -1,28 +1,21 @@
-// Package history loads a server with concurrent clients on few keys, records
-// what they asked and were answered, and checks that one order of all changes
-// explains every answer.
+// Package history runs concurrent clients on a few keys and records their requests and answers.
+// It then checks that a single order of all changes explains every answer.
 //
-// That order is the server's own claim: the revisions, as a watch from the first
-// one shows them. So checking needs no search:
+// The server supplies that order: a watch from revision 1 shows it. So the check needs no search. The rules are:
 //
-//   - revisions rise by one, and a key's create_revision and version follow from those before;
-//   - an answered change is what its revision did, whole, and no two share a revision;
-//   - every answer, of reads and transactions too, is what the state at the revision of
-//     its header gives, or for a change the state before it;
-//   - a request that began when another had ended has a revision not below the other's, and above
-//     it if it changed something; only serializable reads may look back;
-//   - a revision that no answered request made was made by one without an answer, once, or by
-//     the revocation of a lease that somebody asked for; keys of a revoked lease are gone;
-//   - every watcher saw the same events in the same order, each once, with the right previous
-//     values, revisions whole, and none after a progress notification that is ahead of it.
+//   - Revisions rise by one. A key's create_revision and version follow from its earlier values.
+//   - An answered change matches all events of its revision. No two changes share a revision.
+//   - Every answer follows from the state at its header's revision. For a change, it follows from the state before.
+//   - If request B began after A ended, B's revision is at least A's, and higher if B changed something.
+//     Only serializable reads may return older data.
+//   - Each remaining revision comes from a distinct unanswered request or lease revocation. A revoked lease has no keys.
+//   - All watchers see the same events in the same order, once each, with correct previous values.
+//     A revision is never split, and a progress notification is never ahead of an event.
+//   - A lease is refused only if a client may have revoked it. A past revision is refused only if it may be compacted.
 //
-// Leases may be refused only where somebody may have revoked them, revisions of the past where somebody may have
-// compacted them.
+// A request is unanswered if its connection broke. It may take effect until the restarted server serves.
+// Everything else counts as an answer, and an error from the server means that nothing changed.
 //
-// A request has no answer if its connection broke: it may have been executed, up to the moment at which
-// a server that was started again served. Anything else is an answer: errors of the server change nothing.
-//
-// [Check] is a function of what was recorded. [Recorder], [Load] and [Watcher] may be used by several
-// goroutines at once where their methods say so. What a client asks is a function of its seed and of what
-// it was answered; how clients meet is not.
+// [Check] depends only on the recording. [Recorder], [Load] and [View] are safe for concurrent use where their comments say so.
+// A client's requests depend only on its seed and on the answers it got. The interleaving of clients is not deterministic.
 package history

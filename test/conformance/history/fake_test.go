@@ -1,14 +1,10 @@
 package history
 
 import (
-	"maps"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
-
-func cloneState(s State) State { return maps.Clone(s) }
 
 func headerField(m proto.Message) protoreflect.FieldDescriptor {
 	return m.ProtoReflect().Descriptor().Fields().ByName("header")

@@ -14,23 +14,23 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Load is what the clients of one round ask.
+// Load describes the clients of one round and their requests.
 type Load struct {
-	// Seed decides what each client asks.
+	// Seed determines the requests of each client.
 	Seed uint64
 	// Round makes values and leases differ from those of other rounds.
 	Round int
-	// Clients is how many ask at once.
+	// Clients is the number of concurrent clients.
 	Clients int
-	// Roaming is how many of them use another connection for each request, the others keep to theirs.
+	// Roaming is the number of clients that pick a random connection for each request.
 	Roaming int
-	// Requests is how many each sends. Zero means until Stop.
+	// Requests is the number of requests per client. Zero means until Stop.
 	Requests int
-	// Stop ends the load when it is closed; what is under way goes on to its end. Nil never does.
+	// Stop ends the load when it is closed. Requests in flight still finish. It may be nil.
 	Stop <-chan struct{}
-	// Persistent makes clients go on after a request without an answer.
+	// Persistent makes clients continue after an unanswered request.
 	Persistent bool
-	// Pinned makes clients that do not roam keep to their connection, whatever happens.
+	// Pinned keeps each non-roaming client on its connection, even after errors.
 	Pinned bool
 	// Pause bounds the random time before each request. Zero means none.
 	Pause time.Duration
@@ -38,9 +38,9 @@ type Load struct {
 	Patience time.Duration
 	// Keys is how many keys there are, nine at most.
 	Keys int
-	// CompactTo gives the highest revision that may be compacted. Nil means that nobody compacts.
+	// CompactTo returns the highest revision that may be compacted. Nil disables compactions.
 	CompactTo func() int64
-	// Recorder gets what was asked and answered.
+	// Recorder receives the requests and answers.
 	Recorder *Recorder
 
 	answered atomic.Int64
@@ -48,9 +48,8 @@ type Load struct {
 	leases   []int64
 }
 
-// Run sends the requests, each client on one of the connections at a time. Unless it is persistent, a client
-// ends early when it gets no answer. When so many requests were answered, then is called, once, while
-// others are under way.
+// Run sends the requests. Each client uses one connection at a time, and stops at a missing answer unless Persistent is set.
+// Run calls then once, after the given number of answers, while other requests are in flight.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {
@@ -74,15 +73,15 @@ type client struct {
 	*Load
 	n     int
 	conns []grpc.ClientConnInterface
-	at    int // in conns
+	at    int // index in conns
 	rng   *rand.Rand
 	sent  int
-	known map[string]*mvccpb.KeyValue // what was last seen of keys, to compare with
-	rev   int64                       // of the last answer
-	fresh int64                       // a lease that was granted by the last request, to be used at once
+	known map[string]*mvccpb.KeyValue // the last seen state of each key, for compares
+	rev   int64                       // the highest revision of an answer
+	fresh int64                       // the lease that the last request granted, for the next request
 }
 
-// wait waits before a request, and returns whether there shall be one.
+// wait pauses before a request, and reports whether the client should continue.
 func (c *client) wait(ctx context.Context) bool {
 	if c.Pause > 0 {
 		return c.sleep(ctx, time.Duration(c.rng.Int64N(int64(c.Pause))))
@@ -107,7 +106,7 @@ func (c *client) sleep(ctx context.Context, d time.Duration) bool {
 	return false
 }
 
-// recover makes a client go on after a request without an answer, mostly elsewhere unless it is pinned.
+// recover reports whether the client continues after an unanswered request. Unless Pinned, it usually picks a new connection.
 func (c *client) recover(ctx context.Context) bool {
 	if !c.Persistent {
 		return false
@@ -137,7 +136,7 @@ func methodOf(r proto.Message) (string, proto.Message) {
 	}
 }
 
-// send sends one request and records it. It returns whether there was an answer.
+// send sends and records one request. It reports whether an answer came.
 func (c *client) send(ctx context.Context, request proto.Message) bool {
 	c.sent++
 	op := &Op{Client: c.n, Server: c.at, Request: request}
@@ -160,7 +159,7 @@ func (c *client) learn(op *Op) {
 	case *pb.LeaseGrantResponse:
 		c.fresh = r.ID
 	}
-	// A lease that may be there is used as others are.
+	// Use the lease even if the outcome of its grant is unknown.
 	if r, ok := op.Request.(*pb.LeaseGrantRequest); ok && (op.Err == nil || op.Unknown) {
 		c.mu.Lock()
 		c.leases = append(c.leases, r.ID)

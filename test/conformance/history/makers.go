@@ -8,15 +8,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// makers assigns requests to the revisions that no answer claims. Several requests may have made one,
-// and a request several, so it is a matching in a bipartite graph, found by augmenting paths.
+// makers assigns requests to the revisions that no answer claims. A revision may fit several requests, and a request
+// several revisions. So this is a bipartite matching, found by augmenting paths.
 type makers struct {
 	candidates []*Op
-	could      map[int64][]int // by revision, in candidates
-	made       map[int]int64   // by candidate
+	could      map[int64][]int // for each revision, the indexes of the candidates that fit
+	made       map[int]int64   // for each candidate, its assigned revision
 }
 
-// unanswered finds who made each revision that no answered request made.
+// unanswered finds the request behind each revision that no answer claims.
 func (c *checker) unanswered() {
 	m := &makers{could: map[int64][]int{}, made: map[int]int64{}}
 	for _, op := range c.ops {
@@ -45,7 +45,7 @@ func (c *checker) unanswered() {
 	}
 }
 
-// assign finds a candidate for a revision; others may have to change theirs.
+// assign finds a candidate for a revision. It may move other revisions to other candidates.
 func (m *makers) assign(rev int64, tried map[int]bool) bool {
 	for _, i := range m.could[rev] {
 		if tried[i] {
@@ -69,11 +69,11 @@ func (c *checker) couldMake(op *Op, rev int64) bool {
 	return h == nil || h.Revision >= rev
 }
 
-// known is what answers say of revisions and time.
+// known holds the bounds that the answers put on the revision at each time.
 type known struct{ begins, ends []moment }
 
-// knownRevisions sorts the answers by time. In ends each moment has the highest revision known by then, in
-// begins the lowest that anybody got who began later.
+// knownRevisions sorts the answers by time. Each entry of ends has the highest revision answered up to its time.
+// Each entry of begins has the lowest revision of all requests that began at its time or later.
 func (c *checker) knownRevisions() *known {
 	k := &known{}
 	for _, op := range c.ops {
@@ -97,7 +97,7 @@ func (c *checker) knownRevisions() *known {
 	return k
 }
 
-// allow says whether a request can have made a revision, judged by the requests before and after it.
+// allow reports whether op can have created rev, given the requests before and after op.
 func (k *known) allow(op *Op, rev int64) bool {
 	before, _ := slices.BinarySearchFunc(k.ends, op.Begin, moment.compare)
 	if before > 0 && k.ends[before-1].rev >= rev {
@@ -110,7 +110,7 @@ func (k *known) allow(op *Op, rev int64) bool {
 	return after == len(k.begins) || k.begins[after].rev >= rev
 }
 
-// moment is a revision that somebody knew, or a request that has one.
+// moment is the start or the end of a request, with a revision.
 type moment struct {
 	at  time.Duration
 	rev int64

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// story is a small history made by hand: requests that are answered by the model one after the other.
+// story is a small scripted history. The model answers its requests in order.
 type story struct {
 	ops   []*Op
 	view  *View
@@ -31,7 +31,7 @@ func (s *story) do(request proto.Message) *Op {
 	o := Execute(s.state, request, s.rev+1, func(rev int64) State { return s.past[rev] })
 	if s.state = o.State; len(o.Events) > 0 {
 		s.rev++
-		s.view.responses = append(s.view.responses, seen{s.rev, o.Events})
+		s.view.responses = append(s.view.responses, watchResponse{s.rev, o.Events})
 	}
 	s.past[s.rev] = s.state
 	o.Response.ProtoReflect().Set(headerField(o.Response), headerValue(s.rev))
@@ -40,8 +40,8 @@ func (s *story) do(request proto.Message) *Op {
 	return op
 }
 
-// lose makes an answer one that never came.
-func lose(ops ...*Op) {
+// dropAnswers marks requests as unanswered.
+func dropAnswers(ops ...*Op) {
 	for _, op := range ops {
 		op.Response, op.Err, op.Unknown, op.End = nil, rpctypes.ErrGRPCTimeout, true, time.Hour
 	}
@@ -51,7 +51,7 @@ func put(key, value string) *pb.PutRequest {
 	return &pb.PutRequest{Key: []byte(key), Value: []byte(value)}
 }
 
-// TestMakers has deletions without an answer that could have made several revisions.
+// TestMakers uses unanswered deletions that fit several revisions.
 func TestMakers(t *testing.T) {
 	s := newStory()
 	s.do(put("k1", "a"))
@@ -60,8 +60,8 @@ func TestMakers(t *testing.T) {
 	s.do(put("k1", "b"))
 	s.do(put("k2", "c"))
 	second := s.do(wide)
-	lose(narrow, second)
-	// The wide one comes first, so whoever takes the first that fits takes the wrong one.
+	dropAnswers(narrow, second)
+	// The wide deletion comes first, so a greedy matching would choose wrongly.
 	narrow.Begin, second.Begin = 1, 0
 	s.ops[1], s.ops[4] = second, narrow
 	if err := Check(s.ops, []*View{s.view}); err != nil {
@@ -73,7 +73,7 @@ func TestMakers(t *testing.T) {
 	}
 }
 
-// TestRefusals has refusals with and without a reason.
+// TestRefusals checks that justified errors pass and that other errors are detected.
 func TestRefusals(t *testing.T) {
 	past := &pb.RangeRequest{Key: []byte("k1"), Revision: 2}
 	future := &pb.RangeRequest{Key: []byte("k1"), Revision: 9}
@@ -81,12 +81,12 @@ func TestRefusals(t *testing.T) {
 	leased.Lease = 7
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: leased}}}}
 	for _, test := range []struct {
-		name   string
-		before []proto.Message
-		lost   int // of them, how many had no answer
-		asked  proto.Message
-		err    error
-		ok     bool
+		name       string
+		before     []proto.Message
+		unanswered int // how many requests in before get no answer
+		asked      proto.Message
+		err        error
+		ok         bool
 	}{
 		{"compacted", []proto.Message{&pb.CompactionRequest{Revision: 3}}, 0, past, rpctypes.ErrGRPCCompacted, true},
 		{"perhaps compacted", []proto.Message{&pb.CompactionRequest{Revision: 3}}, 1, past, rpctypes.ErrGRPCCompacted, true},
@@ -104,8 +104,8 @@ func TestRefusals(t *testing.T) {
 		s.do(put("k1", "a"))
 		s.do(put("k1", "b"))
 		for i, request := range test.before {
-			if op := s.do(request); i < test.lost {
-				lose(op)
+			if op := s.do(request); i < test.unanswered {
+				dropAnswers(op)
 			}
 		}
 		s.ops = append(s.ops, &Op{Request: test.asked, Err: test.err, Begin: 100, End: 101})
@@ -115,7 +115,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestViewFrom has a watcher that begins late.
+// TestViewFrom checks a watcher that starts at a later revision.
 func TestViewFrom(t *testing.T) {
 	s := newStory()
 	for _, value := range []string{"a", "b", "c", "d"} {

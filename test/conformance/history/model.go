@@ -12,25 +12,25 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// State is what keys hold at one revision. It is not changed once it is made.
+// State holds all keys at one revision. It is immutable once built.
 type State map[string]*mvccpb.KeyValue
 
-// Model is the states after each revision, as the events make them. Revision 1 is the empty store.
+// Model holds the state after each revision, computed from the events. Revision 1 is the empty store.
 type Model struct {
 	events [][]*mvccpb.Event // by revision
 	states []State           // by revision
 }
 
-// Last is the last revision.
+// Last returns the last revision.
 func (m *Model) Last() int64 { return int64(len(m.states)) - 1 }
 
-// State is what keys hold at a revision from 1 to the last.
+// State returns the keys at rev, which must be between 1 and Last.
 func (m *Model) State(rev int64) State { return m.states[rev] }
 
-// Events are the changes of a revision from 1 to the last.
+// Events returns the changes of rev, which must be between 1 and Last.
 func (m *Model) Events(rev int64) []*mvccpb.Event { return m.events[rev] }
 
-// NewModel replays events, which must be all of the store's, in order.
+// NewModel replays events. The caller must pass all events of the store, in order.
 func NewModel(all []*mvccpb.Event) (*Model, error) {
 	m := &Model{events: make([][]*mvccpb.Event, 2), states: []State{nil, {}}}
 	for len(all) > 0 {
@@ -54,7 +54,7 @@ func NewModel(all []*mvccpb.Event) (*Model, error) {
 	return m, nil
 }
 
-// apply changes the state by an event of the server's, after it was found possible.
+// apply applies a server's event, and returns an error if the event does not fit the state.
 func (s State) apply(e *mvccpb.Event, rev int64) error {
 	before := s[string(e.Kv.Key)]
 	if e.PrevKv != nil && !proto.Equal(e.PrevKv, before) {
@@ -76,7 +76,6 @@ func (s State) apply(e *mvccpb.Event, rev int64) error {
 	return nil
 }
 
-// put stores a value.
 func (s State) put(r *pb.PutRequest, rev int64) *mvccpb.KeyValue {
 	kv := &mvccpb.KeyValue{Key: r.Key, Value: r.Value, Lease: r.Lease, CreateRevision: rev, ModRevision: rev, Version: 1}
 	if before := s[string(r.Key)]; before != nil {
@@ -86,7 +85,7 @@ func (s State) put(r *pb.PutRequest, rev int64) *mvccpb.KeyValue {
 	return kv
 }
 
-// in returns what is in a range, in the order of keys.
+// in returns the key-value pairs in a range, sorted by key.
 func (s State) in(key, end []byte) []*mvccpb.KeyValue {
 	var kvs []*mvccpb.KeyValue
 	for _, kv := range s {
@@ -98,7 +97,7 @@ func (s State) in(key, end []byte) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// contains knows the forms of a range that the load uses: one key, and up to an end.
+// contains reports whether k is in a range. It supports only the forms that Load uses: one key, or [key, end).
 func contains(key, end, k []byte) bool {
 	if len(end) == 0 {
 		return bytes.Equal(key, k)
@@ -106,18 +105,18 @@ func contains(key, end, k []byte) bool {
 	return bytes.Compare(key, k) <= 0 && bytes.Compare(k, end) < 0
 }
 
-// Outcome is what a request comes to.
+// Outcome is the result of executing a request.
 type Outcome struct {
 	// Response has no headers.
 	Response proto.Message
-	// Events are its changes, without previous values.
+	// Events are the request's changes, without previous values.
 	Events []*mvccpb.Event
-	// State is what there is after it.
+	// State is the state after the request.
 	State State
 }
 
-// Execute executes a request on a state. The revision is that of the changes, if there are any. Reads of
-// the past get the states there by past. What leases there are is the caller's business.
+// Execute runs a request on a state. Any changes get revision rev. Reads of older revisions call past.
+// The caller must check that leases exist.
 func Execute(now State, request proto.Message, rev int64, past func(rev int64) State) Outcome {
 	x := &run{past: past, now: maps.Clone(now), rev: rev}
 	var response proto.Message
@@ -145,17 +144,16 @@ func Execute(now State, request proto.Message, rev int64, past func(rev int64) S
 	return Outcome{Response: response, Events: x.events, State: x.now}
 }
 
-// held returns the keys of a lease, in their order.
+// held returns the keys of a lease, sorted.
 func (s State) held(lease int64) []*mvccpb.KeyValue {
 	return slices.DeleteFunc(s.in([]byte{0}, []byte{0xff}), func(kv *mvccpb.KeyValue) bool { return kv.Lease != lease })
 }
 
-// Holds says whether a lease has keys.
+// Holds reports whether a lease has keys.
 func (s State) Holds(lease int64) bool { return len(s.held(lease)) > 0 }
 
-// execute gives the answer to a request on the state at before, without headers, and the events that it makes. A
-// request that changes nothing is executed on the state at its header's revision, another one on
-// the state before.
+// execute runs a request on the state at revision before. It returns the response, without headers, and the events.
+// For a read, before is the revision in the response header. For a change, it is one less.
 func (m *Model) execute(r proto.Message, before, rev int64) (proto.Message, []*mvccpb.Event) {
 	o := Execute(m.states[before], r, rev, m.State)
 	return o.Response, o.Events
@@ -165,7 +163,7 @@ func (m *Model) execute(r proto.Message, before, rev int64) (proto.Message, []*m
 type run struct {
 	past   func(int64) State
 	now    State // changed by the request
-	rev    int64 // of the changes, if there are any
+	rev    int64 // the revision for any changes
 	events []*mvccpb.Event
 }
 
@@ -227,7 +225,7 @@ func (x *run) txn(r *pb.TxnRequest) *pb.TxnResponse {
 	return resp
 }
 
-// Branch gives the operations of a transaction that its comparisons choose, and whether they hold.
+// Branch returns the operations that a transaction's compares select, and whether the compares succeed.
 func (s State) Branch(r *pb.TxnRequest) ([]*pb.RequestOp, bool) {
 	if slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return !s.holds(c) }) {
 		return r.Failure, false
@@ -235,7 +233,7 @@ func (s State) Branch(r *pb.TxnRequest) ([]*pb.RequestOp, bool) {
 	return r.Success, true
 }
 
-// holds evaluates a comparison. A key that is not there compares as zeros, and no value of it compares at all.
+// holds evaluates a compare. A missing key has zero in all fields, but comparing its value always fails.
 func (s State) holds(c *pb.Compare) bool {
 	kv := s[string(c.Key)]
 	if kv == nil && c.Target == pb.Compare_VALUE {

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Op is one request and what came of it.
+// Op is one request and its outcome.
 type Op struct {
 	Client int
 	// Server is the number of the connection that was used.
@@ -23,16 +23,15 @@ type Op struct {
 	// Request is a RangeRequest, PutRequest, DeleteRangeRequest, TxnRequest, LeaseGrantRequest, LeaseRevokeRequest
 	// or CompactionRequest.
 	Request proto.Message
-	// Response is its answer, nil with an error or without an answer.
+	// Response is nil if the request failed or got no answer.
 	Response proto.Message
 	// Err is the server's error.
 	Err error
 	// Unknown means that there was no answer.
 	Unknown bool
-	// Late means that there was none in the time that there was for it.
+	// Late means that the request timed out.
 	Late bool
-	// Begin and End are moments of one clock. Without an answer End is the moment from which on the
-	// request cannot be executed any more.
+	// Begin and End are times on the Recorder's clock. An unanswered request may take effect until End.
 	Begin, End time.Duration
 }
 
@@ -47,8 +46,7 @@ func (o *Op) String() string {
 	return fmt.Sprintf("client %d at server %d, %v to %v: %T{%v}: %s", o.Client, o.Server, o.Begin, o.End, o.Request, o.Request, answer)
 }
 
-// Serializable says whether a request may be answered from the past: reads that say so, and as etcd has it, a
-// transaction without any operation.
+// Serializable reports whether the answer may be stale. This is true of serializable reads and, as in etcd, empty transactions.
 func (o *Op) Serializable() bool {
 	switch r := o.Request.(type) {
 	case *pb.RangeRequest:
@@ -59,10 +57,9 @@ func (o *Op) Serializable() bool {
 	return false
 }
 
-// Revision is that of the answer's header, 0 without one.
+// Revision returns the revision in the response header, or 0 if there is no header.
 func (o *Op) Revision() int64 { return o.header().GetRevision() }
 
-// header returns the answer's header, nil without one.
 func (o *Op) header() *pb.ResponseHeader {
 	if r, ok := o.Response.(interface{ GetHeader() *pb.ResponseHeader }); ok {
 		return r.GetHeader()
@@ -76,13 +73,13 @@ type Recorder struct {
 
 	mu   sync.Mutex
 	ops  []*Op
-	open []*Op // without an answer, of the present server process
+	open []*Op // unanswered requests to the current server process
 }
 
 // NewRecorder begins a recording now.
 func NewRecorder() *Recorder { return &Recorder{start: time.Now()} }
 
-// Now is the moment on the recording's clock.
+// Now returns the time since the recording began.
 func (r *Recorder) Now() time.Duration { return time.Since(r.start) }
 
 func (r *Recorder) add(op *Op) {
@@ -94,10 +91,10 @@ func (r *Recorder) add(op *Op) {
 	}
 }
 
-// Do sends an op's request, waits for the answer so long, and records both. It returns false, and records
-// nothing, if the request was never sent, since there was no connection.
-func (r *Recorder) Do(ctx context.Context, conn grpc.ClientConnInterface, op *Op, patience time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// Do sends op's request, waits up to timeout for the answer, and records both.
+// If there was no connection to send the request on, Do records nothing and returns false.
+func (r *Recorder) Do(ctx context.Context, conn grpc.ClientConnInterface, op *Op, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	method, response := methodOf(op.Request)
 	var sentTo peer.Peer
@@ -109,7 +106,7 @@ func (r *Recorder) Do(ctx context.Context, conn grpc.ClientConnInterface, op *Op
 		op.Response = response
 	case codes.Unavailable, codes.Canceled, codes.DeadlineExceeded, codes.Internal, codes.Unknown:
 		op.Err, op.Unknown = err, true
-		op.Late = op.End-op.Begin >= patience
+		op.Late = op.End-op.Begin >= timeout
 		if sentTo.Addr == nil && !op.Late {
 			return false
 		}
@@ -120,7 +117,7 @@ func (r *Recorder) Do(ctx context.Context, conn grpc.ClientConnInterface, op *Op
 	return true
 }
 
-// Served says that a server that was started again serves: what had no answer before is executed or never will be.
+// Served is called when a restarted server serves. From then on, earlier unanswered requests can no longer take effect.
 func (r *Recorder) Served() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -130,7 +127,7 @@ func (r *Recorder) Served() {
 	r.open = nil
 }
 
-// Ops returns what was recorded. No recording may be under way.
+// Ops returns the recorded requests. It must not be called while requests are in flight.
 func (r *Recorder) Ops() []*Op {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -9,13 +9,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Is says whether an error is one of rpctypes' errors of gRPC.
+// Is reports whether err has the gRPC code and message of want, an error from rpctypes.
 func Is(err, want error) bool {
 	a, b := status.Convert(err), status.Convert(want)
 	return a.Code() == b.Code() && a.Message() == b.Message()
 }
 
-// Leases are the leases that a request needs, one that is 0 included.
+// Leases returns the lease IDs that a request needs. The result may include 0.
 func Leases(request proto.Message) []int64 {
 	switch r := request.(type) {
 	case *pb.PutRequest:
@@ -28,7 +28,7 @@ func Leases(request proto.Message) []int64 {
 	return nil
 }
 
-// LeasesOfBranch are the leases that the operations of a transaction's branch need.
+// LeasesOfBranch returns the lease IDs that a transaction's branch needs.
 func LeasesOfBranch(ops []*pb.RequestOp) []int64 {
 	var leases []int64
 	for _, op := range ops {
@@ -37,7 +37,7 @@ func LeasesOfBranch(ops []*pb.RequestOp) []int64 {
 	return leases
 }
 
-// PastRevisions are the revisions that a request reads.
+// PastRevisions returns the revisions that a request reads.
 func PastRevisions(request proto.Message) []int64 {
 	switch r := request.(type) {
 	case *pb.RangeRequest:
@@ -48,7 +48,7 @@ func PastRevisions(request proto.Message) []int64 {
 	return nil
 }
 
-// PastOfBranch are the revisions that the operations of a transaction's branch read.
+// PastOfBranch returns the revisions that a transaction's branch reads.
 func PastOfBranch(ops []*pb.RequestOp) []int64 {
 	var revs []int64
 	for _, op := range ops {
@@ -57,16 +57,16 @@ func PastOfBranch(ops []*pb.RequestOp) []int64 {
 	return revs
 }
 
-// revocations checks that what a revoked lease held stays away.
+// revocations checks that no key uses a lease after its revocation.
 func (c *checker) revocations() {
 	for _, op := range c.ops {
 		if r, ok := op.Request.(*pb.LeaseRevokeRequest); ok && op.header() != nil {
-			c.away(r.ID, op.header().Revision)
+			c.checkLeaseUnused(r.ID, op.header().Revision)
 		}
 	}
 }
 
-func (c *checker) away(lease, from int64) {
+func (c *checker) checkLeaseUnused(lease, from int64) {
 	for rev := from; rev <= c.model.Last(); rev++ {
 		for _, e := range c.model.events[rev] {
 			if e.Kv.Lease == lease && rev > from {
@@ -76,7 +76,7 @@ func (c *checker) away(lease, from int64) {
 	}
 }
 
-// refusals checks that what was refused was so for a reason that somebody may have given.
+// refusals checks that the history justifies each error.
 func (c *checker) refusals() {
 	r := reasons{}
 	for _, op := range c.ops {
@@ -106,10 +106,10 @@ func (c *checker) refusals() {
 	}
 }
 
-// reasons are what may have been done to leases and to the past.
+// reasons are the grants, revocations and compactions that may have taken effect.
 type reasons []*Op
 
-// missing says whether somebody may have revoked a lease, or not granted it.
+// missing reports whether a lease may have been revoked or never granted.
 func (r reasons) missing(refused *Op, lease int64) bool {
 	return lease != 0 && slices.ContainsFunc(r, func(op *Op) bool {
 		switch r := op.Request.(type) {
@@ -122,7 +122,7 @@ func (r reasons) missing(refused *Op, lease int64) bool {
 	})
 }
 
-// compacted says whether somebody may have compacted what a request needs.
+// compacted reports whether a revision that the request needs may have been compacted.
 func (r reasons) compacted(refused *Op) bool {
 	return slices.ContainsFunc(r, func(op *Op) bool {
 		r, ok := op.Request.(*pb.CompactionRequest)

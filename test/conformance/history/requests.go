@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// next makes the next request up. A new lease is often used at once, and elsewhere.
+// next generates the next request. It often uses a new lease at once, on another connection.
 func (c *client) next() proto.Message {
 	if c.n < c.Roaming {
 		c.at = c.rng.IntN(len(c.conns))
@@ -55,7 +55,7 @@ func (c *client) held() []int64 {
 	return c.leases
 }
 
-// lease picks one of the youngest leases, which others may be revoking.
+// lease picks one of the newest leases, which other clients may be revoking.
 func (c *client) lease() int64 {
 	held := c.held()
 	return held[max(0, len(held)-1-c.rng.IntN(4))]
@@ -63,7 +63,7 @@ func (c *client) lease() int64 {
 
 func (c *client) key() []byte { return fmt.Appendf(nil, "k%d", c.rng.IntN(c.Keys)) }
 
-// span is the end of a range that begins with key: none, or several keys on.
+// span returns a range end a few keys after key, or nil for a single key.
 func (c *client) span(key []byte) []byte {
 	if c.rng.IntN(3) > 0 {
 		return nil
@@ -95,7 +95,7 @@ func (c *client) get(key []byte, alone bool) *pb.RangeRequest {
 	return r
 }
 
-// txn compares some keys, mostly with what they were when they were last seen, and does several things.
+// txn returns a transaction that compares some keys with their last seen state and runs several operations.
 func (c *client) txn() *pb.TxnRequest {
 	r := &pb.TxnRequest{}
 	for range c.rng.IntN(3) {
@@ -105,7 +105,7 @@ func (c *client) txn() *pb.TxnRequest {
 	return r
 }
 
-// guarded changes a key if it is as it was last seen, and else reads it, as kube-apiserver does.
+// guarded returns a transaction like kube-apiserver's. It writes a key that is unchanged since last seen, and otherwise reads it.
 func (c *client) guarded(key []byte) *pb.TxnRequest {
 	var mod int64
 	if kv := c.known[string(key)]; kv != nil && c.rng.IntN(4) > 0 {
@@ -144,7 +144,7 @@ func (c *client) compare(key []byte) *pb.Compare {
 	return cmp
 }
 
-// branch is a few operations, of which no two change the same key.
+// branch returns a few operations. Each key is changed at most once.
 func (c *client) branch() []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	for _, k := range c.rng.Perm(c.Keys)[:c.rng.IntN(min(c.Keys, 3)+1)] {
@@ -156,7 +156,7 @@ func (c *client) branch() []*pb.RequestOp {
 			ops = append(ops, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: c.get(key, false)}})
 		default:
 			put := c.put(key)
-			put.Lease = 0 // a transaction that fails as a whole would teach nothing
+			put.Lease = 0 // a revoked lease would fail the whole transaction, which then tests nothing
 			put.Value = append(put.Value, key...)
 			ops = append(ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
 		}

@@ -16,8 +16,8 @@ import (
 // askEvery is the time between a watcher's progress requests.
 const askEvery = 20 * time.Millisecond
 
-// seen is one response of a watch. Without events it tells progress.
-type seen struct {
+// watchResponse is one response of a watch. A response without events reports progress.
+type watchResponse struct {
 	rev    int64
 	events []*mvccpb.Event
 }
@@ -26,26 +26,26 @@ type seen struct {
 type View struct {
 	Name          string
 	Key, RangeEnd []byte
-	// From is the first revision that it asked for.
+	// From is the first revision that the watcher asked for.
 	From int64
 	// PrevKV asks for previous values.
 	PrevKV bool
 
 	mu        sync.Mutex
-	responses []seen
-	reached   int64 // all events up to it were seen
+	responses []watchResponse
+	reached   int64 // the watcher has seen all events up to this revision
 	changed   chan struct{}
 }
 
-// NewView is a view of nothing yet, from the first revision on.
+// NewView returns an empty view that starts at revision 1.
 func NewView(name string, key, end []byte) *View { return NewViewFrom(name, key, end, 1) }
 
-// NewViewFrom is a view of nothing yet, from a revision on.
+// NewViewFrom returns an empty view that starts at the given revision.
 func NewViewFrom(name string, key, end []byte, from int64) *View {
 	return &View{Name: name, Key: key, RangeEnd: end, From: from, PrevKV: true, reached: from - 1, changed: make(chan struct{})}
 }
 
-// Events are all events, in the order in which they came.
+// Events returns all events in the order of their arrival.
 func (v *View) Events() []*mvccpb.Event {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -59,7 +59,7 @@ func (v *View) Events() []*mvccpb.Event {
 // ErrCancelled means that the server ended a watch.
 var ErrCancelled = errors.New("history: a watcher was cancelled")
 
-// Watch goes on from what was seen until the stream breaks, and returns why it did.
+// Watch resumes after the last seen revision. It runs until the stream breaks, and returns the cause.
 func (v *View) Watch(ctx context.Context, conn grpc.ClientConnInterface) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -83,7 +83,7 @@ func (v *View) Watch(ctx context.Context, conn grpc.ClientConnInterface) error {
 			return fmt.Errorf("%w: %s at %d: %s (compact revision %d)", ErrCancelled, v.Name, create.StartRevision, r.CancelReason, r.CompactRevision)
 		}
 		if !r.Created {
-			v.take(r)
+			v.add(r)
 		}
 	}
 }
@@ -99,15 +99,15 @@ func askForProgress(ctx context.Context, stream pb.Watch_WatchClient) {
 		}
 		request := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
 		if stream.Send(request) != nil {
-			return // Recv says why
+			return // Recv returns the cause
 		}
 	}
 }
 
-func (v *View) take(r *pb.WatchResponse) {
+func (v *View) add(r *pb.WatchResponse) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.responses = append(v.responses, seen{r.Header.Revision, r.Events})
+	v.responses = append(v.responses, watchResponse{r.Header.Revision, r.Events})
 	upTo := r.Header.Revision
 	if n := len(r.Events); n > 0 {
 		upTo = r.Events[n-1].Kv.ModRevision
@@ -117,17 +117,17 @@ func (v *View) take(r *pb.WatchResponse) {
 	v.changed = make(chan struct{})
 }
 
-// Reached is the revision up to which everything was seen.
+// Reached returns the revision up to which the watcher has seen all events.
 func (v *View) Reached() int64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.reached
 }
 
-// ErrBehind means that a watcher was not told of a revision in time.
+// ErrBehind means that a watcher did not reach a revision in time.
 var ErrBehind = errors.New("history: a watcher is behind")
 
-// Await waits until everything up to a revision was seen.
+// Await waits until the watcher has seen all events up to rev.
 func (v *View) Await(ctx context.Context, rev int64) error {
 	for {
 		v.mu.Lock()
@@ -144,9 +144,9 @@ func (v *View) Await(ctx context.Context, rev int64) error {
 	}
 }
 
-// view checks what one watcher saw.
+// view checks the responses of one watcher.
 func (c *checker) view(v *View) {
-	var want []*mvccpb.Event // all that it has to see
+	var want []*mvccpb.Event // the events that the watcher must still see
 	for rev := max(v.From, 2); rev <= c.model.Last(); rev++ {
 		for _, e := range c.model.events[rev] {
 			if contains(v.Key, v.RangeEnd, e.Kv.Key) {
