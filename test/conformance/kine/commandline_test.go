@@ -57,7 +57,7 @@ func replace(t *testing.T, line, socket string) (p *process) {
 	return p
 }
 
-// The lines are from k0s' pkg/component/controller/kine.go.
+// The command lines are from k0s' pkg/component/controller/kine.go.
 func TestK0s(t *testing.T) {
 	for _, endpoint := range []string{"sqlite://file:DIR/state.db?mode=rwc&_journal=WAL", "sqlite://DIR/state.db?more=rwc&_journal=WAL&cache=shared"} {
 		dir, metrics := kt.Dir(t), ports.Address(t)
@@ -73,7 +73,7 @@ func TestK0s(t *testing.T) {
 	}
 }
 
-// The line is from Kamaji's internal/builders/controlplane/deployment.go.
+// The command line is from Kamaji's internal/builders/controlplane/deployment.go.
 func TestKamaji(t *testing.T) {
 	t.Parallel()
 	s := pg.Run(t, pg.Options{TLS: true})
@@ -100,7 +100,7 @@ func TestKamaji(t *testing.T) {
 	kt.OK(t, s.Await(kt.Context(t), "SELECT bool_and(client_dn IS NOT NULL) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'tenant'", "t"))
 }
 
-// The lines are from vCluster's pkg/k8s/k8s.go.
+// The command lines are from vCluster's pkg/k8s/k8s.go.
 func TestVCluster(t *testing.T) {
 	const line = "--endpoint=sqlite://DIR/state.db?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate --metrics-bind-address=0 --listen-address=unix://DIR/kine.sock"
 	for _, more := range []string{"", " --ca-file= --key-file= --cert-file="} {

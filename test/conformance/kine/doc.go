@@ -1,2 +1,2 @@
-// Package kine tests Keelson in the place of kine, beside the real kine. It needs make build peers postgres.
+// Package kine tests Keelson as a replacement for kine, against the real kine. It needs "make build peers postgres".
 package kine

@@ -81,7 +81,7 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	spawn(t, link(t), args...).exits(1, "still in use")
 	compacted, current := write(t, kine.client())
 	want := observe(t, kine.client(), compacted, current)
-	kine.signal(syscall.SIGKILL) // leaves its WAL to the takeover
+	kine.signal(syscall.SIGKILL) // the takeover must handle the WAL that kine leaves
 
 	keelson := spawn(t, link(t), args...)
 	c := keelson.client()
