@@ -1,13 +1,8 @@
-// Package launch starts an etcd-like server as a process on free loopback
-// ports, with a data directory of its own, and stops exactly that process.
+// Package launch runs etcd-compatible servers as processes, alone or as a cluster. Each server gets free loopback ports
+// and its own data directory. The package stops only processes that it started, and knows nothing about their data.
 //
-// Several servers can be started as one cluster.
+// The binary must accept etcd's flags and log "ready to serve client requests". Both etcd and Keelson do.
 //
-// Any binary that takes etcd's flags and logs etcd's line
-// "ready to serve client requests" can be started, so real etcd and Keelson
-// are the same to the callers. The package knows nothing of what is stored.
-//
-// A Process is used by one goroutine at a time. Start, Restart and Stop block
-// until the process has answered or gone; what it wrote to its log is kept in
-// a file for the failing test to show.
+// A Process is used by one goroutine at a time. Start, Restart and Stop block until the process is ready or has exited.
+// The server's output goes to a file, so that a failing test can show it.
 package launch

@@ -23,24 +23,24 @@ import (
 // readyLine is what etcd logs when it accepts requests.
 const readyLine = "ready to serve client requests"
 
-// inUseText is in the log of a server whose address somebody else has. etcd exits then. Keelson waits for a while first: the other one may be its predecessor.
+// inUseText is logged when another process has the server's address. etcd then exits.
+// Keelson first waits for a while, because the other process may be its predecessor.
 const inUseText = "address already in use"
 
 // ErrExited means that the process ended before it was asked to.
 var ErrExited = errors.New("launch: the server exited")
 
-// Options say what to start.
+// Options configure a server.
 type Options struct {
 	// Binary is the server's path.
 	Binary string
 	// Dir is an existing directory for the data and the log. The caller removes it.
 	Dir string
-	// Name is the server's name. Empty means default.
+	// Name is the server's name. Empty means "default".
 	Name string
-	// Flags are appended to the flags that launch itself sets (addresses,
-	// name and data directory), so they win.
+	// Flags come after the flags for addresses, name and data directory, and so override them.
 	Flags []string
-	// Discovers leaves out --initial-cluster: by Flags the members find each other.
+	// Discovers omits --initial-cluster. Flags must then configure discovery.
 	Discovers bool
 	// Env is appended to this process's environment.
 	Env []string
@@ -55,7 +55,7 @@ type Process struct {
 	clientURL string
 	peerURL   string
 	cmd       *exec.Cmd
-	served    bool          // at these addresses
+	served    bool          // the server has been ready at these addresses before
 	exited    chan struct{} // closed when cmd.Wait has returned
 	exitErr   error         // valid once exited is closed
 }
@@ -132,16 +132,16 @@ func (p *Process) chooseAddresses() error {
 	return nil
 }
 
-// Endpoint is the client address, host and port.
+// Endpoint returns the client address, host and port.
 func (p *Process) Endpoint() string { return strings.TrimPrefix(p.clientURL, "http://") }
 
-// PeerEndpoint is the peer address, host and port.
+// PeerEndpoint returns the peer address, host and port.
 func (p *Process) PeerEndpoint() string { return strings.TrimPrefix(p.peerURL, "http://") }
 
-// PID is the running process's id.
+// PID returns the ID of the running process.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// LogPath is the file that holds everything the server wrote to its outputs.
+// LogPath returns the file that holds the server's stdout and stderr.
 func (p *Process) LogPath() string { return filepath.Join(p.opts.Dir, "server.log") }
 
 // LogTail returns the end of the log, for error messages.
@@ -191,7 +191,7 @@ func (p *Process) run(ctx context.Context) error {
 	})
 	go p.wait(in)
 	if p.served {
-		inUse = nil // by a predecessor, which goes away
+		inUse = nil // the previous process still has the address, and will release it
 	}
 	return p.awaitReady(ctx, ready, inUse)
 }
@@ -203,7 +203,7 @@ func (p *Process) wait(in *io.PipeWriter) {
 	close(p.exited)
 }
 
-// scanLog copies the server's output into its log file and calls the function of each text that it has. It ends with the pipe.
+// scanLog copies the server's output to logFile until the pipe closes. If a line contains a key of texts, it calls that function.
 func scanLog(out io.Reader, logFile *os.File, texts map[string]func()) {
 	defer logFile.Close()
 	r := bufio.NewReader(out)
@@ -242,7 +242,7 @@ func (p *Process) awaitReady(ctx context.Context, ready, inUse <-chan struct{}) 
 	return errors.Join(err, p.Kill())
 }
 
-// Exited is closed when the process has ended, for whatever reason.
+// Exited returns a channel that is closed when the process exits.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
 // Stop asks the process to end, as a service manager does, and waits.
@@ -272,10 +272,10 @@ func (p *Process) end(sig syscall.Signal) error {
 	return fmt.Errorf("launch: process %d did not end on %v", p.cmd.Process.Pid, sig)
 }
 
-// Pause stops the process where it is, until Resume.
+// Pause suspends the process until Resume.
 func (p *Process) Pause() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
 
-// Resume lets a paused process go on.
+// Resume continues a paused process.
 func (p *Process) Resume() error { return p.cmd.Process.Signal(syscall.SIGCONT) }
 
 // Restart starts the ended process again on the same data and addresses.
@@ -288,7 +288,7 @@ func (p *Process) Restart(ctx context.Context) error {
 	return p.run(ctx)
 }
 
-// RestartWith is Restart with other Options.Flags, from then on.
+// RestartWith is like Restart, but first replaces Options.Flags.
 func (p *Process) RestartWith(ctx context.Context, flags ...string) error {
 	p.opts.Flags = flags
 	return p.Restart(ctx)

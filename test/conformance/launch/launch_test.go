@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// TestAddressInUse: a server that waits for an address which somebody else has is started at another one.
+// TestAddressInUse checks that Start retries with another address if the server waits for one that is in use.
 func TestAddressInUse(t *testing.T) {
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "server")
