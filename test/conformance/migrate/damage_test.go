@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// hideRows has a Postgres index lack the rows that statements insert, as one does whose collation is not that of its rows any more.
+// hideRows runs statements without updating a Postgres index. The index then misses rows, as after a change of collation.
 func hideRows(t *testing.T, s *pg.Server, database, index string, statements ...string) {
 	t.Helper()
 	ready := func(ready bool) string {
@@ -25,7 +25,7 @@ func hideRows(t *testing.T, s *pg.Server, database, index string, statements ...
 	}
 }
 
-// TestPostgresIndexes: an index that lacks rows hides none, also where the database would rather read indexes, as it does with large tables.
+// TestPostgresIndexes checks that a damaged index hides no rows, even if Postgres prefers indexes as it does for large tables.
 func TestPostgresIndexes(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	for _, index := range []string{"kine_name_id_index", "kine_list_query_index", "kine_pkey", "kine_id_deleted_index"} {
@@ -53,7 +53,7 @@ func TestPostgresIndexes(t *testing.T) {
 	}
 }
 
-// TestMariaDBNames: names that the database's collation takes for one are two keys.
+// TestMariaDBNames checks that two names stay separate keys, even if the database's collation treats them as equal.
 func TestMariaDBNames(t *testing.T) {
 	source, _, _ := mariadb(t)
 	migrate(t, bigFile(t, 10), "kine+"+source, "--yes")
@@ -75,7 +75,7 @@ func TestMariaDBNames(t *testing.T) {
 	}
 }
 
-// TestCheckRunning compares a source with a store that serves and has moved on.
+// TestCheckRunning compares a source with a running server that has changed since the migration.
 func TestCheckRunning(t *testing.T) {
 	source, dir := "kine+sqlite:"+filepath.Join(t.TempDir(), "state.db"), t.TempDir()
 	migrate(t, bigFile(t, 10), source, "--yes")
@@ -86,7 +86,7 @@ func TestCheckRunning(t *testing.T) {
 		out, err := try(t, "keelson", "migrate", "--check", "--from", source, "--to", s.url)
 		for _, text := range want {
 			if !strings.Contains(out, text) {
-				t.Errorf("it does not say %q:\n%s", text, out)
+				t.Errorf("the output lacks %q:\n%s", text, out)
 			}
 		}
 		if ok != (err == nil) || ok != strings.Contains(out, "complete: ") {

@@ -27,7 +27,7 @@ func op(m proto.Message) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: m.(*pb.DeleteRangeRequest)}}
 }
 
-// load makes random changes: puts, with and without a lease, deletes of one and of many, and transactions of several.
+// load makes n random changes: puts with and without a lease, single and range deletes, and transactions.
 func (s *server) load(seed uint64, n int) {
 	s.t.Helper()
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -61,7 +61,7 @@ func (s *server) load(seed uint64, n int) {
 	}
 }
 
-// fill gives a server a history, compacted in the middle, and the compact and the current revision.
+// fill writes a history and compacts it in the middle. It returns the compact and the current revision.
 func (s *server) fill(seed uint64) (compact, current int64) {
 	s.t.Helper()
 	ctx := s.t.Context()
@@ -76,17 +76,17 @@ func (s *server) fill(seed uint64) (compact, current int64) {
 	return compact, s.revision()
 }
 
-// extent is a stretch of history.
+// extent is a range of revisions.
 type extent struct{ from, to int64 }
 
-// compare compares all that two servers show of a history.
+// compare checks that two servers have the same history, lease and user.
 func (s *server) compare(want *server, e extent) {
 	s.t.Helper()
-	// Not at the compact revision itself: there etcd answers as of before its compaction until it is started again.
-	same(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
-	same(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
+	// Skip the compact revision. Until it restarts, etcd returns the hash from before the compaction there.
+	checkSame(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
+	checkSame(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
 	if w, g := want.events("/", "0", e.from+1, e.to, true), s.events("/", "0", e.from+1, e.to, true); w != g {
-		s.t.Errorf("a watch sees\n%s\nand not\n%s", g, w)
+		s.t.Errorf("a watch sees\n%s\nwant\n%s", g, w)
 	}
 	ttl := func(s *server) string {
 		r := must[*pb.LeaseTimeToLiveResponse](s.t)(s.LeaseTimeToLive(s.t.Context(), &pb.LeaseTimeToLiveRequest{ID: 77, Keys: true}))
@@ -94,7 +94,7 @@ func (s *server) compare(want *server, e extent) {
 		return fmt.Sprintf("%d %q", r.GrantedTTL, r.Keys)
 	}
 	if w, g := ttl(want), ttl(s); w != g {
-		s.t.Errorf("the lease has %s, and not %s", g, w)
+		s.t.Errorf("the lease has %s, want %s", g, w)
 	}
 	user := must[*pb.AuthUserGetResponse](s.t)(s.UserGet(s.t.Context(), &pb.AuthUserGetRequest{Name: "ann"}))
 	if fmt.Sprint(user.Roles) != "[reader]" {
@@ -102,7 +102,8 @@ func (s *server) compare(want *server, e extent) {
 	}
 }
 
-// TestEtcd takes a running etcd to Keelson, and from there to a snapshot of which etcdutl makes an etcd again. All three show the same at every revision that is kept.
+// TestEtcd migrates a running etcd to Keelson, and back to etcd through a snapshot and etcdutl.
+// All three servers must agree at every retained revision.
 func TestEtcd(t *testing.T) {
 	etcd := start(t, "etcd", t.TempDir())
 	compact, current := etcd.fill(1)
@@ -110,20 +111,20 @@ func TestEtcd(t *testing.T) {
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
 	migrate(t, etcd.url, "dir:"+data)
-	refused(t, "not empty", etcd.url, "dir:"+data)
+	checkRefused(t, "not empty", etcd.url, "dir:"+data)
 
 	keelson := start(t, "keelson", dir)
 	keelson.compare(etcd, kept)
-	// A snapshot of a running one.
+	// Migrate from a running Keelson.
 	snapshot := filepath.Join(t.TempDir(), "snapshot")
 	migrate(t, keelson.url, "snapshot:"+snapshot)
-	refused(t, "in use", data, "snapshot:"+snapshot+"2")
+	checkRefused(t, "in use", data, "snapshot:"+snapshot+"2")
 	if err := keelson.stop(); err != nil {
 		t.Fatal(err)
 	}
-	// And of one that is stopped.
+	// Migrate from a stopped Keelson.
 	migrate(t, data, "snapshot:"+snapshot+"2")
-	refused(t, "not empty", data, "snapshot:"+snapshot)
+	checkRefused(t, "not empty", data, "snapshot:"+snapshot)
 
 	for _, file := range []string{snapshot, snapshot + "2"} {
 		back := t.TempDir()
@@ -137,29 +138,30 @@ func TestEtcd(t *testing.T) {
 	run(t, "keelson", "check", "--data-dir", data)
 }
 
-// TestEtcdDir: an etcd's data directory is taken after a stop, and not while it runs, or after a kill that left in its log what its database does not have.
+// TestEtcdDir checks that etcd's data directory is accepted after a clean stop.
+// It is refused while etcd runs, and after a kill that left the WAL ahead of the database.
 func TestEtcdDir(t *testing.T) {
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
-	// The database is committed when it is closed, and not before.
+	// Make etcd commit its database only at shutdown.
 	late := []string{"--backend-batch-interval=1h"}
 	etcd := start(t, "etcd", dir, late...)
 	compact, current := etcd.fill(2)
-	// Some changes commit it at once, and puts do not.
+	// Some requests force a commit, but puts do not.
 	for range 3 {
 		must[*pb.PutResponse](t)(etcd.Put(t.Context(), &pb.PutRequest{Key: []byte("/late"), Value: []byte("x"), Lease: 77}))
 	}
 	current += 3
 	target := filepath.Join(t.TempDir(), "data")
-	refused(t, "in use", data, "dir:"+target)
+	checkRefused(t, "in use", data, "dir:"+target)
 	if err := etcd.kill(); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, "was killed", data, "dir:"+target)
+	checkRefused(t, "was killed", data, "dir:"+target)
 	migrate(t, data, "dir:"+target+"lossy", "--ignore-wal")
 
 	etcd = start(t, "etcd", dir, late...)
-	// It has taken in its log by then.
+	// Once etcd answers this read, it has replayed its WAL.
 	must[*pb.RangeResponse](t)(etcd.Range(t.Context(), &pb.RangeRequest{Key: []byte("none")}))
 	if err := etcd.stop(); err != nil {
 		t.Fatal(err)
@@ -168,7 +170,7 @@ func TestEtcdDir(t *testing.T) {
 	if err := os.Rename(wal, elsewhere); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, "--wal-dir", data, "dir:"+target)
+	checkRefused(t, "--wal-dir", data, "dir:"+target)
 	migrate(t, data, "dir:"+target, "--wal-dir", elsewhere)
 	if err := os.Rename(elsewhere, wal); err != nil {
 		t.Fatal(err)
@@ -177,47 +179,48 @@ func TestEtcdDir(t *testing.T) {
 	start(t, "keelson", filepath.Dir(target)).compare(etcd, extent{compact, current})
 }
 
-// TestEndpoint: a running server gets what lives, or all changes, and nothing unasked.
+// TestEndpoint migrates the live keys, or all changes, to a running server. Losing or merging data needs an explicit flag.
 func TestEndpoint(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) {
 			source := start(t, "etcd", t.TempDir())
 			source.fill(3)
 			live, whole := start(t, name, t.TempDir()), start(t, name, t.TempDir())
-			refused(t, "some data would be lost", source.url, live.url)
+			checkRefused(t, "some data would be lost", source.url, live.url)
 			if got := live.revision(); got != 1 {
 				t.Errorf("a refused migration has made revision %d", got)
 			}
 			out := migrate(t, source.url, live.url, "--yes")
 			if !strings.Contains(out, "snapshot restore") {
-				t.Errorf("the way that keeps everything is not named:\n%s", out)
+				t.Errorf("the output does not suggest snapshot restore:\n%s", out)
 			}
-			refused(t, "--merge", source.url, live.url, "--yes")
+			checkRefused(t, "--merge", source.url, live.url, "--yes")
 			migrate(t, source.url, live.url, "--yes", "--merge")
 			migrate(t, source.url, whole.url, "--yes", "--history")
 			want := source.values()
 			for _, s := range []*server{live, whole} {
 				if got := s.values(); got != want {
-					t.Errorf("it has\n%s\nand not\n%s", got, want)
+					t.Errorf("the target has\n%s\nwant\n%s", got, want)
 				}
 			}
 			if before, after := live.revision(), whole.revision(); after < before {
-				t.Errorf("the history makes revision %d, and what lives %d", after, before)
+				t.Errorf("revision with --history is %d, want at least %d as without it", after, before)
 			}
 		})
 	}
 }
 
-// outlast waits until a lease has ended that is granted now, with the shortest TTL.
-func (s *server) outlast() {
+// awaitLeaseExpiry grants a lease with the shortest TTL and waits until it expires.
+func (s *server) awaitLeaseExpiry() {
 	s.t.Helper()
 	id := must[*pb.LeaseGrantResponse](s.t)(s.LeaseGrant(s.t.Context(), &pb.LeaseGrantRequest{TTL: 1})).ID
 	for must[*pb.LeaseTimeToLiveResponse](s.t)(s.LeaseTimeToLive(s.t.Context(), &pb.LeaseTimeToLiveRequest{ID: id})).GrantedTTL > 0 {
-		time.Sleep(50 * time.Millisecond) // etcd tells nobody
+		time.Sleep(50 * time.Millisecond) // etcd sends no notification
 	}
 }
 
-// TestShortLeases: a migration to a running server that takes longer than leases live keeps them alive, those that it finds there as well, and says which have a TTL that the server makes longer.
+// TestShortLeases checks that a slow migration to a running server keeps leases alive, including those already on the target.
+// The migration must also report the leases whose TTL the server raised.
 func TestShortLeases(t *testing.T) {
 	source := bigFile(t, 300, etcdfile.Lease{ID: 77, TTL: 2}, etcdfile.Lease{ID: 78, TTL: 1})
 	for _, name := range []string{"etcd", "keelson"} {
@@ -230,11 +233,11 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Some keys are put before and some after, and all are read back before it is asked for the leases.
+				// Delay between the writes, and again after the keys are read back and before the leases are.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
 						steps[step] = true
-						s.outlast()
+						s.awaitLeaseExpiry()
 					}
 				},
 			}
@@ -244,7 +247,7 @@ func TestShortLeases(t *testing.T) {
 					t.Fatalf("merge %v: %+v, %v, slowed in %v", o.Merge, proof, err, steps)
 				}
 				if raised := "lease 4e has 2 s instead of 1 s"; !strings.Contains(planned+lost, raised) {
-					t.Errorf("merge %v: it is planned that there is lost\n%s\nand told %q", o.Merge, planned, lost)
+					t.Errorf("merge %v: the raised TTL is missing from the plan\n%s\nand from the report %q", o.Merge, planned, lost)
 				}
 				clear(steps)
 				lost = ""
@@ -253,8 +256,8 @@ func TestShortLeases(t *testing.T) {
 	}
 }
 
-// TestMoment takes a server that is written to all the while: what arrives is what it had at one revision.
-func TestMoment(t *testing.T) {
+// TestMigrateDuringWrites checks that the copy of a busy server equals its state at one revision.
+func TestMigrateDuringWrites(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) {
 			source := start(t, name, t.TempDir())
@@ -270,14 +273,14 @@ func TestMoment(t *testing.T) {
 				copied := start(t, "keelson", dir)
 				at := copied.revision()
 				t.Logf("taken at revision %d of %d", at, source.revision())
-				same(t, "HashKV", source.hashes(at-20, at), copied.hashes(at-20, at))
-				same(t, "Range", source.history("/", "0", at-20, at, true), copied.history("/", "0", at-20, at, true))
+				checkSame(t, "HashKV", source.hashes(at-20, at), copied.hashes(at-20, at))
+				checkSame(t, "Range", source.history("/", "0", at-20, at, true), copied.history("/", "0", at-20, at, true))
 			}
 		})
 	}
 }
 
-// write changes keys until end is called, and has changed some when it returns.
+// write changes keys in the background until end is called. It returns after the first 100 transactions.
 func (s *server) write() (end func()) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(s.t.Context())
@@ -315,7 +318,7 @@ func (s *server) write() (end func()) {
 	}
 }
 
-// values gives the keys that live, with what a running server can be given.
+// values returns the live keys with their values and leases. A migration to a running server preserves only these fields.
 func (s *server) values() string {
 	var b strings.Builder
 	resp := must[*pb.RangeResponse](s.t)(s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}))

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// bigFile makes a file of so many keys, which have the leases in turn.
+// bigFile writes an etcd database with the given number of keys. It assigns the leases round-robin.
 func bigFile(t *testing.T, keys int64, leases ...etcdfile.Lease) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "db")
@@ -46,10 +46,10 @@ func bigFile(t *testing.T, keys int64, leases ...etcdfile.Lease) string {
 	return path
 }
 
-// TestKilled kills a migration at many moments: a target is not there or is whole, and nothing stands in the way of the next attempt.
+// TestKilled kills a migration at random times. The target must be absent or complete, and the next attempt must work.
 func TestKilled(t *testing.T) {
 	source := bigFile(t, 10_000)
-	// A Keelson's directory may be there before it has anything.
+	// Keelson's data directory may exist before it has any data.
 	content := map[string]string{"keelson": "member"}
 	for name, target := range map[string]string{"keelson": "dir:", "snapshot": "snapshot:", "kine": "kine+sqlite:"} {
 		t.Run(name, func(t *testing.T) {
@@ -74,7 +74,7 @@ func TestKilled(t *testing.T) {
 				whole++
 				back := filepath.Join(dir, fmt.Sprint("back", i))
 				if out := migrate(t, path, "snapshot:"+back); !strings.Contains(out, "revision 10001, never compacted, 10000 keys") {
-					t.Fatalf("attempt %d has left something else:\n%s", i, out)
+					t.Fatalf("attempt %d left an incomplete target:\n%s", i, out)
 				}
 				if err := os.RemoveAll(path); err != nil {
 					t.Fatal(err)
@@ -86,7 +86,7 @@ func TestKilled(t *testing.T) {
 	}
 }
 
-// TestKilledOnServer: a running server has what it was given before the kill, and the rest after the next attempt.
+// TestKilledOnServer kills a migration to a running server. The written keys stay, and the next attempt adds the rest.
 func TestKilledOnServer(t *testing.T) {
 	source := bigFile(t, 10_000)
 	for _, name := range []string{"etcd", "keelson"} {
@@ -100,11 +100,11 @@ func TestKilledOnServer(t *testing.T) {
 				}
 				ended := make(chan error, 1)
 				go func() { ended <- cmd.Wait() }()
-				// It is killed when it has written something.
+				// Kill the migration after it has written some keys.
 				for before := target.revision(); target.revision() < before+int64(10*i+1); {
 					select {
 					case err := <-ended:
-						t.Fatalf("it has ended before it was killed: %v", err)
+						t.Fatalf("the migration ended before the kill: %v", err)
 					default:
 					}
 				}
@@ -113,7 +113,7 @@ func TestKilledOnServer(t *testing.T) {
 				}
 				<-ended
 			}
-			refused(t, "--merge", source, target.url, "--yes")
+			checkRefused(t, "--merge", source, target.url, "--yes")
 			if out := migrate(t, source, target.url, "--yes", "--merge"); !strings.Contains(out, "target  10000 rows, 10000 keys") {
 				t.Error(out)
 			}

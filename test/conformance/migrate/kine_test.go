@@ -21,12 +21,12 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// kube is a client of kine that does what the Kubernetes API server does.
+// kube is a kine client that behaves like kube-apiserver.
 type kube struct {
 	*server
 	rand *rand.Rand
-	mod  map[string]int64 // of the keys that live
-	skip func()           // if not nil, takes a revision
+	mod  map[string]int64 // the mod revision of each live key
+	skip func()           // uses up a revision; may be nil
 }
 
 func (k *kube) txn(key string, mod int64, success, failure *pb.RequestOp) bool {
@@ -53,7 +53,7 @@ func (k *kube) step() {
 	get := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key)}}}
 	put := &pb.PutRequest{Key: []byte(key), Value: []byte(strings.Repeat(fmt.Sprint("v\x00", k.rand.IntN(1e6)), k.rand.IntN(20)))}
 	if k.rand.IntN(4) == 0 {
-		put.Lease = []int64{3600, 7200}[k.rand.IntN(2)] // kine gives what was asked for as the id
+		put.Lease = []int64{3600, 7200}[k.rand.IntN(2)] // kine uses the requested TTL as the lease ID
 	}
 	mod, lives := k.mod[key]
 	switch {
@@ -67,8 +67,8 @@ func (k *kube) step() {
 	}
 }
 
-// compacts is what API servers do every five minutes to agree on who compacts.
-func (k *kube) compacts(version int64) {
+// claimCompaction sends the transaction that API servers use every five minutes to choose which of them compacts.
+func (k *kube) claimCompaction(version int64) {
 	k.t.Helper()
 	key := []byte("compact_rev_key")
 	resp := must[*pb.TxnResponse](k.t)(k.Txn(k.t.Context(), &pb.TxnRequest{
@@ -81,7 +81,7 @@ func (k *kube) compacts(version int64) {
 	}
 }
 
-// gap makes a revision at which no key changes, if the database has such.
+// gap creates a revision without a change, if the database supports that.
 func (k *kube) gap() {
 	k.t.Helper()
 	before := k.revision()
@@ -102,24 +102,24 @@ func (k *kube) fill() (compact, current int64) {
 		k.step()
 	}
 	k.gap()
-	k.compacts(0)
-	k.compacts(1)
+	k.claimCompaction(0)
+	k.claimCompaction(1)
 	compact = k.revision()
 	for range 100 {
 		k.step()
 	}
-	k.compacts(2)
+	k.claimCompaction(2)
 	k.gap()
 	must[*pb.CompactionResponse](k.t)(k.Compact(k.t.Context(), &pb.CompactionRequest{Revision: compact}))
 	k.step()
 	return compact, k.revision()
 }
 
-// TestKine fills kine through its API, takes it to Keelson, and from there to another kine, on each of its databases. All show the same
-// at every revision that is kept, but for versions, which kine does not have.
+// TestKine fills kine through its API, migrates it to Keelson, and then to another kine, on each kind of database.
+// All three must agree at every retained revision. Versions are ignored, because kine has none.
 func TestKine(t *testing.T) {
 	for name, database := range map[string]func(*testing.T) (source, target string, skip func()){
-		// As k3s has it.
+		// These are the options that k3s uses.
 		"sqlite": func(t *testing.T) (string, string, func()) {
 			dir := t.TempDir()
 			return "sqlite://" + filepath.Join(dir, "state.db") + "?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate", "sqlite://" + filepath.Join(dir, "back.db"), nil
@@ -134,15 +134,15 @@ func TestKine(t *testing.T) {
 	}
 }
 
-// drillKine is TestKine on a database. skip has the database give away an id that no change gets, as a transaction that is rolled back does: kine fills it with a gap.
+// drillKine runs TestKine on one database. skip uses up a row ID, as a rollback does; kine then records a gap.
 func drillKine(t *testing.T, source, back string, skip func()) {
 	first := startKine(t, source)
 	k := &kube{server: first, rand: rand.New(rand.NewPCG(4, 0)), mod: map[string]int64{}, skip: skip}
 	compact, current := k.fill()
 
-	// From one that runs, and from its database when it was killed.
+	// Migrate first while kine runs, then after it was killed.
 	running, dir := filepath.Join(t.TempDir(), "data"), t.TempDir()
-	refused(t, "give its database", first.url, "dir:"+running)
+	checkRefused(t, "give its database", first.url, "dir:"+running)
 	migrate(t, "kine+"+source, "dir:"+running)
 	want := first.history("/registry/", "/registry0", compact, current, false)
 	seen := func(s *server, before bool) string {
@@ -160,11 +160,11 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 		}
 	}
 	keelson := start(t, "keelson", dir)
-	same(t, "Range of Keelson", want, keelson.history("/registry/", "/registry0", compact, current, false))
+	checkSame(t, "Range of Keelson", want, keelson.history("/registry/", "/registry0", compact, current, false))
 	if got := seen(keelson, false); got != events {
-		t.Errorf("a watch on Keelson sees\n%s\nand not\n%s", got, events)
+		t.Errorf("a watch on Keelson sees\n%s\nwant\n%s", got, events)
 	}
-	// The API server's own key has its version in kine, and has it in Keelson.
+	// kine does keep a version for the API server's compact_rev_key. Keelson must preserve it.
 	resp := must[*pb.RangeResponse](t)(keelson.Range(t.Context(), &pb.RangeRequest{Key: []byte("compact_rev_key")}))
 	if len(resp.Kvs) != 1 || resp.Kvs[0].Version != 3 {
 		t.Errorf("compact_rev_key is %v", resp.Kvs)
@@ -177,25 +177,25 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 		t.Fatal(err)
 	}
 
-	refused(t, "versions: kine has none", data, "kine+"+back)
+	checkRefused(t, "versions: kine has none", data, "kine+"+back)
 	migrate(t, data, "kine+"+back, "--yes")
-	refused(t, "already", data, "kine+"+back, "--yes")
+	checkRefused(t, "already", data, "kine+"+back, "--yes")
 	second := startKine(t, back)
-	refused(t, "give its database", data, second.url, "--yes", "--merge")
-	same(t, "Range of the other kine", want, second.history("/registry/", "/registry0", compact, current, false))
+	checkRefused(t, "give its database", data, second.url, "--yes", "--merge")
+	checkSame(t, "Range of the other kine", want, second.history("/registry/", "/registry0", compact, current, false))
 	if got := seen(second, true); got != before {
-		t.Errorf("a watch on the other kine sees\n%s\nand not\n%s", got, before)
+		t.Errorf("a watch on the other kine sees\n%s\nwant\n%s", got, before)
 	}
-	// It goes on where the first one ended, and what it compacts is what the first one would.
+	// The second kine continues with the revision and the compaction state of the first.
 	k = &kube{server: second, rand: k.rand, mod: k.mod}
-	k.compacts(3)
+	k.claimCompaction(3)
 	k.step()
 	if got := second.revision(); got != current+2 {
 		t.Errorf("after two changes the revision is %d, and was %d", got, current)
 	}
 }
 
-// postgres gives two databases in a server.
+// postgres starts a PostgreSQL server and returns two databases in it.
 func postgres(t *testing.T) (source, target string, skip func()) {
 	s := pg.Run(t, pg.Options{})
 	for _, name := range []string{"one", "two"} {
@@ -210,7 +210,7 @@ func postgres(t *testing.T) (source, target string, skip func()) {
 	}
 }
 
-// mariadb starts a MariaDB server that nobody can reach but by its socket, and gives two databases in it.
+// mariadb starts a MariaDB server that listens only on a Unix socket, and returns two databases in it.
 func mariadb(t *testing.T) (source, target string, skip func()) {
 	t.Helper()
 	// The path of a socket must be short.
@@ -267,14 +267,13 @@ func mariadb(t *testing.T) (source, target string, skip func()) {
 		}
 	}
 	return "mysql://" + dsn("one"), "mysql://" + dsn("two"), func() {
-		if err := rolledBack(t.Context(), dsn("one")); err != nil {
+		if err := insertAndRollBack(t.Context(), dsn("one")); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// rolledBack inserts a row and does not.
-func rolledBack(ctx context.Context, dsn string) error {
+func insertAndRollBack(ctx context.Context, dsn string) error {
 	db, err := sql.Open("mysql", dsn)
 	if err != nil {
 		return err
@@ -288,13 +287,13 @@ func rolledBack(ctx context.Context, dsn string) error {
 	return errors.Join(err, tx.Rollback())
 }
 
-// TestKineSharedRevisions: what changes several keys at once gets revisions of its own, if that is asked for.
+// TestKineSharedRevisions checks that --renumber splits a revision with several keys into one revision per key.
 func TestKineSharedRevisions(t *testing.T) {
 	etcd := start(t, "etcd", t.TempDir())
 	_, current := etcd.fill(5)
 	path := filepath.Join(t.TempDir(), "state.db")
-	refused(t, "--renumber", etcd.url, "kine+sqlite:"+path, "--yes")
-	refused(t, "revisions: ", etcd.url, "kine+sqlite:"+path, "--renumber")
+	checkRefused(t, "--renumber", etcd.url, "kine+sqlite:"+path, "--yes")
+	checkRefused(t, "revisions: ", etcd.url, "kine+sqlite:"+path, "--renumber")
 	migrate(t, etcd.url, "kine+sqlite:"+path, "--renumber", "--yes")
 	s := startKine(t, "sqlite://"+path)
 	if got := s.revision(); got <= current {
@@ -302,11 +301,11 @@ func TestKineSharedRevisions(t *testing.T) {
 	}
 	want, got := etcd.pairs("/", "0"), s.pairs("/", "/registry/")+s.pairs("/registry0", "0")
 	if want != got {
-		t.Errorf("kine has\n%s\nand not\n%s", got, want)
+		t.Errorf("kine has\n%s\nwant\n%s", got, want)
 	}
 }
 
-// pairs gives keys and values.
+// pairs returns the keys and values in a range.
 func (s *server) pairs(key, end string) string {
 	s.t.Helper()
 	var b strings.Builder

@@ -37,7 +37,7 @@ func tool(t *testing.T, name string) string {
 	return path
 }
 
-// try runs a command and gives all of its output.
+// try runs a command and returns its combined output.
 func try(t *testing.T, name string, args ...string) (string, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -56,7 +56,7 @@ func run(t *testing.T, name string, args ...string) string {
 	return out
 }
 
-// migrate moves a store, and gives what the command says.
+// migrate runs "keelson migrate", which must succeed, and returns its output.
 func migrate(t *testing.T, from, to string, more ...string) string {
 	t.Helper()
 	out := run(t, "keelson", append([]string{"migrate", "--from", from, "--to", to}, more...)...)
@@ -66,12 +66,12 @@ func migrate(t *testing.T, from, to string, more ...string) string {
 	return out
 }
 
-// refused is a migration that must not be done, for a reason.
-func refused(t *testing.T, reason, from, to string, more ...string) {
+// checkRefused checks that a migration fails with the given reason.
+func checkRefused(t *testing.T, reason, from, to string, more ...string) {
 	t.Helper()
 	out, err := try(t, "keelson", append([]string{"migrate", "--from", from, "--to", to}, more...)...)
 	if err == nil || !strings.Contains(out, reason) {
-		t.Errorf("migrate --from %s --to %s %q: %v, and not because of %q:\n%s", from, to, more, err, reason, out)
+		t.Errorf("migrate --from %s --to %s %q: %v, want an error with %q:\n%s", from, to, more, err, reason, out)
 	}
 }
 
@@ -106,7 +106,7 @@ func clientsOf(conn *grpc.ClientConn) *clients {
 	return &clients{conn, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn), pb.NewAuthClient(conn), pb.NewWatchClient(conn)}
 }
 
-// start starts an etcd or a Keelson on the data directory dir/data, which may not be there.
+// start starts etcd or Keelson on the data directory dir/data, which need not exist.
 func start(t *testing.T, name, dir string, flags ...string) *server {
 	t.Helper()
 	p, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, name), Dir: dir, Flags: flags})
@@ -124,7 +124,6 @@ func start(t *testing.T, name, dir string, flags ...string) *server {
 	return &server{t, dial(t, p.Endpoint()), p.Stop, p.Kill, "http://" + p.Endpoint()}
 }
 
-// startKine starts a kine on a database.
 func startKine(t *testing.T, endpoint string) *server {
 	t.Helper()
 	address := ports.Address(t)
@@ -175,7 +174,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-// lines gives a range as of a revision, a line for each key. version says whether versions count: kine has none.
+// lines returns a range at a revision, one line per key. Pass version=false for kine, which has no versions.
 func (s *server) lines(key, end string, revision int64, version bool) string {
 	s.t.Helper()
 	resp := must[*pb.RangeResponse](s.t)(s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end), Revision: revision}))
@@ -190,13 +189,12 @@ func (s *server) lines(key, end string, revision int64, version bool) string {
 	return b.String()
 }
 
-// revision is the current one.
 func (s *server) revision() int64 {
 	s.t.Helper()
 	return must[*pb.RangeResponse](s.t)(s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte("/registry/health")})).Header.Revision
 }
 
-// history gives all ranges from a revision to another.
+// history returns the content of a range at each revision in [from, to].
 func (s *server) history(key, end string, from, to int64, version bool) map[int64]string {
 	s.t.Helper()
 	all := map[int64]string{}
@@ -206,7 +204,7 @@ func (s *server) history(key, end string, from, to int64, version bool) map[int6
 	return all
 }
 
-// hashes gives HashKV at the revisions from one to another.
+// hashes returns HashKV at each revision in [from, to].
 func (s *server) hashes(from, to int64) map[int64]string {
 	s.t.Helper()
 	all := map[int64]string{}
@@ -217,21 +215,22 @@ func (s *server) hashes(from, to int64) map[int64]string {
 	return all
 }
 
-// same compares what two servers say.
-func same(t *testing.T, what string, want, got map[int64]string) {
+// checkSame compares the answers of two servers, revision by revision.
+func checkSame(t *testing.T, what string, want, got map[int64]string) {
 	t.Helper()
 	for r, w := range want {
 		if got[r] != w {
-			t.Errorf("%s at revision %d:\n%s\nand not\n%s", what, r, got[r], w)
+			t.Errorf("%s at revision %d:\n%s\nwant\n%s", what, r, got[r], w)
 			return
 		}
 	}
 	if len(want) != len(got) {
-		t.Errorf("%s: %d revisions, and not %d", what, len(got), len(want))
+		t.Errorf("%s: %d revisions, want %d", what, len(got), len(want))
 	}
 }
 
-// events gives what a watch from a revision up to another sees. before says whether the values before count: kine has them only if they are no older than the compact revision.
+// events returns the watch events of the revisions [from, to], with previous values if before is set.
+// kine lacks previous values that are older than the compact revision.
 func (s *server) events(prefix, end string, from, to int64, before bool) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)

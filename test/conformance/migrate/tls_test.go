@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
 
-// authority signs certificates. Its own is ca.crt.
+// authority is a CA. Its own certificate is ca.crt.
 type authority struct {
 	t    *testing.T
 	dir  string
@@ -62,7 +62,7 @@ func (a *authority) sign(name string, template *x509.Certificate) (*x509.Certifi
 	return must[*x509.Certificate](a.t)(x509.ParseCertificate(der)), key
 }
 
-// startSecure starts a server that asks clients for a certificate of this authority's.
+// startSecure starts a server that requires client certificates signed by this CA.
 func (a *authority) startSecure(name, dir string) *server {
 	a.t.Helper()
 	l := must[net.Listener](a.t)(net.Listen("tcp", "127.0.0.1:0"))
@@ -93,7 +93,7 @@ func (a *authority) startSecure(name, dir string) *server {
 	return &server{a.t, clientsOf(conn), p.Stop, p.Kill, "https://" + address}
 }
 
-// TestTLS: servers that ask for certificates are shown one, the target another one than the source if it is told so.
+// TestTLS migrates between servers that require client certificates. Source and target may use different ones.
 func TestTLS(t *testing.T) {
 	ours, theirs := newAuthority(t), newAuthority(t)
 	from, to := ours.startSecure("etcd", t.TempDir()), theirs.startSecure("keelson", t.TempDir())
@@ -102,13 +102,13 @@ func TestTLS(t *testing.T) {
 	target := []string{"--to-cacert", theirs.file("ca.crt"), "--to-cert", theirs.file("both.crt"), "--to-key", theirs.file("both.key"), "--yes"}
 
 	dir := filepath.Join(t.TempDir(), "data")
-	refused(t, "with --cacert", from.url, "dir:"+dir)
-	refused(t, "requires a client certificate, --cert and --key", from.url, "dir:"+dir, source[:2]...)
-	refused(t, "its URL begins with https", "http"+from.url[len("https"):], "dir:"+dir)
+	checkRefused(t, "with --cacert", from.url, "dir:"+dir)
+	checkRefused(t, "requires a client certificate, --cert and --key", from.url, "dir:"+dir, source[:2]...)
+	checkRefused(t, "its URL begins with https", "http"+from.url[len("https"):], "dir:"+dir)
 	migrate(t, from.url, "dir:"+dir, source...)
-	refused(t, "unknown authority", from.url, to.url, append(source, "--yes")...)
+	checkRefused(t, "unknown authority", from.url, to.url, append(source, "--yes")...)
 	migrate(t, from.url, to.url, append(source, target...)...)
 	if want, got := from.values(), to.values(); want != got || want == "" {
-		t.Errorf("it has %s, and not %s", got, want)
+		t.Errorf("the target has %s, want %s", got, want)
 	}
 }
