@@ -17,16 +17,16 @@ var corpus embed.FS
 type Script struct {
 	// Name is the file's name.
 	Name string
-	// Flags are what the server has to be started with, beside its addresses.
+	// Flags are the flags that the server needs in addition to its addresses.
 	Flags []string
-	// Source is the file.
+	// Source is the file's content.
 	Source []byte
 }
 
 // Corpus returns the scripts of testdata.
 func Corpus() ([]Script, error) { return scripts("testdata") }
 
-// Alone returns the scripts of what a server does as etcd only if no other one can free what it has compacted, as on a database that several share.
+// Alone returns the scripts that need a server with its own database. In a shared one, another server may scrub compacted data.
 func Alone() ([]Script, error) { return scripts("testdata/alone") }
 
 func scripts(dir string) ([]Script, error) {
@@ -61,12 +61,10 @@ func Parse(name string, src []byte) Script {
 	return s
 }
 
-// StartFunc starts an empty server with flags, for one script. The server is
-// to be closed by tb.Cleanup.
+// StartFunc starts an empty server with flags, for one script. It must close the server through tb.Cleanup.
 type StartFunc func(tb testing.TB, flags []string) Server
 
-// RunCorpus plays every script of the corpus, each on a server of its own, and fails where an
-// answer is not the one that real etcd gave.
+// RunCorpus plays every script of the corpus on its own server. It fails if an answer differs from real etcd's.
 func RunCorpus(t *testing.T, start StartFunc) {
 	scripts, err := Corpus()
 	if err != nil {

@@ -1,10 +1,8 @@
-// Package script plays scripts of etcd requests against a server and writes
-// down everything it answers, so that one server's answers can be compared
-// with another's, line by line.
+// Package script plays scripts of etcd requests against a server and records the answers as text.
+// The answers of two servers can then be compared line by line.
 //
-// A script is a sequence of commands. Under each command, after a line of
-// four dashes, stands the answer; a blank line ends it. Lines before the first
-// command that begin with # are comments; so are # lines between commands.
+// A script is a sequence of commands. Each command is followed by a line of four dashes, the answer, and a blank line.
+// Lines that begin with # before or between commands are comments.
 //
 //	put a 1 lease=7 prev_kv
 //	----
@@ -30,8 +28,8 @@
 //
 // Words are separated by blanks. Bytes are written bare (abc), as a Go string
 // ("\x00"), or repeated (x*1000). Revisions are numbers, or relative to the
-// newest revision the script has been told: @, @-2, @+1. min and max are the
-// ends of int64. Lease ids are numbers, or $name after "grant 60 as=name".
+// newest revision the script has seen: @, @-2, @+1. min and max are the
+// limits of int64. Lease ids are numbers, or $name after "grant 60 as=name".
 //
 // # Commands
 //
@@ -49,33 +47,33 @@
 //	grant TTL [id= as=]; revoke ID; keepalive ID; ttl ID [keys]; leases
 //	watch NAME KEY [END] [start= id= stream= prev_kv fragment progress_notify filters=0,1]
 //	cancel NAME; cancelid ID [stream=]; closestream STREAM
-//	events                what every watch got since the last time, when all that is due has come
-//	progress [STREAM]     asks until the answer is at the newest revision; none is awaited where etcd gives none
+//	events                waits for the expected events, and prints the new ones of every watch
+//	progress [STREAM]     requests progress until it is at the newest revision; does not wait if etcd would not answer
 //	notified NAME         waits for a progress notification of this watch
 //	fragments NAME        whether its responses came in fragments, none over the limit
 //	await REVISION        waits until the store is at this revision (an expiry)
-//	hashkv [REVISION]; snapshot           "taken" after a revision that was compacted: with "physical", or the server was started since
+//	hashkv [REVISION]; snapshot           add "taken" for a compacted revision, after a physical compaction or a restart
 //	history               everything at every revision since the last compaction, and the leases
 //	call SERVICE.METHOD [field=value ...]        any unary method, nested fields as a.b=
 //	login USER [PASSWORD] keeps the token for the commands of this user
 //	as USER COMMAND       plays a command with the user's token, and without one if there is none
 //	restart; kill         ends the server, cleanly or not, and starts it on the same data
 //
-// The player itself watches and compares, too. So a script that enables authentication makes a user auditor with the role root,
-// and logs it in before anything is written.
+// The player has its own watch of all keys. So a script that enables authentication must create the user auditor
+// with the role root, and log it in before the next write.
 //
 // A script's first command may be "server FLAG=VALUE ...": flags that the
 // server needs.
 //
 // # What is compared
 //
-// All fields of all answers. Not comparable, and written as "set" or "self":
-// cluster and member ids, raft's term and indexes, sizes of files, and tokens.
-// A header's ids are named only when they are wrong. Remaining TTLs are written
-// as "~granted" when they are within seconds of it. Watch responses may be cut
-// differently by every server, so a watch's events are written one after the
-// other; but order, uniqueness, atomicity per revision, the header's revision and
-// the promise of a progress answer are checked, and a breach is an output line.
+// All fields of all answers are compared, with these exceptions:
+//
+//   - Cluster and member IDs, Raft's term and indexes, file sizes and tokens are printed as "set" or "self".
+//   - A header's IDs are printed only when they are wrong.
+//   - A remaining TTL within seconds of the granted TTL is printed as "~granted".
+//   - Watch events are printed one by one, because servers may group them differently. The player checks their order,
+//     uniqueness, atomicity per revision, header revisions and progress guarantees. It prints a BREACH line for each violation.
 //
 // A Player belongs to one goroutine. It starts one goroutine per watch stream,
 // which ends with the stream.

@@ -15,17 +15,16 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// ttlTolerance is how many seconds of a lease may have passed unnoticed.
+// ttlTolerance is how many seconds a lease may have lost while its TTL still prints as "~granted".
 const ttlTolerance = 10
 
-// printer writes messages as text, field by field through reflection, so that
-// a field that nobody thought of is written too.
+// printer formats messages as text. It uses reflection, so that no field is overlooked.
 type printer struct {
 	player *Player
 	b      strings.Builder
 }
 
-// answer writes a whole response, or the error in its place.
+// answer formats a response, or err if it is not nil.
 func (p *Player) answer(m proto.Message, err error) string {
 	if err != nil {
 		return errorText(err)
@@ -43,7 +42,7 @@ func errorText(err error) string {
 	return fmt.Sprintf("error %s: %s\n", s.Code(), s.Message())
 }
 
-// top writes a response. Its header must carry the ids.
+// top writes a top-level response, whose header must have the cluster and member IDs.
 func (pr *printer) top(m proto.Message) {
 	var line []string
 	if h, ok := m.(interface{ GetHeader() *pb.ResponseHeader }); ok {
@@ -80,7 +79,7 @@ func presence(id uint64) string {
 	return "changed"
 }
 
-// innerHeader writes the header of an answer inside a transaction's, which has no ids.
+// innerHeader formats the header of a response nested in a transaction. Such a header should have no IDs.
 func innerHeader(h *pb.ResponseHeader) []string {
 	words := []string{fmt.Sprintf("rev=%d", h.Revision)}
 	for name, id := range map[string]uint64{"cluster_id": h.ClusterId, "member_id": h.MemberId, "raft_term": h.RaftTerm} {
@@ -99,15 +98,14 @@ func unknown(m protoreflect.Message) []string {
 	return []string{fmt.Sprintf("unknown_fields=%x", m.GetUnknown())}
 }
 
-// message writes one message: a line of its scalars, then its inner messages,
-// indented. line is what the line begins with.
+// message writes one line with the words in line and m's scalar fields. Nested messages follow, indented.
 func (pr *printer) message(margin string, line []string, m protoreflect.Message) {
 	var inner []func()
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		fd := fields.Get(i)
 		switch {
-		case fd.Name() == "header" || fd.Name() == "storageVersion": // etcd tells the latter late
+		case fd.Name() == "header" || fd.Name() == "storageVersion": // etcd sets storageVersion some time after its start
 		case !m.Has(fd):
 		case fd.Message() != nil && fd.IsList():
 			list := m.Get(fd).List()
@@ -200,7 +198,7 @@ func (p *Player) keyValue(kv *mvccpb.KeyValue) string {
 	return strings.Join(append(words, unknown(kv.ProtoReflect())...), " ")
 }
 
-// display is Quote with long content cut to a checksum.
+// display is like Quote, but replaces long content with a checksum.
 func display(b []byte) string {
 	switch {
 	case len(b) == 0:
@@ -218,7 +216,7 @@ func (p *Player) leaseName(id int64) string {
 	return strconv.FormatInt(id, 10)
 }
 
-// scalar writes a set field that is not a message, or a list of such.
+// scalar formats a scalar field or a list of scalars.
 func (pr *printer) scalar(m protoreflect.Message, fd protoreflect.FieldDescriptor) string {
 	name := string(fd.Name())
 	if fd.IsList() {
@@ -248,7 +246,7 @@ func (pr *printer) single(m protoreflect.Message, fd protoreflect.FieldDescripto
 	case protoreflect.StringKind:
 		text := strings.ReplaceAll(v.String(), strconv.FormatUint(pr.player.memberID, 10), "<self>")
 		if _, ok := m.Interface().(*pb.StatusResponse); ok {
-			text = strings.Join(strings.Fields(text), " ") // printed messages have one blank or two, by the build
+			text = strings.Join(strings.Fields(text), " ") // protobuf's text format uses one or two spaces, depending on the build
 		}
 		return strconv.Quote(text)
 	case protoreflect.EnumKind:
@@ -260,7 +258,7 @@ func (pr *printer) single(m protoreflect.Message, fd protoreflect.FieldDescripto
 	return v.String()
 }
 
-// masked writes the fields that no two servers can have alike.
+// masked returns a placeholder and true for a field that always differs between servers.
 func (pr *printer) masked(m protoreflect.Message, name string, v protoreflect.Value) (string, bool) {
 	switch r := m.Interface().(type) {
 	case *pb.StatusResponse:
@@ -305,7 +303,6 @@ func (p *Player) memberName(id uint64) string {
 	return "other"
 }
 
-// event writes a watch event.
 func (p *Player) event(e *mvccpb.Event) string {
 	words := []string{strings.ToLower(e.Type.String()), p.keyValue(e.Kv)}
 	if e.PrevKv != nil {
@@ -314,7 +311,7 @@ func (p *Player) event(e *mvccpb.Event) string {
 	return strings.Join(append(words, unknown(e.ProtoReflect())...), " ")
 }
 
-// inRange says whether key is in [from, end) in the API's sense of range_end.
+// inRange reports whether key is in [from, end), where end follows the API's rules for range_end.
 func inRange(key, from, end []byte) bool {
 	switch {
 	case len(end) == 0:

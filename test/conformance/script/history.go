@@ -8,8 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// history writes the whole state: everything at every revision since the last
-// compaction, with HashKV there, then the leases with their keys.
+// history prints all keys and HashKV at every revision since the last compaction, then the leases with their keys.
 func (p *Player) history(ctx context.Context, w *words, _ []string) (string, error) {
 	if err := w.done(); err != nil {
 		return "", err

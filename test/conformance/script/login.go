@@ -8,11 +8,11 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// auditor is the user who watches everything for the player. A script that enables authentication has to make this user, with the role
-// root, and log it in.
+// auditor is the user for the player's own watch of all keys.
+// A script that enables authentication must create this user with the role root, and log it in.
 const auditor = "auditor"
 
-// login keeps the user's token for the commands that the user plays.
+// login authenticates a user and stores the token for that user's later commands.
 func (p *Player) login(ctx context.Context, w *words, _ []string) (string, error) {
 	r := &pb.AuthenticateRequest{Name: string(w.bytes("user")), Password: string(w.optional())}
 	if err := w.done(); err != nil {
@@ -32,7 +32,7 @@ func (p *Player) login(ctx context.Context, w *words, _ []string) (string, error
 	return answer + late, p.watch.audit(p, p.revision+1)
 }
 
-// withToken returns a context for requests of a user. Who has not logged in shows no token.
+// withToken adds the user's token to ctx, if the user has logged in.
 func (p *Player) withToken(ctx context.Context, user string) context.Context {
 	if token, ok := p.tokens[user]; ok {
 		return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
@@ -40,7 +40,7 @@ func (p *Player) withToken(ctx context.Context, user string) context.Context {
 	return ctx
 }
 
-// streamName returns the name of a user's stream among the streams of all users.
+// streamName qualifies a stream's name with its user.
 func streamName(user, name string) string {
 	if user == "" {
 		return name

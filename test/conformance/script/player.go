@@ -15,20 +15,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Server is what a script is played on: empty at first, and of the script alone.
+// Server is the target of a script. It must start empty and have no other clients.
 type Server interface {
-	// Conn is a connection that survives Restart. It has no limit on what it receives.
+	// Conn returns a connection that survives Restart and has no limit on the response size.
 	Conn() *grpc.ClientConn
 	// Restart ends the server, as a crash does if kill is set, and starts it
 	// again on its data. It returns when the server is ready.
 	Restart(ctx context.Context, kill bool) error
 }
 
-// requestTimeout bounds every request, and every wait for something that is due.
+// requestTimeout limits every request, and every wait for an expected response.
 const requestTimeout = 10 * time.Second
 
-// Dial connects to an endpoint as the player needs it: without limits on
-// message sizes, and quick to connect again after a restart.
+// Dial returns a connection for a player. It has no limits on message sizes and reconnects quickly after a restart.
 func Dial(endpoint string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	quick := backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 200 * time.Millisecond}
 	opts := append([]grpc.DialOption{
@@ -50,7 +49,7 @@ type Player struct {
 	kv     pb.KVClient
 	lease  pb.LeaseClient
 
-	revision          int64 // the highest revision that an answer's header told
+	revision          int64 // the highest revision seen in a response header
 	compacted         int64 // the last revision compacted by this player
 	everCompacted     map[int64]bool
 	clusterID         uint64
@@ -59,7 +58,7 @@ type Player struct {
 	leaseNames        map[int64]string
 	watch             watchState
 	fragmentSizeLimit int
-	user              string            // who plays the command, "" for a client that has not logged in
+	user              string            // the user of the current command; "" is anonymous
 	tokens            map[string]string // by user
 }
 
@@ -70,7 +69,7 @@ func Open(ctx context.Context, server Server) (*Player, error) {
 		server: server, kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn),
 		compacted: -1, everCompacted: map[int64]bool{},
 		leaseByName: map[string]int64{}, leaseNames: map[int64]string{}, tokens: map[string]string{},
-		fragmentSizeLimit: 2 << 20, // the request limit and 512 KiB
+		fragmentSizeLimit: 2 << 20, // the request limit plus 512 KiB
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -93,7 +92,7 @@ func Open(ctx context.Context, server Server) (*Player, error) {
 // Close ends the player's streams. It does not close the server.
 func (p *Player) Close() { p.watch.closeAll() }
 
-// command plays one kind of command. The words are what followed its name.
+// command plays one kind of command. w holds the arguments.
 type command func(ctx context.Context, w *words, body []string) (string, error)
 
 func (p *Player) command(name string) command {
@@ -122,7 +121,7 @@ func (p *Player) command(name string) command {
 	return nil
 }
 
-// exiter is a server that can tell that it has ended by itself.
+// exiter is a server that can report that it has exited.
 type exiter interface{ Exited() <-chan struct{} }
 
 func (p *Player) serverGone() bool {
@@ -138,9 +137,8 @@ func (p *Player) serverGone() bool {
 	}
 }
 
-// Do plays a command: its first line, and for a txn the lines below. It
-// returns what the server answered. The error is for what is wrong with the
-// command, never for what the server did.
+// Do plays a command and returns the server's answer. Only a txn command has more than one line.
+// An error means that the command is invalid. The server's errors are part of the answer.
 func (p *Player) Do(ctx context.Context, text string) (string, error) {
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	p.user = ""
@@ -189,7 +187,7 @@ func (p *Player) kvCommand(name string) command {
 	}
 }
 
-// send finishes the words, sends the request and writes the answer.
+// send checks that all arguments were used, sends the request and formats the answer.
 func send[Req any, Resp proto.Message](p *Player, w *words, r Req,
 	rpc func(context.Context, Req, ...grpc.CallOption) (Resp, error), ctx context.Context,
 ) (string, error) {
@@ -200,8 +198,7 @@ func send[Req any, Resp proto.Message](p *Player, w *words, r Req,
 	return p.answer(resp, err), nil
 }
 
-// compact waits for the watches first: one that is behind would be cancelled
-// or not, as time will have it.
+// compact first waits for the watches to catch up. Otherwise timing would decide whether the compaction cancels them.
 func (p *Player) compact(ctx context.Context, w *words) (string, error) {
 	r := &pb.CompactionRequest{Revision: w.nextNumber("revision"), Physical: w.flag("physical")}
 	if err := w.done(); err != nil {
@@ -216,8 +213,7 @@ func (p *Player) compact(ctx context.Context, w *words) (string, error) {
 	return late + p.answer(resp, err), nil
 }
 
-// rangeStream merges the chunks as the API's comment says, and checks what it
-// says about them.
+// rangeStream merges and checks the chunks by the rules in the API's documentation.
 func (p *Player) rangeStream(ctx context.Context, w *words) (string, error) {
 	r := w.rangeRequest()
 	if err := w.done(); err != nil {

@@ -45,7 +45,7 @@ func (w *words) deleteRequest() *pb.DeleteRangeRequest {
 	return &pb.DeleteRangeRequest{Key: w.bytes("key"), RangeEnd: w.optional(), PrevKv: w.flag("prev_kv")}
 }
 
-// operators are the compare results as they are written.
+// operators maps the script's operators to compare results.
 var operators = map[string]int32{
 	"=": int32(pb.Compare_EQUAL), "!=": int32(pb.Compare_NOT_EQUAL),
 	"<": int32(pb.Compare_LESS), ">": int32(pb.Compare_GREATER),

@@ -15,15 +15,12 @@ import (
 // settleTimeout is how long events may take to arrive before they count as lost.
 const settleTimeout = 5 * time.Second
 
-// progressRetry is how often an unanswered progress request is sent again: etcd
-// answers none while a watch of the stream is catching up.
+// progressRetry is the interval between progress requests. etcd ignores them while a watch of the stream is catching up.
 const progressRetry = 50 * time.Millisecond
 
-// watchState holds the watches of a player. What the streams have received is
-// guarded by mu; the rest is the player's goroutine's.
+// watchState holds a player's watches. mu guards the received data. Only the player's goroutine uses the rest.
 type watchState struct {
-	// auditor watches everything from the beginning on its own stream. What it
-	// has seen says which events are due to the other watches.
+	// auditor watches all keys from the start, on its own stream. Its events determine which events the other watches must get.
 	auditor *watch
 	streams map[string]*stream
 	watches []*watch
@@ -33,14 +30,14 @@ type watchState struct {
 	changed chan struct{} // closed and replaced whenever a stream received something
 }
 
-// open starts the auditor at a revision, 0 for now. There are no other watches then.
+// open resets the watches and starts the auditor at a revision. 0 means the current revision.
 func (ws *watchState) open(p *Player, start int64) error {
 	ws.streams, ws.byName, ws.watches = map[string]*stream{}, map[string]*watch{}, nil
 	ws.changed = make(chan struct{})
 	return ws.audit(p, start)
 }
 
-// audit starts the auditor at a revision. What an earlier one has seen is kept.
+// audit starts a new auditor at a revision, and keeps the events of the previous one.
 func (ws *watchState) audit(p *Player, start int64) error {
 	var seen []*mvccpb.Event
 	if ws.auditor != nil {
@@ -81,7 +78,7 @@ func (ws *watchState) closeAll() {
 	ws.streams, ws.byName, ws.watches = nil, nil, nil
 }
 
-// await blocks until condition, called under mu, holds, and says whether it did.
+// await waits up to timeout for condition, and reports whether it holds. It calls condition with mu held.
 func (ws *watchState) await(timeout time.Duration, condition func() bool) bool {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -113,8 +110,7 @@ func (ws *watchState) create(w *watch) error {
 	return nil
 }
 
-// settle waits until every watch has what is due to it. What does not come in
-// time is named, once.
+// settle waits until every watch has its expected events. It returns a BREACH line the first time that a watch is late.
 func (ws *watchState) settle(_ context.Context, p *Player) string {
 	var late strings.Builder
 	timeout := settleTimeout
@@ -135,10 +131,9 @@ func (ws *watchState) settle(_ context.Context, p *Player) string {
 	return late.String()
 }
 
-// catchUp waits until the watches that began in the past are no longer behind,
-// also those that have nothing to get: until then a compaction cancels them. A
-// progress answer says so; where none is due, the events of a watch that was
-// created after all others do, in etcd.
+// catchUp waits until the watches from past revisions have caught up, even those without events. Until then a compaction
+// would cancel them. A progress response proves that a stream has caught up. If none is expected, catchUp creates
+// one more watch: etcd sends its events only when the earlier watches have caught up.
 func (ws *watchState) catchUp(ctx context.Context, p *Player) string {
 	late := ws.settle(ctx, p)
 	barrier := false
@@ -185,7 +180,7 @@ func (ws *watchState) barrier(p *Player) string {
 	return late
 }
 
-// askProgress asks until the answer is at the newest revision.
+// askProgress sends progress requests until a response has the newest revision.
 func (ws *watchState) askProgress(p *Player, s *stream) bool {
 	ws.mu.Lock()
 	s.progressDue = true
@@ -213,15 +208,15 @@ type stream struct {
 	ended    chan struct{}
 	byID     map[int64]*watch
 	creating []*watch
-	// progress is the highest revision of an answer for the whole stream, and
-	// progressDue whether one has ever been due.
+	// progress is the highest revision in a progress response for the whole stream.
+	// progressDue is set once the player has expected such a response.
 	progress    int64
 	progressDue bool
 	breaches    []string
 	err         error
 }
 
-// openStream returns the stream with this name of a user. If there is none, it opens one.
+// openStream returns the user's stream with this name, and opens it if needed.
 func (ws *watchState) openStream(p *Player, user, name string) (*stream, error) {
 	name = streamName(user, name)
 	if s, ok := ws.streams[name]; ok {
@@ -239,7 +234,7 @@ func (ws *watchState) openStream(p *Player, user, name string) (*stream, error) 
 	return s, nil
 }
 
-// receive takes in a stream's responses until it breaks.
+// receive handles a stream's responses until the stream breaks.
 func (ws *watchState) receive(s *stream) {
 	defer close(s.ended)
 	for {
@@ -248,7 +243,7 @@ func (ws *watchState) receive(s *stream) {
 		if err != nil {
 			s.err = err
 		} else {
-			s.take(resp)
+			s.handle(resp)
 		}
 		close(ws.changed)
 		ws.changed = make(chan struct{})
@@ -263,8 +258,8 @@ func (s *stream) breach(format string, args ...any) {
 	s.breaches = append(s.breaches, fmt.Sprintf(format, args...))
 }
 
-// take hands a response to the watch that it is for.
-func (s *stream) take(resp *pb.WatchResponse) {
+// handle passes a response to its watch.
+func (s *stream) handle(resp *pb.WatchResponse) {
 	if resp.Created {
 		if len(s.creating) == 0 {
 			s.breach("created without a request: %v", resp)
@@ -284,7 +279,7 @@ func (s *stream) take(resp *pb.WatchResponse) {
 	w := s.byID[resp.WatchId]
 	switch {
 	case w == nil && resp.WatchId == -1 && len(resp.Events) == 0 && !resp.Canceled:
-		s.takeProgress(resp)
+		s.handleProgress(resp)
 	case w == nil:
 		s.breach("response for the unknown watch id %d with %d events", resp.WatchId, len(resp.Events))
 	case resp.Canceled:
@@ -293,21 +288,21 @@ func (s *stream) take(resp *pb.WatchResponse) {
 	case len(resp.Events) == 0:
 		w.progress = max(w.progress, resp.Header.GetRevision())
 	default:
-		w.take(resp)
+		w.handle(resp)
 	}
 }
 
-func (s *stream) takeProgress(resp *pb.WatchResponse) {
+func (s *stream) handleProgress(resp *pb.WatchResponse) {
 	if !s.progressDue {
 		s.breach("an answer about progress at revision %d that was not due", resp.Header.GetRevision())
 	}
 	s.progress = max(s.progress, resp.Header.GetRevision())
-	for _, w := range s.byID { // the promise is for the watches that there are now
+	for _, w := range s.byID { // the progress applies only to the watches that exist now
 		w.progress = max(w.progress, resp.Header.GetRevision())
 	}
 }
 
-// entry is one thing that came to a watch: an event, or a response without events.
+// entry is an item in a watch's log: an event, a response without events, or a breach.
 type entry struct {
 	event   *mvccpb.Event
 	control *pb.WatchResponse
@@ -319,16 +314,16 @@ type watch struct {
 	name    string
 	stream  *stream
 	request *pb.WatchCreateRequest
-	// compacted means that the watch starts below the compact revision, so that
-	// it is due to be cancelled. dropped means that the client has cancelled it.
+	// compacted means that the watch starts below the compact revision, so the server must cancel it.
+	// dropped means that the client has cancelled the watch.
 	compacted, dropped bool
 	gaveUp, caughtUp   bool
-	due, audited       int // events that are due, and events of the auditor that were counted
+	due, audited       int // number of expected events, and of the auditor's events examined so far
 
 	created    *pb.WatchResponse
 	canceled   bool
 	events     []*mvccpb.Event
-	log        []entry // not yet written
+	log        []entry // entries not yet printed
 	last       int64   // mod_revision of the last event
 	progress   int64
 	unfinished bool // the last response was a fragment with more to come
@@ -339,7 +334,7 @@ type watch struct {
 // lastRevision may be called by the player's goroutine between requests.
 func (w *watch) lastRevision() int64 { return w.last }
 
-// from is the first revision whose events are due.
+// from returns the first revision whose events the watch must get.
 func (w *watch) from() int64 {
 	if w.request.StartRevision > 0 {
 		return w.request.StartRevision
@@ -347,7 +342,7 @@ func (w *watch) from() int64 {
 	return w.created.GetHeader().GetRevision() + 1
 }
 
-// settled counts what is due, by what the auditor has seen.
+// settled reports whether the watch has all expected events, judged by the auditor's events.
 func (w *watch) settled(auditor *watch) bool {
 	if w.created == nil || w.created.Canceled || w.canceled || w.dropped || w.stream.err != nil {
 		return true

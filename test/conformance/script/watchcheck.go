@@ -8,17 +8,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// take keeps a response's events and checks what etcd's API promises of them:
-// ordered, unique, atomic per revision, not older than what progress has been
-// told, and not before the revision that was asked for.
-func (w *watch) take(resp *pb.WatchResponse) {
+// handle stores a response's events and checks the guarantees of etcd's API. Events must be ordered, unique, and atomic
+// per revision. They must be newer than any reported progress, and at or after the start revision.
+func (w *watch) handle(resp *pb.WatchResponse) {
 	if w.canceled {
 		w.breach("events after the watch was cancelled")
 	}
 	if resp.CompactRevision != 0 || resp.CancelReason != "" {
 		w.breach("events in a response about a cancel: %v", resp)
 	}
-	w.takeFragment(resp)
+	w.handleFragment(resp)
 	for i, e := range resp.Events {
 		if e.Kv == nil {
 			w.breach("an event without a key")
@@ -51,8 +50,8 @@ func (w *watch) breach(format string, args ...any) {
 	w.log = append(w.log, entry{breach: "BREACH: " + fmt.Sprintf(format, args...)})
 }
 
-func (w *watch) takeFragment(resp *pb.WatchResponse) {
-	if len(resp.Events) > 1 { // one event is never cut
+func (w *watch) handleFragment(resp *pb.WatchResponse) {
+	if len(resp.Events) > 1 { // a single event is never split
 		w.largest = max(w.largest, proto.Size(resp))
 	}
 	if resp.Fragment || w.unfinished {
@@ -63,7 +62,7 @@ func (w *watch) takeFragment(resp *pb.WatchResponse) {
 	}
 }
 
-// checkUnique looks at the events of the same revision, which are the last ones.
+// checkUnique checks that key has no other event in revision mod. The events of that revision are at the end of w.events.
 func (w *watch) checkUnique(key []byte, mod int64) {
 	for i := len(w.events) - 1; i >= 0 && w.events[i].Kv.ModRevision == mod; i-- {
 		if bytes.Equal(w.events[i].Kv.Key, key) {

@@ -3,6 +3,7 @@ package script
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -58,8 +59,7 @@ func (p *Player) watchCreate(_ context.Context, w *words, _ []string) (string, e
 	return "BREACH: the watch was not created in time\n", nil
 }
 
-// named finds a watch. A name that is not there is nothing wrong: shrinking a
-// script may take the watch away and leave what is done with it.
+// named returns the watch with the given name, or nil. An unknown name is allowed: shrinking may have removed the watch.
 func (p *Player) named(w *words) (*watch, error) {
 	name := w.next("name of a watch")
 	return p.watch.byName[name], w.done()
@@ -84,7 +84,7 @@ func (p *Player) cancelWatch(ctx context.Context, target *watch) string {
 	target.dropped = true
 	p.watch.mu.Lock()
 	before := len(target.log)
-	target.canceled = false // it may have been cancelled by a compaction
+	target.canceled = false // a compaction may have set the field already
 	p.watch.mu.Unlock()
 	if err := sendCancel(target.stream, target.created.WatchId); err != nil {
 		return late + errorText(err)
@@ -146,7 +146,7 @@ func (p *Player) closeStream(ctx context.Context, w *words, _ []string) (string,
 	return late + "closed\n", nil
 }
 
-// events writes what every watch got since the last time.
+// events prints the entries that each watch received since the last events command.
 func (p *Player) events(ctx context.Context, w *words, _ []string) (string, error) {
 	if err := w.done(); err != nil {
 		return "", err
@@ -161,7 +161,7 @@ func (p *Player) events(ctx context.Context, w *words, _ []string) (string, erro
 		}
 		target.log = nil
 	}
-	for _, name := range slices.Sorted(mapKeys(p.watch.streams)) {
+	for _, name := range slices.Sorted(maps.Keys(p.watch.streams)) {
 		s := p.watch.streams[name]
 		for _, breach := range s.breaches {
 			fmt.Fprintf(&out, "stream %q: BREACH: %s\n", name, breach)
@@ -177,16 +177,6 @@ func (p *Player) events(ctx context.Context, w *words, _ []string) (string, erro
 	return out.String(), nil
 }
 
-func mapKeys[V any](m map[string]V) func(func(string) bool) {
-	return func(yield func(string) bool) {
-		for k := range m {
-			if !yield(k) {
-				return
-			}
-		}
-	}
-}
-
 func (p *Player) entry(e entry) string {
 	switch {
 	case e.event != nil:
@@ -197,9 +187,8 @@ func (p *Player) entry(e entry) string {
 	return e.breach
 }
 
-// progressIsDue says whether etcd answers a progress request on this stream at
-// all: never without watches, nor with one that is not yet at its start. With a
-// watch that a compaction cancelled, nobody knows.
+// progressIsDue reports whether etcd answers a progress request on s. The stream needs at least one watch,
+// and no watch may start in the future. The behavior is undefined if a compaction cancelled one of the watches.
 func (p *Player) progressIsDue(s *stream) (due, defined bool) {
 	due, defined = false, true
 	for _, w := range p.watch.watches {
@@ -248,7 +237,7 @@ func (p *Player) progress(ctx context.Context, w *words, _ []string) (string, er
 	return late + fmt.Sprintf("progress rev=%d\n", s.progress), nil
 }
 
-// notified waits for the server's own notification for one watch.
+// notified waits for a periodic progress notification of one watch.
 func (p *Player) notified(ctx context.Context, w *words, _ []string) (string, error) {
 	target, err := p.named(w)
 	if err != nil || target == nil {

@@ -15,7 +15,7 @@ func syntaxErrorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrSyntax, fmt.Sprintf(format, args...))
 }
 
-// split cuts a line into words. Quotes are kept, for literal to undo.
+// split cuts a line into words. It keeps the quotes; literal removes them.
 func split(line string) ([]string, error) {
 	var words []string
 	var word strings.Builder
@@ -47,7 +47,7 @@ func split(line string) ([]string, error) {
 	return words, nil
 }
 
-// literal undoes quotes and repetition.
+// literal decodes a word: it removes quotes and expands repetition.
 func literal(word string) ([]byte, error) {
 	text, rest := word, ""
 	if strings.HasPrefix(word, `"`) {
@@ -72,7 +72,7 @@ func literal(word string) ([]byte, error) {
 	return []byte(strings.Repeat(text, n)), nil
 }
 
-// Quote writes bytes as a word of a script that literal reads back.
+// Quote formats bytes as a script word. It is the inverse of literal.
 func Quote(b []byte) string {
 	if n := len(b); n > 40 && strings.Count(string(b), string(b[:1])) == n {
 		return Quote(b[:1]) + "*" + strconv.Itoa(n)
@@ -103,9 +103,8 @@ func bare(b []byte) bool {
 	return len(b) > 0 && !switches[string(b)]
 }
 
-// words is a command's arguments: positional ones are taken from the front,
-// named ones by name. The first error sticks, and done reports it or whatever
-// nobody took.
+// words holds a command's positional and named arguments. Reading an argument consumes it.
+// done returns the first error, or an error about unused arguments.
 type words struct {
 	player *Player
 	pos    []string
@@ -148,7 +147,7 @@ func (w *words) fail(format string, args ...any) {
 	}
 }
 
-// next takes the next positional word; what names it in the error.
+// next consumes the next positional word. The parameter describes the word in the error message.
 func (w *words) next(what string) string {
 	if len(w.pos) == 0 {
 		w.fail("%s is missing", what)
@@ -196,7 +195,7 @@ func (w *words) number(name string) int64 {
 
 func (w *words) nextNumber(what string) int64 { return w.parse(w.next(what)) }
 
-// parse reads a number in any of the forms of the package comment.
+// parse reads a number in any form that the package comment lists.
 func (w *words) parse(text string) int64 {
 	switch {
 	case text == "max":
