@@ -23,8 +23,8 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// left is the directory that a filled etcd has left when it was stopped.
-func left(t *testing.T, seed uint64) (dir string, from int64) {
+// stoppedEtcd fills an etcd, stops it, and returns its directory.
+func stoppedEtcd(t *testing.T, seed uint64) (dir string, from int64) {
 	t.Helper()
 	dir = t.TempDir()
 	s, from := filledIn(t, dir, seed)
@@ -34,7 +34,7 @@ func left(t *testing.T, seed uint64) (dir string, from int64) {
 	return dir, from
 }
 
-// contents tells everything that is in a directory.
+// contents returns the names and contents of all files under dir.
 func contents(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
@@ -52,9 +52,10 @@ func contents(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// TestAdopt: a server that is started where an etcd was alone has what that had; the etcd's files are kept as they were, and no etcd begins anew there.
+// TestAdopt starts Keelson in the directory of a single etcd. Keelson must serve the same data and keep etcd's files unchanged.
+// Afterwards etcd must fail to start there.
 func TestAdopt(t *testing.T) {
-	dir, from := left(t, 71)
+	dir, from := stoppedEtcd(t, 71)
 	aside := filepath.Join(dir, "data", "member.etcd")
 	was := contents(t, filepath.Join(dir, "data", "member"))
 	k := startBinary(t, "keelson", dir)
@@ -63,15 +64,15 @@ func TestAdopt(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := contents(t, aside); got != was {
-		t.Error("the etcd's files are not what they were")
+		t.Error("etcd's files have changed")
 	}
-	same(t, start(t, again), k, from)
+	checkSame(t, start(t, again), k, from)
 	k.change(rand.New(rand.NewPCG(72, 72)), 20)
 	rev, hash := k.revision(), k.hash(k.revision())
 	if err := k.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	// What a kill at the very end leaves is removed.
+	// A kill at the very end of the adoption leaves these files. The next start must remove them.
 	work := filepath.Join(dir, "data", "adopting")
 	if err := errors.Join(os.Mkdir(work, 0o700), os.WriteFile(work+".lock", nil, 0o600)); err != nil {
 		t.Fatal(err)
@@ -80,7 +81,7 @@ func TestAdopt(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := filepath.Glob(work + "*"); len(got) > 0 || err != nil {
-		t.Errorf("there is %q, %v", got, err)
+		t.Errorf("unexpected files %q, %v", got, err)
 	}
 	if k.revision() != rev || k.hash(rev) != hash {
 		t.Errorf("after a restart revision %d, %s; it was %d, %s", k.revision(), k.hash(rev), rev, hash)
@@ -90,7 +91,7 @@ func TestAdopt(t *testing.T) {
 	}
 	_, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, "etcd"), Dir: dir})
 	if err == nil {
-		t.Fatal("an etcd has begun a store of its own")
+		t.Fatal("etcd started in the adopted directory, want an error")
 	}
 	if log, _ := os.ReadFile(filepath.Join(dir, "server.log")); !bytes.Contains(log, []byte("failed to create snapshot directory")) {
 		t.Errorf("the etcd says %s", log)
@@ -98,11 +99,11 @@ func TestAdopt(t *testing.T) {
 
 }
 
-// TestAdoptRestored: what etcdutl has restored, on one member and on each of three.
+// TestAdoptRestored adopts directories that etcdutl restored, for one member and for three.
 func TestAdoptRestored(t *testing.T) {
-	original, from := filled(t, 73)
+	original, from := filledEtcd(t, 73)
 	saved := original.save()
-	same(t, original, startBinary(t, "keelson", restore(t, saved)), from)
+	checkSame(t, original, startBinary(t, "keelson", restore(t, saved)), from)
 	urls := addresses(t, 3)
 	var pairs []string
 	for i, u := range urls {
@@ -116,9 +117,9 @@ func TestAdoptRestored(t *testing.T) {
 		flags := []string{"--initial-cluster=" + initial, "--initial-advertise-peer-urls=" + u, "--initial-cluster-token=restored"}
 		run(t, "etcdutl", append([]string{"snapshot", "restore", saved, "--data-dir", filepath.Join(dir, "data"), "--name", name, "--bump-revision", "1000", "--mark-compacted"}, flags...)...)
 		if i == 0 {
-			refused(t, dir, "they belong to member", "--name="+name, flags[0], flags[1], "--initial-cluster-token=other")
-			refused(t, dir, "they belong to member", "--name=m1", flags[0], flags[2], "--initial-advertise-peer-urls="+urls[1])
-			refused(t, dir, "couldn't find local name", flags...)
+			checkRefused(t, dir, "they belong to member", "--name="+name, flags[0], flags[1], "--initial-cluster-token=other")
+			checkRefused(t, dir, "they belong to member", "--name=m1", flags[0], flags[2], "--initial-advertise-peer-urls="+urls[1])
+			checkRefused(t, dir, "couldn't find local name", flags...)
 		}
 		g.Go(func() (err error) {
 			processes[i], err = launch.Start(t.Context(), launch.Options{Binary: tool(t, "keelson"), Dir: dir, Name: name, Flags: append(flags, "--listen-peer-urls="+u)})
@@ -137,39 +138,39 @@ func TestAdoptRestored(t *testing.T) {
 	}
 	e := start(t, restore(t, saved, "--bump-revision", "1000", "--mark-compacted"))
 	for _, m := range members {
-		m.settled(members[0])
-		same(t, e, m, e.revision())
+		m.awaitSameRevision(members[0])
+		checkSame(t, e, m, e.revision())
 	}
 }
 
-// refused starts a server on a directory that it has to refuse, and to leave as it is.
-func refused(t *testing.T, dir, says string, flags ...string) {
+// checkRefused checks that Keelson refuses to start in a directory and leaves it unchanged.
+func checkRefused(t *testing.T, dir, says string, flags ...string) {
 	t.Helper()
 	was := contents(t, filepath.Join(dir, "data"))
 	args := append([]string{"--data-dir", filepath.Join(dir, "data"), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1", "--listen-peer-urls=http://127.0.0.1:0"}, flags...)
 	out, err := exec.CommandContext(t.Context(), tool(t, "keelson"), args...).CombinedOutput()
 	if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || !bytes.Contains(out, []byte(says)) {
-		t.Errorf("%v, and it does not say %q:\n%s", err, says, out)
+		t.Errorf("%v, and the output lacks %q:\n%s", err, says, out)
 	}
 	if got := contents(t, filepath.Join(dir, "data")); got != was {
-		t.Error("the directory is not what it was")
+		t.Error("the directory has changed")
 	}
 }
 
-// TestAdoptRefused: what may lack what clients were told is done is not taken over, nor what cannot be put aside.
+// TestAdoptRefused checks that Keelson refuses a directory that may lack acknowledged writes, or that it cannot move aside.
 func TestAdoptRefused(t *testing.T) {
 	dir := t.TempDir()
 	s := start(t, dir)
 	s.change(rand.New(rand.NewPCG(74, 74)), 5)
-	// One that runs and cannot write to its files.
+	// etcd is still running. The pause keeps it from changing its files.
 	if err := s.Pause(); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, dir, "the database is in use")
+	checkRefused(t, dir, "the database is in use")
 	if err := s.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, dir, "start etcd on it again and stop it with SIGTERM")
+	checkRefused(t, dir, "start etcd on it again and stop it with SIGTERM")
 	if err := s.Process.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -177,9 +178,9 @@ func TestAdoptRefused(t *testing.T) {
 	if err := s.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, dir, "one of several members")
+	checkRefused(t, dir, "one of several members")
 
-	// Others have gone on without it.
+	// The member was removed, and the cluster continued without it.
 	dir = t.TempDir()
 	s = start(t, dir)
 	list, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
@@ -188,8 +189,8 @@ func TestAdoptRefused(t *testing.T) {
 	}
 	url, other := addresses(t, 1)[0], t.TempDir()
 	self := list.Members[0]
-	second := joined(t, s, "second", url, other, fmt.Sprintf("%s=%s,second=%s", self.Name, self.PeerURLs[0], url))
-	healthy(t, func() error {
+	second := join(t, s, "second", url, other, fmt.Sprintf("%s=%s,second=%s", self.Name, self.PeerURLs[0], url))
+	retryUntilHealthy(t, func() error {
 		_, err := second.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: self.ID})
 		return err
 	})
@@ -197,10 +198,10 @@ func TestAdoptRefused(t *testing.T) {
 	if err := second.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, dir, "to a member that was removed")
+	checkRefused(t, dir, "to a member that was removed")
 
-	// A log that was cut.
-	dir, _ = left(t, 75)
+	// The WAL is truncated.
+	dir, _ = stoppedEtcd(t, 75)
 	files, err := filepath.Glob(filepath.Join(dir, "data", "member", "wal", "*.wal"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("%q, %v", files, err)
@@ -209,31 +210,31 @@ func TestAdoptRefused(t *testing.T) {
 		if err := os.Truncate(files[len(files)-1], size); err != nil {
 			t.Fatal(err)
 		}
-		refused(t, dir, map[int64]string{0: "not a complete write-ahead log", 5000: "the write-ahead log ends at"}[size])
+		checkRefused(t, dir, map[int64]string{0: "not a complete write-ahead log", 5000: "the write-ahead log ends at"}[size])
 	}
 
-	dir, _ = left(t, 75)
+	dir, _ = stoppedEtcd(t, 75)
 	wal := filepath.Join(dir, "data", "member", "wal")
-	refused(t, dir, "this is not possible with --wal-dir", "--wal-dir="+filepath.Join(t.TempDir(), "wal"))
+	checkRefused(t, dir, "this is not possible with --wal-dir", "--wal-dir="+filepath.Join(t.TempDir(), "wal"))
 	aside := filepath.Join(dir, "data", "member.etcd")
 	if err := os.Mkdir(aside, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, dir, "move it away")
+	checkRefused(t, dir, "move it away")
 	if err := errors.Join(os.Remove(aside), os.Rename(wal, filepath.Join(dir, "wal"))); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, dir, "there is no write-ahead log")
+	checkRefused(t, dir, "there is no write-ahead log")
 
-	// What was made of an etcd's is gone: an empty store would be served.
+	// The converted data is missing, so Keelson would serve an empty store.
 	if err := os.Rename(filepath.Join(dir, "data", "member"), aside); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, dir, "the data converted from them are missing")
+	checkRefused(t, dir, "the data converted from them are missing")
 }
 
-// healthy does what etcd refuses to do until its members have been connected for some seconds.
-func healthy(t *testing.T, change func() error) {
+// retryUntilHealthy retries a membership change. etcd refuses it until the members have been connected for some seconds.
+func retryUntilHealthy(t *testing.T, change func() error) {
 	t.Helper()
 	deadline := time.Now().Add(time.Minute)
 	for {
@@ -248,10 +249,10 @@ func healthy(t *testing.T, change func() error) {
 	}
 }
 
-// joined adds a member to an etcd, and starts it.
-func joined(t *testing.T, s *server, name, url, dir, initial string) *server {
+// join adds a member to an etcd cluster and starts it.
+func join(t *testing.T, s *server, name, url, dir, initial string) *server {
 	t.Helper()
-	healthy(t, func() error {
+	retryUntilHealthy(t, func() error {
 		_, err := s.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{url}})
 		return err
 	})
@@ -264,11 +265,11 @@ func joined(t *testing.T, s *server, name, url, dir, initial string) *server {
 	return connect(t, p)
 }
 
-// TestAdoptKilled: a server that is killed while it takes over what an etcd has left does so at the next start.
+// TestAdoptKilled kills a server while it adopts etcd's directory. The next start must finish the adoption.
 func TestAdoptKilled(t *testing.T) {
 	rng := random(t)
 	kept := filepath.Join(t.TempDir(), "kept")
-	if err := os.Rename(filepath.Join(restore(t, large(t)), "data"), kept); err != nil {
+	if err := os.Rename(filepath.Join(restore(t, largeSnapshot(t)), "data"), kept); err != nil {
 		t.Fatal(err)
 	}
 	want := startCopy(t, kept).hash(0)
@@ -305,26 +306,26 @@ func TestAdoptKilled(t *testing.T) {
 		}
 		k := startBinary(t, "keelson", dir)
 		if got := k.hash(0); got != want {
-			t.Errorf("%s, and it was %s", got, want)
+			t.Errorf("%s, want %s", got, want)
 		}
 		if err := k.Kill(); err != nil {
 			t.Fatal(err)
 		}
 		if left, err := filepath.Glob(filepath.Join(data, "*")); len(left) != 2 || err != nil {
-			t.Errorf("there is %q, %v", left, err)
+			t.Errorf("unexpected files %q, %v", left, err)
 		}
 	}
 	t.Logf("%d of %d had been taken over", taken, kills/3)
-	// The moment at which neither is at its place is too short to be hit.
+	// Simulate a kill between moving the old directory out and the new one in. A random kill would miss that moment.
 	if err := errors.Join(os.Mkdir(filepath.Join(data, "adopting"), 0o700), os.Rename(filepath.Join(data, "member"), filepath.Join(data, "adopting", "member"))); err != nil {
 		t.Fatal(err)
 	}
 	if got := startBinary(t, "keelson", dir).hash(0); got != want {
-		t.Errorf("%s, and it was %s", got, want)
+		t.Errorf("%s, want %s", got, want)
 	}
 }
 
-// intruder is a log that puts a file into a directory as soon as that is there.
+// intruder is a log handler that creates a file in dir as soon as dir/member exists.
 type intruder struct {
 	slog.Handler
 	dir string
@@ -339,9 +340,9 @@ func (i intruder) Handle(context.Context, slog.Record) error {
 	return os.WriteFile(filepath.Join(i.dir, "other"), nil, 0o600)
 }
 
-// TestAdoptLeaves: what cannot be removed in the end does not make a takeover fail that is done.
-func TestAdoptLeaves(t *testing.T) {
-	dir, _ := left(t, 75)
+// TestAdoptCleanupFails checks that a finished adoption succeeds even if its work directory cannot be removed.
+func TestAdoptCleanupFails(t *testing.T) {
+	dir, _ := stoppedEtcd(t, 75)
 	o := config.Default()
 	o.DataDir = filepath.Join(dir, "data")
 	o.EnsureDefaults()

@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// as connects as a user, whose password is the name.
+// as connects as a user whose password equals the user name.
 func (s *server) as(t *testing.T, user string) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Username: user, Password: user, Logger: zap.NewNop()})
@@ -20,8 +20,8 @@ func (s *server) as(t *testing.T, user string) *clientv3.Client {
 	return c
 }
 
-// TestAuthGoesAlong: a store that asks for passwords asks for them after each restore, by whichever of the two servers.
-func TestAuthGoesAlong(t *testing.T) {
+// TestRestoreKeepsAuth checks that authentication stays on after a restore, by etcd or by Keelson.
+func TestRestoreKeepsAuth(t *testing.T) {
 	tools := map[string]string{"etcd": "etcdutl", "keelson": "keelson"}
 	for _, names := range [][2]string{{"keelson", "etcd"}, {"etcd", "keelson"}, {"keelson", "keelson"}} {
 		t.Run(names[0]+" to "+names[1], func(t *testing.T) {

@@ -1,5 +1,5 @@
-// Package snapshot tests what etcdfile writes and reads against real etcd, etcdctl and etcdutl.
+// Package snapshot tests the files of package etcdfile against real etcd, etcdctl and etcdutl.
 //
-// A file that etcdfile has written is restored by etcdutl and served by etcd, which then has to answer as the etcd does from which
-// the content came, or as the rows say: ranges at each revision, hashes, leases.
+// etcdutl restores a file that etcdfile wrote, and etcd serves it. Ranges at each revision, hashes and leases
+// must then match the original server, or the rows that the test wrote.
 package snapshot

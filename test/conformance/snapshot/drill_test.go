@@ -27,7 +27,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// datastores are what Keelson restores to, and serves.
+// datastores returns a function for each datastore. It restores a snapshot and starts Keelson on it.
 func datastores(t *testing.T) map[string]func(t *testing.T, path string, flags ...string) *server {
 	t.Helper()
 	postgres := pg.Run(t, pg.Options{})
@@ -45,7 +45,7 @@ func datastores(t *testing.T) map[string]func(t *testing.T, path string, flags .
 	}
 }
 
-// sameTools compares what keelson says of a file with what etcdutl does, in each format.
+// sameTools compares "snapshot status" of keelson and etcdutl, in each output format.
 func sameTools(t *testing.T, path string) {
 	t.Helper()
 	for _, format := range []string{"simple", "table", "json", "fields"} {
@@ -57,8 +57,8 @@ func sameTools(t *testing.T, path string) {
 	}
 }
 
-// filled is an etcd with history, tombstones, leases and a compaction; from gives the first revision at which hashes are compared.
-func filled(t *testing.T, seed uint64) (s *server, from int64) {
+// filledEtcd starts an etcd with history, tombstones, leases and a compaction. from is the first revision with a comparable hash.
+func filledEtcd(t *testing.T, seed uint64) (s *server, from int64) {
 	t.Helper()
 	return filledIn(t, t.TempDir(), seed)
 }
@@ -77,19 +77,19 @@ func filledIn(t *testing.T, dir string, seed uint64) (s *server, from int64) {
 	return s, from
 }
 
-// TestDrill goes from etcd to Keelson and back, and on each way everything is the same at every revision.
+// TestDrill restores from etcd to Keelson and back, and compares the servers at every revision.
 func TestDrill(t *testing.T) {
-	original, from := filled(t, 11)
+	original, from := filledEtcd(t, 11)
 	saved := original.save()
 	sameTools(t, saved)
 	for name, restored := range datastores(t) {
 		t.Run(name, func(t *testing.T) {
 			k := restored(t, saved)
-			same(t, original, k, from)
+			checkSame(t, original, k, from)
 			back := k.save()
 			sameTools(t, back)
-			same(t, k, start(t, restore(t, back)), from)
-			// It goes on, and comes back once more, by Keelson's own command.
+			checkSame(t, k, start(t, restore(t, back)), from)
+			// Write more and repeat the round trip, this time with "keelson snapshot save".
 			k.change(rand.New(rand.NewPCG(12, 12)), 50)
 			at := k.revision() - 30
 			k.compact(at)
@@ -98,15 +98,15 @@ func TestDrill(t *testing.T) {
 			run(t, "keelson", "snapshot", "save", again, "--endpoints", k.Endpoint())
 			sameTools(t, again)
 			e := start(t, restore(t, again))
-			same(t, k, e, at+1)
-			same(t, e, restored(t, e.save()), at+1)
+			checkSame(t, k, e, at+1)
+			checkSame(t, e, restored(t, e.save()), at+1)
 		})
 	}
 }
 
-// TestDrillBumped: a raised revision is the same by either tool, and a file of it by either server.
+// TestDrillBumped checks that --bump-revision has the same effect in both tools, and that both servers' snapshots preserve it.
 func TestDrillBumped(t *testing.T) {
-	original, _ := filled(t, 21)
+	original, _ := filledEtcd(t, 21)
 	saved, at := original.save(), original.revision()
 	bump := []string{"--bump-revision", "1000000", "--mark-compacted"}
 	e := start(t, restore(t, saved, bump...))
@@ -114,29 +114,29 @@ func TestDrillBumped(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			k := restored(t, saved, bump...)
 			bumped := at + 1_000_000
-			same(t, e, k, bumped)
+			checkSame(t, e, k, bumped)
 			for _, s := range []*server{e, k} {
 				_, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), Revision: at})
 				if rpctypes.Error(err) != rpctypes.ErrCompacted {
-					t.Errorf("at a revision of before: %v", err)
+					t.Errorf("range at an old revision: got %v, want ErrCompacted", err)
 				}
 			}
-			same(t, k, start(t, restore(t, k.save())), bumped)
-			same(t, e, restored(t, e.save()), bumped)
-			// What comes next is the same, too: keys go on with their versions.
+			checkSame(t, k, start(t, restore(t, k.save())), bumped)
+			checkSame(t, e, restored(t, e.save()), bumped)
+			// Later writes must also agree: the versions of keys continue.
 			x, y := restored(t, e.save()), start(t, restore(t, k.save()))
 			for _, s := range []*server{x, y} {
 				s.change(rand.New(rand.NewPCG(22, 22)), 30)
 			}
-			same(t, x, y, bumped+1)
-			// Raised again, by Keelson what etcdutl has raised, and the other way round.
+			checkSame(t, x, y, bumped+1)
+			// Bump again, each time with the other tool.
 			p, q := restored(t, x.save(), bump...), start(t, restore(t, y.save(), bump...))
-			same(t, p, q, p.revision())
+			checkSame(t, p, q, p.revision())
 		})
 	}
 }
 
-// TestDrillBare: the database of an etcd that is stopped, without a snapshot.
+// TestDrillBare restores the database file of a stopped etcd instead of a snapshot.
 func TestDrillBare(t *testing.T) {
 	dir := t.TempDir()
 	s := start(t, dir)
@@ -145,15 +145,15 @@ func TestDrillBare(t *testing.T) {
 	if err := s.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	bare := copied(t, database(dir))
+	bare := copyFile(t, database(dir))
 	sameTools(t, bare)
 	if err := s.Process.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	same(t, s, startBinary(t, "keelson", restoreBy(t, "keelson", bare, "--skip-hash-check")), 1)
+	checkSame(t, s, startBinary(t, "keelson", restoreBy(t, "keelson", bare, "--skip-hash-check")), 1)
 }
 
-// addresses gives free addresses for n servers' peers.
+// addresses returns n unused peer URLs.
 func addresses(t *testing.T, n int) (urls []string) {
 	t.Helper()
 	for range n {
@@ -162,7 +162,7 @@ func addresses(t *testing.T, n int) (urls []string) {
 	return urls
 }
 
-// cluster restores three members of a snapshot, and starts them.
+// cluster restores three members from a snapshot and starts them.
 func cluster(t *testing.T, path string) (members []*server, initial string) {
 	t.Helper()
 	urls := addresses(t, 3)
@@ -195,8 +195,8 @@ func cluster(t *testing.T, path string) (members []*server, initial string) {
 	return members, initial
 }
 
-// settled waits until a member has what another one has.
-func (s *server) settled(with *server) {
+// awaitSameRevision waits until s has caught up, and checks that both members have the same revision.
+func (s *server) awaitSameRevision(with *server) {
 	s.t.Helper()
 	s.catchUp()
 	if a, b := s.revision(), with.revision(); a != b {
@@ -204,7 +204,7 @@ func (s *server) settled(with *server) {
 	}
 }
 
-// catchUp waits until a member has what all had written.
+// catchUp waits until a member has applied all committed writes.
 func (s *server) catchUp() {
 	s.t.Helper()
 	if _, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte("none")}); err != nil { // linearizable
@@ -212,7 +212,7 @@ func (s *server) catchUp() {
 	}
 }
 
-// add adds a member, as soon as those that are there have been connected for as long as that takes.
+// add adds a member. It retries until the existing members have been connected long enough.
 func (s *server) add(url string) {
 	s.t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
@@ -226,14 +226,14 @@ func (s *server) add(url string) {
 	}
 }
 
-// TestDrillCluster: three members that were restored are a cluster with the same data; it takes requests, and another member; and what any of them gives as a
-// snapshot is that, with a leader and without.
+// TestDrillCluster checks that three restored members form a cluster with the same data, and accept writes and a new member.
+// A member's snapshot must contain that data, even without a leader.
 func TestDrillCluster(t *testing.T) {
-	original, from := filled(t, 41)
+	original, from := filledEtcd(t, 41)
 	members, initial := cluster(t, original.save())
 	for _, m := range members {
-		m.settled(members[0])
-		same(t, original, m, from)
+		m.awaitSameRevision(members[0])
+		checkSame(t, original, m, from)
 	}
 	members[1].change(rand.New(rand.NewPCG(42, 42)), 30)
 	url := addresses(t, 1)[0]
@@ -245,12 +245,12 @@ func TestDrillCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	fourth := connect(t, p)
-	fourth.settled(members[0])
+	fourth.awaitSameRevision(members[0])
 	for _, m := range members {
-		m.settled(fourth)
-		same(t, m, fourth, from)
+		m.awaitSameRevision(fourth)
+		checkSame(t, m, fourth, from)
 	}
-	// Three of four are stopped: nobody leads.
+	// Stop three of four members, so that there is no leader.
 	for _, m := range members {
 		if err := m.Stop(); err != nil {
 			t.Fatal(err)
@@ -274,19 +274,19 @@ func TestDrillCluster(t *testing.T) {
 	}
 }
 
-// TestDrillFollower: each member of a cluster gives the same snapshot of what is there.
+// TestDrillFollower checks that the snapshots of all members have the same content.
 func TestDrillFollower(t *testing.T) {
-	original, from := filled(t, 51)
+	original, from := filledEtcd(t, 51)
 	members, _ := cluster(t, original.save())
 	members[0].change(rand.New(rand.NewPCG(52, 52)), 20)
 	var first *etcdfile.File
 	for _, m := range members {
-		m.settled(members[0])
+		m.awaitSameRevision(members[0])
 		saved := m.save()
 		f := open(t, saved)
 		if first == nil {
 			first = f
-			same(t, m, start(t, restore(t, saved)), from)
+			checkSame(t, m, start(t, restore(t, saved)), from)
 		}
 		sameRows(t, first, f)
 		if got, want := f.Meta(), first.Meta(); len(got.Members) != 3 || !reflect.DeepEqual(got.Members, want.Members) || got.Compact != want.Compact || got.Revision != want.Revision {
@@ -295,9 +295,9 @@ func TestDrillFollower(t *testing.T) {
 	}
 }
 
-// TestDrillWrites: a snapshot that is taken while clients write is of one moment.
+// TestDrillWrites checks that a snapshot taken during writes is consistent.
 func TestDrillWrites(t *testing.T) {
-	empty, _ := filled(t, 61)
+	empty, _ := filledEtcd(t, 61)
 	for name, restored := range datastores(t) {
 		t.Run(name, func(t *testing.T) {
 			s := restored(t, empty.save())
@@ -310,7 +310,8 @@ func TestDrillWrites(t *testing.T) {
 	})
 }
 
-// consistentUnder writes to one member and takes snapshots of another: three keys say the same at every revision, and how many revisions there were.
+// consistentUnder writes to one member and takes snapshots of another. Each write increments three counters.
+// In every snapshot the counters must be equal and match the revision.
 func consistentUnder(t *testing.T, writer, from *server) {
 	t.Helper()
 	base := writer.revision()
@@ -379,11 +380,11 @@ func consistentUnder(t *testing.T, writer, from *server) {
 		<-stepped
 	}
 	e := start(t, restore(t, last))
-	same(t, e, startBinary(t, "keelson", restoreBy(t, "keelson", last)), e.revision())
+	checkSame(t, e, startBinary(t, "keelson", restoreBy(t, "keelson", last)), e.revision())
 }
 
-// TestDrillNothing: of an empty server there is a snapshot, too. Its file was where it should be made, and nothing is left of it.
-func TestDrillNothing(t *testing.T) {
+// TestDrillEmpty takes a snapshot of an empty server. The temporary file must go into --snapshot-dir and be removed afterwards.
+func TestDrillEmpty(t *testing.T) {
 	dir := t.TempDir()
 	k := startBinary(t, "keelson", t.TempDir(), "--snapshot-dir="+dir)
 	saved := k.save()
@@ -396,8 +397,8 @@ func TestDrillNothing(t *testing.T) {
 	}
 	sameTools(t, saved)
 	e := start(t, restore(t, saved))
-	same(t, k, e, 1)
-	same(t, e, startBinary(t, "keelson", restoreBy(t, "keelson", e.save())), 1)
+	checkSame(t, k, e, 1)
+	checkSame(t, e, startBinary(t, "keelson", restoreBy(t, "keelson", e.save())), 1)
 	var s struct{ Revision int64 }
 	if err := json.Unmarshal(run(t, "keelson", "snapshot", "status", saved, "-w", "json"), &s); err != nil || s.Revision > 1 {
 		t.Errorf("%+v, %v", s, err)

@@ -35,7 +35,7 @@ func tool(t *testing.T, name string) string {
 	return path
 }
 
-// run gives the output of a command, which has to succeed.
+// run returns the output of a command, which must succeed.
 func run(t *testing.T, name string, args ...string) []byte {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -61,13 +61,13 @@ type server struct {
 	pb.ClusterClient
 }
 
-// start starts an etcd on the data in a directory, or an empty one.
+// start starts etcd in dir, which may be empty.
 func start(t *testing.T, dir string) *server {
 	t.Helper()
 	return startBinary(t, "etcd", dir)
 }
 
-// startBinary starts a server of either kind.
+// startBinary starts etcd or Keelson.
 func startBinary(t *testing.T, name, dir string, flags ...string) *server {
 	t.Helper()
 	p, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, name), Dir: dir, Flags: flags})
@@ -77,7 +77,7 @@ func startBinary(t *testing.T, name, dir string, flags ...string) *server {
 	return connect(t, p)
 }
 
-// connect makes clients of a server that ends with the test.
+// connect creates clients for a server, and kills the server when the test ends.
 func connect(t *testing.T, p *launch.Process) *server {
 	t.Helper()
 	t.Cleanup(func() {
@@ -96,13 +96,13 @@ func connect(t *testing.T, p *launch.Process) *server {
 	return &server{t, p, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn), pb.NewAuthClient(conn), pb.NewClusterClient(conn)}
 }
 
-// restore makes a data directory of a snapshot, for start.
+// restore restores a snapshot with etcdutl and returns a directory to pass to start.
 func restore(t *testing.T, path string, flags ...string) (dir string) {
 	t.Helper()
 	return restoreBy(t, "etcdutl", path, flags...)
 }
 
-// restoreBy does so by one of the tools that can.
+// restoreBy is like restore, with the named tool.
 func restoreBy(t *testing.T, name, path string, flags ...string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -114,10 +114,10 @@ func restoreBy(t *testing.T, name, path string, flags ...string) (dir string) {
 	return dir
 }
 
-// database is where a data directory has its file.
+// database returns the path of etcd's database file.
 func database(dir string) string { return filepath.Join(dir, "data", "member", "snap", "db") }
 
-// save saves a snapshot by etcdctl.
+// save saves a snapshot with etcdctl.
 func (s *server) save() (path string) {
 	s.t.Helper()
 	path = filepath.Join(s.t.TempDir(), "snapshot")
@@ -125,7 +125,7 @@ func (s *server) save() (path string) {
 	return path
 }
 
-// status is what etcdutl says of a file.
+// status returns the result of "etcdutl snapshot status".
 func status(t *testing.T, path string) (s etcdfile.Status) {
 	t.Helper()
 	unmarshal(t, run(t, "etcdutl", "snapshot", "status", path, "--write-out", "json"), &s)
@@ -139,7 +139,7 @@ func unmarshal(t *testing.T, b []byte, v any) {
 	}
 }
 
-// keys gives all keys at a revision, 0 for the newest.
+// keys returns all keys at a revision. 0 means the newest.
 func (s *server) keys(revision int64) []string {
 	s.t.Helper()
 	r, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: revision})
@@ -153,7 +153,6 @@ func (s *server) keys(revision int64) []string {
 	return all
 }
 
-// revision gives the current revision.
 func (s *server) revision() int64 {
 	s.t.Helper()
 	r, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte("none")})
@@ -163,7 +162,7 @@ func (s *server) revision() int64 {
 	return r.Header.Revision
 }
 
-// hash gives the hash at a revision and the compact revision with it.
+// hash returns the hash at a revision, together with the compact revision.
 func (s *server) hash(revision int64) string {
 	s.t.Helper()
 	r, err := s.HashKV(s.t.Context(), &pb.HashKVRequest{Revision: revision})
@@ -196,7 +195,7 @@ func del(key, end string) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)}}}
 }
 
-// change makes random changes: puts, with leases too, deletes of one key and of many, several in one request.
+// change makes n random changes: puts with and without a lease, single and range deletes, and transactions.
 func (s *server) change(rng *rand.Rand, n int) {
 	s.t.Helper()
 	for range n {
@@ -224,7 +223,7 @@ func (s *server) grant() {
 	}
 }
 
-// leases gives all leases with what was granted and their keys.
+// leases returns all leases with their granted TTLs and their keys.
 func (s *server) leases() (all []string) {
 	s.t.Helper()
 	list, err := s.LeaseLeases(s.t.Context(), &pb.LeaseLeasesRequest{})

@@ -21,8 +21,8 @@ import (
 // kills is how often a restore is killed on each kind of datastore.
 const kills = 20
 
-// large makes a snapshot of some megabytes.
-func large(t *testing.T) (path string) {
+// largeSnapshot writes a snapshot of a few megabytes.
+func largeSnapshot(t *testing.T) (path string) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(7, 7))
 	return write(t, &etcdfile.Meta{Compact: -1, Version: etcdfile.StorageVersion}, func(add func(etcdfile.Row)) {
@@ -37,8 +37,8 @@ func large(t *testing.T) (path string) {
 	})
 }
 
-// killed runs a restore and kills it at a random moment of the time that one takes, or a little later. It tells whether it had ended.
-func killed(t *testing.T, rng *rand.Rand, takes time.Duration, args []string) (ended bool) {
+// runAndKill runs a restore and kills it at random within 1.5 times its usual duration. It reports whether it finished first.
+func runAndKill(t *testing.T, rng *rand.Rand, takes time.Duration, args []string) (ended bool) {
 	t.Helper()
 	cmd := exec.Command(tool(t, "keelson"), args...)
 	var out bytes.Buffer
@@ -64,9 +64,9 @@ func random(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(uint64(seed), 0))
 }
 
-// TestKilled: a restore that is killed leaves nothing at its place, or all, and does not stand in the way of the next.
+// TestKilled kills a restore at random times. The target must be absent or complete, and the next restore must work.
 func TestKilled(t *testing.T) {
-	path, rng := large(t), random(t)
+	path, rng := largeSnapshot(t), random(t)
 	base := t.TempDir()
 	data, wal := filepath.Join(base, "data"), filepath.Join(base, "wal")
 	args := []string{
@@ -91,10 +91,10 @@ func TestKilled(t *testing.T) {
 	whole()
 	ended := 0
 	for range kills {
-		done := killed(t, rng, takes, args)
+		done := runAndKill(t, rng, takes, args)
 		_, err := os.Stat(filepath.Join(data, "member"))
 		if done && err != nil {
-			t.Fatalf("it has ended, and: %v", err)
+			t.Fatalf("the restore finished without a member directory: %v", err)
 		}
 		if err == nil {
 			ended++
@@ -103,15 +103,15 @@ func TestKilled(t *testing.T) {
 	}
 	run(t, "keelson", args...)
 	if left, err := filepath.Glob(filepath.Join(base, "*", "*")); err != nil || len(left) != 2 {
-		t.Errorf("in the end there is %q, %v", left, err)
+		t.Errorf("after the last restore: found %q, %v", left, err)
 	}
 	whole()
 	t.Logf("%d of %d had ended; one takes %v", ended, kills, takes)
 }
 
-// TestKilledPostgres: the same in a database: there is no log of the name, or the whole.
+// TestKilledPostgres is like TestKilled, for Postgres: the log must be absent or complete.
 func TestKilledPostgres(t *testing.T) {
-	path, rng := large(t), random(t)
+	path, rng := largeSnapshot(t), random(t)
 	server := pg.Run(t, pg.Options{})
 	args := []string{"snapshot", "restore", path, "--datastore", server.URL("postgres")}
 	schemas := func() string {
@@ -137,8 +137,8 @@ func TestKilledPostgres(t *testing.T) {
 	whole()
 	ended := 0
 	for range kills {
-		done := killed(t, rng, takes, args)
-		// What it had sent is done, or undone.
+		done := runAndKill(t, rng, takes, args)
+		// Wait until Postgres has committed or rolled back the statements of the killed process.
 		if err := server.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'keelson'", "0"); err != nil {
 			t.Fatal(err)
 		}
@@ -152,15 +152,15 @@ func TestKilledPostgres(t *testing.T) {
 	}
 	run(t, "keelson", args...)
 	if got := schemas(); got != "keelson" {
-		t.Errorf("in the end there is %s", got)
+		t.Errorf("after the last restore: found %s", got)
 	}
 	whole()
 	t.Logf("%d of %d had ended; one takes %v", ended, kills, takes)
 }
 
-// TestRestoreAtOnce: of two restores to one place one is refused, or comes second.
-func TestRestoreAtOnce(t *testing.T) {
-	path := large(t)
+// TestConcurrentRestores checks that exactly one of several restores to the same target succeeds.
+func TestConcurrentRestores(t *testing.T) {
+	path := largeSnapshot(t)
 	server := pg.Run(t, pg.Options{})
 	for _, place := range [][]string{{"--data-dir", filepath.Join(t.TempDir(), "data")}, {"--datastore", server.URL("postgres")}} {
 		type result struct {
@@ -186,7 +186,7 @@ func TestRestoreAtOnce(t *testing.T) {
 			}
 		}
 		if done != 1 {
-			t.Errorf("%v: %d of three were done", place, done)
+			t.Errorf("%v: %d of 3 restores succeeded, want 1", place, done)
 		}
 		if out := run(t, "keelson", append([]string{"check"}, place...)...); !bytes.Contains(out, []byte("15000 keys")) {
 			t.Errorf("%s", out)

@@ -19,16 +19,16 @@ import (
 
 var many = flag.Int("keys", 20_000, "how many keys TestMany has")
 
-// valueSize is the size of each of their values.
+// valueSize is the size of each value in TestMany.
 const valueSize = 128
 
-// perKey is the memory that one key may cost a server, or a restore, which has an index of them; floor is what any of them may have besides.
+// A server or a restore may use floor bytes of memory, plus perKey bytes for each key in its index.
 const (
 	perKey = 700
 	floor  = 200 << 20
 )
 
-// TestMany saves, restores and serves many keys, in bounded memory, and they are the same in Keelson and in etcd.
+// TestMany saves, restores and serves many keys in bounded memory. Keelson and etcd must end up with the same data.
 func TestMany(t *testing.T) {
 	k := startBinary(t, "keelson", t.TempDir())
 	k.load(*many)
@@ -59,7 +59,7 @@ func TestMany(t *testing.T) {
 	}
 }
 
-// load puts keys, many in a request.
+// load puts n keys in batches.
 func (s *server) load(n int) {
 	s.t.Helper()
 	const batch = 100
@@ -89,7 +89,6 @@ func (s *server) count() int64 {
 	return r.Count
 }
 
-// peak is the most memory that the server has used.
 func (s *server) peak() int64 {
 	s.t.Helper()
 	n, err := peak(s.PID())
@@ -99,7 +98,7 @@ func (s *server) peak() int64 {
 	return n
 }
 
-// peak is the most memory that a process has used since it was started. What wait tells of it begins with what its parent has.
+// peak returns the peak memory of a process from /proc. The value from wait(2) would include the parent's memory.
 func peak(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -111,13 +110,13 @@ func peak(pid int) (int64, error) {
 	return n << 10, err
 }
 
-// cost is what a command took.
+// cost is the time and the peak memory of a command.
 type cost struct {
 	took time.Duration
 	peak int64
 }
 
-// measured runs a command, which has to succeed, and looks often how much memory it has used.
+// measured runs a command, which must succeed, and samples its memory use.
 func measured(t *testing.T, name string, args ...string) (c cost) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)

@@ -35,7 +35,7 @@ func open(t *testing.T, path string) *etcdfile.File {
 	return f
 }
 
-// rewrite reads a file and writes what it has read into another, a snapshot.
+// rewrite writes the content of f into a new snapshot.
 func rewrite(t *testing.T, f *etcdfile.File) (path string) {
 	t.Helper()
 	return write(t, f.Meta(), func(add func(etcdfile.Row)) {
@@ -75,7 +75,7 @@ func write(t *testing.T, m *etcdfile.Meta, fill func(add func(etcdfile.Row))) (p
 	return path
 }
 
-// sameStatus compares what etcdutl says of a file with what etcdfile does.
+// sameStatus checks that etcdutl and etcdfile report the same status for a file.
 func sameStatus(t *testing.T, path string) etcdfile.Status {
 	t.Helper()
 	got, err := open(t, path).Status()
@@ -88,8 +88,8 @@ func sameStatus(t *testing.T, path string) etcdfile.Status {
 	return got
 }
 
-// same compares what two servers answer at all revisions from one on.
-func same(t *testing.T, a, b *server, from int64) {
+// checkSame compares the answers of two servers at the given revision and all later ones.
+func checkSame(t *testing.T, a, b *server, from int64) {
 	t.Helper()
 	if a.revision() != b.revision() {
 		t.Fatalf("revisions %d and %d", a.revision(), b.revision())
@@ -107,8 +107,8 @@ func same(t *testing.T, a, b *server, from int64) {
 	}
 }
 
-// TestRewritten: what a real etcd has, read and written, is the same to another etcd: with history, tombstones, leases,
-// users and roles, an alarm and a compaction.
+// TestRewritten reads and rewrites a snapshot of real etcd. An etcd restored from it must equal the original.
+// The data includes history, tombstones, leases, users, roles, an alarm and a compaction.
 func TestRewritten(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	original := start(t, t.TempDir())
@@ -116,25 +116,25 @@ func TestRewritten(t *testing.T) {
 	check := func(from int64) {
 		saved := original.save()
 		rewritten := rewrite(t, open(t, saved))
-		// Pages may be fuller; all that is in them is the same.
+		// Ignore the size: the rewritten file may have fuller pages.
 		want, got := sameStatus(t, saved), sameStatus(t, rewritten)
 		if want.TotalSize, got.TotalSize = 0, 0; want != got {
 			t.Errorf("status %+v, written again %+v", want, got)
 		}
-		same(t, original, start(t, restore(t, rewritten)), from)
+		checkSame(t, original, start(t, restore(t, rewritten)), from)
 	}
 	check(1)
 	original.grant()
 	original.change(rng, 150)
-	original.settings()
+	original.fillBuckets()
 	check(1)
 	if _, err := original.Alarm(t.Context(), &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: 7, Alarm: pb.AlarmType_NOSPACE}); err != nil {
 		t.Fatal(err)
 	}
 	at := original.revision()
-	original.txn(del("\x00", "\x00")) // a revision of tombstones alone
+	original.txn(del("\x00", "\x00")) // a revision with only tombstones
 	original.compact(at + 1)
-	// At the compact revision itself etcd remembers the hash of what was there before.
+	// Skip the compact revision, where etcd returns the hash from before the compaction.
 	check(at + 2)
 	original.change(rng, 100)
 	check(at + 2)
@@ -142,8 +142,8 @@ func TestRewritten(t *testing.T) {
 	check(at + 51)
 }
 
-// settings makes a server have something in all its buckets.
-func (s *server) settings() {
+// fillBuckets adds roles, a user, an alarm and members, so that every bucket of the database has data.
+func (s *server) fillBuckets() {
 	s.t.Helper()
 	for _, name := range []string{"r", "another"} {
 		if _, err := s.RoleAdd(s.t.Context(), &pb.AuthRoleAddRequest{Name: name}); err != nil {
@@ -177,7 +177,7 @@ func (s *server) learner(urls ...string) (id uint64) {
 	return r.Member.ID
 }
 
-// TestWritten: a file that was never an etcd's serves what its rows say.
+// TestWritten checks that etcd serves the rows of a file written from scratch.
 func TestWritten(t *testing.T) {
 	const compact, last = 50, 400
 	rng := rand.New(rand.NewPCG(2, 2))
@@ -215,7 +215,7 @@ func TestWritten(t *testing.T) {
 			history[main] = append(history[main], kv.String())
 		}
 	}
-	// What the compaction keeps: what is alive at it, and its own tombstones.
+	// A compaction keeps the keys that are live at its revision, and the tombstones of that revision.
 	newest := map[string]int{}
 	for i, v := range versions {
 		if v.row.Main <= compact {
@@ -261,7 +261,7 @@ func TestWritten(t *testing.T) {
 	}
 }
 
-// TestAuth: an etcd that is restored of a file with authentication lets in whom it should.
+// TestAuth checks that etcd enforces the authentication settings of a restored file.
 func TestAuth(t *testing.T) {
 	password, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
 	if err != nil {
@@ -286,16 +286,16 @@ func TestAuth(t *testing.T) {
 	}
 }
 
-// hashed is what etcdutl hashkv says of a snapshot, as server.hash says it.
+// hashed returns the result of "etcdutl hashkv" in the format of server.hash.
 func hashed(t *testing.T, path string, revision int64) string {
 	t.Helper()
 	var r struct{ Hash, HashRevision, CompactRevision int64 }
-	unmarshal(t, run(t, "etcdutl", "hashkv", copied(t, path), "--rev", fmt.Sprint(revision), "--write-out", "json"), &r)
+	unmarshal(t, run(t, "etcdutl", "hashkv", copyFile(t, path), "--rev", fmt.Sprint(revision), "--write-out", "json"), &r)
 	return fmt.Sprintf("%08x at %d, compacted at %d", r.Hash, r.HashRevision, r.CompactRevision)
 }
 
-// copied copies a file: etcdutl and bbolt may write to it.
-func copied(t *testing.T, path string) string {
+// copyFile returns a temporary copy of a file, because etcdutl and bbolt may write to their input.
+func copyFile(t *testing.T, path string) string {
 	t.Helper()
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -308,7 +308,7 @@ func copied(t *testing.T, path string) string {
 	return to
 }
 
-// TestBumped: a file whose revision etcdutl has raised, once and again, is read as etcd takes it.
+// TestBumped checks that etcdfile and etcd agree on a file after etcdutl has bumped its revision, once and twice.
 func TestBumped(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 3))
 	s := start(t, t.TempDir())
@@ -318,18 +318,18 @@ func TestBumped(t *testing.T) {
 	for range 2 {
 		at := s.revision()
 		dir := restore(t, s.save(), "--bump-revision", "1000", "--mark-compacted")
-		f := open(t, copied(t, database(dir))) // etcd wants it for itself
+		f := open(t, copyFile(t, database(dir))) // etcd needs exclusive access to the original
 		if m := f.Meta(); m.Revision != at+1000 || m.Compact != at+1000 || f.Hashed() {
 			t.Errorf("revision %d, compact revision %d after %d", m.Revision, m.Compact, at)
 		}
 		rewritten := rewrite(t, f)
 		s = start(t, dir)
-		same(t, s, start(t, restore(t, rewritten)), at+1000)
+		checkSame(t, s, start(t, restore(t, rewritten)), at+1000)
 		s.change(rng, 50)
 	}
 }
 
-// TestUnfinishedCompaction: a compaction that was scheduled leaves of a file what etcd's does after a start.
+// TestUnfinishedCompaction reads a file with a scheduled compaction. etcdfile must keep the same rows as etcd does at startup.
 func TestUnfinishedCompaction(t *testing.T) {
 	s := start(t, t.TempDir())
 	s.grant()
@@ -340,15 +340,15 @@ func TestUnfinishedCompaction(t *testing.T) {
 	s.change(rand.New(rand.NewPCG(5, 5)), 20)
 	saved := s.save()
 	for _, at := range []int64{31, 77, 120, tombstones, tombstones + 1, s.revision()} {
-		path := copied(t, saved)
+		path := copyFile(t, saved)
 		if err := os.Truncate(path, status(t, path).TotalSize); err != nil {
 			t.Fatal(err)
 		}
 		schedule(t, path, at)
 		f := open(t, path)
 		compacting := start(t, restore(t, path, "--skip-hash-check"))
-		same(t, compacting, start(t, restore(t, rewrite(t, f))), at+1)
-		sameRows(t, f, finished(compacting, at))
+		checkSame(t, compacting, start(t, restore(t, rewrite(t, f))), at+1)
+		sameRows(t, f, saveAfterCompaction(compacting, at))
 	}
 }
 
@@ -372,8 +372,8 @@ func schedule(t *testing.T, path string, revision int64) {
 	}
 }
 
-// finished saves a snapshot when etcd has finished a compaction.
-func finished(s *server, revision int64) *etcdfile.File {
+// saveAfterCompaction waits until etcd has finished a compaction, and returns a snapshot.
+func saveAfterCompaction(s *server, revision int64) *etcdfile.File {
 	s.t.Helper()
 	deadline := time.Now().Add(time.Minute)
 	for time.Now().Before(deadline) {
@@ -398,7 +398,7 @@ func finished(s *server, revision int64) *etcdfile.File {
 			return open(s.t, path)
 		}
 	}
-	s.t.Fatalf("waited in vain for the compaction at %d", revision)
+	s.t.Fatalf("timed out waiting for the compaction at %d", revision)
 	return nil
 }
 

@@ -16,15 +16,14 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// one is a member of three, by its flags.
-type one struct {
+// memberConfig holds the directory and the flags of one member.
+type memberConfig struct {
 	t         *testing.T
 	name, dir string
 	flags     []string
 }
 
-// three gives the flags of the members of a cluster.
-func three(t *testing.T) (all []*one) {
+func threeMembers(t *testing.T) (all []*memberConfig) {
 	t.Helper()
 	var pairs []string
 	urls := addresses(t, 3)
@@ -32,13 +31,13 @@ func three(t *testing.T) (all []*one) {
 		pairs = append(pairs, fmt.Sprintf("m%d=%s", i, u))
 	}
 	for i, u := range urls {
-		all = append(all, &one{t, fmt.Sprint("m", i), t.TempDir(), []string{"--initial-cluster=" + strings.Join(pairs, ","), "--initial-advertise-peer-urls=" + u, "--listen-peer-urls=" + u}})
+		all = append(all, &memberConfig{t, fmt.Sprint("m", i), t.TempDir(), []string{"--initial-cluster=" + strings.Join(pairs, ","), "--initial-advertise-peer-urls=" + u, "--listen-peer-urls=" + u}})
 	}
 	return all
 }
 
-// restore puts what a file has in the place of what it has.
-func (o *one) restore(path string, more ...string) {
+// restore replaces the member's data with a snapshot.
+func (o *memberConfig) restore(path string, more ...string) {
 	o.t.Helper()
 	data := filepath.Join(o.dir, "data")
 	if err := os.RemoveAll(data); err != nil {
@@ -47,8 +46,8 @@ func (o *one) restore(path string, more ...string) {
 	run(o.t, "keelson", append([]string{"snapshot", "restore", path, "--data-dir", data, "--name", o.name, o.flags[0], o.flags[1]}, more...)...)
 }
 
-// together starts some, of which none serves without the others.
-func together(t *testing.T, some ...*one) (members []*server) {
+// startTogether starts members concurrently, because each needs the others to become ready.
+func startTogether(t *testing.T, some ...*memberConfig) (members []*server) {
 	t.Helper()
 	processes, errs := make([]*launch.Process, len(some)), make(chan error)
 	for i, o := range some {
@@ -69,8 +68,8 @@ func together(t *testing.T, some ...*one) (members []*server) {
 	return members
 }
 
-// says starts one that is not to serve, waits until its log says something, and that of others too, and ends it.
-func (o *one) says(what string, others ...*server) {
+// checkRejected starts a member that must not serve. It kills the member once its log and the logs of others contain the text.
+func (o *memberConfig) checkRejected(what string, others ...*server) {
 	o.t.Helper()
 	c := exec.CommandContext(o.t.Context(), tool(o.t, "keelson"), append([]string{
 		"--name", o.name, "--data-dir", filepath.Join(o.dir, "data"), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
@@ -105,38 +104,39 @@ const (
 	before    = "has already been bootstrapped"
 )
 
-// TestApart: a member that was restored from another snapshot than the others, or by other flags, or not at all, is kept apart by both sides, and what a majority was restored from is served. A member that
-// is restored once more after it has served is refused.
-func TestApart(t *testing.T) {
-	original, from := filled(t, 91)
+// TestMismatchedRestore starts a member that was restored from another snapshot, with other flags, or not at all.
+// The member and the majority must reject each other, and the majority keeps serving.
+// A member that is restored again after it has served must also be refused.
+func TestMismatchedRestore(t *testing.T) {
+	original, from := filledEtcd(t, 91)
 	saved := original.save()
 	original.txn(put("later", []byte("v"), 0))
 	later := original.save()
-	all := three(t)
+	all := threeMembers(t)
 	all[0].restore(saved)
 	all[1].restore(saved)
 	all[2].restore(later)
-	members := together(t, all[0], all[1])
-	all[2].says(elsewhere, members...)
+	members := startTogether(t, all[0], all[1])
+	all[2].checkRejected(elsewhere, members...)
 	all[2].restore(saved, "--bump-revision", "1000", "--mark-compacted")
-	all[2].says(elsewhere)
+	all[2].checkRejected(elsewhere)
 	if err := os.RemoveAll(filepath.Join(all[2].dir, "data")); err != nil {
 		t.Fatal(err)
 	}
-	all[2].says(elsewhere)
+	all[2].checkRejected(elsewhere)
 	for i, m := range members {
 		if r, err := m.Range(t.Context(), &pb.RangeRequest{Key: []byte("later")}); err != nil || r.Count > 0 {
 			t.Errorf("m%d has %v, %v", i, r, err)
 		}
 	}
 	all[2].restore(saved)
-	third := together(t, all[2])[0]
-	third.settled(members[0])
-	same(t, third, members[1], from)
+	third := startTogether(t, all[2])[0]
+	third.awaitSameRevision(members[0])
+	checkSame(t, third, members[1], from)
 
 	if err := third.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	all[2].restore(saved)
-	all[2].says(before)
+	all[2].checkRejected(before)
 }
