@@ -1,4 +1,4 @@
-// Package deploy holds the files under deploy/ against the server: the metrics that rules and dashboard name are served, the
-// options of the systemd unit and of the manifests are known, and what the unit is told arrives. With the build tag image (make
-// test-release) it also runs what the image consists of. What needs kubeadm is in test/kube/deploy.
+// Package deploy checks the files under deploy/ against the server. The server must serve the metrics that the rules and
+// the dashboard use, accept the options of the systemd unit and the manifests, and notify systemd. With the build tag image
+// (make test-release), the tests also run the image's programs. Tests that need kubeadm are in test/kube/deploy.
 package deploy

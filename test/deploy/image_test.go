@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// TestImageRoot assembles what the image consists of and runs it under that root, with nothing else there.
+// TestImageRoot assembles the image's files and runs its programs in a chroot that contains nothing else.
 func TestImageRoot(t *testing.T) {
 	assemble := exec.Command("sh", "-c", "umask 077 && exec ../../deploy/tools/image --root "+runtime.GOARCH)
 	assemble.Stderr = os.Stderr
@@ -25,14 +25,14 @@ func TestImageRoot(t *testing.T) {
 	}
 	built := filepath.Join("../../.build/image", runtime.GOARCH)
 	for _, name := range []string{"keelson", "etcd", "etcdctl", "etcdutl"} {
-		static(t, filepath.Join(built, "usr/local/bin", name))
+		checkStatic(t, filepath.Join(built, "usr/local/bin", name))
 	}
-	readable(t, built)
+	checkReadable(t, built)
 	root := t.TempDir()
 	if out, err := exec.Command("cp", "-a", built+"/.", root).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	// As the kubelet writes it.
+	// In a pod, the kubelet writes this file.
 	if err := os.WriteFile(filepath.Join(root, "etc/hosts"), []byte("127.0.0.1 localhost keelson.test\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -66,21 +66,21 @@ func TestImageRoot(t *testing.T) {
 	if out := run(t, root, "etcdutl", "snapshot", "status", "/tmp/snapshot.db"); !strings.Contains(out, ", ") {
 		t.Errorf("snapshot status says %s", out)
 	}
-	// Whoever it runs as can be where it begins.
-	anybody := under(root, "keelson", "version")
+	// Any user must be able to enter the working directory.
+	anybody := chrootCommand(root, "keelson", "version")
 	anybody.SysProcAttr.Credential = &syscall.Credential{Uid: 65534, Gid: 65534}
 	if out, err := anybody.CombinedOutput(); err != nil {
 		t.Errorf("as nobody: %v: %s", err, out)
 	}
-	// Names of hosts and of users: a Postgres client wants both. Nobody listens on the discard port.
-	out, err := under(root, "keelson", "check", "--datastore", "postgres://keelson.test:9/kubernetes?sslmode=disable").CombinedOutput()
+	// A Postgres client must be able to look up host names and user names. Nothing listens on port 9 (discard).
+	out, err := chrootCommand(root, "keelson", "check", "--datastore", "postgres://keelson.test:9/kubernetes?sslmode=disable").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "127.0.0.1:9") {
 		t.Errorf("%v: %s", err, out)
 	}
 }
 
-// readable wants a root that anybody can use, whoever has made it.
-func readable(t *testing.T, root string) {
+// checkReadable checks that every user can use the files under root, whoever built them.
+func checkReadable(t *testing.T, root string) {
 	t.Helper()
 	err := filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -104,8 +104,8 @@ func readable(t *testing.T, root string) {
 	}
 }
 
-// static wants a program that loads no library.
-func static(t *testing.T, path string) {
+// checkStatic checks that a program is statically linked.
+func checkStatic(t *testing.T, path string) {
 	t.Helper()
 	f, err := elf.Open(path)
 	if err != nil {
@@ -119,8 +119,8 @@ func static(t *testing.T, path string) {
 	}
 }
 
-// under is a command in a root, without an environment, as in a container.
-func under(root, name string, args ...string) *exec.Cmd {
+// chrootCommand returns a command that runs under root with only PATH set, as in a container.
+func chrootCommand(root, name string, args ...string) *exec.Cmd {
 	return &exec.Cmd{
 		Path: "/usr/local/bin/" + name, Args: append([]string{name}, args...), Dir: "/var/lib/etcd",
 		Env:         []string{"PATH=/usr/local/bin"},
@@ -130,7 +130,7 @@ func under(root, name string, args ...string) *exec.Cmd {
 
 func run(t *testing.T, root, name string, args ...string) string {
 	t.Helper()
-	out, err := under(root, name, args...).CombinedOutput()
+	out, err := chrootCommand(root, name, args...).CombinedOutput()
 	if err != nil {
 		t.Errorf("%s %q: %v: %s", name, args, err, out)
 	}

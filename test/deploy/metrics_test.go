@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// binary is the server that make build has built.
+// binary returns the path of the server that "make build" built.
 func binary(t *testing.T) string {
 	t.Helper()
 	path, err := filepath.Abs("../../.build/bin/keelson")
@@ -39,7 +39,7 @@ func read(t *testing.T, name string) string {
 	return string(content)
 }
 
-// names are words that an expression uses: of metrics, or of labels.
+// names is a set of metric names or label names.
 type names map[string]bool
 
 var (
@@ -52,7 +52,7 @@ var (
 	operators = map[string]bool{"and": true, "or": true, "unless": true, "bool": true}
 )
 
-// uses finds the metrics and the labels in an expression of PromQL.
+// uses returns the metrics and labels in a PromQL expression.
 func uses(expr string) (metrics, labels names) {
 	metrics, labels = names{}, names{}
 	rest := quoted.ReplaceAllString(expr, "")
@@ -84,7 +84,7 @@ func TestUses(t *testing.T) {
 	}
 }
 
-// expressions are those of the alerts and of the dashboard, by where they are.
+// expressions returns the PromQL expressions of the alerts and the dashboard, keyed by their location.
 func expressions(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -121,7 +121,7 @@ func expressions(t *testing.T) map[string]string {
 	return all
 }
 
-// served is what a server shows under /metrics: the labels of each metric.
+// served returns the label names of each metric under /metrics.
 func served(t *testing.T, endpoint string) map[string]names {
 	t.Helper()
 	resp, err := http.Get("http://" + endpoint + "/metrics")
@@ -151,8 +151,8 @@ func served(t *testing.T, endpoint string) map[string]names {
 	return metrics
 }
 
-// public is what alerts and dashboards that others have published for etcd ask for, each metric with the labels that they select and group by:
-// etcd-mixin, which kube-prometheus has too, and dashboards with the panels of Grafana's 3070.
+// public returns the metrics and labels that published etcd alerts and dashboards use.
+// The sources are etcd-mixin (also part of kube-prometheus) and dashboards with the panels of Grafana dashboard 3070.
 func public() map[string][]string {
 	rpc, handled := []string{"grpc_service", "grpc_method", "grpc_type"}, []string{"grpc_service", "grpc_method", "grpc_type", "grpc_code"}
 	return map[string][]string{
@@ -169,7 +169,7 @@ func public() map[string][]string {
 	}
 }
 
-// TestMetrics looks for each metric and label that the rules and the dashboard name, and that others' do, among what a member of a cluster serves.
+// TestMetrics checks that a cluster member serves every metric and label that our own and published alerts and dashboards use.
 func TestMetrics(t *testing.T) {
 	var all []launch.Options
 	for _, name := range []string{"s1", "s2"} {
@@ -193,14 +193,14 @@ func TestMetrics(t *testing.T) {
 	for name, wanted := range public() {
 		for _, l := range wanted {
 			if !metrics[name][l] {
-				t.Errorf("others' dashboards and alerts ask for %s by %s, which it has not", name, l)
+				t.Errorf("%s lacks the label %s, which published dashboards and alerts use", name, l)
 			}
 		}
 		if metrics[name] == nil {
-			t.Errorf("others' dashboards and alerts ask for %s, which no server has", name)
+			t.Errorf("%s is missing, but published dashboards and alerts use it", name)
 		}
 	}
-	for _, own := range []string{"job", "instance", "endpoint"} { // given by Prometheus
+	for _, own := range []string{"job", "instance", "endpoint"} { // Prometheus adds these labels
 		labels[own] = true
 	}
 	metrics["up"] = names{}

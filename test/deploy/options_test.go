@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// load reads options as the server does, and wants no word about them.
+// load reads options as the server does, and fails the test on any error or warning.
 func load(t *testing.T, in config.Input) config.Options {
 	t.Helper()
 	opts, warnings, err := config.Load(in)
@@ -26,7 +26,7 @@ func load(t *testing.T, in config.Input) config.Options {
 	return opts
 }
 
-// TestManifest has the server read the command line of the static pod.
+// TestManifest checks that the server accepts the command line of the static pod.
 func TestManifest(t *testing.T) {
 	var pod struct {
 		Spec struct {
@@ -43,7 +43,7 @@ func TestManifest(t *testing.T) {
 	}
 }
 
-// TestUnit has the server read the variables of the unit, and those of the file beside it.
+// TestUnit checks that the server accepts the variables in keelson.service and keelson.env.
 func TestUnit(t *testing.T) {
 	var environ []string
 	for _, m := range regexp.MustCompile(`(?m)^Environment=(.*)$`).FindAllStringSubmatch(read(t, "systemd/keelson.service"), -1) {
@@ -57,7 +57,7 @@ func TestUnit(t *testing.T) {
 	if opts := load(t, config.Input{Environ: slices.Concat(environ, given)}); opts.ListenClientURLs.String() != "http://127.0.0.1:2379" {
 		t.Errorf("%q is read as %+v", given, opts)
 	}
-	// With its lines about a directory, scheduled backups are on where the unit may write.
+	// Uncommenting the backup lines must enable scheduled backups, in a directory that the unit may write.
 	var backups []string
 	for _, m := range regexp.MustCompile(`(?m)^#(KEELSON_BACKUP_(?:SCHEDULE|KEEP|DIR)=.*)$`).FindAllStringSubmatch(variables, -1) {
 		backups = append(backups, m[1])
@@ -66,7 +66,7 @@ func TestUnit(t *testing.T) {
 	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+opts.BackupDir+"\n") {
 		t.Errorf("%q is read as %+v", backups, opts)
 	}
-	// Nor does a directory that is away stop the server, here or as a page shows it.
+	// A missing directory must not keep the unit from starting. The same holds for the examples in the docs.
 	guide, err := os.ReadFile("../../docs/install.md")
 	if err != nil {
 		t.Fatal(err)
@@ -97,12 +97,12 @@ func TestUnit(t *testing.T) {
 	}
 }
 
-// TestNotify starts the server with systemd's socket, as the unit's type wants it.
+// TestNotify checks that the server reports readiness on systemd's socket, as Type=notify requires.
 func TestNotify(t *testing.T) {
 	if !strings.Contains(read(t, "systemd/keelson.service"), "\nType=notify\n") {
 		t.Fatal("the unit is not of type notify")
 	}
-	dir, err := os.MkdirTemp("", "n") // a socket's path is short
+	dir, err := os.MkdirTemp("", "n") // a socket's path must be short
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func TestNotify(t *testing.T) {
 	}
 }
 
-// TestVerify has systemd read the unit, where there is one.
+// TestVerify checks the unit with systemd-analyze, if it is installed.
 func TestVerify(t *testing.T) {
 	unit := read(t, "systemd/keelson.service")
 	const start = "\nExecStart=/usr/local/bin/keelson\n"

@@ -9,14 +9,15 @@ import (
 	"testing"
 )
 
-// TestReleaseEnvironment: of what go env -w has set, and of the environment, a release is built with what is needed to fetch modules, and with nothing that would change its bytes.
+// TestReleaseEnvironment checks which settings from "go env -w" and the environment reach a release build.
+// The build must keep the settings for fetching modules, and drop those that would change the binary.
 func TestReleaseEnvironment(t *testing.T) {
 	dir := t.TempDir()
 	real, err := exec.LookPath("go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	// It builds nothing, and tells what it would have built with.
+	// The fake go command builds nothing. It records the settings of the build.
 	seen, fake, settings := filepath.Join(dir, "seen"), filepath.Join(dir, "go"), filepath.Join(dir, "env")
 	script := "#!/bin/sh\n[ \"$1\" = build ] || exec " + real + " \"$@\"\n" + real + " env GOPROXY GONOSUMDB GOEXPERIMENT GOFIPS140 GOFLAGS CGO_CFLAGS >" + seen + "\n"
 	if err := os.WriteFile(fake, []byte(script), 0o700); err != nil {
@@ -39,7 +40,7 @@ func TestReleaseEnvironment(t *testing.T) {
 	}
 }
 
-// withoutGo is the environment without what is said to Go.
+// withoutGo returns the environment without the GO* and CGO_* variables.
 func withoutGo() (environ []string) {
 	for _, one := range os.Environ() {
 		if !strings.HasPrefix(one, "GO") && !strings.HasPrefix(one, "CGO_") {
