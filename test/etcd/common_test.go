@@ -23,12 +23,12 @@ var (
 
 const upstream = "go.etcd.io/etcd/tests/v3"
 
-// TestOne runs etcd's tests/common where a cluster whose size a test does not choose has one member.
+// TestOne runs etcd's tests/common with a default cluster size of one.
 func TestOne(t *testing.T) {
 	runUpstream(t, readLists(t, "one"), filepath.Join(oneMember(t), "common"))
 }
 
-// TestCluster runs etcd's tests/common as they are: such a cluster has three members.
+// TestCluster runs etcd's tests/common unchanged, with a default cluster size of three.
 func TestCluster(t *testing.T) {
 	runUpstream(t, readLists(t, "cluster"), filepath.Join(copyUpstream(t), "common"))
 }
@@ -36,7 +36,7 @@ func TestCluster(t *testing.T) {
 // TestE2E runs etcd's tests/e2e.
 func TestE2E(t *testing.T) { runUpstream(t, readE2E(t), filepath.Join(copyUpstream(t), "e2e")) }
 
-// runUpstream runs, on the server under test, the chosen tests of a package in a copy of upstream's module.
+// runUpstream runs the chosen tests against the server under test. dir is their package in a copy of etcd's module.
 func runUpstream(t *testing.T, chosen lists, dir string) {
 	t.Helper()
 	binary := buildTests(t, dir)
@@ -71,7 +71,7 @@ func goOutput(t *testing.T, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// copyUpstream copies etcd's module of tests. (go build takes no overlay of files in the module cache.)
+// copyUpstream copies etcd's test module, because go build cannot overlay files in the module cache.
 func copyUpstream(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -82,7 +82,7 @@ func copyUpstream(t *testing.T) string {
 	return dir
 }
 
-// oneMember is a copy with one number changed: the size of a cluster that a test does not choose.
+// oneMember copies etcd's test module and changes the default cluster size to one.
 func oneMember(t *testing.T) string {
 	t.Helper()
 	dir := copyUpstream(t)
@@ -95,14 +95,14 @@ func oneMember(t *testing.T) string {
 	if bytes.Count(src, []byte(upstreamSize)) != 1 {
 		t.Fatalf("%s no longer says %q once", config, upstreamSize)
 	}
-	if err := os.Remove(config); err != nil { // the copy is as unwritable as the cache
+	if err := os.Remove(config); err != nil { // the copy is read-only, like the cache
 		t.Fatal(err)
 	}
 	write(t, config, bytes.Replace(src, []byte(upstreamSize), []byte(size), 1))
 	return dir
 }
 
-// buildTests compiles a package of the copy, with this module's versions.
+// buildTests compiles the tests of a copied package with this module's dependency versions.
 func buildTests(t *testing.T, dir string) string {
 	t.Helper()
 	tmp := t.TempDir()
@@ -160,11 +160,11 @@ func listTests(t *testing.T, binary, dir string) []string {
 // results are etcd's own verdicts, by test.
 type results struct {
 	verdict map[string]string   // "pass", "fail" or "skip"
-	output  map[string][]string // what a test and its subtests wrote
+	output  map[string][]string // the output of each test and its subtests
 	log     string
 }
 
-// runTests runs etcd's tests. Their directory is upstream's, for the fixtures.
+// runTests runs etcd's tests in their own directory, where they find their fixtures.
 func runTests(t *testing.T, binary, dir, pattern string) *results {
 	t.Helper()
 	log := filepath.Join(t.ArtifactDir(), filepath.Base(dir)+".log")
@@ -178,7 +178,7 @@ func runTests(t *testing.T, binary, dir, pattern string) *results {
 	cmd.Dir = dir
 	cmd.Stdout = out
 	cmd.Stderr = out
-	runErr := cmd.Run() // what failed is in the results
+	runErr := cmd.Run() // the results show which tests failed
 	r, err := readResults(log)
 	if err != nil {
 		t.Fatalf("%v (%v)", err, runErr)
@@ -198,7 +198,7 @@ func readResults(log string) (*results, error) {
 	for lines.Scan() {
 		var e struct{ Action, Test, Output string }
 		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
-			continue // not of test2json: what a server wrote
+			continue // this line comes from a server, not from test2json
 		}
 		top, _, _ := strings.Cut(e.Test, "/")
 		switch e.Action {
@@ -214,14 +214,14 @@ func readResults(log string) (*results, error) {
 	return r, nil
 }
 
-// judge passes a test that has run and passed, with the cases that were chosen.
+// judge fails t unless the named test and its chosen cases ran and passed.
 func (r *results) judge(t *testing.T, name, cases string) {
 	depth := 0
 	if cases != all {
 		depth = 1 + strings.Count(cases, "/")
 	}
 	ran := false
-	tables := map[string]bool{} // of which a case has passed
+	tables := map[string]bool{} // table tests with at least one passed case
 	for test, verdict := range r.verdict {
 		if (test == name || strings.HasPrefix(test, name+"/")) && verdict == "pass" {
 			ran = ran || strings.Count(test, "/") >= depth
@@ -232,7 +232,7 @@ func (r *results) judge(t *testing.T, name, cases string) {
 		switch {
 		case test != name && !strings.HasPrefix(test, name+"/"), verdict == "pass":
 		case verdict == "skip" && strings.Count(test, "/") > 1 && tables[path.Dir(test)]:
-			// A single case of a table that etcd's test itself passes over.
+			// Allow etcd's test to skip single cases of a table.
 		default:
 			t.Errorf("%s: %s", test, verdict)
 		}

@@ -11,11 +11,11 @@ import (
 // all in a cell of RUN.md stands for all cases of a test.
 const all = "all"
 
-// lists say which tests a run has: RUN.md and LEFT_OUT.md, or E2E.md.
+// lists selects the tests of a run. It is read from RUN.md and LEFT_OUT.md, or from E2E.md.
 type lists struct {
-	name    string            // the run's
-	run     map[string]string // tests, and the pattern that chooses cases, or all
-	leftOut map[string]string // tests, or some cases of one after a slash, and the reason
+	name    string            // name of the run
+	run     map[string]string // for each test, the pattern that selects its cases, or all
+	leftOut map[string]string // for each "Test" or "Test/cases", the reason
 }
 
 func readLists(t *testing.T, name string) lists {
@@ -52,7 +52,7 @@ func readE2E(t *testing.T) lists {
 	return l
 }
 
-// readTable reads the rows of a table in Markdown: a test or some of its cases, and two cells.
+// readTable reads a Markdown table with three columns. The first column names a test or some of its cases.
 func readTable(t *testing.T, file string) [][3]string {
 	t.Helper()
 	src, err := os.ReadFile(file)
@@ -82,7 +82,7 @@ func readTable(t *testing.T, file string) [][3]string {
 	return rows
 }
 
-// faults tells of tests that are in no list, in both, or in a list only, and of cases that are left out without a reason.
+// faults returns the errors in the lists: missing, doubly listed or unknown tests, and exclusions without a reason.
 func (l lists) faults(upstream []string) []string {
 	var faults []string
 	fault := func(format string, args ...any) { faults = append(faults, l.name+": "+fmt.Sprintf(format, args...)) }
@@ -126,7 +126,7 @@ func (l lists) leavesOutCases(test string) bool {
 	return false
 }
 
-// TestCheckLists proves that nothing can be left out in silence.
+// TestCheckLists checks that no test can be left out unnoticed.
 func TestCheckLists(t *testing.T) {
 	type table = map[string]string
 	for name, wrong := range map[string]struct {
@@ -144,7 +144,7 @@ func TestCheckLists(t *testing.T) {
 		"cases, no reason":   {[]string{"TestA"}, table{"TestA": "One"}, table{"TestA/Two": ""}},
 	} {
 		if found := (lists{"cluster", wrong.run, wrong.leftOut}).faults(wrong.upstream); len(found) != 1 {
-			t.Errorf("%s: one fault is there, found are %q", name, found)
+			t.Errorf("%s: got faults %q, want exactly one", name, found)
 		}
 	}
 	right := lists{"cluster", table{"TestA": "One", "TestB": all}, table{"TestA/Two": "why", "TestC": "why"}}

@@ -2,7 +2,7 @@
 
 package etcd
 
-// These imports hold the modules that etcd's test packages need.
+// These imports keep the dependencies of etcd's test packages in go.mod.
 import (
 	_ "go.etcd.io/etcd/etcdutl/v3/snapshot"
 	_ "go.etcd.io/etcd/tests/v3/common"
