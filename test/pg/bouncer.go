@@ -18,21 +18,21 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// BouncerOptions say how pgbouncer pools. The zero value pools transactions over few connections.
+// BouncerOptions configure pgbouncer. The zero value pools transactions over a few connections.
 type BouncerOptions struct {
 	// PoolMode is session, transaction or statement. Empty means transaction.
 	PoolMode string
 	// PoolSize bounds the connections to each database. Zero means 5.
 	PoolSize int
-	// MaxPreparedStatements lets clients prepare statements in transaction mode. Zero means that they cannot. Versions of
-	// pgbouncer before 1.21 know no other, and refuse to start with one.
+	// MaxPreparedStatements lets clients prepare statements in transaction mode. Zero disables this.
+	// pgbouncer before 1.21 refuses to start unless it is zero.
 	MaxPreparedStatements int
-	// Settings are lines of the section pgbouncer of its configuration. They win over those that this package makes.
+	// Settings go into the [pgbouncer] section of the configuration, and override this package's defaults.
 	Settings map[string]string
 }
 
-// Bouncer is a pgbouncer in front of a server, for all its databases. While the server is down, clients wait, for two
-// minutes unless the setting query_wait_timeout says otherwise.
+// Bouncer is a pgbouncer in front of all databases of a server.
+// While the server is down, clients wait for query_wait_timeout, two minutes by default.
 type Bouncer struct {
 	server *Server
 	dir    string
@@ -46,18 +46,18 @@ func StartBouncer(ctx context.Context, server *Server, opts BouncerOptions) (*Bo
 	if err != nil {
 		return nil, fmt.Errorf("pg: %w", err)
 	}
-	dir, err := server.workshop.newDir("bouncer")
+	dir, err := server.workspace.newDir("bouncer")
 	if err != nil {
 		return nil, fmt.Errorf("pg: bouncer: %w", err)
 	}
 	b := &Bouncer{server: server, dir: dir}
-	if err := b.startAnywhere(ctx, program, opts); err != nil {
+	if err := b.startOnFreePort(ctx, program, opts); err != nil {
 		return nil, errors.Join(fmt.Errorf("pg: bouncer: %w", err), b.Close())
 	}
 	return b, nil
 }
 
-// findBouncer looks beside the path as well: Debian has it among the programs of the administrator.
+// findBouncer searches PATH and then /usr/sbin, where Debian installs pgbouncer.
 func findBouncer() (string, error) {
 	for _, name := range []string{"pgbouncer", "/usr/sbin/pgbouncer"} {
 		if path, err := exec.LookPath(name); err == nil {
@@ -67,8 +67,8 @@ func findBouncer() (string, error) {
 	return "", fmt.Errorf("pgbouncer: %w", ErrNotInstalled)
 }
 
-// takesPrepared says whether the program knows the setting max_prepared_statements, which came with 1.21.
-func takesPrepared(program string) (bool, error) {
+// supportsPrepared reports whether pgbouncer has the setting max_prepared_statements, added in 1.21.
+func supportsPrepared(program string) (bool, error) {
 	out, err := exec.Command(program, "--version").Output() // PgBouncer 1.18.0
 	if err != nil {
 		return false, err
@@ -80,7 +80,7 @@ func takesPrepared(program string) (bool, error) {
 	return major > 1 || minor >= 21, nil
 }
 
-func (b *Bouncer) startAnywhere(ctx context.Context, program string, opts BouncerOptions) error {
+func (b *Bouncer) startOnFreePort(ctx context.Context, program string, opts BouncerOptions) error {
 	for try := 0; ; try++ {
 		var err error
 		if b.port, err = ports.Free(); err != nil {
@@ -106,7 +106,7 @@ func (b *Bouncer) configure(program string, opts BouncerOptions) error {
 		"pool_mode":                 "transaction",
 		"default_pool_size":         "5",
 		"max_client_conn":           "1000",
-		"server_login_retry":        "1", // so many seconds after a failed connection to the server it tries another
+		"server_login_retry":        "1", // seconds before pgbouncer retries a failed server connection
 		"ignore_startup_parameters": "extra_float_digits",
 	}
 	if opts.PoolMode != "" {
@@ -115,7 +115,7 @@ func (b *Bouncer) configure(program string, opts BouncerOptions) error {
 	if opts.PoolSize != 0 {
 		settings["default_pool_size"] = strconv.Itoa(opts.PoolSize)
 	}
-	known, err := takesPrepared(program)
+	known, err := supportsPrepared(program)
 	if err != nil {
 		return err
 	}
@@ -129,15 +129,15 @@ func (b *Bouncer) configure(program string, opts BouncerOptions) error {
 		fmt.Fprintf(&ini, "%s = %s\n", name, settings[name])
 	}
 	users := fmt.Sprintf("%q %q\n", Superuser, b.server.Password())
-	w := b.server.workshop
+	w := b.server.workspace
 	return errors.Join(w.writeFile(b.path("ini"), []byte(ini.String())), w.writeFile(b.path("users"), []byte(users)))
 }
 
-// start runs pgbouncer until somebody listens on its port and it has not ended for want of it.
+// start starts pgbouncer and waits until it listens. It also checks the log, because another process may own the port.
 func (b *Bouncer) start(ctx context.Context, program string) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	proc, err := launch(b.server.workshop.command(b.dir, program, b.path("ini")), b.path("log"))
+	proc, err := launch(b.server.workspace.command(b.dir, program, b.path("ini")), b.path("log"))
 	if err != nil {
 		return err
 	}
@@ -155,18 +155,18 @@ func (b *Bouncer) start(ctx context.Context, program string) error {
 
 func (b *Bouncer) path(name string) string { return filepath.Join(b.dir, "pgbouncer."+name) }
 
-// Address is the host and port that pgbouncer listens on.
+// Address returns the host and port that pgbouncer listens on.
 func (b *Bouncer) Address() string { return ports.At(b.port) }
 
-// LogTail is the end of what pgbouncer has printed.
+// LogTail returns the end of pgbouncer's log.
 func (b *Bouncer) LogTail() string { return tail(b.path("log")) }
 
-// URL is for clients of a database of the server, by way of pgbouncer.
+// URL returns the URL that reaches a database through pgbouncer.
 func (b *Bouncer) URL(database string) string {
 	return clientURL(b.Address(), url.UserPassword(Superuser, b.server.Password()), database, url.Values{"sslmode": {"disable"}})
 }
 
-// Close ends pgbouncer, and with it the connections of its clients, and removes its directory.
+// Close kills pgbouncer, which disconnects its clients, and removes its directory.
 func (b *Bouncer) Close() error {
 	b.kill()
 	if err := os.RemoveAll(b.dir); err != nil {

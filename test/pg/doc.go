@@ -1,30 +1,25 @@
-// Package pg runs real PostgreSQL servers for tests and measurements, breaks them on request, and leaves
-// nothing behind. It knows nothing of what is stored.
+// Package pg runs real PostgreSQL servers for tests and benchmarks, injects faults, and cleans up afterwards.
+// It knows nothing about the stored data.
 //
-// The programs are those installed on the machine, of PostgreSQL 15 or later; `make postgres` sees to them.
-// It runs on Linux. What it promises:
+// It needs Linux and PostgreSQL 15 or later, which `make postgres` installs. It guarantees:
 //
-//  1. Any number of servers run side by side: each has a directory and a port of 127.0.0.1 of its own, and
-//     keeps both until Close.
-//  2. A server's processes end with the process that started it, even when that one is killed, and even when
-//     they are paused. So do the directories.
-//  3. Signals go only to processes of the server they are meant for. What these are is told by their working
-//     directory, which is the server's data directory, and not by a name.
-//  4. Everything a server prints is in one file, appended to by each start.
+//  1. Any number of servers can run at once. Each keeps its own directory and port of 127.0.0.1 until Close.
+//  2. When the parent process exits or is killed, the servers exit, even if paused. Their directories are removed.
+//  3. Signals reach only the intended server. Its processes are found by their working directory (the data directory), not by name.
+//  4. All output of a server goes to one file. Each start appends to it.
 //
 // # Users
 //
-// Postgres refuses to run as root. For root the programs run as the user postgres, or nobody where there is
-// none, and directories belong to that user; for everybody else they run as oneself. The superuser inside
-// is called postgres and has a password, which holds a character that URLs have to escape.
+// Postgres refuses to run as root. Under root, the programs run as the user postgres, or as nobody if that user is missing.
+// That user also owns the directories. Otherwise the programs run as the current user.
+// The database superuser is postgres. Its password contains a character that URLs must escape.
 //
 // # Speed
 //
-// initdb takes a second, so each process does it once, in a template that every server begins as a copy
-// of. Servers therefore share a system identifier, and the password, and the keys for TLS.
+// initdb takes a second, so each process runs it once to create a template. Every server starts as a copy of the template.
+// Servers therefore share the system identifier, the password and the TLS keys.
 //
 // # Concurrency
 //
-// Methods that start, stop or pause a server are called by one goroutine at a time. All others may be called by any
-// number of goroutines, and at the same time.
+// Only one goroutine at a time may start, stop or pause a server. All other methods are safe for concurrent use.
 package pg

@@ -14,14 +14,14 @@ import (
 	"time"
 )
 
-// soon is long enough for an answer that comes, and short enough to wait for one that does not.
-const soon = 500 * time.Millisecond
+// shortTimeout is long enough for a working server to answer, and short enough to wait for in a test.
+const shortTimeout = 500 * time.Millisecond
 
 func TestPause(t *testing.T) {
 	t.Parallel()
 	s := Run(t, Options{})
 	check(t, s.Pause())
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
 	if _, err := s.Query(ctx, "SELECT 1"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a paused server: %v", err)
@@ -72,7 +72,7 @@ func TestStandby(t *testing.T) {
 	}
 
 	check(t, standby.Pause())
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
 	if _, err := primary.Query(ctx, "INSERT INTO t VALUES (2)"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a commit without the synchronous standby: %v", err)
@@ -109,7 +109,7 @@ func TestTLS(t *testing.T) {
 	for _, url := range []string{
 		strings.Replace(s.TLSURL("postgres"), "sslcert=", "sslcert=no", 1),
 		strings.Replace(s.TLSURL("postgres"), "sslmode=verify-full", "sslmode=disable", 1),
-		strings.Replace(s.TLSURL("postgres"), "//"+TLSUser, "//postgres", 1), // has a password
+		strings.Replace(s.TLSURL("postgres"), "//"+TLSUser, "//postgres", 1), // this user needs a password
 	} {
 		if got, err := s.queryURL(t.Context(), url, who); err == nil {
 			t.Errorf("%s: %q, want an error", url, got)
@@ -136,13 +136,13 @@ func TestBouncer(t *testing.T) {
 		t.Errorf("not pooled: %q", pids)
 	}
 	check(t, s.Kill())
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
 	if _, err := s.queryURL(ctx, b.URL("pooled"), "SELECT 1"); err == nil {
 		t.Error("pgbouncer answers without its server")
 	}
 	check(t, s.Restart(t.Context()))
-	for deadline := time.Now().Add(patience); ; time.Sleep(soon / 5) { // server_login_retry has to pass
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(shortTimeout / 5) { // server_login_retry has to pass
 		got, err := s.queryURL(t.Context(), b.URL("pooled"), "SELECT 1")
 		if err == nil && got == "1" {
 			break
@@ -153,11 +153,11 @@ func TestBouncer(t *testing.T) {
 	}
 	_, err = StartBouncer(t.Context(), s, BouncerOptions{PoolMode: "nonsense"})
 	if err == nil || !strings.Contains(err.Error(), "nonsense") {
-		t.Errorf("a pool mode that there is not: %v", err)
+		t.Errorf("an unknown pool mode: %v", err)
 	}
 }
 
-// TestHelperLeaves is no test, but the process that TestNothingOutlivesAKilledProcess kills.
+// TestHelperLeaves is not a test. It is the process that TestNothingOutlivesAKilledProcess kills.
 func TestHelperLeaves(t *testing.T) {
 	if os.Getenv("KEELSON_PG_HELPER") == "" {
 		return

@@ -20,18 +20,18 @@ var ErrNotInstalled = errors.New("not installed; make postgres installs it, or s
 // minVersion is the oldest major version of PostgreSQL that is accepted.
 const minVersion = 15
 
-// binEnv names the directory of the programs, in place of a search.
+// binEnv is the environment variable that sets the directory of the programs and disables the search.
 const binEnv = "KEELSON_PG_BINDIR"
 
-// installation is where the programs are, and who runs them.
+// installation holds the location of the PostgreSQL programs and the user that runs them.
 type installation struct {
 	bin   string
 	major int
-	// runAs is nil where programs run as oneself.
+	// runAs is nil if the programs run as the current user.
 	runAs *syscall.Credential
 }
 
-// findInstallation looks for the programs where test/tools/postgres looks.
+// findInstallation searches the same directories as test/tools/postgres.
 func findInstallation() (installation, error) {
 	runAs, err := unprivileged()
 	if err != nil {
@@ -53,7 +53,7 @@ func binDirs() []string {
 	if out, err := exec.Command("pg_config", "--bindir").Output(); err == nil {
 		dirs = append(dirs, strings.TrimSpace(string(out)))
 	}
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // the pattern is sound
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // the pattern is valid
 	sort.Slice(found, func(i, j int) bool { return debianMajor(found[i]) > debianMajor(found[j]) })
 	dirs = append(dirs, found...)
 	if path, err := exec.LookPath("postgres"); err == nil {
@@ -62,13 +62,13 @@ func binDirs() []string {
 	return dirs
 }
 
-// debianMajor is 15 for /usr/lib/postgresql/15/bin.
+// debianMajor returns 15 for /usr/lib/postgresql/15/bin.
 func debianMajor(dir string) int {
 	n, _ := strconv.Atoi(filepath.Base(filepath.Dir(dir))) // 0 sorts last
 	return n
 }
 
-// versionOf is the major version of the programs in dir, if all are there.
+// versionOf returns the major version of the programs in dir, or an error if one is missing.
 func versionOf(dir string) (int, error) {
 	for _, name := range []string{"initdb", "psql", "pg_basebackup"} {
 		if _, err := exec.LookPath(filepath.Join(dir, name)); err != nil {
@@ -84,7 +84,7 @@ func versionOf(dir string) (int, error) {
 	return strconv.Atoi(version[:max(end, 0)])
 }
 
-// unprivileged is whom root runs the programs as, nil for everybody else.
+// unprivileged returns the user that runs the programs instead of root, or nil if this process is not root.
 func unprivileged() (*syscall.Credential, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil
@@ -106,8 +106,8 @@ func unprivileged() (*syscall.Credential, error) {
 	return nil, fmt.Errorf("no user to run Postgres, which does not run as root: %w", failed)
 }
 
-// own gives paths to the user that runs the programs.
-func (i installation) own(paths ...string) error {
+// chown makes the user that runs the programs the owner of paths.
+func (i installation) chown(paths ...string) error {
 	if i.runAs == nil {
 		return nil
 	}
@@ -124,11 +124,11 @@ func (i installation) writeFile(path string, content []byte) error {
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		return err
 	}
-	return i.own(path)
+	return i.chown(path)
 }
 
-// command prepares a program of PostgreSQL, or the one with an absolute path. It works in dir, and takes nothing that is
-// meant for other clients of Postgres from the environment or from a home directory.
+// command prepares a PostgreSQL program, or a program with an absolute path, to run in dir.
+// The program inherits no Postgres client settings from the environment or the home directory.
 func (i installation) command(dir, name string, args ...string) *exec.Cmd {
 	if !filepath.IsAbs(name) {
 		name = filepath.Join(i.bin, name)
@@ -145,7 +145,7 @@ func (i installation) command(dir, name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a command to its end, or to that of ctx, and returns what it printed on its standard output.
+// run runs a command and returns its standard output. It kills the command when ctx is done.
 func run(ctx context.Context, cmd *exec.Cmd) (string, error) {
 	var out, errs strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &errs
@@ -159,7 +159,7 @@ func run(ctx context.Context, cmd *exec.Cmd) (string, error) {
 	select {
 	case err = <-done:
 	case <-ctx.Done():
-		_ = cmd.Process.Kill() // an error here means that it is gone
+		_ = cmd.Process.Kill() // an error means that the process has exited
 		<-done
 		err = ctx.Err()
 	}

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// Pause stops all processes of the server where they are, as a machine that hangs does, and returns when they have
-// stopped. Connections stay open, and new ones are accepted by the kernel, but nothing is answered.
+// Pause simulates a hanging machine. It suspends all processes of the server and waits until they have stopped.
+// Connections stay open and the kernel accepts new ones, but nothing is answered.
 func (s *Server) Pause() error {
 	if !s.proc.running() {
 		return fmt.Errorf("pg: pause: %w", errExited)
 	}
-	s.proc.signal(syscall.SIGSTOP) // the postmaster first: afterwards no process comes along
-	deadline := time.Now().Add(patience)
+	s.proc.signal(syscall.SIGSTOP) // stop the postmaster first, so that it starts no new process
+	deadline := time.Now().Add(waitTimeout)
 	for {
 		s.signalAll(syscall.SIGSTOP)
 		moving := s.moving()
@@ -25,7 +25,7 @@ func (s *Server) Pause() error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("pg: pause: %d processes do not stop", moving)
 		}
-		time.Sleep(pollInterval / 10) // there is no signal of the stop of what is not one's child
+		time.Sleep(pollInterval / 10) // poll, because only the parent is notified when a process stops
 	}
 }
 
@@ -40,7 +40,7 @@ func (s *Server) moving() int {
 	return n
 }
 
-// Resume lets a paused server go on.
+// Resume continues a paused server.
 func (s *Server) Resume() error {
 	if !s.proc.running() {
 		return fmt.Errorf("pg: resume: %w", errExited)
@@ -49,8 +49,7 @@ func (s *Server) Resume() error {
 	return nil
 }
 
-// TerminateBackends ends the connections of all clients but its own, as an administrator or a failover does, and
-// returns how many there were.
+// TerminateBackends disconnects all other clients, as an administrator or a failover does, and returns their number.
 func (s *Server) TerminateBackends(ctx context.Context) (int, error) {
 	n, err := s.Query(ctx, `SELECT count(*) FILTER (WHERE pg_terminate_backend(pid)) FROM pg_stat_activity
 		WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()`)
@@ -60,8 +59,8 @@ func (s *Server) TerminateBackends(ctx context.Context) (int, error) {
 	return strconv.Atoi(n)
 }
 
-// Set changes a setting for good, and returns when connections made from now on have it; those that are there
-// take it with their next statement. It does not suffice for settings that need a restart.
+// Set changes a setting permanently, and waits until new connections use it. Existing connections use it
+// from their next statement. Set does not restart the server, which some settings need.
 func (s *Server) Set(ctx context.Context, name, value string) error {
 	const loaded = "SELECT pg_conf_load_time()"
 	before, err := s.Query(ctx, loaded)

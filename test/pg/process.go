@@ -13,13 +13,13 @@ import (
 	"time"
 )
 
-// errExited means that a server ended when it should not have.
+// errExited means that a server exited unexpectedly.
 var errExited = errors.New("the server exited")
 
-// patience bounds the waits that nobody else bounds. It is no measure of speed.
-const patience = time.Minute
+// waitTimeout limits waits that have no other deadline. It is not a speed requirement.
+const waitTimeout = time.Minute
 
-// pollInterval is how often a condition without a signal of its own is looked at.
+// pollInterval is the time between two checks of a condition.
 const pollInterval = 10 * time.Millisecond
 
 // tailBytes is how much of a log is shown.
@@ -29,10 +29,10 @@ const tailBytes = 4096
 type process struct {
 	cmd    *exec.Cmd
 	exited chan struct{} // closed when the program has ended
-	err    error         // of its end; valid once exited is closed
+	err    error         // the result of Wait; valid once exited is closed
 }
 
-// launch starts a program that appends what it prints to a log. It does not wait for anything.
+// launch starts a program and appends its output to a log. It returns without waiting.
 func launch(cmd *exec.Cmd, logPath string) (*process, error) {
 	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -64,10 +64,10 @@ func (p *process) running() bool {
 }
 
 func (p *process) signal(sig syscall.Signal) {
-	_ = p.cmd.Process.Signal(sig) // an error here means that it is gone
+	_ = p.cmd.Process.Signal(sig) // an error means that the process has exited
 }
 
-// await returns when ready does with true. It gives up when the program or ctx ends.
+// await polls until ready returns true. It fails if the program exits or ctx is done.
 func (p *process) await(ctx context.Context, ready func() bool) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -86,11 +86,11 @@ func (p *process) await(ctx context.Context, ready func() bool) error {
 // workingIn lists the processes whose working directory is dir.
 func workingIn(dir string) []int {
 	var pids []int
-	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // the pattern is sound
+	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // the pattern is valid
 	for _, link := range links {
 		cwd, err := os.Readlink(link)
 		if err != nil || strings.TrimSuffix(cwd, " (deleted)") != dir {
-			continue // gone, or somebody else's
+			continue // the process has exited or is unrelated
 		}
 		if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(link))); err == nil {
 			pids = append(pids, pid)
@@ -99,17 +99,17 @@ func workingIn(dir string) []int {
 	return pids
 }
 
-// state is the letter that the kernel gives a process's state, "" when it is gone.
+// state returns the kernel's state letter for a process, or "" if the process is gone.
 func state(pid int) string {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return ""
 	}
-	_, after, _ := strings.Cut(string(stat), ") ") // programs named here have no parenthesis in their names
+	_, after, _ := strings.Cut(string(stat), ") ") // the names of PostgreSQL's programs contain no parenthesis
 	return after[:min(1, len(after))]
 }
 
-// tail is the end of a log, for messages.
+// tail returns the end of a log, for error messages.
 func tail(logPath string) string {
 	b, err := os.ReadFile(logPath)
 	if err != nil {

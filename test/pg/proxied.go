@@ -12,40 +12,40 @@ import (
 	"time"
 )
 
-// Messages of the protocol (version 3). All but the first of a client begin with a letter, then their length in four bytes,
-// which counts itself.
+// Messages of the Postgres protocol, version 3. A message begins with a letter and a four-byte length that includes itself.
+// The client's first message has no letter.
 const (
 	msgQuery        = 'Q'
 	msgParse        = 'P'
 	msgBind         = 'B'
 	msgSync         = 'S'
 	msgFunctionCall = 'F'
-	msgReady        = 'Z' // of the server: the answer to a Query, Sync or FunctionCall is complete
+	msgReady        = 'Z' // from the server: the answer to a Query, Sync or FunctionCall is complete
 
-	askTLS      = 80877103 // in place of a version, in the first message
+	askTLS      = 80877103 // replaces the version in the first message
 	askGSS      = 80877104
 	longestMsg  = 1 << 30
-	queueLength = 1024 // messages on their way in one direction
+	queueLength = 1024 // limit of queued messages in each direction
 )
 
 var errMessage = errors.New("not a message of Postgres")
 
-// proxied is one connection by way of a Proxy: a goroutine that reads and one that writes for each direction.
+// proxied is one connection through a Proxy. Each direction has a reading and a writing goroutine.
 type proxied struct {
 	proxy          *Proxy
 	client, server net.Conn
-	// ctx ends with the connection. It is kept since cut comes from outside.
+	// ctx ends with the connection. It is stored because other goroutines call cut.
 	ctx    context.Context
 	cancel context.CancelFunc
 	abort  sync.Once
 
-	// statements are the texts of prepared ones by name. Only the client's reader uses them.
+	// statements holds the text of each prepared statement, by name. Only readClient's goroutine uses it.
 	statements map[string][]byte
 
 	mu      sync.Mutex
-	asked   int      // answers the client has asked for, the greeting included
-	cutting *trigger // to be fired by the answer number lost, which is not forwarded
-	lost    int
+	asked   int      // number of answers that the client has requested, including the greeting
+	cutting *trigger // fires at answer number dropAt, which is not forwarded
+	dropAt  int
 }
 
 // message is one message, or a part of the stream that is forwarded as it is.
@@ -55,7 +55,7 @@ type message struct {
 	due  time.Time
 }
 
-// body is what follows the letter and the length.
+// body returns the bytes after the letter and the length.
 func (m message) body() []byte {
 	if m.kind == 0 {
 		return m.raw[4:]
@@ -68,10 +68,10 @@ func newProxied(p *Proxy, client net.Conn) *proxied {
 	return &proxied{proxy: p, client: client, ctx: ctx, cancel: cancel, statements: map[string][]byte{}, asked: 1}
 }
 
-// cut resets both sides. The server's may not be connected yet: serve sees the end of ctx.
+// cut resets both sides. If the server side is not connected yet, serve notices that ctx is canceled.
 func (c *proxied) cut() { c.end(true) }
 
-// end closes both sides once, by a reset or in order.
+// end closes both sides once, with a TCP reset or gracefully.
 func (c *proxied) end(reset bool) {
 	c.abort.Do(func() {
 		c.cancel()
@@ -91,7 +91,7 @@ func (c *proxied) end(reset bool) {
 
 // serve forwards until one side ends, then ends the other.
 func (c *proxied) serve() {
-	defer c.proxy.forget(c)
+	defer c.proxy.removeConn(c)
 	defer c.end(false)
 	server, err := c.proxy.dial(c.ctx)
 	if err != nil {
@@ -101,7 +101,7 @@ func (c *proxied) serve() {
 	c.mu.Lock()
 	c.server = server
 	c.mu.Unlock()
-	if c.ctx.Err() != nil { // end has come before, and has not seen it
+	if c.ctx.Err() != nil { // end ran before c.server was set
 		_ = server.Close()
 		return
 	}
@@ -111,25 +111,25 @@ func (c *proxied) serve() {
 	work.Wait()
 }
 
-// forward writes what read reads, when it is due, until either fails. The end of a side passes like its bytes: through
-// a black hole it does not.
+// forward writes each message from read at its due time, until reading or writing fails.
+// A black hole holds back the close of a connection, just like its data.
 func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	queue := make(chan message, queueLength)
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		defer close(queue)
-		_ = read(queue) // how a side has ended is no matter to the other
+		_ = read(queue) // the other side is closed the same way after any error
 	})
 	if c.write(to, queue) == nil {
-		_ = c.proxy.pass(c.ctx) // an error means that the connection has ended, too
+		_ = c.proxy.awaitGate(c.ctx) // an error means that the connection has ended, too
 	}
 	c.end(false)
-	for range queue { // the reader must not wait for room
+	for range queue { // drain the queue, so that the reader does not block
 	}
 	reading.Wait()
 }
 
-// write writes the messages of a queue, those that are due at once together.
+// write sends the queued messages. It combines those that are already due into one write.
 func (c *proxied) write(to net.Conn, queue <-chan message) error {
 	w := bufio.NewWriter(to)
 	for m := range queue {
@@ -143,7 +143,7 @@ func (c *proxied) write(to net.Conn, queue <-chan message) error {
 				return c.ctx.Err()
 			}
 		}
-		if err := c.proxy.pass(c.ctx); err != nil {
+		if err := c.proxy.awaitGate(c.ctx); err != nil {
 			return err
 		}
 		if _, err := w.Write(m.raw); err != nil {
@@ -159,7 +159,7 @@ func (c *proxied) write(to net.Conn, queue <-chan message) error {
 	return nil
 }
 
-// readClient reads the client's messages, and cuts the connection where that is due.
+// readClient reads the client's messages. If one matches the trigger, it cuts the connection or schedules the cut.
 func (c *proxied) readClient(queue chan<- message) error {
 	r := bufio.NewReader(c.client)
 	if err := c.readGreeting(r, queue); err != nil {
@@ -171,14 +171,14 @@ func (c *proxied) readClient(queue chan<- message) error {
 			return err
 		}
 		text := c.executed(m)
-		if t := c.proxy.take(func(t *trigger) bool { return matches(t, text, m) }); t != nil {
+		if t := c.proxy.claimTrigger(func(t *trigger) bool { return matches(t, text, m) }); t != nil {
 			if t.when == BeforeRequest {
 				c.cut()
 				close(t.fired)
 				return nil
 			}
 			c.mu.Lock()
-			c.cutting, c.lost = t, c.asked+1
+			c.cutting, c.dropAt = t, c.asked+1
 			c.mu.Unlock()
 		}
 		if m.kind == msgQuery || m.kind == msgSync || m.kind == msgFunctionCall {
@@ -191,7 +191,7 @@ func (c *proxied) readClient(queue chan<- message) error {
 	}
 }
 
-// readGreeting reads the first message, which has no letter, and declines TLS before.
+// readGreeting declines requests for encryption, then reads the startup message, which has no letter.
 func (c *proxied) readGreeting(r *bufio.Reader, queue chan<- message) error {
 	for {
 		m, err := readBody(r, nil)
@@ -212,8 +212,7 @@ func (c *proxied) readGreeting(r *bufio.Reader, queue chan<- message) error {
 	}
 }
 
-// executed is the text of the statement that a message has executed, as far as there is one. It keeps the
-// texts of those that are prepared.
+// executed returns the text of the statement that m executes, or nil. It also stores the text of prepared statements.
 func (c *proxied) executed(m message) []byte {
 	switch m.kind {
 	case msgQuery:
@@ -230,7 +229,7 @@ func (c *proxied) executed(m message) []byte {
 	return nil
 }
 
-// matches says whether a message executes what the trigger waits for.
+// matches reports whether m executes a statement that contains the trigger's pattern.
 func matches(t *trigger, text []byte, m message) bool {
 	if m.kind != msgQuery && m.kind != msgBind {
 		return false
@@ -239,18 +238,18 @@ func matches(t *trigger, text []byte, m message) bool {
 	return bytes.Contains(bytes.ToLower(text), pattern) || bytes.Contains(bytes.ToLower(m.body()), pattern)
 }
 
-// readServer reads the server's messages, and cuts the connection at the end of an answer that is to be lost.
+// readServer reads the server's messages. It drops answer number dropAt, and cuts the connection when that answer ends.
 func (c *proxied) readServer(queue chan<- message) error {
 	r := bufio.NewReader(c.server)
 	for answered := 0; ; {
 		m, err := readMessage(r)
 		c.mu.Lock()
-		cutting, losing := c.cutting, answered+1 == c.lost
+		cutting, dropping := c.cutting, answered+1 == c.dropAt
 		c.mu.Unlock()
 		if m.kind == msgReady {
 			answered++
 		}
-		if cutting != nil && losing && (err != nil || m.kind == msgReady) {
+		if cutting != nil && dropping && (err != nil || m.kind == msgReady) {
 			c.cut()
 			close(cutting.fired)
 			return nil
@@ -258,7 +257,7 @@ func (c *proxied) readServer(queue chan<- message) error {
 		if err != nil {
 			return err
 		}
-		if cutting == nil || !losing {
+		if cutting == nil || !dropping {
 			m.due = c.proxy.due()
 			queue <- m
 		}
@@ -275,7 +274,7 @@ func readMessage(r *bufio.Reader) (message, error) {
 	return m, err
 }
 
-// readBody reads the length and what it counts, and appends both to the letter that has been read.
+// readBody reads a message's length and body, and appends both to the letter that the caller has read.
 func readBody(r *bufio.Reader, letter []byte) (message, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {

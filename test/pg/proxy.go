@@ -12,11 +12,11 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// Target is what a Proxy can stand in front of: a Server, a Bouncer, or another Proxy.
+// Target is the destination of a Proxy: a Server, a Bouncer, or another Proxy.
 type Target interface {
-	// Address is the host and port to connect to.
+	// Address returns the host and port to connect to.
 	Address() string
-	// URL is for clients of a database.
+	// URL returns the client URL of a database.
 	URL(database string) string
 }
 
@@ -24,17 +24,14 @@ type Target interface {
 type Moment int
 
 const (
-	// BeforeRequest cuts before the server gets to know of the request: it has not been executed.
+	// BeforeRequest cuts before the server receives the request, so the request is not executed.
 	BeforeRequest Moment = iota + 1
-	// BeforeAnswer cuts when the server has executed the request and answered, and the client does not get
-	// to know.
+	// BeforeAnswer cuts after the server has executed the request, and before the client receives the answer.
 	BeforeAnswer
 )
 
-// Proxy forwards connections to a server, and fails them on request. It understands the messages of Postgres, and
-// speaks no TLS: clients that ask for it are told so.
-//
-// Faults last until Heal. All methods may be called by any number of goroutines at the same time.
+// Proxy forwards connections to a server and injects faults. It parses the Postgres protocol and declines TLS.
+// Faults last until Heal. All methods are safe for concurrent use.
 type Proxy struct {
 	port int
 
@@ -44,12 +41,12 @@ type Proxy struct {
 	conns    map[*proxied]struct{}
 	gate     chan struct{} // closed while bytes may pass
 	delay    time.Duration
-	trigger  *trigger // the one that waits for its request
+	trigger  *trigger // the pending cut, or nil
 
-	work sync.WaitGroup // accepting and forwarding
+	work sync.WaitGroup // the goroutines that accept and forward
 }
 
-// trigger is a cut that waits for its moment.
+// trigger is a cut that CutAt has scheduled.
 type trigger struct {
 	pattern []byte
 	when    Moment
@@ -65,7 +62,7 @@ func StartProxy(target Target) (*Proxy, error) {
 		if p.port, err = ports.Free(); err != nil {
 			return nil, fmt.Errorf("pg: proxy: %w", err)
 		}
-		if err = p.admit(); err == nil {
+		if err = p.listen(); err == nil {
 			return p, nil
 		}
 		if try == 5 {
@@ -74,10 +71,10 @@ func StartProxy(target Target) (*Proxy, error) {
 	}
 }
 
-// Address is the host and port that the proxy listens on.
+// Address returns the host and port that the proxy listens on.
 func (p *Proxy) Address() string { return ports.At(p.port) }
 
-// URL is the target's, by way of the proxy.
+// URL returns the target's URL with the proxy's address.
 func (p *Proxy) URL(database string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -89,24 +86,24 @@ func (p *Proxy) URL(database string) string {
 	return u.String()
 }
 
-// Redirect sends the connections made from now on to another server, as a failover does. Those that are there stay.
+// Redirect sends new connections to another server, as a failover does. Existing connections stay open.
 func (p *Proxy) Redirect(target Target) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.target = target
 }
 
-// Refuse refuses new connections. Those that are there stay.
+// Refuse refuses new connections. Existing connections stay open.
 func (p *Proxy) Refuse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.listener != nil {
-		_ = p.listener.Close() // nothing of it is needed any more
+		_ = p.listener.Close() // the listener is discarded anyway
 		p.listener = nil
 	}
 }
 
-// Cut ends all connections at once, by a reset of both sides.
+// Cut resets both sides of all connections.
 func (p *Proxy) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -115,8 +112,8 @@ func (p *Proxy) Cut() {
 	}
 }
 
-// BlackHole keeps all connections open and lets nothing pass, in either direction. New ones are accepted. Heal
-// delivers what has been held back, as far as it is still wanted.
+// BlackHole holds back all data in both directions. Connections stay open, and new ones are accepted.
+// Heal delivers the held data on the connections that are still open.
 func (p *Proxy) BlackHole() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -127,20 +124,19 @@ func (p *Proxy) BlackHole() {
 	}
 }
 
-// Delay lets everything arrive later by this time, in each direction. It does not bound the rate.
+// Delay adds the latency d in each direction. It does not limit throughput.
 func (p *Proxy) Delay(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.delay = d
 }
 
-// CutAt cuts one connection, the first on which a client executes a statement whose text or arguments contain the
-// pattern, in upper or lower case. It need not be sent with its text, but may have been prepared before. The
-// channel is closed when it is done. There is one such cut at a time: a second takes the place of the first
-// that has not come to pass.
+// CutAt cuts the first connection that executes a statement with pattern in its text or arguments, ignoring case.
+// Statements that were prepared earlier also match. The returned channel is closed after the cut.
+// Only one cut can be pending: a second call replaces it.
 //
-// BeforeAnswer holds back all that the server answers after the request until the client has synchronized, that is,
-// asked for the end of the answer. A client that waits for a part of it (Flush in place of Sync) waits for good.
+// BeforeAnswer drops the server's output until the end of the answer, which the client requests with Sync.
+// A client that sends Flush instead, and waits for a partial answer, blocks forever.
 func (p *Proxy) CutAt(pattern string, when Moment) <-chan struct{} {
 	fired := make(chan struct{})
 	p.mu.Lock()
@@ -149,7 +145,7 @@ func (p *Proxy) CutAt(pattern string, when Moment) <-chan struct{} {
 	return fired
 }
 
-// Heal takes back all faults, and accepts connections again. It does not revive connections.
+// Heal removes all faults and accepts connections again. Connections that were cut stay closed.
 func (p *Proxy) Heal() error {
 	p.mu.Lock()
 	p.delay, p.trigger = 0, nil
@@ -159,7 +155,7 @@ func (p *Proxy) Heal() error {
 		close(p.gate)
 	}
 	p.mu.Unlock()
-	if err := p.admit(); err != nil {
+	if err := p.listen(); err != nil {
 		return fmt.Errorf("pg: proxy: %w", err)
 	}
 	return nil
@@ -173,8 +169,8 @@ func (p *Proxy) Close() error {
 	return nil
 }
 
-// admit begins to listen, if it does not yet.
-func (p *Proxy) admit() error {
+// listen opens the listener, unless it is open already.
+func (p *Proxy) listen() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.listener != nil {
@@ -189,7 +185,7 @@ func (p *Proxy) admit() error {
 	return nil
 }
 
-// accept serves connections until the listener is closed, and cuts what comes in while it is.
+// accept serves connections until the listener is closed. It cuts a connection that arrives during the close.
 func (p *Proxy) accept(l net.Listener) {
 	for {
 		client, err := l.Accept()
@@ -197,7 +193,7 @@ func (p *Proxy) accept(l net.Listener) {
 			return
 		}
 		if err != nil {
-			time.Sleep(pollInterval) // out of descriptors, as a rule: there is no signal of its end
+			time.Sleep(pollInterval) // usually out of file descriptors; retry later
 			continue
 		}
 		c := newProxied(p, client)
@@ -213,9 +209,9 @@ func (p *Proxy) accept(l net.Listener) {
 	}
 }
 
-// dial connects to the target when bytes may pass.
+// dial waits for the end of any black hole, then connects to the target.
 func (p *Proxy) dial(ctx context.Context) (net.Conn, error) {
-	if err := p.pass(ctx); err != nil {
+	if err := p.awaitGate(ctx); err != nil {
 		return nil, err
 	}
 	p.mu.Lock()
@@ -224,8 +220,8 @@ func (p *Proxy) dial(ctx context.Context) (net.Conn, error) {
 	return (&net.Dialer{}).DialContext(ctx, "tcp", to)
 }
 
-// pass returns when bytes may pass.
-func (p *Proxy) pass(ctx context.Context) error {
+// awaitGate blocks while the proxy is a black hole.
+func (p *Proxy) awaitGate(ctx context.Context) error {
 	p.mu.Lock()
 	gate := p.gate
 	p.mu.Unlock()
@@ -237,15 +233,15 @@ func (p *Proxy) pass(ctx context.Context) error {
 	}
 }
 
-// due is when what arrives now is to be forwarded.
+// due returns the time at which to forward a message that arrives now.
 func (p *Proxy) due() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return time.Now().Add(p.delay)
 }
 
-// take gives the trigger to the first connection for which matches is true.
-func (p *Proxy) take(matches func(*trigger) bool) *trigger {
+// claimTrigger removes and returns the pending trigger if it matches. So only one connection gets it.
+func (p *Proxy) claimTrigger(matches func(*trigger) bool) *trigger {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t := p.trigger
@@ -256,7 +252,7 @@ func (p *Proxy) take(matches func(*trigger) bool) *trigger {
 	return t
 }
 
-func (p *Proxy) forget(c *proxied) {
+func (p *Proxy) removeConn(c *proxied) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.conns, c)

@@ -18,8 +18,7 @@ func startProxy(t *testing.T, target Target) *Proxy {
 	return p
 }
 
-// by runs SQL by way of a proxy.
-func by(ctx context.Context, s *Server, p *Proxy, sql string) (string, error) {
+func queryThrough(ctx context.Context, s *Server, p *Proxy, sql string) (string, error) {
 	return s.queryURL(ctx, p.URL("postgres"), sql)
 }
 
@@ -28,17 +27,17 @@ func TestProxyForwards(t *testing.T) {
 	s := Run(t, Options{})
 	p := startProxy(t, s)
 	const big = "SELECT length(string_agg(x::text, '')) FROM (SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)) AS y"
-	if got, err := by(t.Context(), s, p, big); err != nil || got != "5000000" {
+	if got, err := queryThrough(t.Context(), s, p, big); err != nil || got != "5000000" {
 		t.Errorf("%q, %v", got, err)
 	}
-	got, err := by(t.Context(), s, p, "SELECT repeat('x', 1000) FROM generate_series(1, 20000)")
+	got, err := queryThrough(t.Context(), s, p, "SELECT repeat('x', 1000) FROM generate_series(1, 20000)")
 	if err != nil || len(got) != 20000*1001-1 {
 		t.Errorf("%d bytes, %v", len(got), err)
 	}
 	other := Run(t, Options{})
 	query(t, other, "CREATE TABLE here ()")
 	p.Redirect(other)
-	if got, err := by(t.Context(), s, p, "SELECT count(*) FROM here"); err != nil || got != "0" {
+	if got, err := queryThrough(t.Context(), s, p, "SELECT count(*) FROM here"); err != nil || got != "0" {
 		t.Errorf("redirected: %q, %v", got, err)
 	}
 }
@@ -49,14 +48,14 @@ func TestProxyRefusesAndCuts(t *testing.T) {
 	p := startProxy(t, s)
 	failed := make(chan error, 1)
 	go func() {
-		_, err := by(t.Context(), s, p, "SELECT pg_sleep(60)")
+		_, err := queryThrough(t.Context(), s, p, "SELECT pg_sleep(60)")
 		failed <- err
 	}()
 	sleepers := "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	check(t, s.Await(t.Context(), sleepers, "1"))
 	p.Refuse()
 	if _, err := net.Dial("tcp", p.Address()); err == nil {
-		t.Error("connected to who refuses")
+		t.Error("connected after Refuse")
 	}
 	if got := query(t, s, sleepers); got != "1" {
 		t.Errorf("%s sleepers", got)
@@ -66,11 +65,11 @@ func TestProxyRefusesAndCuts(t *testing.T) {
 		t.Error("a query outlived its connection")
 	}
 	check(t, p.Heal())
-	if _, err := by(t.Context(), s, p, "SELECT 1"); err != nil {
+	if _, err := queryThrough(t.Context(), s, p, "SELECT 1"); err != nil {
 		t.Error(err)
 	}
 	check(t, p.Close())
-	if _, err := by(t.Context(), s, p, "SELECT 1"); err == nil {
+	if _, err := queryThrough(t.Context(), s, p, "SELECT 1"); err == nil {
 		t.Error("a closed proxy answers")
 	}
 }
@@ -80,17 +79,17 @@ func TestProxyBlackHole(t *testing.T) {
 	s := Run(t, Options{})
 	p := startProxy(t, s)
 	p.BlackHole()
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
-	if _, err := by(ctx, s, p, "SELECT 1"); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := queryThrough(ctx, s, p, "SELECT 1"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("through a black hole: %v", err)
 	}
 	check(t, p.Heal())
 
-	// Who is in the middle of something goes on after the fault.
+	// A query in flight completes after the fault ends.
 	answered := make(chan error, 1)
 	go func() {
-		_, err := by(t.Context(), s, p, "SELECT 'answered', pg_sleep(0.3)")
+		_, err := queryThrough(t.Context(), s, p, "SELECT 'answered', pg_sleep(0.3)")
 		answered <- err
 	}()
 	check(t, s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", "1"))
@@ -98,16 +97,16 @@ func TestProxyBlackHole(t *testing.T) {
 	select {
 	case err := <-answered:
 		t.Errorf("an answer through a black hole: %v", err)
-	case <-time.After(2 * soon):
+	case <-time.After(2 * shortTimeout):
 	}
 	check(t, p.Heal())
 	check(t, <-answered)
 
 	// The server does not see that a client is gone.
-	ctx, cancel = context.WithTimeout(t.Context(), 2*soon)
+	ctx, cancel = context.WithTimeout(t.Context(), 2*shortTimeout)
 	defer cancel()
 	go func() {
-		_, err := by(ctx, s, p, "SELECT 'lost', pg_sleep(0.1); SELECT 'idle', pg_sleep(60)")
+		_, err := queryThrough(ctx, s, p, "SELECT 'lost', pg_sleep(0.1); SELECT 'idle', pg_sleep(60)")
 		answered <- err
 	}()
 	check(t, s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%idle'', pg_sleep(60)%' AND wait_event = 'PgSleep'", "1"))
@@ -115,7 +114,7 @@ func TestProxyBlackHole(t *testing.T) {
 	if err := <-answered; !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("through a black hole: %v", err)
 	}
-	time.Sleep(soon / 5)
+	time.Sleep(shortTimeout / 5)
 	p.mu.Lock()
 	open := len(p.conns)
 	p.mu.Unlock()
@@ -130,10 +129,10 @@ func TestProxyDelay(t *testing.T) {
 	p := startProxy(t, s)
 	p.Delay(50 * time.Millisecond)
 	began := time.Now()
-	if _, err := by(t.Context(), s, p, "SELECT 1 FROM generate_series(1, 1000)"); err != nil {
+	if _, err := queryThrough(t.Context(), s, p, "SELECT 1 FROM generate_series(1, 1000)"); err != nil {
 		t.Fatal(err)
 	}
-	// The greeting, the password in two steps and the query are four round trips. A thousand rows are not.
+	// Expect four round trips: the greeting, two for the password, and the query. The delay must not apply per row.
 	if took := time.Since(began); took < 400*time.Millisecond || took > 20*time.Second {
 		t.Errorf("%v", took)
 	}
@@ -156,7 +155,7 @@ func TestProxyCutAt(t *testing.T) {
 		{"VALUES (8)", BeforeAnswer, "INSERT INTO t VALUES (7); INSERT INTO t VALUES (8); INSERT INTO t VALUES (9);", "3\n5\n7\n8"},
 	} {
 		fired := p.CutAt(c.pattern, c.when)
-		if got, err := by(t.Context(), s, p, c.sql); err == nil {
+		if got, err := queryThrough(t.Context(), s, p, c.sql); err == nil {
 			t.Errorf("%d: %q, want a broken connection", i, got)
 		}
 		<-fired
@@ -164,12 +163,12 @@ func TestProxyCutAt(t *testing.T) {
 			t.Errorf("%d: rows %q, want %q", i, got, c.rows)
 		}
 	}
-	if got, err := by(t.Context(), s, p, "BEGIN; SELECT 1; COMMIT"); err != nil || got != "1" {
-		t.Errorf("a cut that is over: %q, %v", got, err)
+	if got, err := queryThrough(t.Context(), s, p, "BEGIN; SELECT 1; COMMIT"); err != nil || got != "1" {
+		t.Errorf("after the cut: %q, %v", got, err)
 	}
 	fired := p.CutAt("COMMIT", BeforeRequest)
 	check(t, p.Heal())
-	if _, err := by(t.Context(), s, p, "BEGIN; COMMIT"); err != nil {
+	if _, err := queryThrough(t.Context(), s, p, "BEGIN; COMMIT"); err != nil {
 		t.Error(err)
 	}
 	select {
@@ -179,21 +178,21 @@ func TestProxyCutAt(t *testing.T) {
 	}
 }
 
-// TestProxyCutAtPrepared has pgbench prepare a statement once and execute it many times.
+// TestProxyCutAtPrepared uses pgbench to prepare a statement once and execute it many times.
 func TestProxyCutAtPrepared(t *testing.T) {
 	t.Parallel()
 	s := Run(t, Options{})
 	p := startProxy(t, s)
 	query(t, s, "CREATE TABLE t (n serial)")
-	if _, err := os.Stat(filepath.Join(s.workshop.bin, "pgbench")); err != nil {
+	if _, err := os.Stat(filepath.Join(s.workspace.bin, "pgbench")); err != nil {
 		t.Fatalf("pgbench comes with the server programs of PostgreSQL: %v", err)
 	}
 	script := filepath.Join(s.dir, "script")
-	check(t, s.workshop.writeFile(script, []byte("SELECT 1;\nINSERT INTO t VALUES (DEFAULT);\n")))
+	check(t, s.workspace.writeFile(script, []byte("SELECT 1;\nINSERT INTO t VALUES (DEFAULT);\n")))
 	bench := func(when Moment) {
 		t.Helper()
 		fired := p.CutAt("insert into t", when)
-		cmd := s.workshop.command(s.dir, "pgbench", "-n", "-M", "prepared", "-t", "10", "-f", script, p.URL("postgres"))
+		cmd := s.workspace.command(s.dir, "pgbench", "-n", "-M", "prepared", "-t", "10", "-f", script, p.URL("postgres"))
 		if _, err := run(t.Context(), cmd); err == nil {
 			t.Error("pgbench did not see its connection break")
 		}

@@ -2,7 +2,7 @@ package pg
 
 import "testing"
 
-// Run starts a server that is closed with the test. A test that fails shows the end of its log.
+// Run starts a server and closes it when the test ends. If the test fails, Run prints the end of the server's log.
 func Run(tb testing.TB, opts Options) *Server {
 	tb.Helper()
 	s, err := Start(tb.Context(), opts)
@@ -20,8 +20,7 @@ func Run(tb testing.TB, opts Options) *Server {
 	return s
 }
 
-// Database creates a database with a name of its own in a server, and returns its URL. It is much cheaper than another
-// server.
+// Database creates a database and returns its URL. This is much cheaper than starting another server.
 func Database(tb testing.TB, s *Server, name string) string {
 	tb.Helper()
 	if err := s.CreateDatabase(tb.Context(), name); err != nil {

@@ -17,30 +17,29 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// Options say what server to start. The zero value is a fast one for functional tests.
+// Options configure a server. The zero value selects a fast server for functional tests.
 type Options struct {
-	// Settings are lines of postgresql.conf. They win over those that this package makes.
+	// Settings go into postgresql.conf, and override this package's defaults.
 	Settings map[string]string
-	// Durable leaves fsync on, as Postgres has it by default. Without it a commit survives the death of Postgres, by
-	// Kill too, but not that of the machine: right for everything but measurements of speed and broken disks.
+	// Durable keeps fsync on, the Postgres default. Without it, a commit survives Kill but not a crash of the machine.
+	// Only benchmarks and tests of disk failures need it.
 	Durable bool
-	// TLS makes the server accept connections with TLS beside those without: with the password, or, as
-	// TLSUser, with a client certificate. See TLSURL.
+	// TLS makes the server also accept TLS connections. Clients use the password, or TLSUser's certificate. See TLSURL.
 	TLS bool
 }
 
 // Server is one PostgreSQL server. It keeps its data, its port and its URLs when it is stopped and started.
 type Server struct {
-	workshop *workshop
-	opts     Options
-	dir      string
-	port     int
-	proc     *process // the last one; nil before the first
+	workspace *workspace
+	opts      Options
+	dir       string
+	port      int
+	proc      *process // the latest process; nil before the first start
 }
 
 // Start starts a server with an empty database called postgres, and returns when it accepts connections.
 func Start(ctx context.Context, opts Options) (*Server, error) {
-	w, err := openWorkshop()
+	w, err := openWorkspace()
 	if err != nil {
 		return nil, fmt.Errorf("pg: %w", err)
 	}
@@ -54,28 +53,28 @@ func Start(ctx context.Context, opts Options) (*Server, error) {
 	return s, nil
 }
 
-func newServer(w *workshop, opts Options) (*Server, error) {
+func newServer(w *workspace, opts Options) (*Server, error) {
 	dir, err := w.newDir("server")
 	if err != nil {
 		return nil, err
 	}
 	opts.Settings = maps.Clone(opts.Settings)
-	return &Server{workshop: w, opts: opts, dir: dir}, nil
+	return &Server{workspace: w, opts: opts, dir: dir}, nil
 }
 
 func (s *Server) create(ctx context.Context) error {
-	if _, err := run(ctx, s.workshop.command(s.dir, "/bin/cp", "-R", s.workshop.template(), s.data())); err != nil {
+	if _, err := run(ctx, s.workspace.command(s.dir, "/bin/cp", "-R", s.workspace.template(), s.data())); err != nil {
 		return err
 	}
 	if err := s.configure(); err != nil {
 		return err
 	}
-	if s.opts.Durable { // or the copy would be written while speed is measured
-		if _, err := run(ctx, s.workshop.command(s.dir, "initdb", "--sync-only", "--pgdata="+s.data())); err != nil {
+	if s.opts.Durable { // sync the copy now, so that writing it does not disturb a benchmark
+		if _, err := run(ctx, s.workspace.command(s.dir, "initdb", "--sync-only", "--pgdata="+s.data())); err != nil {
 			return err
 		}
 	}
-	if err := s.startAnywhere(ctx); err != nil {
+	if err := s.startOnFreePort(ctx); err != nil {
 		return err
 	}
 	if s.opts.TLS {
@@ -85,7 +84,7 @@ func (s *Server) create(ctx context.Context) error {
 	return nil
 }
 
-// configure appends to postgresql.conf, where the last line for a name counts, and writes pg_hba.conf.
+// configure writes pg_hba.conf and appends to postgresql.conf, where later lines override earlier ones.
 func (s *Server) configure() error {
 	var conf, access strings.Builder
 	setting := func(name, value string) { fmt.Fprintf(&conf, "%s = %s\n", name, quote(value)) }
@@ -96,9 +95,9 @@ func (s *Server) configure() error {
 	}
 	if s.opts.TLS {
 		setting("ssl", "on")
-		setting("ssl_ca_file", s.workshop.tls.CA)
-		setting("ssl_cert_file", s.workshop.tls.serverCert)
-		setting("ssl_key_file", s.workshop.tls.serverKey)
+		setting("ssl_ca_file", s.workspace.tls.CA)
+		setting("ssl_cert_file", s.workspace.tls.serverCert)
+		setting("ssl_key_file", s.workspace.tls.serverKey)
 		fmt.Fprintf(&access, "hostssl all %s 127.0.0.1/32 cert\n", TLSUser)
 		fmt.Fprintf(&access, "hostnossl all %s 127.0.0.1/32 reject\n", TLSUser)
 	}
@@ -114,12 +113,12 @@ func (s *Server) configure() error {
 		return err
 	}
 	return errors.Join(
-		s.workshop.writeFile(path, append(old, "\n"+conf.String()...)),
-		s.workshop.writeFile(filepath.Join(s.data(), "pg_hba.conf"), []byte(access.String())))
+		s.workspace.writeFile(path, append(old, "\n"+conf.String()...)),
+		s.workspace.writeFile(filepath.Join(s.data(), "pg_hba.conf"), []byte(access.String())))
 }
 
-// startAnywhere starts the server on a port that it finds. It is called once in a server's life.
-func (s *Server) startAnywhere(ctx context.Context) error {
+// startOnFreePort chooses the server's port. It is called only for the first start.
+func (s *Server) startOnFreePort(ctx context.Context) error {
 	for try := 0; ; try++ {
 		var err error
 		if s.port, err = ports.Free(); err != nil {
@@ -132,12 +131,12 @@ func (s *Server) startAnywhere(ctx context.Context) error {
 	}
 }
 
-// start runs the server until it accepts connections. What says where it listens is on the command line, so that
-// a standby, which begins with the configuration of its primary, has its own.
+// start starts the server and waits until it accepts connections.
+// The addresses go on the command line, because a standby copies the configuration files of its primary.
 func (s *Server) start(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	cmd := s.workshop.command(s.data(), "postgres", "-D", s.data(), "-p", strconv.Itoa(s.port),
+	cmd := s.workspace.command(s.data(), "postgres", "-D", s.data(), "-p", strconv.Itoa(s.port),
 		"-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories="+s.socketDir(), "-c", "cluster_name="+s.Name())
 	proc, err := launch(cmd, s.logPath())
 	if err != nil {
@@ -154,7 +153,7 @@ func (s *Server) start(ctx context.Context) error {
 	return fmt.Errorf("%w; its log ends:\n%s", err, s.LogTail())
 }
 
-// ready reads what pg_ctl reads: the last line of the lock file tells the server's state.
+// ready reports whether the server accepts connections. Like pg_ctl, it reads the last line of the lock file.
 func (s *Server) ready() bool {
 	b, err := os.ReadFile(s.lockFile())
 	if err != nil {
@@ -172,40 +171,39 @@ func (s *Server) data() string     { return filepath.Join(s.dir, "data") }
 func (s *Server) logPath() string  { return filepath.Join(s.dir, "server.log") }
 func (s *Server) lockFile() string { return filepath.Join(s.data(), "postmaster.pid") }
 
-// Name is what the server calls itself: its cluster_name, and the name under which a standby replicates.
+// Name returns the server's cluster_name. A standby also replicates under this name.
 func (s *Server) Name() string { return filepath.Base(s.dir) }
 
-// DataDir is the server's data directory.
+// DataDir returns the server's data directory.
 func (s *Server) DataDir() string { return s.data() }
 
-// Address is the host and port that the server listens on.
+// Address returns the host and port that the server listens on.
 func (s *Server) Address() string { return ports.At(s.port) }
 
-// Password is that of Superuser.
-func (s *Server) Password() string { return s.workshop.password }
+// Password returns the password of Superuser.
+func (s *Server) Password() string { return s.workspace.password }
 
-// LogTail is the end of what the server has printed.
+// LogTail returns the end of the server's log.
 func (s *Server) LogTail() string { return tail(s.logPath()) }
 
-// URL is for clients of a database of this server: as Superuser, with the password, by TCP and without TLS.
+// URL returns a URL that connects to a database as Superuser, with the password, over TCP without TLS.
 func (s *Server) URL(database string) string {
 	return clientURL(s.Address(), url.UserPassword(Superuser, s.Password()), database, url.Values{"sslmode": {"disable"}})
 }
 
-// clientURL is a URL for clients that connect to an address.
 func clientURL(address string, user *url.Userinfo, database string, query url.Values) string {
-	encoded := strings.ReplaceAll(query.Encode(), "+", "%20") // libpq takes a plus as it is
+	encoded := strings.ReplaceAll(query.Encode(), "+", "%20") // libpq does not decode + as a space
 	u := url.URL{Scheme: "postgres", User: user, Host: address, Path: "/" + database, RawQuery: encoded}
 	return u.String()
 }
 
-// SocketURL is like URL, by the server's Unix socket.
+// SocketURL is like URL, but uses the server's Unix socket.
 func (s *Server) SocketURL(database string) string {
 	query := url.Values{"host": {s.socketDir()}, "port": {strconv.Itoa(s.port)}}
 	return clientURL("", url.UserPassword(Superuser, s.Password()), database, query)
 }
 
-// socketDir is empty, which means no socket, where the name would be too long for one.
+// socketDir returns the directory of the Unix socket. If the path would be too long, it returns "" to disable the socket.
 func (s *Server) socketDir() string {
 	const longest, name = 107, "/.s.PGSQL.12345.lock"
 	if len(s.dir)+len(name) > longest {
@@ -214,16 +212,15 @@ func (s *Server) socketDir() string {
 	return s.dir
 }
 
-// Running says whether the server runs. It does when it is paused.
+// Running reports whether the server is running or paused.
 func (s *Server) Running() bool { return s.proc.running() }
 
-// Restart starts the server again, on the same data and the same port, and returns when it accepts connections.
-// One that runs is stopped before.
+// Restart stops the server if needed, starts it on the same data and port, and waits until it accepts connections.
 func (s *Server) Restart(ctx context.Context) error {
 	if err := s.Stop(ctx); err != nil {
 		return err
 	}
-	// The process that the lock file names is gone, but its number may be somebody else's by now.
+	// The process in the lock file is gone, but another process may have its ID by now.
 	if err := os.Remove(s.lockFile()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("pg: restart: %w", err)
 	}
@@ -233,15 +230,15 @@ func (s *Server) Restart(ctx context.Context) error {
 	return nil
 }
 
-// Stop shuts the server down in order, as a service manager does: clients are disconnected, a checkpoint is made.
-// When ctx ends before it is done the server is killed, which is an error.
+// Stop shuts the server down cleanly, as a service manager does: it disconnects clients and writes a checkpoint.
+// If ctx ends first, Stop kills the server and returns an error.
 func (s *Server) Stop(ctx context.Context) error {
 	if !s.proc.running() {
 		return nil
 	}
 	s.signalAll(syscall.SIGCONT)
 	s.proc.signal(syscall.SIGINT)
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	select {
 	case <-s.proc.exited:
@@ -256,16 +253,16 @@ func (s *Server) Kill() error {
 	if s.proc == nil {
 		return nil
 	}
-	s.proc.signal(syscall.SIGSTOP) // it must neither see its children die nor beget more
+	s.proc.signal(syscall.SIGSTOP) // the postmaster must not notice that its children die, or start new ones
 	s.signalAll(syscall.SIGKILL)
 	s.proc.signal(syscall.SIGKILL)
 	<-s.proc.exited
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for s.signalAll(syscall.SIGKILL) > 0 {
 		if time.Now().After(deadline) {
 			return errors.New("pg: killed processes do not end")
 		}
-		time.Sleep(pollInterval / 10) // they are init's children now: there is no signal of their end
+		time.Sleep(pollInterval / 10) // poll, because only init, the new parent, is notified of the exits
 	}
 	return nil
 }
@@ -274,7 +271,7 @@ func (s *Server) Kill() error {
 func (s *Server) signalAll(sig syscall.Signal) int {
 	pids := workingIn(s.data())
 	for _, pid := range pids {
-		_ = syscall.Kill(pid, sig) // an error here means that it is gone
+		_ = syscall.Kill(pid, sig) // an error means that the process has exited
 	}
 	return len(pids)
 }
@@ -290,5 +287,5 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// quote makes a value of postgresql.conf, or a string of SQL.
+// quote returns s as a string literal for postgresql.conf or SQL.
 func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }

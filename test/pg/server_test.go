@@ -102,7 +102,7 @@ func TestStartTakesAnotherPortWhenOneIsTaken(t *testing.T) {
 	if err := s.Restart(t.Context()); !errors.Is(err, errExited) || !strings.Contains(err.Error(), "Address already in use") {
 		t.Errorf("restart on a port that is taken: %v", err)
 	}
-	check(t, s.startAnywhere(t.Context()))
+	check(t, s.startOnFreePort(t.Context()))
 	query(t, s, "SELECT 1")
 }
 

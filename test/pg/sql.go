@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Query runs statements one by one in the database postgres, and returns what psql -At prints: a line for each
-// row, columns parted by |. It stops at the first error.
+// Query runs statements in the database postgres and stops at the first error.
+// It returns the output of psql -At: one line per row, with a vertical bar between columns.
 func (s *Server) Query(ctx context.Context, sql string) (string, error) {
 	return s.QueryIn(ctx, Superuser, sql)
 }
@@ -19,7 +19,7 @@ func (s *Server) QueryIn(ctx context.Context, database, sql string) (string, err
 }
 
 func (s *Server) queryURL(ctx context.Context, url, sql string) (string, error) {
-	cmd := s.workshop.command(s.dir, "psql", "--no-psqlrc", "--no-password", "--quiet", "--no-align", "--tuples-only",
+	cmd := s.workspace.command(s.dir, "psql", "--no-psqlrc", "--no-password", "--quiet", "--no-align", "--tuples-only",
 		"--set=ON_ERROR_STOP=1", "--file=-", url)
 	cmd.Stdin = strings.NewReader(sql)
 	out, err := run(ctx, cmd)
@@ -29,7 +29,7 @@ func (s *Server) queryURL(ctx context.Context, url, sql string) (string, error) 
 	return strings.TrimSuffix(out, "\n"), nil
 }
 
-// Await asks until the answer is the one wanted.
+// Await repeats a query until it returns want.
 func (s *Server) Await(ctx context.Context, sql, want string) error {
 	for {
 		got, err := s.Query(ctx, sql)

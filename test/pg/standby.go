@@ -8,11 +8,10 @@ import (
 	"path/filepath"
 )
 
-// Standby starts a server that replicates this one by streaming, and returns when it does. Reads are served by it. Its
-// name in synchronous_standby_names is its Name. It has the settings of its primary but for that one: once
-// promoted, it waits for nobody.
+// Standby starts a streaming replica that serves reads, and waits until it streams. Use its Name in synchronous_standby_names.
+// The replica inherits all settings except synchronous_standby_names, so after a promotion it waits for no standby.
 func (s *Server) Standby(ctx context.Context) (*Server, error) {
-	standby, err := newServer(s.workshop, s.opts)
+	standby, err := newServer(s.workspace, s.opts)
 	if err != nil {
 		return nil, fmt.Errorf("pg: standby: %w", err)
 	}
@@ -23,7 +22,7 @@ func (s *Server) Standby(ctx context.Context) (*Server, error) {
 }
 
 func (s *Server) follow(ctx context.Context, primary *Server) error {
-	backup := s.workshop.command(s.dir, "pg_basebackup", "--dbname="+primary.URL(Superuser), "--pgdata="+s.data(),
+	backup := s.workspace.command(s.dir, "pg_basebackup", "--dbname="+primary.URL(Superuser), "--pgdata="+s.data(),
 		"--write-recovery-conf", "--wal-method=stream", "--checkpoint=fast", "--no-sync", "--no-password")
 	if _, err := run(ctx, backup); err != nil {
 		return err
@@ -33,16 +32,16 @@ func (s *Server) follow(ctx context.Context, primary *Server) error {
 	if err != nil {
 		return err
 	}
-	if err := s.workshop.writeFile(auto, append(old, "synchronous_standby_names = ''\n"...)); err != nil {
+	if err := s.workspace.writeFile(auto, append(old, "synchronous_standby_names = ''\n"...)); err != nil {
 		return err
 	}
-	if err := s.startAnywhere(ctx); err != nil {
+	if err := s.startOnFreePort(ctx); err != nil {
 		return err
 	}
 	return primary.Await(ctx, "SELECT state FROM pg_stat_replication WHERE application_name = "+quote(s.Name()), "streaming")
 }
 
-// Promote makes a standby a server of its own, which takes writes. It returns when it does.
+// Promote turns a standby into a primary, and waits until it accepts writes.
 func (s *Server) Promote(ctx context.Context) error {
 	done, err := s.Query(ctx, "SELECT pg_promote(true, 60)")
 	if err == nil && done != "t" {

@@ -22,19 +22,19 @@ import (
 // TLSUser is the superuser who has a client certificate and no password, in a server with Options.TLS.
 const TLSUser = "keelson_tls"
 
-// TLSFiles are the paths of PEM files. A client checks the server by CA, and shows it Cert and Key.
+// TLSFiles are the paths of PEM files. A client verifies the server with CA, and authenticates with Cert and Key.
 type TLSFiles struct {
 	CA, Cert, Key string
 
 	serverCert, serverKey string
 }
 
-// TLSFiles are the files for clients of this server; all servers of a process have the same.
-func (s *Server) TLSFiles() TLSFiles { return s.workshop.tls }
+// TLSFiles returns the files for clients. All servers of a process share them.
+func (s *Server) TLSFiles() TLSFiles { return s.workspace.tls }
 
-// TLSURL is for clients of a server with Options.TLS: as TLSUser, with a client certificate, and both sides verified.
+// TLSURL returns a URL that connects as TLSUser with a client certificate, and verifies the server. It needs Options.TLS.
 func (s *Server) TLSURL(database string) string {
-	files := s.workshop.tls
+	files := s.workspace.tls
 	return clientURL(s.Address(), url.User(TLSUser), database, url.Values{
 		"sslmode": {"verify-full"}, "sslrootcert": {files.CA}, "sslcert": {files.Cert}, "sslkey": {files.Key},
 	})
@@ -43,27 +43,26 @@ func (s *Server) TLSURL(database string) string {
 // TLSPasswordURL is like TLSURL, but as Superuser with the password and without a client certificate.
 func (s *Server) TLSPasswordURL(database string) string {
 	return clientURL(s.Address(), url.UserPassword(Superuser, s.Password()), database, url.Values{
-		"sslmode": {"verify-full"}, "sslrootcert": {s.workshop.tls.CA},
+		"sslmode": {"verify-full"}, "sslrootcert": {s.workspace.tls.CA},
 	})
 }
 
-// RenewTLS has a new CA sign new certificates, which the server uses for connections made from now on. It returns the files for clients; those that
-// clients have are not touched.
+// RenewTLS switches new connections to certificates from a new CA. It returns the new client files and keeps the old ones.
 func (s *Server) RenewTLS(ctx context.Context) (TLSFiles, error) {
-	files, err := s.workshop.makeTLS(s.Name() + "-tls-" + rand.Text())
+	files, err := s.workspace.makeTLS(s.Name() + "-tls-" + rand.Text())
 	if err != nil {
 		return TLSFiles{}, fmt.Errorf("pg: renew TLS: %w", err)
 	}
 	return files, errors.Join(s.Set(ctx, "ssl_ca_file", files.CA), s.Set(ctx, "ssl_cert_file", files.serverCert), s.Set(ctx, "ssl_key_file", files.serverKey))
 }
 
-// makeTLS makes a CA, and the keys and certificates of server and client, in a directory of that name.
-func (w *workshop) makeTLS(name string) (TLSFiles, error) {
+// makeTLS writes a CA, and keys and certificates for server and client, into the named subdirectory.
+func (w *workspace) makeTLS(name string) (TLSFiles, error) {
 	dir := filepath.Join(w.dir, name)
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return TLSFiles{}, err
 	}
-	if err := w.own(dir); err != nil {
+	if err := w.chown(dir); err != nil {
 		return TLSFiles{}, err
 	}
 	path := func(name string) string { return filepath.Join(dir, name) }
@@ -105,8 +104,8 @@ type issuer struct {
 	key  crypto.Signer
 }
 
-// issue makes a key, and has its certificate signed.
-func (w *workshop) issue(cert *x509.Certificate, by issuer, certPath, keyPath string) (crypto.Signer, error) {
+// issue creates a key and a signed certificate, and writes both to files.
+func (w *workspace) issue(cert *x509.Certificate, by issuer, certPath, keyPath string) (crypto.Signer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err

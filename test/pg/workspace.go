@@ -15,8 +15,8 @@ import (
 // Superuser is the name of the superuser of every server.
 const Superuser = "postgres"
 
-// guardScript waits until this process is gone, however it went, and removes what is left: processes that work
-// under the directory (paused ones do not notice that their postmaster is gone), and the directory.
+// guardScript waits until this process exits for any reason. It then kills the processes that work under the directory,
+// and removes the directory. The kill is needed because paused processes do not notice that their postmaster is gone.
 const guardScript = `cat >/dev/null
 for try in 1 2 3; do
 	for cwd in $(find /proc/[0-9]*/cwd -maxdepth 0 -lname "$1/*" 2>/dev/null); do
@@ -26,29 +26,29 @@ for try in 1 2 3; do
 	rm -rf "$1" 2>/dev/null && exit
 done`
 
-// workshop is what all servers of this process share.
-type workshop struct {
+// workspace holds the files and settings that all servers of this process share.
+type workspace struct {
 	installation
 	// dir holds the template and the servers' directories. The guard removes it.
 	dir      string
 	password string
-	// guard's other end is the standard input of the guard. It is closed by nobody but the kernel.
+	// guard is the pipe to the guard script's stdin. Only the kernel closes it, when this process exits.
 	guard io.Closer
 
 	mu   sync.Mutex
-	made int // directories so far
+	made int // number of directories created
 	tls  TLSFiles
 }
 
-// openWorkshop prepares the workshop with the first server. An error stays: what is missing stays missing.
-var openWorkshop = sync.OnceValues(newWorkshop)
+// openWorkspace creates the workspace for the first server. An error is cached too, because a retry would fail again.
+var openWorkspace = sync.OnceValues(newWorkspace)
 
-func newWorkshop() (*workshop, error) {
+func newWorkspace() (*workspace, error) {
 	found, err := findInstallation()
 	if err != nil {
 		return nil, err
 	}
-	tmp, err := filepath.EvalSymlinks(os.TempDir()) // as /proc tells working directories
+	tmp, err := filepath.EvalSymlinks(os.TempDir()) // /proc shows working directories with symlinks resolved
 	if err != nil {
 		return nil, err
 	}
@@ -56,11 +56,11 @@ func newWorkshop() (*workshop, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &workshop{installation: found, dir: dir, password: "s/" + rand.Text()}
+	w := &workspace{installation: found, dir: dir, password: "s/" + rand.Text()}
 	if w.guard, err = startGuard(dir); err != nil {
 		return nil, err
 	}
-	if err := w.own(dir); err != nil {
+	if err := w.chown(dir); err != nil {
 		return nil, err
 	}
 	if w.tls, err = w.makeTLS("tls"); err != nil {
@@ -72,8 +72,8 @@ func newWorkshop() (*workshop, error) {
 	return w, nil
 }
 
-// startGuard starts the script that cleans up after this process. It has a session of its own: who ends this
-// process by a signal to its group does not end the guard. Its end is waited for by init.
+// startGuard starts the script that cleans up after this process. The script has its own session,
+// so it survives a signal to this process's group. init reaps it.
 func startGuard(dir string) (io.Closer, error) {
 	cmd := exec.Command("/bin/sh", "-c", guardScript, "guard", dir)
 	cmd.Dir = "/"
@@ -88,10 +88,10 @@ func startGuard(dir string) (io.Closer, error) {
 	return in, nil
 }
 
-func (w *workshop) template() string { return filepath.Join(w.dir, "template") }
+func (w *workspace) template() string { return filepath.Join(w.dir, "template") }
 
-// makeTemplate makes the data directory that all others are copies of.
-func (w *workshop) makeTemplate() error {
+// makeTemplate creates the data directory that each new server copies.
+func (w *workspace) makeTemplate() error {
 	passwordFile := filepath.Join(w.dir, "password")
 	if err := w.writeFile(passwordFile, []byte(w.password)); err != nil {
 		return err
@@ -101,8 +101,8 @@ func (w *workshop) makeTemplate() error {
 	return err
 }
 
-// newDir makes a directory for a server. The number in its name is not used twice.
-func (w *workshop) newDir(kind string) (string, error) {
+// newDir creates a directory with a unique number for a server.
+func (w *workspace) newDir(kind string) (string, error) {
 	w.mu.Lock()
 	w.made++
 	dir := filepath.Join(w.dir, fmt.Sprintf("%s%d", kind, w.made))
@@ -110,5 +110,5 @@ func (w *workshop) newDir(kind string) (string, error) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return "", err
 	}
-	return dir, w.own(dir)
+	return dir, w.chown(dir)
 }
