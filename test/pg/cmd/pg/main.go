@@ -1,5 +1,5 @@
-// Command pg starts an empty PostgreSQL, prints its URL, and ends it when its standard input ends or it is told to. It is for
-// tests whose modules do not share this one's dependencies.
+// Command pg starts an empty PostgreSQL server and prints its URL. It stops the server on a signal or when stdin closes.
+// It is for tests in modules that do not share this module's dependencies.
 package main
 
 import (
@@ -32,7 +32,7 @@ func run(durable bool) error {
 	}
 	fmt.Println(s.URL("postgres"))
 	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) // it ends, in whatever way
+		_, _ = io.Copy(io.Discard, os.Stdin) // treat a read error like EOF
 		stop()
 	}()
 	<-ctx.Done()
