@@ -1,4 +1,4 @@
-// Package ports finds addresses for tests whose servers must know their own before they listen: members of clusters, and servers that come back.
+// Package ports finds free addresses for test servers that need one in advance: cluster members, and servers that restart.
 package ports
 
 import (
@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Ports are taken from below those that the kernel gives to outgoing connections, and to whoever listens on port 0. Otherwise one of these could
-// take the port of a server that is down; worse, a client that dials such a port may get connected to itself.
+// The range is below the kernel's ephemeral ports. Otherwise an outgoing connection or a listener on port 0 could take
+// the port of a stopped server. A client that dials an ephemeral port can even connect to itself.
 const (
 	first = 20000
 	last  = 32000
@@ -22,7 +22,7 @@ var (
 	given = map[int]bool{}
 )
 
-// Free gives a port of 127.0.0.1 that nobody listens on, and that this process was not given before. Another process may take it before it is used.
+// Free returns an unused port of 127.0.0.1, never the same one twice. Another process may take the port before the caller does.
 func Free() (int, error) {
 	mu.Lock()
 	defer mu.Unlock()
@@ -36,7 +36,7 @@ func Free() (int, error) {
 	return 0, fmt.Errorf("no port is free between %d and %d", first, last)
 }
 
-// Taken tells whether somebody listens on a port of 127.0.0.1.
+// Taken reports whether a port of 127.0.0.1 is in use.
 func Taken(port int) bool {
 	l, err := net.Listen("tcp", At(port))
 	if err != nil {
@@ -45,10 +45,10 @@ func Taken(port int) bool {
 	return l.Close() != nil
 }
 
-// At gives the address of a port of 127.0.0.1.
+// At returns the address of a port of 127.0.0.1.
 func At(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
-// Address gives the address of a port that is Free.
+// Address returns the address of a port from Free.
 func Address(tb testing.TB) string {
 	tb.Helper()
 	port, err := Free()
