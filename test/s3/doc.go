@@ -1,4 +1,3 @@
-// Package s3 runs a real S3 server for tests: versitygw, which make peers builds, over a directory, on a port of 127.0.0.1.
-//
-// It ends with the process that started it. Methods that start, stop or pause it are called by one goroutine at a time.
+// Package s3 runs a real S3 server for tests, on a directory and a port of 127.0.0.1. "make peers" builds the server, versitygw.
+// The server exits with its parent process. Only one goroutine at a time may start, stop or pause it.
 package s3

@@ -19,27 +19,27 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// Who may do everything.
+// The credentials of the root account.
 const (
 	AccessKey = "keelson-test"
 	SecretKey = "keelson-test-secret"
 )
 
-// Region is where all buckets are.
+// Region is the region of all buckets.
 const Region = "us-east-1"
 
-// patience bounds the wait for a server that starts. It is no measure of speed.
-const patience = time.Minute
+// waitTimeout limits the wait for a server to start. It is not a speed requirement.
+const waitTimeout = time.Minute
 
-// Options say what server to start.
+// Options configure a server.
 type Options struct {
 	// Binary is the path of versitygw.
 	Binary string
 	// Dir is an existing directory. The caller removes it.
 	Dir string
-	// CertFile and KeyFile make it one of TLS.
+	// CertFile and KeyFile enable TLS.
 	CertFile, KeyFile string
-	// Versions has it keep old versions of objects where a bucket asks for that, as one with Object Lock does.
+	// Versions lets buckets keep old versions of objects. Object Lock needs this.
 	Versions bool
 }
 
@@ -70,7 +70,7 @@ func (s *Server) objects() string  { return filepath.Join(s.o.Dir, "objects") }
 func (s *Server) meta() string     { return filepath.Join(s.o.Dir, "meta") }
 func (s *Server) versions() string { return filepath.Join(s.o.Dir, "versions") }
 
-// Run starts a server again that was killed.
+// Run restarts a server after Kill.
 func (s *Server) Run(ctx context.Context) error {
 	args := []string{"--port", s.address, "--region", Region, "--health", "/healthy"}
 	if s.o.CertFile != "" {
@@ -94,7 +94,7 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 	exited := make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // killed, or the log says why
+		_ = cmd.Wait() // the server was killed, or its log has the cause
 		close(exited)
 	}()
 	s.cmd, s.exited = cmd, exited
@@ -104,11 +104,11 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// LogPath is the file that has what the server prints.
+// LogPath returns the file that holds the server's output.
 func (s *Server) LogPath() string { return filepath.Join(s.o.Dir, "server.log") }
 
 func (s *Server) ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
 	ticker := time.NewTicker(10 * time.Millisecond)
@@ -134,7 +134,7 @@ func (s *Server) ready(ctx context.Context) error {
 	}
 }
 
-// URL is where the server is.
+// URL returns the server's endpoint.
 func (s *Server) URL() string {
 	if s.o.CertFile != "" {
 		return "https://" + s.address
@@ -142,7 +142,7 @@ func (s *Server) URL() string {
 	return "http://" + s.address
 }
 
-// Client gives a client that may do everything.
+// Client returns a client for the root account.
 func (s *Server) Client() (*minio.Client, error) {
 	return minio.New(s.address, &minio.Options{
 		Creds: credentials.NewStaticV4(AccessKey, SecretKey, ""), Region: Region, Secure: s.o.CertFile != "",
@@ -172,12 +172,12 @@ func (s *Server) MakeLockedBucket(ctx context.Context, name string) error {
 	return c.SetBucketObjectLockConfig(ctx, name, &mode, &days, &unit)
 }
 
-// Environ are the variables for who may do everything.
+// Environ returns the root account's credentials as environment variables.
 func Environ() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey}
 }
 
-// Pause has the server hang until Resume: connections are accepted and nothing is answered. It returns when that is so.
+// Pause suspends the server until Resume, and waits until it has stopped. Connections are accepted but not answered.
 func (s *Server) Pause() error {
 	if err := s.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		return err
@@ -191,7 +191,7 @@ func (s *Server) Pause() error {
 	}
 }
 
-// stopped tells whether all threads stand still: where there is much to do a signal comes late.
+// stopped reports whether all threads have stopped. On a busy machine the signal arrives late.
 func (s *Server) stopped() (bool, error) {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.cmd.Process.Pid))
 	if err != nil || len(threads) == 0 {
@@ -200,12 +200,12 @@ func (s *Server) stopped() (bool, error) {
 	for _, thread := range threads {
 		text, err := os.ReadFile(thread)
 		if errors.Is(err, os.ErrNotExist) {
-			continue // it has ended
+			continue // the thread has exited
 		}
 		if err != nil {
 			return false, fmt.Errorf("s3: %w", err)
 		}
-		// Its name is in parentheses, and may have anything in it.
+		// The state follows the thread's name, which is in parentheses and may contain any character.
 		if state := text[bytes.LastIndexByte(text, ')')+1:]; !bytes.HasPrefix(state, []byte(" T")) {
 			return false, nil
 		}
@@ -213,7 +213,7 @@ func (s *Server) stopped() (bool, error) {
 	return true, nil
 }
 
-// Resume has it go on.
+// Resume continues a paused server.
 func (s *Server) Resume() error { return s.cmd.Process.Signal(syscall.SIGCONT) }
 
 // Kill ends the server at once.
