@@ -33,3 +33,13 @@ func TestFailuresAreLoggedAgain(t *testing.T) {
 		}
 	})
 }
+
+// Every role of the database may send a notification.
+func TestMalformedNotificationIsIgnored(t *testing.T) {
+	for _, digits := range []int{0, 30, 33, 34} {
+		var l Log
+		if l.notified("a 1 "+strings.Repeat("0", digits), nil); l.hasPeers.Load() {
+			t.Errorf("a batch ID of %d digits was accepted", digits)
+		}
+	}
+}

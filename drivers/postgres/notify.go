@@ -161,7 +161,7 @@ func (l *Log) payload(end drivers.End) string {
 // notified handles a notification. It ignores payloads that this version cannot parse.
 func (l *Log) notified(payload string, echo chan<- struct{}) {
 	parts := strings.Split(payload, " ")
-	if len(parts) != 3 {
+	if len(parts) != 3 || len(parts[2]) != hex.EncodedLen(len(drivers.BatchID{})) {
 		return
 	}
 	var end drivers.End
@@ -169,7 +169,7 @@ func (l *Log) notified(payload string, echo chan<- struct{}) {
 	if end.Position, err = strconv.ParseInt(parts[1], 10, 64); err != nil {
 		return
 	}
-	if n, err := hex.Decode(end.Batch[:], []byte(parts[2])); err != nil || n != len(end.Batch) {
+	if _, err := hex.Decode(end.Batch[:], []byte(parts[2])); err != nil {
 		return
 	}
 	if parts[0] == hex.EncodeToString(l.self[:]) {

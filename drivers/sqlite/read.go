@@ -15,7 +15,7 @@ type reader struct {
 	conn *conn
 
 	begin, commit *stmt
-	value, values *stmt
+	value         *stmt
 	scan, scanAll *stmt
 	scanTimes     *stmt
 	closing       *stmt
@@ -38,7 +38,6 @@ func newReader(o connOptions) (*reader, error) {
 		{&r.commit, 0, "COMMIT"},
 		// All queries of the log use the primary key.
 		{&r.value, 1, "SELECT value FROM log WHERE position = ?1"},
-		{&r.values, 2, "SELECT position, value FROM log WHERE position BETWEEN ?1 AND ?2 ORDER BY position"},
 		{&r.scan, 3, "SELECT position, kind, meta FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
 		{&r.scanAll, 5, "SELECT position, kind, meta, value, batch FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
 		{&r.scanTimes, 4, "SELECT position, kind, meta, batch FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
