@@ -14,15 +14,15 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// access says what authentication asks of the client of a method.
+// access says who may call a method while authentication is on.
 type access int
 
 const (
-	// denied: the method has no rule. Nobody may call it, so a new method cannot show what it should not.
+	// denied: the method has no rule. Nobody may call it, so a new method cannot leak data.
 	denied access = iota
 	// open: everybody may call it, even with an invalid token. Methods that check their client themselves have this rule, too.
 	open
-	// anybody: a client need not log in, but a token that it shows must be good.
+	// anybody: no login is needed, but a token must be valid if one is sent.
 	anybody
 	// byKeys: the store decides it, by the keys that the request reads and writes.
 	byKeys
@@ -37,21 +37,21 @@ func accessTo(method string) access {
 	switch method {
 	case pb.Auth_Authenticate_FullMethodName, healthpb.Health_Check_FullMethodName, healthpb.Health_Watch_FullMethodName,
 		healthpb.Health_List_FullMethodName,
-		pb.Watch_Watch_FullMethodName, pb.Lease_LeaseKeepAlive_FullMethodName: // each watch and each renewal is judged by itself
+		pb.Watch_Watch_FullMethodName, pb.Lease_LeaseKeepAlive_FullMethodName: // each watch and renewal is checked separately
 		return open
 	case pb.Auth_AuthStatus_FullMethodName:
 		return anybody
 	case pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName,
 		pb.KV_Txn_FullMethodName,
-		pb.Auth_UserGet_FullMethodName, pb.Auth_RoleGet_FullMethodName, // their own for all users, others for root
-		pb.Maintenance_Alarm_FullMethodName, // by its action
+		pb.Auth_UserGet_FullMethodName, pb.Auth_RoleGet_FullMethodName, // users may read their own; root may read all
+		pb.Maintenance_Alarm_FullMethodName, // depends on the action
 		v3lockpb.Lock_Lock_FullMethodName, v3lockpb.Lock_Unlock_FullMethodName,
 		v3electionpb.Election_Campaign_FullMethodName, v3electionpb.Election_Proclaim_FullMethodName, v3electionpb.Election_Leader_FullMethodName,
 		v3electionpb.Election_Observe_FullMethodName, v3electionpb.Election_Resign_FullMethodName:
 		return byKeys
 	case pb.Lease_LeaseGrant_FullMethodName, pb.Lease_LeaseRevoke_FullMethodName, pb.Lease_LeaseTimeToLive_FullMethodName,
-		pb.Lease_LeaseLeases_FullMethodName,                    // and by the keys of the leases
-		historyService + "Changes", historyService + "Rewound", // which show what the user may read
+		pb.Lease_LeaseLeases_FullMethodName,                    // the keys of the leases are checked too
+		historyService + "Changes", historyService + "Rewound", // these omit keys that the user may not read
 		pb.Cluster_MemberList_FullMethodName, pb.Maintenance_Status_FullMethodName:
 		return users
 	case pb.KV_Compact_FullMethodName,
@@ -69,13 +69,13 @@ func accessTo(method string) access {
 	return denied
 }
 
-// forMember reports whether other members call a method of the peer port on their own account.
+// forMember reports whether members call a method for themselves, and not for a client.
 func forMember(method string) bool {
 	return method == pb.Maintenance_HashKV_FullMethodName || method == pb.Cluster_MemberList_FullMethodName ||
 		strings.HasPrefix(method, peerService)
 }
 
-// peerService begins the names of the methods that members have for each other only.
+// peerService is the prefix of the methods that only members call.
 const peerService = "/keelson.peer.v1.Peer/"
 
 // admitting calls admit before the handler. If the leader answers the request, the leader calls admit.

@@ -12,8 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// sampler lets the first lines of every second through, and then one of many, as etcd's logger does: on a slow disk
-// every request is slow.
+// sampler passes the first lines of each second, then a sample, as etcd's logger does. A slow disk makes every request slow.
 type sampler struct{ second, count atomic.Int64 }
 
 const sampled = 100
@@ -26,20 +25,19 @@ func (s *sampler) next(now time.Time) bool {
 	return n <= sampled || n%sampled == 0
 }
 
-// logApply warns of a request to the store that took longer than --warning-apply-duration, in the words and with the
-// fields of etcd. Sizes stand for values.
+// logApply logs a request slower than --warning-apply-duration, in etcd's format. Values are replaced by their sizes.
 func (s *Server) logApply(ctx context.Context, req, resp any, err error, took time.Duration) {
 	limit := s.opts.SlowApply
 	if limit <= 0 || took <= limit || !s.opts.Logger.Enabled(ctx, slog.LevelWarn) {
 		return
 	}
-	prefix, request := applied(req)
+	prefix, request := formatRequest(req)
 	if request == "" || !s.applies.next(time.Now()) {
 		return
 	}
 	attrs := []slog.Attr{
 		slog.Duration("took", took), slog.Duration("expected-duration", limit),
-		slog.String("prefix", prefix), slog.String("request", request), slog.String("response", measure(resp, err)),
+		slog.String("prefix", prefix), slog.String("request", request), slog.String("response", formatResponse(resp, err)),
 	}
 	if err != nil {
 		attrs = append(attrs, slog.Any("error", err))
@@ -47,8 +45,8 @@ func (s *Server) logApply(ctx context.Context, req, resp any, err error, took ti
 	s.opts.Logger.LogAttrs(ctx, slog.LevelWarn, "apply request took too long", attrs...)
 }
 
-// applied returns a request to the store as etcd logs it, and what etcd says before it. Other requests are "".
-func applied(req any) (prefix, request string) {
+// formatRequest returns etcd's log prefix and text for a request to the store, and empty strings for other requests.
+func formatRequest(req any) (prefix, request string) {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
 		return "read-only range ", r.String()
@@ -84,8 +82,8 @@ func readOnly(r *pb.TxnRequest) bool {
 	return true
 }
 
-// measure returns what etcd logs of a response: how many keys it has, and its size.
-func measure(resp any, err error) string {
+// formatResponse returns etcd's log text for a response: its number of keys and its size.
+func formatResponse(resp any, err error) string {
 	if err != nil {
 		return ""
 	}

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestSlowApply compares the line of a slow request with what etcd 3.7 logs for the same, but for the header of its Raft entry.
+// The log line of a slow request equals that of etcd 3.7, except for the header of the Raft entry.
 func TestSlowApply(t *testing.T) {
 	key, value := []byte("a"), []byte("s3cret")
 	put := putOp(&pb.PutRequest{Key: key, Value: value})
@@ -42,14 +42,14 @@ func TestSlowApply(t *testing.T) {
 		},
 	} {
 		var b bytes.Buffer
-		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(slog.NewJSONHandler(&b, nil)), SlowRequest: time.Hour, SlowApply: 1, Observe: nobody{}}}
+		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(slog.NewJSONHandler(&b, nil)), SlowRequest: time.Hour, SlowApply: 1, Observe: noopObserver{}}}
 		_, _ = s.unary(t.Context(), c.req, &grpc.UnaryServerInfo{FullMethod: "/m"}, func(context.Context, any) (any, error) { return c.resp, c.err })
 		var line struct {
 			Level, Msg, Took, Prefix, Request, Response, Error string
 			Expected                                           int64 `json:"expected-duration"`
 		}
 		_ = json.Unmarshal(b.Bytes(), &line) // took is a number here
-		// Protobuf's text has one blank or two, by chance.
+		// Protobuf's text format randomly uses one space or two.
 		request := strings.ReplaceAll(line.Request, "  ", " ")
 		if line.Level != "WARN" || line.Msg != "apply request took too long" || line.Expected != 1 || line.Prefix != c.prefix || request != c.request || line.Response != c.response ||
 			(c.err != nil) != (line.Error == "no") || strings.Contains(b.String(), "s3cret") {
@@ -58,7 +58,6 @@ func TestSlowApply(t *testing.T) {
 	}
 }
 
-// TestSampler: every line is there while there are few.
 func TestSampler(t *testing.T) {
 	var s sampler
 	now := time.Unix(1, 0)

@@ -16,28 +16,14 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// authServer keeps users and roles, and lets users log in.
-//
-// A password is hashed before it goes on from here, and what goes on has the hash alone. Like etcd's, these
-// requests are taken whatever alarms are on, and how much space is left.
+// authServer manages users and roles, and logs users in. It passes on only the hash of a password. As in etcd, alarms and the quota
+// do not block these requests.
 type authServer struct {
 	*Server
 	pb.UnsafeAuthServer
 }
 
-// committed sends a request through the log and completes the header of the response.
-func committed[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s *Server, request proto.Message) (R, error) {
-	resp, err := s.commit(ctx, request)
-	if err != nil {
-		var none R
-		return none, err
-	}
-	r := resp.(R)
-	s.fill(r.GetHeader())
-	return r, nil
-}
-
-// current gives an index that answers a request to read, and the header that goes with it.
+// current returns a linearizable index for a read request, and the matching header.
 func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.Index, *pb.ResponseHeader, error) {
 	// In etcd such a request goes through the log, too.
 	if _, err := s.checkSize(request); err != nil {
@@ -99,7 +85,7 @@ var errNoPassword = status.Error(codes.Unknown, "auth: authentication failed, pa
 // Authenticate takes as long for a user who does not exist as for a wrong password.
 func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
 	password := r.Password
-	r.Password = "" // or it would be in the log of slow requests
+	r.Password = "" // keep it out of the log of slow requests
 	ix, header, err := s.current(ctx, r)
 	if err != nil {
 		return nil, err
@@ -113,19 +99,19 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	}
 	compared := u
 	if u == nil {
-		compared = ix.User(mvcc.RootName) // only for the time that it takes
+		compared = ix.User(mvcc.RootName) // only to spend the same time
 	}
 	if compared == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed // a restored store may lack root
 	}
-	right, err := s.passwords.is(ctx, r.Name, password, compared.Password)
+	right, err := s.passwords.matches(ctx, r.Name, password, compared.Password)
 	if err != nil {
 		return nil, err
 	}
 	if !right || u == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
-	// If the password has changed since, the token is not good.
+	// The token is invalid if the password has changed meanwhile.
 	token, err := s.opts.Tokens.Issue(ix, u)
 	if err != nil {
 		return nil, status.Error(codes.Unknown, err.Error())
@@ -136,7 +122,7 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.AuthUserAddResponse, error) {
 	var err error
 	if r.Options.GetNoPassword() {
-		_, err = s.checkSize(r) // a password that nobody needs counts in etcd, and goes no further here
+		_, err = s.checkSize(r) // the unused password counts towards the size, as in etcd
 	} else {
 		r.HashedPassword, err = s.hash(ctx, r.Name, r.Password)
 	}
@@ -226,7 +212,7 @@ func hasRole(ix *mvcc.Index, c *mvcc.Caller, role string) bool {
 	return u != nil && u.Has(role)
 }
 
-// RoleGet tells of root that it may do everything, whatever it has been granted.
+// RoleGet reports full permissions for the role root, whatever was granted to it.
 func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb.AuthRoleGetResponse, error) {
 	ix, header, err := s.current(ctx, r)
 	if err != nil {

@@ -26,7 +26,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// lockedBuffer takes the log of a server.
 type lockedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -86,10 +85,10 @@ func newAuthFixture(t *testing.T, cost int) *authFixture {
 	return f
 }
 
-// stored gives the hash that the store has of a user's password.
+// stored returns the stored hash of a user's password.
 func (f *authFixture) stored(name string) []byte { return f.store.Index().User(name).Password }
 
-// TestPasswords: the store gets a hash, and nobody is shown it or the password, in the most talkative log neither.
+// The store gets only a hash. Neither hash nor password appears in a response or in the debug log.
 func TestPasswords(t *testing.T) {
 	f := newAuthFixture(t, bcrypt.MinCost)
 	const first, second, unused = "first secret", "second secret", "unused secret"
@@ -148,8 +147,7 @@ func TestPasswords(t *testing.T) {
 	}
 }
 
-// TestBcryptCost: a cost that bcrypt does not take is its default, as in etcd.
-func TestBcryptCost(t *testing.T) {
+func TestInvalidBcryptCostUsesDefault(t *testing.T) {
 	for _, c := range []struct{ given, want int }{
 		{0, bcrypt.DefaultCost}, {bcrypt.MinCost - 1, bcrypt.DefaultCost}, {bcrypt.MaxCost + 1, bcrypt.DefaultCost},
 		{bcrypt.MinCost, bcrypt.MinCost}, {bcrypt.MinCost + 1, bcrypt.MinCost + 1},
@@ -164,7 +162,7 @@ func TestBcryptCost(t *testing.T) {
 	}
 }
 
-// TestAuthEnable: without the user root it is refused. With it, only root may change users from then on.
+// AuthEnable requires the user root. Afterwards only root may change users.
 func TestAuthEnable(t *testing.T) {
 	f := newAuthFixture(t, bcrypt.MinCost)
 	ctx := t.Context()
@@ -191,7 +189,7 @@ func TestAuthEnable(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	if _, err := f.UserAdd(ctx, &pb.AuthUserAddRequest{Name: "u", Password: "p"}); !errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty) {
-		t.Errorf("nobody adds a user: %v", err)
+		t.Errorf("anonymous UserAdd: got %v, want ErrUserEmpty", err)
 	}
 	for _, r := range []*pb.AuthenticateRequest{{Name: "root", Password: "q"}, {Name: "nobody", Password: "p"}, {Name: "", Password: ""}} {
 		if _, err := f.Authenticate(ctx, r); !errors.Is(rpctypes.Error(err), rpctypes.ErrAuthFailed) {

@@ -13,8 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// caller returns who makes a call, and the index that this was found out with. The caller is nil if nobody has logged in, or if
-// authentication is off.
+// caller returns the user of a call, and the index used to identify it. The user is nil without a login or authentication.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()
 	if !ix.AuthEnabled() && s.opts.Lead == nil && !s.opts.Cluster.Equal {
@@ -38,7 +37,7 @@ func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) 
 			return c, ix, nil
 		}
 	}
-	// The token may come from a server that knows more than this one.
+	// The token may come from a server that is ahead of this one.
 	ix, err := s.opts.Store.Linearizable(ctx)
 	if err != nil {
 		return nil, nil, grpcError(err)

@@ -55,8 +55,7 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
-// checkTxn checks the form of a transaction. A nested one may have as many
-// operations as its parent left over of maxOps.
+// checkTxn checks the form of a transaction. A nested transaction may use the part of maxOps that its parents left.
 func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	ops := max(len(r.Compare), len(r.Success), len(r.Failure))
 	if ops > maxOps {
@@ -104,14 +103,11 @@ func checkCollisions(r *pb.TxnRequest) error {
 	return nil
 }
 
-// checkOverlaps refuses operations of which one puts a key that another one
-// puts or deletes too. The two sides of a nested transaction exclude each other and
-// may overlap. As in etcd, deletes collide with puts on the same level or above it,
-// and with those of transactions nested after them.
+// checkOverlaps refuses ops if one puts a key that another puts or deletes. The two branches of a nested transaction may overlap,
+// since only one runs. As in etcd, a delete collides with puts on its level or above, and in later nested transactions.
 //
-// In other words: when each side is gone through with its own deletes first, then what is
-// nested in it, then its own puts, a put collides with whatever came before it and is not excluded. The
-// work is O(n log² n), whatever the request: a client can put 50,000 operations into one.
+// Each branch is visited in this order: deletes, nested transactions, puts. A put collides with any earlier change that can run
+// together with it. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
 func checkOverlaps(ops []*pb.RequestOp) error {
 	keys := putKeys(nil, ops)
 	slices.Sort(keys)
@@ -136,16 +132,15 @@ func putKeys(keys []string, ops []*pb.RequestOp) []string {
 	return keys
 }
 
-// changes are what one side of a transaction puts and deletes. Keys are numbered, in their order, as far as
-// the transaction puts them: others cannot collide.
+// changes are the puts and deletes of one branch. A key is an index into the sorted keys of all puts; no others can collide.
 type changes struct {
 	dels   []span
-	nested [][2]*changes // the two sides of each, the smaller one first
+	nested [][2]*changes // both branches of each nested transaction, the smaller first
 	puts   []int
-	size   int // of all of it
+	size   int // number of changes, including nested ones
 }
 
-// span is the keys from one number up to another one, exclusive.
+// span is the half-open interval of keys [from, to).
 type span struct{ from, to int }
 
 func newChanges(keys []string, ops []*pb.RequestOp) *changes {
@@ -160,7 +155,7 @@ func newChanges(keys []string, ops []*pb.RequestOp) *changes {
 			c.puts = append(c.puts, number(string(u.RequestPut.Key)))
 		case *pb.RequestOp_RequestDeleteRange:
 			r := mvcc.NewRange(u.RequestDeleteRange.Key, u.RequestDeleteRange.RangeEnd)
-			// To etcd's check, a delete from a key on (no end) is empty, and so it is here.
+			// etcd's check treats a delete without an upper bound as empty, and so does this one.
 			if s := (span{number(r.Start), number(r.End)}); s.from < s.to {
 				c.dels = append(c.dels, s)
 			}
@@ -185,9 +180,8 @@ type touched struct {
 	dels []int // a Fenwick tree of where spans begin (+1) and end (-1)
 }
 
-// visit notes changes; it gives false at the first put of a key that is touched already. Of
-// two sides that exclude each other, the smaller one is taken back while the other is
-// visited, and noted again afterwards; so each change is noted O(log n) times.
+// visit counts the changes in c, and returns false at the first put of a touched key. The smaller branch of a nested transaction is
+// subtracted while the larger is visited, and then added back. So each change is counted O(log n) times.
 func (t *touched) visit(c *changes) bool {
 	for _, s := range c.dels {
 		t.delete(s, 1)
@@ -196,11 +190,11 @@ func (t *touched) visit(c *changes) bool {
 		if !t.visit(n[0]) {
 			return false
 		}
-		t.note(n[0], -1)
+		t.count(n[0], -1)
 		if !t.visit(n[1]) {
 			return false
 		}
-		t.note(n[0], 1)
+		t.count(n[0], 1)
 	}
 	for _, k := range c.puts {
 		if t.puts[k] > 0 || t.deleted(k) {
@@ -211,14 +205,14 @@ func (t *touched) visit(c *changes) bool {
 	return true
 }
 
-// note counts changes, or takes them back, by.
-func (t *touched) note(c *changes, by int) {
+// count adds the changes in c to the counts (by = 1), or subtracts them (by = -1).
+func (t *touched) count(c *changes, by int) {
 	for _, s := range c.dels {
 		t.delete(s, by)
 	}
 	for _, n := range c.nested {
-		t.note(n[0], by)
-		t.note(n[1], by)
+		t.count(n[0], by)
+		t.count(n[1], by)
 	}
 	for _, k := range c.puts {
 		t.puts[k] += by

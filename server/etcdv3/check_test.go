@@ -13,13 +13,13 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 )
 
-// step is a step on the way from a transaction to an operation nested in it.
+// step is one element of the path from a transaction to a nested operation.
 type step struct {
-	failure bool // the side
-	op      int  // the operation of that side
+	failure bool // selects the branch
+	op      int  // index in the branch
 }
 
-// placed is a put or delete, and the way to it.
+// placed is a put or delete with its path.
 type placed struct {
 	way []step
 	put *pb.PutRequest
@@ -43,19 +43,19 @@ func place(all []placed, r *pb.TxnRequest, way []step) []placed {
 	return all
 }
 
-// takes tells what a delete takes in the eyes of etcd's check.
+// takes reports whether d deletes key, according to etcd's check.
 func takes(d *pb.DeleteRangeRequest, key string) bool {
 	switch from, to := string(d.Key), string(d.RangeEnd); to {
 	case "":
 		return key == from
 	case "\x00":
-		return false // "from a key on" is an empty interval there
+		return false // etcd treats a range without an upper bound as empty
 	default:
 		return from <= key && key < to
 	}
 }
 
-// collide judges a put and another operation, by where their ways part.
+// collide reports whether the put p collides with other. That depends on where their paths split.
 func collide(p, other placed) bool {
 	i := 0
 	for p.way[i] == other.way[i] {
@@ -67,11 +67,11 @@ func collide(p, other placed) bool {
 	if other.put != nil {
 		return string(p.put.Key) == string(other.put.Key)
 	}
-	direct := i == len(p.way)-1 || i == len(other.way)-1 // the side's own
+	direct := i == len(p.way)-1 || i == len(other.way)-1 // one of them is directly in this branch
 	return takes(other.del, string(p.put.Key)) && (direct || other.way[i].op < p.way[i].op)
 }
 
-// modelCollisions asks every put about every other operation.
+// modelCollisions compares every put with every other operation.
 func modelCollisions(r *pb.TxnRequest) bool {
 	all := place(nil, r, nil)
 	for i, p := range all {
@@ -84,8 +84,7 @@ func modelCollisions(r *pb.TxnRequest) bool {
 	return false
 }
 
-// modelForm is the first thing wrong with a transaction's form, read from its beginning to its end. ops is what its
-// ancestors count.
+// modelForm returns the first error in the form of a transaction. ops is the number of operations of its ancestors.
 func modelForm(r *pb.TxnRequest, ops, maxOps int) error {
 	if ops += max(len(r.Compare), len(r.Success), len(r.Failure)); ops > maxOps {
 		return rpctypes.ErrGRPCTooManyOps
@@ -135,7 +134,7 @@ func modelForm(r *pb.TxnRequest, ops, maxOps int) error {
 type txnMaker struct {
 	*rand.Rand
 	keys   []string // to choose from
-	faulty int      // one operation of so many has a fault of form; 0: none has
+	faulty int      // one in this many operations is malformed; 0: none
 }
 
 func (m txnMaker) key() []byte { return []byte(m.keys[m.IntN(len(m.keys))]) }
@@ -174,7 +173,7 @@ func (m txnMaker) op(depth int) *pb.RequestOp {
 		d := &pb.DeleteRangeRequest{Key: m.key()}
 		switch m.IntN(5) {
 		case 0, 1:
-			d.RangeEnd = m.key() // also one below the key
+			d.RangeEnd = m.key() // may be below the key
 		case 2:
 			d.RangeEnd = []byte{0}
 		}
@@ -219,8 +218,7 @@ func nestedOp(r *pb.TxnRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: r}}
 }
 
-// TestCollisions holds the check against a model that compares every two operations. Few keys
-// make collisions, many make transactions that are let through only if everything is right.
+// checkCollisions must agree with the model. Few keys produce collisions; many keys produce valid transactions.
 func TestCollisions(t *testing.T) {
 	for seed, keys := range [][]string{
 		{"a", "b"},
@@ -257,15 +255,14 @@ func numbers(n int) (keys []string) {
 	return keys
 }
 
-// TestForm holds the check of a transaction's form against its definition: the first fault counts.
-func TestForm(t *testing.T) {
+func TestCheckTxnMatchesModel(t *testing.T) {
 	m := txnMaker{Rand: rand.New(rand.NewPCG(1, 1)), keys: numbers(3), faulty: 20}
 	seen := map[string]int{}
 	for round := range 20000 {
 		r, maxOps := m.txn(round%5), m.IntN(16)
 		got, want := checkTxn(r, maxOps), modelForm(r, 0, maxOps)
 		if !errors.Is(got, want) {
-			t.Fatalf("round %d, %d operations: %v instead of %v\n%s", round, maxOps, got, want, prototext.Format(r))
+			t.Fatalf("round %d, %d operations: %v, want %v\n%s", round, maxOps, got, want, prototext.Format(r))
 		}
 		seen[fmt.Sprint(want)]++
 	}
@@ -277,12 +274,11 @@ func TestForm(t *testing.T) {
 	}
 }
 
-// TestChangesAreNotedRarely: of two sides the smaller one comes first, so that what it costs to take it back
-// adds up to n log n, however deep transactions are nested.
+// The smaller branch comes first, so subtracting branches costs O(n log n) at any nesting depth.
 func TestChangesAreNotedRarely(t *testing.T) {
 	m := txnMaker{Rand: rand.New(rand.NewPCG(2, 2)), keys: numbers(50)}
 	for round := range 2000 {
-		// A chain with something on the other side all the way down, as well as trees.
+		// Wrap a random tree in a chain that has a put in the other branch at each level.
 		r := m.txn(3)
 		for range m.IntN(20) {
 			r = &pb.TxnRequest{Success: []*pb.RequestOp{putOp(&pb.PutRequest{Key: m.key()})}, Failure: []*pb.RequestOp{nestedOp(r)}}

@@ -14,14 +14,13 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// clusterServer answers for a cluster whose members the log has (Options.Members), and otherwise for one of a
-// single member, or of equal servers on one database.
+// clusterServer uses Options.Members if set. Otherwise it answers for a single server, or for servers that share a database.
 type clusterServer struct {
 	*Server
 	pb.UnsafeClusterServer
 }
 
-// header is etcd's for this service: without a revision.
+// header has no revision, as in etcd's Cluster service.
 func (s *clusterServer) header() *pb.ResponseHeader {
 	c := s.opts.Cluster
 	return &pb.ResponseHeader{ClusterId: c.ID, MemberId: c.Member, RaftTerm: c.Term()}
@@ -34,10 +33,8 @@ func (s *Server) members() []*pb.Member {
 	return s.opts.Cluster.Members()
 }
 
-// errEqual answers requests to change the members where that is not done by requests.
-var errEqual = status.Error(codes.FailedPrecondition, "keelson: servers on a shared database have no member list to change: start a server with this --datastore to add it, and stop a server to remove it")
+var errSharedDatastore = status.Error(codes.FailedPrecondition, "keelson: servers on a shared database have no member list to change: start a server with this --datastore to add it, and stop a server to remove it")
 
-// member gives the member of this id, or nil.
 func (s *Server) member(id uint64) *pb.Member {
 	members := s.members()
 	if i := slices.IndexFunc(members, func(m *pb.Member) bool { return m.ID == id }); i >= 0 {
@@ -46,7 +43,6 @@ func (s *Server) member(id uint64) *pb.Member {
 	return nil
 }
 
-// known tells whether a member of this id is there.
 func (s *clusterServer) known(id uint64) bool { return s.member(id) != nil }
 
 func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
@@ -58,7 +54,7 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 	return &pb.MemberListResponse{Header: s.header(), Members: s.members()}, nil
 }
 
-// MemberAdd is refused where it is not the log that has the members: a server on SQLite alone has no peers.
+// MemberAdd succeeds only if the log lists the members and the server can have peers.
 func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
 	urls, ok := peerURLs(r.PeerURLs)
 	if !ok {
@@ -78,7 +74,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 		return nil, status.Error(codes.FailedPrecondition, "keelson: no member can be added to a server that is in memory, embedded, or started as kine")
 	}
 	if s.opts.Cluster.Equal {
-		return nil, errEqual
+		return nil, errSharedDatastore
 	}
 	return nil, rpctypes.ErrGRPCMemberNotEnoughStarted
 }
@@ -99,8 +95,7 @@ func (s *clusterServer) add(ctx context.Context, m *pb.Member) (*pb.MemberAddRes
 	return &pb.MemberAddResponse{Header: s.header(), Member: m, Members: members}, nil
 }
 
-// MemberRemove refuses to remove the only member, as etcd's strict check does:
-// with that text, and no code of its own.
+// MemberRemove refuses to remove the only member, with the text of etcd's strict check and the code Unknown.
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	if s.opts.Members != nil {
 		change := &mvcc.RemoveMember{ID: r.ID, Strict: s.opts.StrictReconfigCheck}
@@ -117,7 +112,7 @@ func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 		return nil, rpctypes.ErrGRPCMemberNotFound
 	}
 	if len(s.members()) > 1 {
-		return nil, errEqual
+		return nil, errSharedDatastore
 	}
 	return nil, grpcError(mvcc.ErrNotEnoughStarted)
 }
@@ -131,7 +126,7 @@ func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 		return nil, rpctypes.ErrGRPCMemberNotFound
 	}
 	if r.ID != s.opts.Cluster.Member {
-		return nil, errEqual
+		return nil, errSharedDatastore
 	}
 	if _, err := s.checkSize(r); err != nil {
 		return nil, err
@@ -167,7 +162,7 @@ func (s *clusterServer) MemberPromote(ctx context.Context, r *pb.MemberPromoteRe
 	return nil, rpctypes.ErrGRPCMemberNotLearner
 }
 
-// promote is for the leader, who alone knows how far the learner is.
+// promote must run on the leader, because only the leader knows the learner's progress.
 func (s *clusterServer) promote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
 	change := &mvcc.PromoteMember{ID: r.ID, Strict: s.opts.StrictReconfigCheck}
 	if err := s.mayPromote(change); err != nil {

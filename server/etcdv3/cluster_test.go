@@ -21,10 +21,10 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// fakeMembers is a cluster of which only the log is real. This server is member 1, which leads unless another does.
+// fakeMembers is a fake cluster with a real index. This server is member 1, and the leader by default.
 type fakeMembers struct {
 	ix       *mvcc.Index
-	active   map[uint64]time.Duration // for how long
+	active   map[uint64]time.Duration // how long each member has been connected
 	progress map[uint64]Progress
 	leader   uint64
 	move     func(ctx context.Context) error
@@ -66,7 +66,7 @@ func (f *fakeMembers) Change(_ context.Context, request any) ([]*pb.Member, erro
 
 func (f *fakeMembers) MoveLeader(ctx context.Context, _ uint64) error { return f.move(ctx) }
 
-// newFake is a cluster of members 1 to n that vote, have started and are connected, and of the learner 9.
+// newFake returns a cluster with the started and connected voters 1 to n, and the learner 9.
 func newFake(t *testing.T, n uint64) *fakeMembers {
 	f := &fakeMembers{store: emptyStore(t), ix: mvcc.NewIndex(), active: map[uint64]time.Duration{}, progress: map[uint64]Progress{}, leader: 1}
 	var founders []*pb.Member
@@ -105,7 +105,7 @@ const (
 	notFoundText   = "etcdserver: member not found"
 )
 
-// TestMembersOrder: each line of the table of checks, and of two that would refuse the one that comes first.
+// The cases cover the table in members.go. If two checks fail, the earlier one decides the error.
 func TestMembersOrder(t *testing.T) {
 	add := func(urls ...string) func(*clusterServer) error {
 		return func(s *clusterServer) error {
@@ -234,13 +234,13 @@ func TestMembersOrder(t *testing.T) {
 				t.Errorf("%v %q, want %v %q", got.Code(), got.Message(), c.code, c.text)
 			}
 			if (f.ix == before) != (c.code != codes.OK) {
-				t.Error("what was refused was done, or what was done was not")
+				t.Error("the index must change exactly if the request succeeds")
 			}
 		})
 	}
 }
 
-// TestMemberAddAnswer: who was added, in the list and beside it, with an id by etcd's formula.
+// The response has the new member in both Member and Members, with an ID by etcd's formula.
 func TestMemberAddAnswer(t *testing.T) {
 	f := newFake(t, 3)
 	before := time.Now()
@@ -303,7 +303,6 @@ func TestPeerURLs(t *testing.T) {
 	}
 }
 
-// stream is a stream with a context.
 type stream struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -311,11 +310,11 @@ type stream struct {
 
 func (s stream) Context() context.Context { return s.ctx }
 
-// TestLearnerAnswersLittle: serializable reads, its status, and snapshots.
+// A learner serves only serializable reads, its status, and snapshots.
 func TestLearnerAnswersLittle(t *testing.T) {
 	learner := true
 	s := newFake(t, 3).server(true).Server
-	s.opts.Observe, s.opts.Learner, s.opts.SlowRequest, s.opts.Logger = nobody{}, func() bool { return learner }, time.Hour, slog.New(slog.DiscardHandler)
+	s.opts.Observe, s.opts.Learner, s.opts.SlowRequest, s.opts.Logger = noopObserver{}, func() bool { return learner }, time.Hour, slog.New(slog.DiscardHandler)
 	done := errors.New("done")
 	for range 2 {
 		for _, c := range []struct {
@@ -348,12 +347,12 @@ func TestLearnerAnswersLittle(t *testing.T) {
 	}
 }
 
-// TestRequireLeader: a client that wants a leader is refused without one, and its streams end when there has been none for long.
+// A client that requires a leader is refused without one. Its open streams end after a long time without a leader.
 func TestRequireLeader(t *testing.T) {
 	f := newFake(t, 3)
 	s := f.server(true).Server
 	lost := make(chan struct{})
-	s.opts.Observe, s.opts.LeaderLost, s.opts.SlowRequest, s.opts.Logger = nobody{}, func() <-chan struct{} { return lost }, time.Hour, slog.New(slog.DiscardHandler)
+	s.opts.Observe, s.opts.LeaderLost, s.opts.SlowRequest, s.opts.Logger = noopObserver{}, func() <-chan struct{} { return lost }, time.Hour, slog.New(slog.DiscardHandler)
 	wants := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 	call := func(ctx context.Context) error {
 		_, err := s.unary(ctx, &pb.PutRequest{}, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, nil })
@@ -376,11 +375,11 @@ func TestRequireLeader(t *testing.T) {
 	}
 	f.leader = 0
 	if err := errors.Join(call(t.Context()), open(t.Context(), ended)); err != nil {
-		t.Errorf("who does not mind: %v", err)
+		t.Errorf("leader not required: got %v, want nil", err)
 	}
 	for _, err := range []error{call(wants), open(wants, ended)} {
 		if !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-			t.Errorf("who does: %v", err)
+			t.Errorf("leader required: got %v, want ErrGRPCNoLeader", err)
 		}
 	}
 }

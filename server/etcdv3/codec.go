@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// codec is gRPC's protobuf codec, but that it passes encoded messages on as they are.
+// codec is gRPC's protobuf codec, except that it passes encoded messages through unchanged.
 type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2("proto")} }

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// aboutKeys tells whether a method is one that a server with other data than the others must not answer: what etcd's applier refuses under a
-// CORRUPT alarm, and beside that all reads and watches, which etcd goes on with.
+// aboutKeys reports whether a corrupt server must refuse a method. These are the methods that etcd refuses under a CORRUPT alarm,
+// plus all reads and watches.
 func aboutKeys(method string) bool {
 	switch method {
 	case pb.Lease_LeaseGrant_FullMethodName, pb.Lease_LeaseRevoke_FullMethodName, pb.Watch_Watch_FullMethodName:
@@ -19,10 +19,10 @@ func aboutKeys(method string) bool {
 	return strings.HasPrefix(method, "/"+pb.KV_ServiceDesc.ServiceName+"/") || strings.HasPrefix(method, historyService)
 }
 
-// historyService begins the names of the methods of Keelson's own service for the past of keys, which is served beside etcd's.
+// historyService is the method prefix of Keelson's own History service.
 const historyService = "/keelson.v1.History/"
 
-// corrupted tells whether a CORRUPT alarm names this server.
+// corrupted reports whether a CORRUPT alarm names this server.
 func (s *Server) corrupted() bool {
 	if s.opts.Corrupted == nil {
 		return false
@@ -35,13 +35,12 @@ func (s *Server) corrupted() bool {
 	}
 }
 
-// soundly has a unary call answered, unless a CORRUPT alarm is in the way. Another server that takes this one for the leader is told to ask the
-// next one, if there is to be one.
-func (s *Server) soundly(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
+// routeUnlessCorrupt routes a unary call, unless a CORRUPT alarm forbids it.
+func (s *Server) routeUnlessCorrupt(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	if !aboutKeys(method) || !s.corrupted() {
-		resp, err := s.answer(ctx, req, method, handler)
+		resp, err := s.route(ctx, req, method, handler)
 		if err == nil {
-			s.withOwn(ctx, req, resp)
+			s.addDiskFullAlarm(ctx, req, resp)
 		}
 		return resp, err
 	}
@@ -51,7 +50,7 @@ func (s *Server) soundly(ctx context.Context, req any, method string, handler gr
 	return nil, rpctypes.ErrGRPCCorrupt
 }
 
-// refusal is what a corrupt server says to another one.
+// refusal returns a corrupt server's error for another member: try the next leader, unless all members are corrupt.
 func (s *Server) refusal() error {
 	if s.opts.Store.Index().Corrupt(0) {
 		return rpctypes.ErrGRPCCorrupt
@@ -59,8 +58,8 @@ func (s *Server) refusal() error {
 	return errNotLeading
 }
 
-// whileSound serves a stream until a CORRUPT alarm names this server, if it is about keys.
-func (s *Server) whileSound(method string, serve serveStream) serveStream {
+// untilCorrupt ends a stream about keys when a CORRUPT alarm names this server.
+func (s *Server) untilCorrupt(method string, serve serveStream) serveStream {
 	if s.opts.Corrupted == nil || !aboutKeys(method) {
 		return serve
 	}

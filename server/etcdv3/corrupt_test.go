@@ -13,11 +13,10 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestCorruptAnswersNoKeys: while a CORRUPT alarm names it a server answers nothing about keys, and everything else.
-func TestCorruptAnswersNoKeys(t *testing.T) {
+func TestCorruptServerRefusesOnlyKeyRequests(t *testing.T) {
 	s := newFake(t, 3).server(true).Server
 	corrupted := make(chan struct{})
-	s.opts.Observe, s.opts.Corrupted, s.opts.SlowRequest, s.opts.Logger = nobody{}, func() <-chan struct{} { return corrupted }, time.Hour, slog.New(slog.DiscardHandler)
+	s.opts.Observe, s.opts.Corrupted, s.opts.SlowRequest, s.opts.Logger = noopObserver{}, func() <-chan struct{} { return corrupted }, time.Hour, slog.New(slog.DiscardHandler)
 	done := errors.New("done")
 	ask := func(method string, streams bool) error {
 		if streams {

@@ -1,7 +1,6 @@
-// Package etcdv3 is etcd's gRPC API in front of a store: it checks a request, calls, fills the
-// header, and turns errors into etcd's. It decides nothing and knows nothing of SQL.
+// Package etcdv3 serves etcd's gRPC API. It checks a request, calls the store, fills in the header, and translates errors. It knows
+// nothing of SQL.
 //
-// What etcd checks before a request reaches its log is checked here, in the same
-// order and with the same errors; what etcd decides when it applies a request
-// is decided by package mvcc.
+// This package does the checks that etcd does before a request reaches its log, in the same order and with the same errors. Package
+// mvcc makes the decisions that etcd makes when it applies a request.
 package etcdv3

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// kvService is etcd's KV service, but that Range answers with an encoded message.
+// kvService is etcd's KV service, except that Range returns an encoded message.
 func kvService() *grpc.ServiceDesc {
 	desc := pb.KV_ServiceDesc
 	desc.Methods = slices.Clone(desc.Methods)
@@ -50,7 +50,6 @@ const (
 // chunkSize is the size of the pooled buffers that long answers are encoded into.
 const chunkSize = 256 << 10
 
-// encodeRange encodes a RangeResponse.
 func (s *Server) encodeRange(sel *mvcc.Selection, values [][]byte) *encoded {
 	m := &encoded{kvs: sel.Len()}
 	buf := s.appendHeader(m.buffer(64+sel.Size(chunkSize)), sel.Rev)
@@ -58,12 +57,12 @@ func (s *Server) encodeRange(sel *mvcc.Selection, values [][]byte) *encoded {
 		if buf, next, need = sel.Append(buf, next, values); need == 0 {
 			break
 		}
-		m.take(buf)
+		m.addPooled(buf)
 		buf = m.buffer(max(need, chunkSize))
 	}
 	buf = appendBool(buf, tagMore, sel.More)
 	buf = appendUint(buf, tagCount, uint64(sel.Count))
-	m.take(buf)
+	m.addPooled(buf)
 	return m
 }
 
@@ -93,12 +92,11 @@ func appendBool(b []byte, tag byte, v bool) []byte {
 	return append(b, tag, 1)
 }
 
-// encoded is a message that is encoded already, in pieces. Pieces may be shared
-// with other messages and are not changed.
+// encoded is a message in wire format, in pieces. Pieces may be shared with other messages and must not be changed.
 type encoded struct {
 	pieces mem.BufferSlice
 	size   int
-	kvs    int // of a range, for the log
+	kvs    int // number of keys in a range response, for logging
 }
 
 // add appends a piece that is shared.
@@ -107,13 +105,13 @@ func (m *encoded) add(piece []byte) {
 	m.size += len(piece)
 }
 
-// buffer gives an empty buffer of at least this capacity, to be handed back by take.
+// buffer returns an empty pooled buffer of at least this capacity. Pass it to addPooled when it is filled.
 func (m *encoded) buffer(size int) []byte {
 	return (*mem.DefaultBufferPool().Get(size))[:0]
 }
 
-// take appends a filled buffer, which gRPC returns to its pool when it has been sent.
-func (m *encoded) take(buf []byte) {
+// addPooled appends a filled buffer, which gRPC returns to its pool when it has been sent.
+func (m *encoded) addPooled(buf []byte) {
 	m.pieces = append(m.pieces, mem.NewBuffer(&buf, mem.DefaultBufferPool()))
 	m.size += len(buf)
 }

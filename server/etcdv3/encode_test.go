@@ -12,13 +12,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// header is the header that s gives at a revision, as a message.
 func header(s *Server, rev int64) *pb.ResponseHeader {
 	c := s.opts.Cluster
 	return &pb.ResponseHeader{ClusterId: c.ID, MemberId: c.Member, RaftTerm: c.Term(), Revision: rev}
 }
 
-// answer answers a RangeRequest at the latest revision from the messages that were kept.
+// answer returns the expected response at the latest revision, built from h.live.
 func (h *history) answer(s *Server, r *pb.RangeRequest) *pb.RangeResponse {
 	resp := &pb.RangeResponse{Header: header(s, h.ix.Rev)}
 	rng := mvcc.NewRange(r.Key, r.RangeEnd)
@@ -86,7 +85,7 @@ func TestRangeEncoding(t *testing.T) {
 			}
 			switch {
 			case r.KeysOnly && r.Limit == 0 && h.IntN(3) == 0:
-				// Sorted by a value that is not told: of a single key, since the order is not what is tried here.
+				// Sort by the omitted value. One key is enough, since the order is not tested here.
 				r.SortTarget, r.RangeEnd = pb.RangeRequest_VALUE, nil
 			case h.IntN(3) == 0:
 				r.SortOrder = pb.RangeRequest_DESCEND
@@ -101,7 +100,7 @@ func TestRangeEncoding(t *testing.T) {
 	}
 }
 
-// TestRangeEncodingAtBounds: keys that just fit into a buffer, and that just do not.
+// The values are just below and above the buffer sizes.
 func TestRangeEncodingAtBounds(t *testing.T) {
 	pieces := map[int]int{}
 	for _, bound := range []int{1 << 12, 1 << 14, 1 << 15, chunkSize, 1 << 20} {
@@ -122,8 +121,7 @@ func TestRangeEncodingAtBounds(t *testing.T) {
 	}
 }
 
-// TestRangeEncodingOfAnyRequest holds the encoding against mvcc's own answer in messages: with
-// revisions of the past, filters and all orders.
+// The encoding must equal mvcc's response, also with past revisions, filters and all sort orders.
 func TestRangeEncodingOfAnyRequest(t *testing.T) {
 	for seed := range uint64(20) {
 		h := newHistory(t, seed)
@@ -150,7 +148,7 @@ func TestRangeEncodingOfAnyRequest(t *testing.T) {
 	}
 }
 
-// TestCodec: encoded messages pass as they are, all others as gRPC's own codec makes them.
+// Encoded messages pass unchanged. Other messages are encoded as by gRPC's codec.
 func TestCodec(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("k", h.bytes(3*chunkSize), 0)
@@ -166,7 +164,7 @@ func TestCodec(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := h.answer(s, r); !proto.Equal(&resp, want) {
-		t.Errorf("%.100v instead of %.100v", &resp, want)
+		t.Errorf("%.100v, want %.100v", &resp, want)
 	}
 	plain, err := newCodec().Marshal(&resp)
 	if err != nil {
@@ -181,7 +179,6 @@ func TestCodec(t *testing.T) {
 	}
 }
 
-// TestVarints: fields at the bounds of varints, and the one that has no value.
 func TestVarints(t *testing.T) {
 	for _, v := range []int64{0, 1, 127, 128, 1<<14 - 1, 1 << 14, math.MaxInt64, math.MinInt64, -1} {
 		b := appendUint(appendBool(nil, tagMore, v%2 == 0), tagCount, uint64(v))
@@ -190,7 +187,7 @@ func TestVarints(t *testing.T) {
 			t.Fatal(err)
 		}
 		if want := (&pb.RangeResponse{More: v%2 == 0, Count: v}); !proto.Equal(&got, want) || len(b) != proto.Size(want) {
-			t.Errorf("%v in %d bytes instead of %v in %d", &got, len(b), want, proto.Size(want))
+			t.Errorf("%v in %d bytes, want %v in %d", &got, len(b), want, proto.Size(want))
 		}
 	}
 }

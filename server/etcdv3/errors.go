@@ -23,9 +23,9 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrLeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
 		{mvcc.ErrLeaseExists, rpctypes.ErrGRPCLeaseExist},
 		{mvcc.ErrLeaseTTLTooLong, rpctypes.ErrGRPCLeaseTTLTooLarge},
-		// etcd does what such a transaction asks for, and answers nobody else for minutes.
+		// etcd runs such a transaction, and blocks all other clients for minutes.
 		{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
-		// In etcd gRPC refuses to send it, after all of it was read.
+		// etcd reads the whole answer, and then gRPC refuses to send it.
 		{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
 		{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 		{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
@@ -35,7 +35,7 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrMemberNotLearner, rpctypes.ErrGRPCMemberNotLearner},
 		{mvcc.ErrPeerURLExists, rpctypes.ErrGRPCPeerURLExist},
 		{mvcc.ErrTooManyLearners, rpctypes.ErrGRPCTooManyLearners},
-		// etcd gives its text to clients without its code.
+		// etcd sends this text without its code.
 		{mvcc.ErrNotEnoughStarted, status.Error(codes.Unknown, rpctypes.ErrMemberNotEnoughStarted.Error())},
 		{errNotReady, rpctypes.ErrGRPCLearnerNotReady},
 		{errUnhealthy, rpctypes.ErrGRPCUnhealthy},
@@ -48,7 +48,7 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrUserExists, rpctypes.ErrGRPCUserAlreadyExist},
 		{mvcc.ErrUserNotFound, rpctypes.ErrGRPCUserNotFound},
 		{mvcc.ErrNameTooLong, rpctypes.ErrGRPCRequestTooLarge},
-		// etcd has no code for this one, and a text that says something else.
+		// etcd has no code for this error, and uses this misleading text.
 		{mvcc.ErrBadPassword, status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")},
 		{mvcc.ErrRoleEmpty, rpctypes.ErrGRPCRoleEmpty},
 		{mvcc.ErrRoleExists, rpctypes.ErrGRPCRoleAlreadyExist},
@@ -66,13 +66,13 @@ func errorTable() []struct{ is, answer error } {
 		{drivers.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 		{drivers.ErrClosed, rpctypes.ErrGRPCStopped},
 		{sqllog.ErrTimeout, rpctypes.ErrGRPCTimeout},
-		// etcd ends when its disk fails; a client of it sees it unavailable.
+		// etcd exits when its disk fails, so its clients see Unavailable.
 		{sqllog.ErrStorage, rpctypes.ErrGRPCUnhealthy},
 	}
 }
 
-// troubles say in an operator's words what keeps a server from its storage. The first match counts.
-func troubles() []struct {
+// storageErrorTexts maps storage errors to texts for operators. The first match counts.
+func storageErrorTexts() []struct {
 	is  error
 	say string
 } {
@@ -92,9 +92,9 @@ func troubles() []struct {
 
 const storageFails = "the data cannot be read or written: the server's log says why"
 
-// Explain says what is wrong with a server, for those who ask how it is: in etcd's words where it has any, and never in those of the layers below.
+// Explain describes err for status and health reports. It uses etcd's text if there is one, and never that of a lower layer.
 func Explain(err error) string {
-	for _, t := range troubles() {
+	for _, t := range storageErrorTexts() {
 		if errors.Is(err, t.is) {
 			return t.say
 		}
@@ -112,12 +112,12 @@ func Explain(err error) string {
 	return storageFails
 }
 
-// grpcError gives etcd's error, code and text, for an error of the layers below.
+// grpcError translates an error of a lower layer to etcd's code and text.
 func grpcError(err error) error {
 	if err == nil {
 		return nil
 	}
-	// Before the table: a read that its client gave up is no failure of the storage.
+	// Check these before the table: a read that the client canceled is not a storage failure.
 	if !errors.Is(err, drivers.ErrUncertain) {
 		for _, ctxErr := range []error{context.Canceled, context.DeadlineExceeded} {
 			if errors.Is(err, ctxErr) {

@@ -20,8 +20,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestErrors: every error becomes etcd's, with the code and the text that clients
-// compare, also wrapped; of several the one that says most.
+// Each error, also when wrapped, gets etcd's code and text. Of several errors, the most specific wins.
 func TestErrors(t *testing.T) {
 	const (
 		compacted   = "etcdserver: mvcc: required revision has been compacted"
@@ -42,7 +41,7 @@ func TestErrors(t *testing.T) {
 		tooCostly   = "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one"
 		tooLarge    = "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit"
 	)
-	// The texts that etcd's client package has no error of its own for, or one of another code.
+	// etcd's client package has no error with these texts, or has one with another code.
 	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, "keelson: this server does not lead"} // the last is for servers only
 	both := func(a, b error) error { return fmt.Errorf("%w: %w", a, b) }
 	for _, c := range []struct {
@@ -88,13 +87,13 @@ func TestErrors(t *testing.T) {
 		{drivers.ErrUncertain, codes.Unavailable, timedOut},
 		{drivers.ErrNoSpace, codes.ResourceExhausted, noSpace},
 		{drivers.ErrClosed, codes.Unavailable, stopped},
-		// A storage that says why.
+		// Storage errors with a cause.
 		{both(sqllog.ErrStorage, drivers.ErrNoSpace), codes.ResourceExhausted, noSpace},
 		{both(sqllog.ErrStorage, drivers.ErrClosed), codes.Unavailable, stopped},
 		{both(sqllog.ErrStorage, drivers.ErrCorrupt), codes.Unavailable, unhealthy},
 		{both(sqllog.ErrStorage, drivers.ErrReadOnly), codes.Unavailable, unhealthy},
 		{both(sqllog.ErrStorage, drivers.ErrScrubbed), codes.Unavailable, unhealthy},
-		// Nobody is told that nothing was done when that is not known.
+		// An unknown outcome must never be reported as a definite failure.
 		{both(drivers.ErrUncertain, drivers.ErrNoSpace), codes.Unavailable, timedOut},
 		{both(drivers.ErrNoSpace, drivers.ErrUncertain), codes.Unavailable, timedOut},
 		{both(sqllog.ErrStorage, drivers.ErrUncertain), codes.Unavailable, timedOut},
@@ -120,8 +119,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// TestOtherErrors: what is no error stays so, what is gRPC's already is left alone, and the rest is
-// told as etcd tells what it does not know.
+// grpcError keeps nil and gRPC errors. Unknown errors get the code Unknown, as in etcd.
 func TestOtherErrors(t *testing.T) {
 	if err := grpcError(nil); err != nil {
 		t.Error(err)
@@ -135,12 +133,12 @@ func TestOtherErrors(t *testing.T) {
 	for _, err := range []error{context.Canceled, context.DeadlineExceeded} {
 		got := status.Convert(grpcError(fmt.Errorf("an operation: %w", err)))
 		if want := status.FromContextError(err); got.Code() != want.Code() || got.Message() != want.Message() {
-			t.Errorf("%v instead of %v", got, want)
+			t.Errorf("%v, want %v", got, want)
 		}
 	}
 }
 
-// TestTableIsComplete: a way to refuse a request that is added to the layers below has a line in the table.
+// Every sentinel error of the lower layers must have a line in errorTable.
 func TestTableIsComplete(t *testing.T) {
 	answered := map[string]bool{}
 	for _, e := range errorTable() {
@@ -159,7 +157,7 @@ func TestTableIsComplete(t *testing.T) {
 	}
 }
 
-// sentinels gives the texts of the errors that a file makes with errors.New.
+// sentinels returns the texts of the errors that a file makes with errors.New.
 func sentinels(t *testing.T, file string) (texts []string) {
 	t.Helper()
 	f, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
@@ -185,8 +183,7 @@ func sentinels(t *testing.T, file string) (texts []string) {
 	return texts
 }
 
-// Whoever gave up is told so, and not that the storage is ill; an unknown
-// outcome stays unknown whatever made it so.
+// A canceled request is not reported as a storage failure. An unknown outcome stays unknown, whatever its cause.
 func TestErrorsOfContexts(t *testing.T) {
 	for _, c := range []struct {
 		err  error

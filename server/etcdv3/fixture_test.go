@@ -20,18 +20,17 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// history is an index with its log, made of random changes, and beside it what etcd's messages say of
-// them, kept in nothing but those messages. It is a store to a watch.Hub.
+// history is an index and a log of random changes, with an independent model of them in etcd's messages.
 type history struct {
 	*rand.Rand
-	t      *testing.T
-	ix     *mvcc.Index
-	values [][]byte // by position, from 1 on
-	live   map[string]*mvccpb.KeyValue
-	events []*mvcc.Event
-	told   []*mvccpb.Event // parallel to events, with prev_kv
+	t          *testing.T
+	ix         *mvcc.Index
+	values     [][]byte // by position, from 1 on
+	live       map[string]*mvccpb.KeyValue
+	events     []*mvcc.Event
+	wantEvents []*mvccpb.Event // parallel to events, with prev_kv
 
-	scrubbed bool // no value can be had any more
+	scrubbed bool // makes Values fail
 }
 
 func newHistory(t *testing.T, seed uint64) *history {
@@ -41,7 +40,6 @@ func newHistory(t *testing.T, seed uint64) *history {
 	}
 }
 
-// do evaluates a request.
 func (h *history) do(request any) {
 	h.t.Helper()
 	b, results := mvcc.Evaluate(h.ix, mvcc.Env{}, []any{request})
@@ -67,7 +65,7 @@ func (h *history) put(key string, value []byte, lease int64) {
 		kv.CreateRevision, kv.Version = prev.CreateRevision, prev.Version+1
 	}
 	h.live[key] = kv
-	h.told = append(h.told, &mvccpb.Event{Type: mvccpb.Event_PUT, Kv: kv, PrevKv: prev})
+	h.wantEvents = append(h.wantEvents, &mvccpb.Event{Type: mvccpb.Event_PUT, Kv: kv, PrevKv: prev})
 }
 
 func (h *history) deleteFrom(key string) {
@@ -75,7 +73,7 @@ func (h *history) deleteFrom(key string) {
 	for _, k := range h.keys() {
 		if k >= key {
 			gone := &mvccpb.KeyValue{Key: []byte(k), ModRevision: h.ix.Rev}
-			h.told = append(h.told, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: gone, PrevKv: h.live[k]})
+			h.wantEvents = append(h.wantEvents, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: gone, PrevKv: h.live[k]})
 			delete(h.live, k)
 		}
 	}
@@ -123,7 +121,7 @@ func (h *history) fill(changes int) {
 	}
 }
 
-// Index, History and Values make it a store to a watch.Hub.
+// Index, History and Values implement the store of a watch.Hub.
 func (h *history) Index() *mvcc.Index { return h.ix }
 
 func (h *history) History(context.Context, *mvcc.Index, int64, func([]*mvcc.Event) bool) error {
@@ -145,7 +143,7 @@ func (h *history) at(positions []int64) ([][]byte, error) {
 	return out, nil
 }
 
-// checkEncoded: an encoded message is what generated code makes of want, nothing missing and nothing too much.
+// checkEncoded checks that m encodes exactly want.
 func checkEncoded(t *testing.T, m *encoded, want proto.Message) {
 	t.Helper()
 	b := m.pieces.Materialize()
@@ -156,9 +154,9 @@ func checkEncoded(t *testing.T, m *encoded, want proto.Message) {
 	if !proto.Equal(got, want) || !proto.Equal(want, got) {
 		t.Fatalf("the message says otherwise:\n%.2000v\ninstead of\n%.2000v", got, want)
 	}
-	// Also what decoding does not tell: lengths, and fields that say no more than their absence.
+	// Decoding hides wrong lengths and encoded zero fields, so compare the sizes too.
 	if len(b) != m.size || len(b) != proto.Size(want) {
-		t.Fatalf("%d bytes, taken for %d, instead of %d", len(b), m.size, proto.Size(want))
+		t.Fatalf("%d bytes, taken for %d, want %d", len(b), m.size, proto.Size(want))
 	}
 }
 

@@ -17,45 +17,45 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Lead brings what the leader decides to the leader. Its methods may be called concurrently.
-type Lead interface {
-	// Leader gives the server that leads, nil if it is this one. It waits until there is one that can be reached, or ctx ends. drivers.ErrNoLeader if this server
-	// stands still, and would not hear of one.
+// LeaderFinder finds the server to which requests are forwarded. It must be safe for concurrent use.
+type LeaderFinder interface {
+	// Leader waits for a reachable leader until ctx ends. It returns nil if this server is the leader. It returns drivers.ErrNoLeader
+	// if this server is stalled, and so cannot learn of a leader.
 	Leader(ctx context.Context) (Leader, error)
 }
 
 // Leader is another server that leads, or did a moment ago.
 type Leader interface {
-	// Answer has its Server.Answer answer a request, for the caller of ctx (sqllog.CallerOf). Errors: ErrNotSent, if it has certainly done nothing; ErrLost; ctx's.
+	// Answer runs Server.Answer on the leader, as sqllog.CallerOf(ctx). It fails with ErrNotSent, ErrLost or ctx's error.
 	Answer(ctx context.Context, method string, request []byte) (Answer, error)
-	// Renew has it renew a lease, and gives its TTL, 0 if there is none, and where in the log the renewal stands.
+	// Renew renews a lease on the leader. It returns the TTL (0 for an unknown lease) and the log position of the renewal.
 	Renew(ctx context.Context, lease int64) (ttl, position int64, err error)
 }
 
-// Answer is what another server answers.
+// Answer is the result of a forwarded request.
 type Answer struct {
 	// Response is the message, encoded, unless Err is set.
 	Response []byte
 	Err      error
 	// NotLeader is set if that server does not lead, and has done nothing.
 	NotLeader bool
-	// Position is how far its log went then.
+	// Position is the end of that server's log when it answered.
 	Position int64
 }
 
-// What becomes of a request that another server has not answered.
+// Errors of forwarding. After ErrNotSent the request certainly had no effect. After ErrLost its outcome is unknown.
 var (
 	ErrNotSent = errors.New("etcdv3: the leader was not asked")
 	ErrLost    = errors.New("etcdv3: the leader's answer was lost")
 )
 
-// errNotLeading answers a request that this server took for the leader, and is not. Nothing was done.
+// errNotLeading means that the request needs the leader, and this server is not the leader. The request had no effect.
 var errNotLeading = status.Error(codes.Unavailable, "keelson: this server does not lead")
 
-// leaderAgain is the pause before a server is asked again that should lead and does not yet, or not any more.
-const leaderAgain = 5 * time.Millisecond
+// leaderRetry is the pause before a request is retried after errNotLeading.
+const leaderRetry = 5 * time.Millisecond
 
-// forwarded makes a response for a unary call that the leader answers, by method. All others are answered by the server that is asked.
+// forwarded returns an empty response for a method that the leader must answer, and nil for any other method.
 func forwarded(method string) proto.Message {
 	switch method {
 	case pb.KV_Put_FullMethodName:
@@ -126,7 +126,7 @@ func forwardedAuth(method string) proto.Message {
 	return nil
 }
 
-// reads tells of a unary call that the leader answers whether it changes nothing, and so may be asked again.
+// reads reports whether a forwarded method changes nothing, and so is safe to repeat.
 func reads(method string) bool {
 	switch method {
 	case pb.Lease_LeaseTimeToLive_FullMethodName, pb.Lease_LeaseLeases_FullMethodName, pb.Auth_AuthStatus_FullMethodName,
@@ -136,8 +136,8 @@ func reads(method string) bool {
 	return false
 }
 
-// answer has a unary call answered by this server or by the leader.
-func (s *Server) answer(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
+// route runs a unary call on this server, or forwards it to the leader.
+func (s *Server) route(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	if s.opts.Lead == nil {
 		return handler(ctx, req)
 	}
@@ -146,12 +146,12 @@ func (s *Server) answer(ctx context.Context, req any, method string, handler grp
 		return handler(ctx, req)
 	}
 	if s.opts.Cluster.Leader() == 0 {
-		if resp, err := s.unled(ctx, req, method, handler); !errors.Is(err, errNotLeading) {
+		if resp, err := s.answerWithoutLeader(ctx, req, method, handler); !errors.Is(err, errNotLeading) {
 			return resp, err
 		}
 	}
 	var got any
-	err := s.byLeader(ctx, func(leader Leader) (err error) {
+	err := s.withLeader(ctx, func(leader Leader) (err error) {
 		if leader == nil {
 			got, err = handler(ctx, req)
 			return err
@@ -162,22 +162,22 @@ func (s *Server) answer(ctx context.Context, req any, method string, handler grp
 	return got, err
 }
 
-// unled answers, where there is no leader, what need not wait for one: changes of the members that this server refuses by what it sees itself.
-func (s *Server) unled(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
+// answerWithoutLeader answers the member changes that this server can refuse by itself. Otherwise it returns errNotLeading.
+func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:
 		return handler(ctx, req)
 	case pb.Cluster_MemberPromote_FullMethodName:
-		patience, cancel := context.WithTimeout(ctx, s.opts.Timeout)
+		bounded, cancel := context.WithTimeout(ctx, s.opts.Timeout)
 		defer cancel()
-		if _, err := s.opts.Lead.Leader(patience); err != nil && ctx.Err() == nil {
+		if _, err := s.opts.Lead.Leader(bounded); err != nil && ctx.Err() == nil {
 			return nil, rpctypes.ErrGRPCNoLeader
 		}
 	}
 	return nil, errNotLeading
 }
 
-// Answer answers a request that another server has passed on, as this server's own clients are answered. The caller is that of ctx.
+// Answer handles a forwarded request like a request of a local client. ctx carries the caller.
 func (s *Server) Answer(ctx context.Context, method string, request []byte) Answer {
 	m, known := s.methods[method]
 	if !known || forwarded(method) == nil {
@@ -206,7 +206,7 @@ type method struct {
 	desc    *grpc.MethodDesc
 }
 
-// methodsOf gives the unary calls of services, by gRPC's full name.
+// methodsOf returns the unary calls of services, by gRPC's full name.
 func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 	all := map[string]method{}
 	for d, service := range services {
@@ -217,13 +217,12 @@ func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 	return all
 }
 
-// byLeader does something at the leader, and again at the next one as long as nothing was done: fn says errNotLeading then. It gives up
-// after the time that a request may take.
-func (s *Server) byLeader(ctx context.Context, fn func(Leader) error) error {
-	patience, cancel := context.WithTimeout(ctx, s.opts.Timeout)
+// withLeader calls fn with the current leader. It retries while fn returns errNotLeading, for up to Options.Timeout.
+func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
+	bounded, cancel := context.WithTimeout(ctx, s.opts.Timeout)
 	defer cancel()
 	for {
-		leader, err := s.opts.Lead.Leader(patience)
+		leader, err := s.opts.Lead.Leader(bounded)
 		switch {
 		case err == nil:
 		case ctx.Err() != nil:
@@ -231,22 +230,22 @@ func (s *Server) byLeader(ctx context.Context, fn func(Leader) error) error {
 		case errors.Is(err, drivers.ErrNoLeader):
 			return grpcError(err)
 		default:
-			return status.FromContextError(context.DeadlineExceeded).Err() // as etcd says it
+			return status.FromContextError(context.DeadlineExceeded).Err() // as in etcd
 		}
 		if err := fn(leader); !errors.Is(err, errNotLeading) {
 			return err
 		}
-		pause := time.NewTimer(leaderAgain)
+		pause := time.NewTimer(leaderRetry)
 		select {
 		case <-pause.C:
-		case <-patience.Done():
+		case <-bounded.Done():
 			pause.Stop()
 			return rpctypes.ErrGRPCLeaderChanged
 		}
 	}
 }
 
-// forward passes a request on as it is, and waits until this server has applied what came of it: who has been answered here finds it here.
+// forward sends a request to the leader, and waits until this server has applied it. So the client can read its write here.
 func (s *Server) forward(ctx context.Context, leader Leader, method string, req any, resp proto.Message) error {
 	caller, _, err := s.caller(ctx)
 	switch {
@@ -285,30 +284,30 @@ func (s *Server) forward(ctx context.Context, leader Leader, method string, req 
 	return nil
 }
 
-// await waits until this server has applied what the leader had.
+// await waits until this server has applied the log up to position.
 func (s *Server) await(ctx context.Context, position int64) error {
-	patience, cancel := context.WithTimeout(ctx, s.opts.Timeout)
+	bounded, cancel := context.WithTimeout(ctx, s.opts.Timeout)
 	defer cancel()
-	err := s.opts.Store.Await(patience, position)
-	if err != nil && patience.Err() != nil && ctx.Err() == nil {
-		return rpctypes.ErrGRPCTimeout // it is done
+	err := s.opts.Store.Await(bounded, position)
+	if err != nil && bounded.Err() != nil && ctx.Err() == nil {
+		return rpctypes.ErrGRPCTimeout // although the request is committed
 	}
 	return grpcError(err)
 }
 
-// renew renews a lease where leases are counted, and gives its TTL, 0 if there is none.
+// renew renews a lease on the server that times leases. It returns the TTL, or 0 for an unknown lease.
 func (s *Server) renew(ctx context.Context, lease int64) (ttl int64, err error) {
 	if s.opts.Lead == nil {
 		return s.renewHere(ctx, lease)
 	}
-	err = s.byLeader(ctx, func(leader Leader) error {
+	err = s.withLeader(ctx, func(leader Leader) error {
 		if leader == nil {
 			ttl, err = s.renewHere(ctx, lease)
 			return err
 		}
 		var position int64
 		if ttl, position, err = leader.Renew(ctx, lease); err != nil {
-			// A renewal may be done twice.
+			// A renewal is safe to repeat.
 			if status.Code(err) == codes.Unavailable {
 				return errNotLeading
 			}
@@ -319,7 +318,6 @@ func (s *Server) renew(ctx context.Context, lease int64) (ttl int64, err error) 
 	return ttl, err
 }
 
-// renewHere renews a lease that this server counts.
 func (s *Server) renewHere(ctx context.Context, lease int64) (ttl int64, err error) {
 	ttl, err = s.opts.Lessor.Renew(ctx, lease)
 	if errors.Is(err, mvcc.ErrLeaseNotFound) {

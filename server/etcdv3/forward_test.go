@@ -18,9 +18,9 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// leaders are other servers that lead, one after the other, and then one that answers with a text of its own. Each answers with an error.
+// leaders fakes a series of leaders. Each fails with the next error of answers, and the last answers with errLast.
 type leaders struct {
-	err     error // of finding one
+	err     error // returned by Leader
 	answers []error
 	asked   int
 }
@@ -40,7 +40,7 @@ func (l *leaders) Renew(context.Context, int64) (ttl, position int64, err error)
 	return 0, 0, errLast
 }
 
-// TestForwardTwice: what was not answered by one leader is asked of the next if it has certainly done nothing, or changes nothing, and of no other one otherwise.
+// An unanswered request goes to the next leader only if it certainly had no effect, or is a read.
 func TestForwardTwice(t *testing.T) {
 	for name, test := range map[string]struct {
 		method string
@@ -52,12 +52,12 @@ func TestForwardTwice(t *testing.T) {
 		"a grant is lost":  {method: pb.Lease_LeaseGrant_FullMethodName, leaders: leaders{answers: []error{ErrLost}}, want: rpctypes.ErrGRPCTimeoutDueToConnectionLost},
 		"an alarm is lost": {method: pb.Maintenance_Alarm_FullMethodName, leaders: leaders{answers: []error{ErrLost}}, want: rpctypes.ErrGRPCTimeoutDueToConnectionLost},
 		"a read is lost":   {method: pb.Lease_LeaseTimeToLive_FullMethodName, leaders: leaders{answers: []error{ErrLost, ErrLost}}, want: errLast},
-		"it stands still":  {method: pb.KV_Put_FullMethodName, leaders: leaders{err: drivers.ErrNoLeader}, want: rpctypes.ErrGRPCNoLeader},
+		"stalled":          {method: pb.KV_Put_FullMethodName, leaders: leaders{err: drivers.ErrNoLeader}, want: rpctypes.ErrGRPCNoLeader},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &Server{opts: Options{Store: emptyStore(t), Lead: &test.leaders, Timeout: time.Hour, Cluster: Cluster{Leader: func() uint64 { return 2 }}}}
-			_, err := s.answer(t.Context(), &pb.PutRequest{}, test.method, func(context.Context, any) (any, error) {
-				t.Error("it is answered here")
+			_, err := s.route(t.Context(), &pb.PutRequest{}, test.method, func(context.Context, any) (any, error) {
+				t.Error("the request was not forwarded")
 				return nil, nil
 			})
 			if !errors.Is(err, test.want) {
@@ -70,8 +70,8 @@ func TestForwardTwice(t *testing.T) {
 	}
 }
 
-// TestStandingStill: what a server that stands still says to clients. Only of a request that it had taken it is not known what becomes of it.
-func TestStandingStill(t *testing.T) {
+// A stalled server reports an unknown outcome only for requests that it had accepted.
+func TestStalledServerErrors(t *testing.T) {
 	for _, test := range []struct{ err, want error }{
 		{sqllog.ErrHalted, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
 		{drivers.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
@@ -83,7 +83,7 @@ func TestStandingStill(t *testing.T) {
 	}
 }
 
-// TestAnswerWithoutLeader: to another server, which can ask the next leader, one that hears of none says no more than that it does not lead.
+// A server without a leader answers a forwarded request with NotLeader, so that the sender can retry.
 func TestAnswerWithoutLeader(t *testing.T) {
 	f := newFake(t, 3)
 	f.leader = 0

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// clientVersion gives what the client says of its version, for metrics.
+// clientVersion returns the API version that the client reports, for metrics.
 func clientVersion(ctx context.Context) (string, error) {
 	vs := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataClientAPIVersionKey)
 	if len(vs) == 0 {
@@ -27,8 +27,7 @@ func clientVersion(ctx context.Context) (string, error) {
 	return vs[0], nil
 }
 
-// learnerMay tells whether a learner answers a unary call: a read from what it has itself, or how it is.
-func learnerMay(req any) bool {
+func learnerServes(req any) bool {
 	switch r := req.(type) {
 	case *pb.StatusRequest:
 		return true
@@ -40,7 +39,7 @@ func learnerMay(req any) bool {
 
 func (s *Server) learner() bool { return s.opts.Learner != nil && s.opts.Learner() }
 
-// wantsLeader tells whether the client would rather be refused than answered by a server without a leader.
+// wantsLeader reports whether the client would rather be refused than answered by a server without a leader.
 func (s *Server) wantsLeader(ctx context.Context) bool {
 	vs := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
 	return s.opts.Members != nil && len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
@@ -48,7 +47,7 @@ func (s *Server) wantsLeader(ctx context.Context) bool {
 
 func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	start := time.Now()
-	if s.learner() && !learnerMay(req) {
+	if s.learner() && !learnerServes(req) {
 		return nil, rpctypes.ErrGRPCNotSupportedForLearner
 	}
 	version, err := clientVersion(ctx)
@@ -60,7 +59,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		s.opts.Observe.Handled("unary", info.FullMethod, rpctypes.ErrGRPCNoLeader, time.Since(start))
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
-	resp, err := s.soundly(ctx, req, info.FullMethod, s.admitting(info.FullMethod, handler))
+	resp, err := s.routeUnlessCorrupt(ctx, req, info.FullMethod, s.admitting(info.FullMethod, handler))
 	took := time.Since(start)
 	s.opts.Observe.Handled("unary", info.FullMethod, err, took)
 	if took > s.opts.SlowRequest || s.opts.Logger.Enabled(ctx, slog.LevelDebug) {
@@ -82,9 +81,9 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	s.opts.Observe.Started("stream", info.FullMethod, version)
 	serve := s.admittingStream(info.FullMethod, func(ss grpc.ServerStream) error { return handler(srv, ss) })
 	if s.wantsLeader(ss.Context()) {
-		serve = s.whileLed(serve)
+		serve = s.untilLeaderLost(serve)
 	}
-	err = s.whileSound(info.FullMethod, serve)(ss)
+	err = s.untilCorrupt(info.FullMethod, serve)(ss)
 	s.opts.Observe.Handled("stream", info.FullMethod, err, time.Since(start))
 	return err
 }
@@ -100,7 +99,7 @@ type endingStream struct {
 
 func (s endingStream) Context() context.Context { return s.ctx }
 
-// until serves a stream until it ends, or ended is closed: then it ends with an error.
+// until wraps serve so that the stream fails with the error why when ended is closed.
 func (serve serveStream) until(ended <-chan struct{}, why error) serveStream {
 	return func(ss grpc.ServerStream) error {
 		ctx, cancel := context.WithCancelCause(ss.Context())
@@ -120,8 +119,8 @@ func (serve serveStream) until(ended <-chan struct{}, why error) serveStream {
 	}
 }
 
-// whileLed serves a stream until the cluster has been without a leader for too long.
-func (s *Server) whileLed(serve serveStream) serveStream {
+// untilLeaderLost serves a stream until the cluster has been without a leader for too long.
+func (s *Server) untilLeaderLost(serve serveStream) serveStream {
 	if s.opts.Cluster.Leader() == 0 {
 		return func(grpc.ServerStream) error { return rpctypes.ErrGRPCNoLeader }
 	}
@@ -131,7 +130,7 @@ func (s *Server) whileLed(serve serveStream) serveStream {
 	return serve.until(s.opts.LeaderLost(), rpctypes.ErrGRPCNoLeader)
 }
 
-// logRequest logs a request by what it asks for: keys and sizes, never a value.
+// logRequest logs the keys and sizes of a request, never a value.
 func (s *Server) logRequest(ctx context.Context, method string, req, resp any, err error, took time.Duration) {
 	level, text := slog.LevelDebug, "request"
 	if took > s.opts.SlowRequest {
@@ -183,13 +182,13 @@ func describe(req any) []slog.Attr {
 		return []slog.Attr{
 			slog.String("name", r.Name), slog.String("key", string(r.Perm.GetKey())), slog.String("range_end", string(r.Perm.GetRangeEnd())),
 		}
-	case interface{ GetName() string }: // the others of Auth: whom they are about
+	case interface{ GetName() string }: // other Auth requests: the user or role
 		return []slog.Attr{slog.String("name", r.GetName())}
 	}
 	return nil
 }
 
-// firstKey is a key that tells a transaction from others.
+// firstKey returns a key that identifies a transaction in log messages.
 func firstKey(r *pb.TxnRequest) string {
 	if len(r.Compare) > 0 {
 		return string(r.Compare[0].Key)

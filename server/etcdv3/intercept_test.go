@@ -25,15 +25,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// theKey stands in the fields that may be logged. Everything else that is text or bytes is taken for a secret.
+// theKey fills the fields that may be logged. All other string and bytes fields count as secrets.
 const theKey = "the-key"
 
-// loggable are keys, and the names of users and roles.
 func loggable(f protoreflect.FieldDescriptor) bool {
 	return slices.Contains([]protoreflect.Name{"key", "range_end", "name", "user", "role"}, f.Name())
 }
 
-// marker fills messages with secrets that can be told from anything else.
+// marker fills messages with unique secrets.
 type marker struct {
 	*rand.Rand
 	t     *testing.T
@@ -122,7 +121,7 @@ func (m *marker) scalar(f protoreflect.FieldDescriptor) protoreflect.Value {
 	return protoreflect.Value{}
 }
 
-// leaks gives the secrets that a text tells, in one of the ways in which loggers write bytes.
+// leaks returns the secrets found in text, in any encoding that loggers use for bytes.
 func (m *marker) leaks(text string) (found []string) {
 	for _, mark := range m.marks {
 		b := []byte(mark)
@@ -138,9 +137,8 @@ func (m *marker) leaks(text string) (found []string) {
 	return found
 }
 
-// TestLogTellsNoValues: whatever is asked, by whatever method, with whatever outcome and at whatever level of logging, nothing
-// but keys comes into the log. Values, passwords and tokens, of requests and of responses, do not.
-func TestLogTellsNoValues(t *testing.T) {
+// No value, password or token of a request or response is logged, for any method, outcome or log level.
+func TestLogHidesValues(t *testing.T) {
 	secrets := map[string]int{} // in the requests
 	services := pb.File_rpc_proto.Services()
 	for i := range services.Len() {
@@ -192,7 +190,6 @@ func (m *marker) tryLogging(method string, req, resp proto.Message) {
 	}
 }
 
-// call is what there is to log.
 type call struct {
 	method string
 	req    any
@@ -200,12 +197,12 @@ type call struct {
 	err    error
 }
 
-// logged runs a call through the interceptor and gives all that is logged, as text and as JSON.
+// logged runs a call through the interceptor and returns the log output, as text and as JSON.
 func logged(ctx context.Context, t *testing.T, level slog.Level, slow time.Duration, c *call) string {
 	var b bytes.Buffer
 	opts := &slog.HandlerOptions{Level: level}
 	for _, handler := range []slog.Handler{slog.NewTextHandler(&b, opts), slog.NewJSONHandler(&b, opts)} {
-		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(handler), SlowRequest: slow, Observe: nobody{}}}
+		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(handler), SlowRequest: slow, Observe: noopObserver{}}}
 		_, _ = s.unary(ctx, c.req, &grpc.UnaryServerInfo{FullMethod: c.method}, func(context.Context, any) (any, error) {
 			return c.resp, c.err
 		})
@@ -213,8 +210,7 @@ func logged(ctx context.Context, t *testing.T, level slog.Level, slow time.Durat
 	return b.String()
 }
 
-// TestLogTellsKeys: what is asked for can be recognized.
-func TestLogTellsKeys(t *testing.T) {
+func TestLogShowsKeys(t *testing.T) {
 	key := []byte(theKey)
 	for _, req := range []any{
 		&pb.RangeRequest{Key: key}, &pb.PutRequest{Key: key}, &pb.DeleteRangeRequest{Key: key},
@@ -235,7 +231,7 @@ type balance struct{ open int }
 func (b *balance) Started(string, string, string)               { b.open++ }
 func (b *balance) Handled(string, string, error, time.Duration) { b.open-- }
 
-// TestRefusedIsHandled: a call that is refused since there is no leader has ended.
+// A call that is refused for lack of a leader is counted as finished.
 func TestRefusedIsHandled(t *testing.T) {
 	f := newFake(t, 3)
 	s := f.server(true).Server

@@ -20,8 +20,7 @@ func (s *kvServer) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, 
 	return nil, status.Error(codes.Unimplemented, "etcdv3: Range answers in encoded form")
 }
 
-// rangeEncoded answers a RangeRequest and encodes the answer at once, without a
-// message for each key in between.
+// rangeEncoded encodes the response directly, without building a message for each key.
 func (s *kvServer) rangeEncoded(ctx context.Context, r *pb.RangeRequest) (*encoded, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
@@ -53,26 +52,14 @@ func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, 
 	if err := checkPut(r); err != nil {
 		return nil, err
 	}
-	resp, err := s.commit(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	put := resp.(*pb.PutResponse)
-	s.fill(put.Header)
-	return put, nil
+	return committed[*pb.PutResponse](ctx, s.Server, r)
 }
 
 func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
 	if err := checkDelete(r); err != nil {
 		return nil, err
 	}
-	resp, err := s.commit(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	del := resp.(*pb.DeleteRangeResponse)
-	s.fill(del.Header)
-	return del, nil
+	return committed[*pb.DeleteRangeResponse](ctx, s.Server, r)
 }
 
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {

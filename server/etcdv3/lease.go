@@ -25,23 +25,11 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	for r.ID == 0 {
 		r.ID = rand.Int64()
 	}
-	resp, err := s.commit(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	granted := resp.(*pb.LeaseGrantResponse)
-	s.fill(granted.Header)
-	return granted, nil
+	return committed[*pb.LeaseGrantResponse](ctx, s.Server, r)
 }
 
 func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	resp, err := s.commit(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	revoked := resp.(*pb.LeaseRevokeResponse)
-	s.fill(revoked.Header)
-	return revoked, nil
+	return committed[*pb.LeaseRevokeResponse](ctx, s.Server, r)
 }
 
 func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
@@ -50,7 +38,7 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 		return nil, grpcError(err)
 	}
 	if !s.opts.Lessor.Counting() {
-		// It has just won the lead, or lost it.
+		// This server has just won or lost the leadership.
 		return nil, grpcError(drivers.ErrNotLeader)
 	}
 	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}
@@ -101,7 +89,7 @@ func (s *leaseServer) mayRenew(ctx context.Context, id int64) error {
 	if !ix.AuthEnabled() {
 		return nil
 	}
-	caller, ix, err := s.caller(ctx) // the token may have been good for the last renewal only
+	caller, ix, err := s.caller(ctx) // the token may have expired since the last renewal
 	if err != nil {
 		return err
 	}

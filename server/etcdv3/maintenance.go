@@ -67,7 +67,6 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	return resp, nil
 }
 
-// failure gives what keeps this server from its storage, nil if nothing does.
 func (s *Server) failure() error {
 	if s.opts.Failure != nil {
 		return s.opts.Failure()
@@ -75,7 +74,7 @@ func (s *Server) failure() error {
 	return s.opts.Store.Failure()
 }
 
-// StorageVersion is the version of etcd's storage schema that this server's data answers to.
+// StorageVersion is the version of etcd's storage schema that this server reports.
 const StorageVersion = "3.7.0"
 
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
@@ -88,9 +87,9 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return alarm, nil
 }
 
-// withOwn adds to the list of alarms, for clients of this server, a NOSPACE of its own if its disk is full: etcdctl's endpoint health asks for that list, and is to say what
-// /health says. The alarm is not in the log, where it would keep all members from writing.
-func (s *Server) withOwn(ctx context.Context, req, resp any) {
+// addDiskFullAlarm adds NOSPACE to a client's alarm list if this server's disk is full. So "etcdctl endpoint health", which reads
+// the list, agrees with /health. The alarm is not in the log, where it would stop writes on all members.
+func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	r, ok := req.(*pb.AlarmRequest)
 	list, _ := resp.(*pb.AlarmResponse)
 	if !ok || list == nil || s.opts.Healthy == nil || s.opts.ForMembers || r.Action != pb.AlarmRequest_GET {
@@ -105,7 +104,7 @@ func (s *Server) withOwn(ctx context.Context, req, resp any) {
 	}
 }
 
-// Defragment gives back also what the last compaction has freed: who compacts, defragments and disarms the alarm in one script has to find room then.
+// Defragment first finishes the last compaction. A script that compacts, defragments and disarms the alarm needs that space.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	s.opts.Logger.Info("starting defragment")
 	if err := s.finishCompaction(ctx); err != nil && ctx.Err() == nil {
@@ -118,7 +117,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	return &pb.DefragmentResponse{}, nil
 }
 
-// finishCompaction takes half of the time there is at most: scrubbing may have to wait, for old reads or for a snapshot that is being made.
+// finishCompaction uses at most half of the time left, because scrubbing may wait for old reads or for a snapshot.
 func (s *maintenanceServer) finishCompaction(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -128,8 +127,7 @@ func (s *maintenanceServer) finishCompaction(ctx context.Context) error {
 	return s.opts.Compactor.Finish(ctx)
 }
 
-// Hash is for tests in etcd, over its whole file. Here it is the hash of the
-// keys at the current revision.
+// Hash hashes the keys at the current revision. etcd hashes its whole file, for use in tests.
 func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
 	h, err := s.opts.Store.HashKV(ctx, 0)
 	if err != nil {
@@ -140,7 +138,7 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 
 func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
 	hash := s.opts.Store.HashKV
-	if s.opts.ForMembers { // another member asks what this one has
+	if s.opts.ForMembers { // another member wants the hash of the local data
 		hash = s.opts.Store.HashHere
 	}
 	h, err := hash(ctx, r.Revision)
@@ -158,19 +156,19 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 const snapshotChunk = 31 << 10
 
 const (
-	// maxSnapshots is how many snapshots there are at once, since each takes room on the disk until its client has it.
+	// maxSnapshots limits concurrent snapshots, since each takes disk space until its client has read it.
 	maxSnapshots = 4
-	// snapshotPatience is how often is looked whether a client has taken anything of a snapshot. One that twice has not is given up.
-	snapshotPatience = 30 * time.Second
+	// snapshotIdleCheck is how often a snapshot's progress is checked. Two checks in a row without progress end the stream.
+	snapshotIdleCheck = 30 * time.Second
 )
 
 var (
-	errManySnapshots = status.Errorf(codes.ResourceExhausted, "keelson: this server makes and sends no more than %d snapshots at once: try again when one of them is done", maxSnapshots)
-	errStalled       = status.Errorf(codes.DeadlineExceeded, "keelson: the client has read nothing of the snapshot for %v", 2*snapshotPatience)
+	errManySnapshots  = status.Errorf(codes.ResourceExhausted, "keelson: this server makes and sends no more than %d snapshots at once: try again when one of them is done", maxSnapshots)
+	errSnapshotUnread = status.Errorf(codes.DeadlineExceeded, "keelson: the client has read nothing of the snapshot for %v", 2*snapshotIdleCheck)
 )
 
-// Snapshot streams the database, and in a last message of its own the sha256 of it. A Send to a client that does not read waits for as long as the stream is there, and the
-// stream ends with this function: so another goroutine sends.
+// Snapshot streams the database, then its sha256 in a separate message. Another goroutine sends, because Send blocks on a client
+// that does not read until this function returns.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
 	select {
 	case s.sending <- struct{}{}:
@@ -189,7 +187,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 		defer snap.Close()
 		done <- s.send(snap, stream, &taken)
 	}()
-	tick := time.NewTicker(s.patience)
+	tick := time.NewTicker(s.idleCheck)
 	defer tick.Stop()
 	for idle, last := 0, int64(0); idle < 2; idle++ {
 		select {
@@ -202,7 +200,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 		}
 	}
 	s.opts.Logger.Warn("a client does not read the database snapshot that it requested", "messages", taken.Load())
-	return errStalled
+	return errSnapshotUnread
 }
 
 // send sends a snapshot, and counts the messages that have gone out.
@@ -214,7 +212,7 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 		if size = min(left, snapshotChunk); size == 0 {
 			size = etcdfile.HashSize
 		}
-		// Send does not wait until the message is written, so each has bytes of its own.
+		// Send returns before the message is written, so each message needs its own buffer.
 		chunk := make([]byte, size)
 		if _, err := io.ReadFull(snap, chunk); err != nil {
 			return s.snapshotError(fmt.Errorf("read the snapshot: %w", err))
@@ -232,8 +230,8 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 	}
 }
 
-// snapshotError answers who wanted a snapshot that could not be made or sent. That its file has no room is no matter of the store's: the alarm for that, and etcd's
-// answers for a store that is full or fails, would mislead. etcd has no such file and so no answer of its own.
+// snapshotError translates the error of a snapshot. If only the snapshot's file fails, the NOSPACE alarm or etcd's storage errors
+// would mislead. etcd has no such file, and so no error for it.
 func (s *maintenanceServer) snapshotError(err error) error {
 	var file *fs.PathError
 	code := codes.OK
@@ -251,10 +249,10 @@ func (s *maintenanceServer) snapshotError(err error) error {
 	return status.Errorf(code, "keelson: the snapshot's file cannot be made on the server: %v", err)
 }
 
-// errSlowTransfer is etcd's answer for whoever did not wait for the new leader.
+// errSlowTransfer is etcd's error if the request ends before the new leader takes over.
 var errSlowTransfer = status.Error(codes.Unknown, "etcdserver: request timed out, leader transfer took too long")
 
-// MoveLeader has a member that votes lead. To move from the leader to the leader is nothing to do.
+// MoveLeader transfers the leadership to a voter. It does nothing if the target is already the leader.
 func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
 	leader := s.opts.Cluster.Leader()
 	target := s.member(r.TargetID)
@@ -265,7 +263,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 		return nil, rpctypes.ErrGRPCBadLeaderTransferee
 	case r.TargetID == leader:
 		return &pb.MoveLeaderResponse{}, nil
-	case s.opts.Members == nil: // equal servers take turns by themselves
+	case s.opts.Members == nil: // servers on a shared database have no leadership to transfer
 		return nil, rpctypes.ErrGRPCBadLeaderTransferee
 	}
 	err := s.opts.Members.MoveLeader(ctx, r.TargetID)
@@ -278,8 +276,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade answers that there is nothing to downgrade to: this server's data is not an etcd's of any
-// version. Validating the version before the one it answers to succeeds, as in etcd.
+// Downgrade refuses, because the data are in no format of etcd. Validating the previous minor version succeeds, as in etcd.
 func (s *maintenanceServer) Downgrade(_ context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if _, known := pb.DowngradeRequest_DowngradeAction_name[int32(r.Action)]; !known {
 		return nil, status.Error(codes.Unknown, "etcdserver: unknown method")

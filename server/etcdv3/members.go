@@ -14,54 +14,52 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Members is a cluster whose members are entries of the log, as a server of it knows it. Its methods may be called concurrently.
+// Members is one server's view of a cluster whose log lists the members. It must be safe for concurrent use.
 type Members interface {
-	// Members gives the members that the log has, by id. They are not to be changed.
+	// Members returns the members in the log, sorted by ID. The caller must not change them.
 	Members() []*pb.Member
-	// ActiveSince gives the time from which on this server has been connected to another member without a break, and the
-	// zero time if it is not connected.
+	// ActiveSince returns when the current connection to a member began, or the zero time if there is none.
 	ActiveSince(id uint64) time.Time
-	// Progress tells how much of the leader's log a member has: mvcc.ErrMemberNotFound if the leader does not know it,
-	// drivers.ErrNotLeader if this server does not lead.
+	// Progress returns how much of the leader's log a member has. It returns mvcc.ErrMemberNotFound for an unknown member, and
+	// drivers.ErrNotLeader on a follower.
 	Progress(id uint64) (Progress, error)
-	// Change has the log decide a request (mvcc.AddMember, RemoveMember, PromoteMember, UpdateMember) and gives the members
-	// afterwards. It returns when the change is in force: the next one can follow. Called on the leader.
+	// Change commits an mvcc.AddMember, RemoveMember, PromoteMember or UpdateMember on the leader. It returns the new members once the
+	// change is in effect, so that the next change can follow.
 	Change(ctx context.Context, request any) ([]*pb.Member, error)
-	// MoveLeader has another member that votes lead. This server leads when it is called; it returns when the other one does, or with ctx.
+	// MoveLeader is called on the leader. It returns when voter id has become the leader, or ctx ends.
 	MoveLeader(ctx context.Context, id uint64) error
 }
 
-// Progress is how far a member is: the last position of the leader's log that it is known to have, and the leader's own last one.
+// Progress holds the last Raft index that a member is known to have (Match), and the leader's last index (Last).
 type Progress struct{ Match, Last uint64 }
 
-// errNotReady refuses to promote a learner that lags.
 var errNotReady = errors.New("etcdv3: the learner has not caught up")
 
-// errUnhealthy refuses a change of the members that the connections of today do not bear.
+// errUnhealthy refuses a member change that would leave too few connected voters.
 var errUnhealthy = errors.New("etcdv3: too few members that vote are connected")
 
 // The bounds are etcd's.
 const (
-	// healthInterval is how long a member must have been connected to be counted on.
+	// healthInterval is how long a member must have been connected to count as healthy.
 	healthInterval = 5 * time.Second
 	// readyPercent is how much of the leader's log a learner must have to be promoted.
 	readyPercent = 90
 )
 
-// What each request is checked for, in this order, and the answer to it. It is etcd's, from api/v3rpc/member.go,
-// EtcdServer.AddMember and so on, RaftCluster.ValidateConfigurationChange, and v3rpc's togRPCError; what the log decides is in package mvcc.
-// A dagger marks what --strict-reconfig-check=false leaves out.
+// The table lists the checks of each request in order, with their errors. It follows etcd: api/v3rpc/member.go, EtcdServer.AddMember
+// and its siblings, RaftCluster.ValidateConfigurationChange, and v3rpc's togRPCError. Package mvcc has the checks done at commit.
+// --strict-reconfig-check=false skips the checks marked †.
 //
-//	MemberAdd      URLs that are none                InvalidArgument     given member URLs are invalid
+//	MemberAdd      invalid URLs                      InvalidArgument     given member URLs are invalid
 //	               † too few started (a voter)       Unknown             re-configuration failed due to not enough started members
 //	               † no quorum of n+1 connected      Unavailable         unhealthy cluster
 //	               id removed (the same second)      NotFound            member not found
 //	               id known (the same second)        FailedPrecondition  member ID already exist
 //	               peer URL known                    FailedPrecondition  Peer URLs already exists
 //	               --max-learners (a learner)        FailedPrecondition  too many learner members in cluster
-//	MemberRemove   † a learner: none of the daggers
+//	MemberRemove   † a learner: skips the † checks
 //	               † too few started without it      Unknown             re-configuration failed due to not enough started members
-//	               † connected, and no quorum of the rest is: Unavailable unhealthy cluster
+//	               † connected, rest lacks a quorum  Unavailable         unhealthy cluster
 //	               id removed, or not known          NotFound            member not found
 //	MemberPromote  leader's progress: id not known   NotFound            member not found
 //	               less than 90 % of the log         FailedPrecondition  can only promote a learner member which is in sync with leader
@@ -74,11 +72,11 @@ const (
 //	               target not known, or a learner    FailedPrecondition  bad leader transferee
 //	               ctx ends                          Unknown             request timed out, leader transfer took too long
 //
-// Every text begins with "etcdserver: ". Connected means for five seconds, in which this server itself counts always. Anyone may ask a
-// member that does not lead; it has the leader judge a promotion. One thing is not etcd's: it takes any peer URLs in an
-// update, and every other member ends on those that are none. Here they are refused like those of MemberAdd.
+// Every text begins with "etcdserver: ". "Connected" means for at least five seconds; this server always counts as connected.
+// Clients may call a follower, which lets the leader check a promotion. Unlike etcd, MemberUpdate refuses invalid URLs as
+// MemberAdd does. etcd accepts them, and then all other members exit.
 
-// peerURLs gives a member's peer URLs, sorted and without spaces around them, if they are such.
+// peerURLs returns the URLs trimmed and sorted, and reports whether they are valid.
 func peerURLs(given []string) (urls []string, ok bool) {
 	for _, s := range given {
 		u, err := url.Parse(strings.TrimSpace(s))
@@ -100,7 +98,7 @@ func peerURLs(given []string) (urls []string, ok bool) {
 	return urls, len(urls) > 0
 }
 
-// connected counts the members that vote, and those of them that are connected for long enough.
+// connected counts the voters, and the voters that have been connected for healthInterval.
 func (s *clusterServer) connected() (voters, connected int) {
 	since := time.Now().Add(-healthInterval)
 	for _, m := range s.opts.Members.Members() {
@@ -116,8 +114,7 @@ func (s *clusterServer) connected() (voters, connected int) {
 	return voters, connected
 }
 
-// mayAdd is the strict check of an addition. To one server alone another can always be added; otherwise the new
-// member is taken to be down.
+// mayAdd is the strict check of an addition. It assumes that the new member is down, but lets a single server grow.
 func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	if !r.Strict {
 		return nil
@@ -131,7 +128,7 @@ func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	return nil
 }
 
-// mayRemove is the strict check of a removal. One that is down takes nothing away from those that are not.
+// mayRemove is the strict check of a removal. Removing a member that is down cannot harm the quorum.
 func (s *clusterServer) mayRemove(r *mvcc.RemoveMember) error {
 	learner := func(m *pb.Member) bool { return m.ID == r.ID && m.IsLearner }
 	if !r.Strict || slices.ContainsFunc(s.opts.Members.Members(), learner) {
@@ -149,7 +146,7 @@ func (s *clusterServer) mayRemove(r *mvcc.RemoveMember) error {
 	return nil
 }
 
-// mayPromote judges a learner. Only the leader can.
+// mayPromote checks that a learner has caught up. It works only on the leader.
 func (s *clusterServer) mayPromote(r *mvcc.PromoteMember) error {
 	p, err := s.opts.Members.Progress(r.ID)
 	if err != nil {

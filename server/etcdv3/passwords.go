@@ -11,10 +11,11 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// passwords hashes passwords, and compares them with their hashes. Each takes a processor for tens of milliseconds, so it is done in turns: one processor stays free for
-// other requests, and each user has one place in the queue. Many logins of one user, with a wrong password too, do not keep others waiting.
+// passwords hashes and verifies passwords. Each operation takes a processor for tens of milliseconds, so operations queue, and one
+// processor stays free. Each user has one place in the queue, so many login attempts of one user do not delay others.
 //
-// The last right password of each user is recognized at once: etcdctl logs in for each command. Of it only a code is kept, whose key never leaves this process.
+// Each user's last correct password is cached, because etcdctl logs in for each command. The cache holds only an HMAC, whose key
+// never leaves the process.
 type passwords struct {
 	turns chan struct{}
 	key   [32]byte
@@ -24,7 +25,7 @@ type passwords struct {
 	right map[string]code
 }
 
-// userQueue is where the logins of one user wait. One of them is in the queue of all.
+// userQueue holds the waiting logins of one user. Only one of them at a time enters the shared queue.
 type userQueue struct {
 	taken   chan struct{}
 	waiting int
@@ -32,7 +33,7 @@ type userQueue struct {
 
 type code [sha256.Size]byte
 
-// maxCodes bounds the codes. Beyond it they are made anew.
+// maxCodes bounds the cache of correct passwords. A full cache is cleared.
 const maxCodes = 10_000
 
 func newPasswords() *passwords {
@@ -78,8 +79,8 @@ func (p *passwords) hash(ctx context.Context, user, password string, cost int) (
 	return hashed, err
 }
 
-// is reports whether a user's password has a hash.
-func (p *passwords) is(ctx context.Context, user, password string, hash []byte) (right bool, err error) {
+// matches reports whether password matches hash.
+func (p *passwords) matches(ctx context.Context, user, password string, hash []byte) (right bool, err error) {
 	h := hmac.New(sha256.New, p.key[:])
 	h.Write(hash) // its length is fixed
 	h.Write([]byte(password))

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestPasswordsInTurns: of many logins of one user, one is in the way of another user's.
+// Many logins of one user delay another user by only one turn.
 func TestPasswordsInTurns(t *testing.T) {
 	p := newPasswords()
 	p.turns = make(chan struct{}, 1)
@@ -53,7 +53,7 @@ func TestPasswordsInTurns(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := p.turn(ctx, "a", func() { t.Error("it had its turn") }); status.Code(err) != codes.Canceled && !errors.Is(err, context.Canceled) {
+	if err := p.turn(ctx, "a", func() { t.Error("a canceled login ran") }); status.Code(err) != codes.Canceled && !errors.Is(err, context.Canceled) {
 		t.Errorf("a client that has gone: %v", err)
 	}
 	close(release)
@@ -67,7 +67,7 @@ func TestPasswordsInTurns(t *testing.T) {
 	}
 }
 
-// TestLastPassword: the right password is known at once the next time, until it is another one.
+// The cached password stops matching when the password changes.
 func TestLastPassword(t *testing.T) {
 	p := newPasswords()
 	hash := func(password string) []byte {
@@ -83,7 +83,7 @@ func TestLastPassword(t *testing.T) {
 		hash     []byte
 		want     bool
 	}{{"old", old, true}, {"old", old, true}, {"now", old, false}, {"old", now, false}, {"now", now, true}, {"", now, false}, {"old", now, false}} {
-		if got, err := p.is(t.Context(), "u", c.password, c.hash); err != nil || got != c.want {
+		if got, err := p.matches(t.Context(), "u", c.password, c.hash); err != nil || got != c.want {
 			t.Errorf("%q: %t, %v", c.password, got, err)
 		}
 	}

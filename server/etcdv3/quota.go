@@ -12,15 +12,14 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// quota knows about how large the database is without asking it each time: the
-// size when it was last asked, and what has been let in since.
+// quota estimates the database size without a query: the last measured size, plus the bytes admitted since.
 type quota struct {
 	measured  atomic.Int64 // 0: never
 	since     atomic.Int64
-	measuring sync.Mutex // one asks for all
+	measuring sync.Mutex // one request measures at a time
 }
 
-// The room that things are taken to need, as in etcd's quota.
+// The assumed overhead in bytes, as in etcd's quota.
 const leaseOverhead, kvOverhead = 64, 256
 
 // checkQuota refuses a request for which there is no room, and raises the alarm.
@@ -31,7 +30,7 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	}
 	need := cost(request)
 	if need == 0 {
-		return nil // it frees space, or only reads
+		return nil // the request frees space, or only reads
 	}
 	if m := s.quota.measured.Load(); m > 0 && m+s.quota.since.Add(need) < limit {
 		return nil
@@ -39,7 +38,7 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	s.quota.measuring.Lock()
 	defer s.quota.measuring.Unlock()
 	if m := s.quota.measured.Load(); m > 0 && m+s.quota.since.Load() < limit {
-		return nil // somebody has asked meanwhile
+		return nil // another request has measured meanwhile
 	}
 	size, _, err := s.opts.Backend.Size(ctx)
 	if err != nil {

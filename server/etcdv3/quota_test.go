@@ -19,8 +19,7 @@ func (fullBackend) Size(context.Context) (total, inUse int64, err error) {
 	return 1 << 40, 1 << 40, nil
 }
 
-// TestQuotaLetsDeletesPass: a transaction that puts nothing is let in over the quota, or space could
-// never be freed. The alarm is raised by what needs space alone.
+// A transaction without puts passes over the quota and raises no alarm. Otherwise space could never be freed.
 func TestQuotaLetsDeletesPass(t *testing.T) {
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()})
 	if err != nil {

@@ -21,39 +21,39 @@ import (
 
 // Backend is what the Maintenance API needs of the storage.
 type Backend interface {
-	// Size gives the bytes on disk and those of them in use.
+	// Size returns the bytes on disk, and how many of them are in use.
 	Size(ctx context.Context) (total, inUse int64, err error)
-	// Defragment gives free space back.
+	// Defragment returns free space to the file system.
 	Defragment(ctx context.Context) error
 }
 
 // Snapshots makes snapshots.
 type Snapshots interface {
-	// Open makes one, of a moment after the call came. The caller closes it.
+	// Open makes a snapshot that is at least as new as the call. The caller must close it.
 	Open(ctx context.Context) (*etcdfile.Stream, error)
 }
 
-// Compactor frees what compactions made unreachable.
+// Compactor scrubs the entries that compactions made unreachable.
 type Compactor interface {
-	// Compacted tells that there is something to free.
+	// Compacted signals that there are entries to scrub.
 	Compacted()
-	// Finish waits until everything that is free now has been removed.
+	// Finish waits until all entries that are unreachable now have been scrubbed.
 	Finish(ctx context.Context) error
 }
 
-// Cluster tells who this server is.
+// Cluster identifies this server and its cluster.
 type Cluster struct {
 	ID     uint64
 	Member uint64
-	// Term gives the Raft term. Default: 0.
+	// Term returns the Raft term. Default: 0.
 	Term    func() uint64
 	Version string // etcd's version, as in Status
-	// Members are those of the cluster that are there, Leader the one that Status names.
+	// Members returns the current members. Leader returns the ID that Status reports as the leader.
 	Members func() []*pb.Member
 	Leader  func() uint64
 	// Update changes the peer URLs that Members shows of this member.
 	Update func(ctx context.Context, peerURLs []string) error
-	// Raft gives Status' index of the last entry of the Raft log, and of the last one applied. Nil where the log's positions are both.
+	// Raft returns the last and the applied Raft index for Status. If it is nil, the log's position is used for both.
 	Raft func() (index, applied uint64)
 	// Equal is set if the members are servers on one database, which come and go by being started and stopped.
 	Equal bool
@@ -70,11 +70,10 @@ type Options struct {
 	Compactor Compactor
 	Snapshots Snapshots
 	Cluster   Cluster
-	// Members are those of the cluster where the log has them; Cluster's Members, Update and Equal are of no
-	// account then. Nil for a server that is alone, and for equal servers on one database.
+	// Members is set if the log lists the members. Cluster.Members, Update and Equal are then ignored. It is nil without Raft.
 	Members Members
-	// Lead brings requests to the leader where another server may lead. Nil where none does.
-	Lead Lead
+	// Lead finds the leader for forwarding. If it is nil, this server answers all requests itself.
+	Lead LeaderFinder
 	// ForMembers is set for the API on the peer port, which other members of the cluster use.
 	ForMembers bool
 	// Timeout is how long a request may take to find a leader. Required with Lead.
@@ -83,17 +82,17 @@ type Options struct {
 	StrictReconfigCheck bool
 	// MaxLearners bounds the learners among Members: --max-learners.
 	MaxLearners int
-	// Learner tells whether this server is a learner, which answers little. Nil if it never is.
+	// Learner reports whether this server is a learner, which refuses most requests. Nil means never.
 	Learner func() bool
-	// Failure gives what keeps this server from its storage, as far as it knows, nil if nothing does. Default: Store's.
+	// Failure returns the last known storage error, or nil. Default: Store.Failure.
 	Failure func() error
-	// Healthy gives what does, after trying whether it still does. Nil: AlarmList has the alarms of the log alone.
+	// Healthy is like Failure, but probes the storage first. If it is nil, AlarmList shows only the alarms in the log.
 	Healthy func(ctx context.Context) error
-	// LeaderLost gives a channel that is closed when there has been no leader for so long that streams of clients that want one
-	// are to end: three election timeouts, in etcd. Nil if there is always one.
+	// LeaderLost returns a channel that is closed after a long time without a leader (in etcd, three election timeouts). Streams that
+	// require a leader then end. Nil means that there is always a leader.
 	LeaderLost func() <-chan struct{}
-	// Corrupted gives a channel that is closed while a CORRUPT alarm names this server, which then answers no requests for keys. Nil where the
-	// store alone looks at that alarm.
+	// Corrupted returns a channel that is closed while a CORRUPT alarm names this server. Requests for keys are then refused. If it is
+	// nil, only the store checks that alarm.
 	Corrupted func() <-chan struct{}
 	Logger    *slog.Logger
 	// MaxTxnOps and MaxRequestBytes bound requests: --max-txn-ops, --max-request-bytes.
@@ -103,80 +102,74 @@ type Options struct {
 	QuotaBytes int64
 	// ProgressInterval is the time between progress notifications of idle watches.
 	ProgressInterval time.Duration
-	// SlowRequest is the time from which on a unary request is logged as slow.
+	// SlowRequest is the duration above which a unary request is logged as slow.
 	SlowRequest time.Duration
-	// SlowApply is the time from which on a request to the store is logged as slow to apply, as etcd does; 0 or below: never.
+	// SlowApply is the duration above which a request to the store gets etcd's slow-apply warning; 0 or below: never.
 	SlowApply time.Duration
 	// MaxConcurrentStreams bounds the streams of one connection.
 	MaxConcurrentStreams uint32
-	// BcryptCost is the cost of hashing a password: --bcrypt-cost. Outside of bcrypt's bounds it is
-	// bcrypt's default, as in etcd.
+	// BcryptCost is --bcrypt-cost. A value outside bcrypt's range means bcrypt's default, as in etcd.
 	BcryptCost int
 	// Tokens makes and reads the tokens of users. Default: simple tokens that are good for five minutes.
 	Tokens token.Provider
-	// Passes are those with which this server calls itself. Optional.
+	// Passes identify the user when this server calls itself. Optional.
 	Passes *token.Passes
-	// ClientCertAuth says that the clients' certificates are verified: then a client without a token is the user whose name is in its
-	// certificate.
+	// ClientCertAuth says that client certificates are verified. The certificate then names the user if there is no token.
 	ClientCertAuth bool
-	// MayEnableAuth returns an error while there is a server on the same data that could not ask for passwords. Optional.
+	// MayEnableAuth returns an error if another server of the store does not support authentication. Optional.
 	MayEnableAuth func(context.Context) error
-	// Stopping, once closed, ends the watches and keep-alive streams, which end only with their clients
-	// otherwise.
+	// Stopping is closed to end the watch and keep-alive streams. Otherwise only their clients end them.
 	Stopping <-chan struct{}
-	// Observe is told of every finished unary call and stream, for metrics. Optional.
+	// Observe collects the metrics of calls and streams. Optional.
 	Observe Observer
 }
 
-// Observer is told what the API does.
+// Observer is notified when a call starts and ends.
 type Observer interface {
 	Started(kind, method, clientVersion string)
 	Handled(kind, method string, err error, took time.Duration)
 }
 
-// WatchObserver is an Observer that is also told how long the responses of watch streams took to be sent.
+// WatchObserver is an Observer that also records how long it takes to send watch responses.
 type WatchObserver interface {
 	Observer
-	// EventsSent is told of a response with events, AnswerSent of one that says that a watch was created or has ended, and ProgressSent of one that
-	// says how far a watch is.
+	// EventsSent is called for events, AnswerSent for a created or canceled watch, and ProgressSent for a progress report.
 	EventsSent(events int, took time.Duration)
 	AnswerSent(took time.Duration)
 	ProgressSent(took time.Duration)
 }
 
-// nobody observes nothing.
-type nobody struct{}
+type noopObserver struct{}
 
-func (nobody) Started(string, string, string)               {}
-func (nobody) Handled(string, string, error, time.Duration) {}
+func (noopObserver) Started(string, string, string)               {}
+func (noopObserver) Handled(string, string, error, time.Duration) {}
 
 // Server implements etcd's services.
 type Server struct {
 	opts      Options
 	quota     quota
-	methods   map[string]method // for requests that other servers pass on
+	methods   map[string]method // for forwarded requests
 	sending   chan struct{}     // has a token for each snapshot that is made or sent
-	patience  time.Duration     // snapshotPatience
-	applies   sampler           // of slow applies in the log
+	idleCheck time.Duration     // snapshotIdleCheck, except in tests
+	applies   sampler           // limits the warnings of logApply
 	passwords *passwords
 }
 
-// streamWorkers is the number of goroutines kept for calls. More are started
-// when these wait; those that stay have their stacks already.
+// streamWorkers is the number of goroutines kept for calls, to reuse their stacks. More start when all are busy.
 const streamWorkers = 128
 
-// grpcOverhead is what a message may be larger than a request.
+// grpcOverhead is the number of bytes by which a message may exceed MaxRequestBytes.
 const grpcOverhead = 512 << 10
 
 // New makes a Server.
 func New(opts Options) *Server {
-	s := &Server{opts: opts, sending: make(chan struct{}, maxSnapshots), patience: snapshotPatience}
+	s := &Server{opts: opts, sending: make(chan struct{}, maxSnapshots), idleCheck: snapshotIdleCheck}
 	s.passwords = newPasswords()
 	if opts.Tokens == nil {
 		s.opts.Tokens = token.Simple(0)
 	}
 	if opts.Observe == nil {
-		s.opts.Observe = nobody{}
+		s.opts.Observe = noopObserver{}
 	}
 	if opts.Cluster.Term == nil {
 		s.opts.Cluster.Term = func() uint64 { return 0 }
@@ -232,7 +225,6 @@ func (s *Server) fill(h *pb.ResponseHeader) *pb.ResponseHeader {
 	return h
 }
 
-// checkSize refuses a request that is larger than what the log takes.
 func (s *Server) checkSize(request proto.Message) (size int, err error) {
 	size = proto.Size(request)
 	if size > s.opts.MaxRequestBytes {
@@ -252,4 +244,16 @@ func (s *Server) commit(ctx context.Context, request proto.Message) (any, error)
 		return nil, grpcError(err)
 	}
 	return resp, nil
+}
+
+// committed sends a request through the log and completes the header of the response.
+func committed[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s *Server, request proto.Message) (R, error) {
+	resp, err := s.commit(ctx, request)
+	if err != nil {
+		var none R
+		return none, err
+	}
+	r := resp.(R)
+	s.fill(r.GetHeader())
+	return r, nil
 }

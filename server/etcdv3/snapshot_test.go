@@ -65,7 +65,7 @@ func snapshotServer(s snapshots) (*maintenanceServer, *bytes.Buffer) {
 	return &maintenanceServer{Server: New(Options{Snapshots: s, Logger: slog.New(slog.NewTextHandler(logs, nil))})}, logs
 }
 
-// database is a file of some chunks and a bit.
+// database writes a file that is a little longer than five chunks.
 func database(t *testing.T) (path string, content []byte) {
 	t.Helper()
 	path, content = filepath.Join(t.TempDir(), "db"), bytes.Repeat([]byte("0123456789abcdef"), (5*snapshotChunk+512)/16)
@@ -75,7 +75,7 @@ func database(t *testing.T) (path string, content []byte) {
 	return path, content
 }
 
-// TestSnapshotStream: chunks that say how much is left, and the sha256 in a message of its own.
+// Each chunk reports the remaining bytes. The sha256 comes in a separate message.
 func TestSnapshotStream(t *testing.T) {
 	path, content := database(t)
 	m, _ := snapshotServer(snapshots{path: path})
@@ -96,7 +96,7 @@ func TestSnapshotStream(t *testing.T) {
 	}
 }
 
-// TestSnapshotStalls: a client that stops reading is given up and its file closed, a slow one is served; and there are not more than a few at once.
+// A client that stops reading is dropped, but a slow client is served. At most maxSnapshots run at once.
 func TestSnapshotStalls(t *testing.T) {
 	path, _ := database(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -119,7 +119,7 @@ func TestSnapshotStalls(t *testing.T) {
 			t.Errorf("one more: %v", err)
 		}
 		for range maxSnapshots {
-			if err := <-stalled; err != errStalled {
+			if err := <-stalled; err != errSnapshotUnread {
 				t.Error(err)
 			}
 		}
@@ -128,14 +128,14 @@ func TestSnapshotStalls(t *testing.T) {
 		if n := len(m.sending); n != 0 || !strings.Contains(logs.String(), "does not read") {
 			t.Errorf("%d are being sent, and the log has %s", n, logs)
 		}
-		slow := &sentSnapshot{ctx: t.Context(), then: func() { time.Sleep(2*snapshotPatience - time.Second) }}
+		slow := &sentSnapshot{ctx: t.Context(), then: func() { time.Sleep(2*snapshotIdleCheck - time.Second) }}
 		if err := m.Snapshot(&pb.SnapshotRequest{}, slow); err != nil || len(slow.got) != 7 {
 			t.Errorf("a slow one: %v, %d messages", err, len(slow.got))
 		}
 		m.opts.Snapshots = snapshots{err: context.Canceled}
 		for range maxSnapshots + 1 {
 			if err := m.Snapshot(&pb.SnapshotRequest{}, slow); err == errManySnapshots {
-				t.Error("what has failed counts")
+				t.Error("failed snapshots count towards the limit")
 			}
 		}
 	})
@@ -148,7 +148,7 @@ func TestSnapshotUnread(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := New(Options{Store: emptyStore(t), Snapshots: snapshots{path: path}, Logger: slog.New(slog.DiscardHandler), MaxConcurrentStreams: 100})
-	s.patience = 20 * time.Millisecond
+	s.idleCheck = 20 * time.Millisecond
 	g := grpc.NewServer()
 	pb.RegisterMaintenanceServer(g, &maintenanceServer{Server: s})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -175,7 +175,7 @@ func TestSnapshotUnread(t *testing.T) {
 		streams = append(streams, stream)
 	}
 	for range maxSnapshots {
-		s.sending <- struct{}{} // when there is room, because one was given up
+		s.sending <- struct{}{} // blocks until the server has dropped a client
 	}
 	for _, stream := range streams {
 		for err = nil; err == nil; {
@@ -187,7 +187,7 @@ func TestSnapshotUnread(t *testing.T) {
 	}
 }
 
-// TestSnapshotErrors: of a file that cannot be made the answer says so, and the log; what fails otherwise has etcd's answers.
+// An error of the snapshot's file is reported as such and logged. Other failures get etcd's errors.
 func TestSnapshotErrors(t *testing.T) {
 	full := &fs.PathError{Op: "write", Path: "/snapshots/db", Err: syscall.ENOSPC}
 	for _, c := range []struct {
@@ -211,7 +211,7 @@ func TestSnapshotErrors(t *testing.T) {
 	}
 }
 
-// TestSnapshotStreamFails: a file that becomes shorter while it is sent, and a client that goes away.
+// Snapshot fails if the file shrinks while it is sent, or if the client disconnects.
 func TestSnapshotStreamFails(t *testing.T) {
 	path, _ := database(t)
 	m, logs := snapshotServer(snapshots{path: path})

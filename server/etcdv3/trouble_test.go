@@ -22,8 +22,7 @@ import (
 
 var errDisk = errors.New("pwrite /var/lib/x: input/output error")
 
-// TestExplain: who asks how a server is gets no words of the layers below, and etcd's where it has any.
-func TestExplain(t *testing.T) {
+func TestExplainHidesInternalErrors(t *testing.T) {
 	for err, want := range map[error]string{
 		drivers.ErrNoLeader:      status.Convert(rpctypes.ErrGRPCNoLeader).Message(),
 		drivers.ErrNoQuorum:      status.Convert(rpctypes.ErrGRPCTimeout).Message(),
@@ -45,12 +44,11 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-// brokenBackend has a size that cannot be found out.
 type brokenBackend struct{ Backend }
 
 func (brokenBackend) Size(context.Context) (total, inUse int64, err error) { return 0, 0, errDisk }
 
-// TestFullDisk: a server whose disk is full tells so in its status and in the list of alarms that its clients get, and not in the one for other members.
+// A full disk shows in Status and in the alarm list for clients, but not in the list for other members.
 func TestFullDisk(t *testing.T) {
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()})
 	if err != nil {

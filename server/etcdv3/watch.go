@@ -34,7 +34,7 @@ func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 		}
 	}()
 	go func() {
-		// A client that has nothing more to ask may still listen.
+		// A client that has closed its sending side may still receive.
 		if err := ws.receive(ctx); !errors.Is(err, io.EOF) {
 			cancel(err)
 		}
@@ -61,20 +61,18 @@ func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 	return grpcError(err)
 }
 
-// progressInterval adds up to a tenth, so that clients that came together are not notified together.
+// progressInterval adds up to 10% of jitter, so that clients that connected together are not notified together.
 func (s *Server) progressInterval() time.Duration {
 	d := s.opts.ProgressInterval
 	return d + rand.N(d/10+1)
 }
 
-// watchStream is one client's stream.
 type watchStream struct {
 	*Server
 	grpc    pb.Watch_WatchServer
 	watches *watch.Stream
 }
 
-// receive takes the client's requests until it has no more.
 func (ws *watchStream) receive(ctx context.Context) error {
 	for {
 		if err := ws.watches.Admit(ctx); err != nil {
@@ -93,7 +91,7 @@ func (ws *watchStream) receive(ctx context.Context) error {
 			}
 		case *pb.WatchRequest_CancelRequest:
 			if u.CancelRequest != nil {
-				// etcd does not answer the cancellation of a watch that is not there.
+				// etcd does not answer the cancellation of an unknown watch.
 				_ = ws.watches.Cancel(u.CancelRequest.WatchId)
 			}
 		case *pb.WatchRequest_ProgressRequest:
@@ -110,7 +108,7 @@ func (ws *watchStream) create(ctx context.Context, r *pb.WatchCreateRequest) err
 		ws.watches.Refuse(rpctypes.ErrCompacted.Error())
 		return nil
 	}
-	caller, _, err := ws.caller(ctx) // the token may have been good for the last watch only
+	caller, _, err := ws.caller(ctx) // the token may have expired since the last watch
 	if err != nil {
 		return err
 	}
@@ -127,7 +125,7 @@ func (ws *watchStream) create(ctx context.Context, r *pb.WatchCreateRequest) err
 	return nil
 }
 
-// watchGuard lets a caller watch a range as long as the caller may read it. Its errors are in the form in which etcd tells them to clients.
+// watchGuard allows a watch as long as the caller may read its range. It returns etcd's gRPC errors.
 type watchGuard struct {
 	caller *mvcc.Caller
 	keys   mvcc.Range
@@ -144,7 +142,7 @@ func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	return grpcError(ix.CheckRead(c, g.keys))
 }
 
-// send tells the client what there is to tell, until the stream ends.
+// send sends the hub's responses to the client until the stream ends.
 func (ws *watchStream) send(ctx context.Context) error {
 	observer, observed := ws.opts.Observe.(WatchObserver)
 	for {
@@ -156,7 +154,7 @@ func (ws *watchStream) send(ctx context.Context) error {
 			r := &responses[0]
 			responses = responses[1:]
 			start := time.Now()
-			err := ws.tell(ctx, r)
+			err := ws.sendResponse(ctx, r)
 			if observed && err == nil {
 				observeSent(observer, r, time.Since(start))
 			}
@@ -181,8 +179,8 @@ func observeSent(o WatchObserver, r *watch.Response, took time.Duration) {
 	}
 }
 
-// tell sends a response. drivers.ErrScrubbed if a value for it is gone; then nothing has been sent.
-func (ws *watchStream) tell(ctx context.Context, r *watch.Response) error {
+// sendResponse sends r. If a value of r is gone, it sends nothing and returns drivers.ErrScrubbed.
+func (ws *watchStream) sendResponse(ctx context.Context, r *watch.Response) error {
 	events, err := ws.watches.Encode(ctx, r)
 	if err != nil {
 		return err
@@ -193,8 +191,7 @@ func (ws *watchStream) tell(ctx context.Context, r *watch.Response) error {
 	return ws.message(r, events, false)
 }
 
-// fragments sends the events in messages below the largest that a client is taken to
-// accept, all but the last marked as fragments.
+// fragments splits events into messages below the client's assumed size limit. All but the last are marked as fragments.
 func (ws *watchStream) fragments(r *watch.Response, events [][]byte) error {
 	limit := ws.opts.MaxRequestBytes + grpcOverhead
 	for {
@@ -232,7 +229,7 @@ const (
 	tagFragment = 7<<3 | 0
 )
 
-// head encodes a WatchResponse but for its events.
+// head encodes a WatchResponse without its events.
 func (ws *watchStream) head(r *watch.Response, fragment bool) []byte {
 	b := ws.appendHeader(make([]byte, 0, 96), r.Revision)
 	b = appendUint(b, tagWatchID, uint64(r.ID))

@@ -13,11 +13,11 @@ import (
 	"github.com/keelson-io/keelson/watch"
 )
 
-// sent is a client's stream that keeps what is sent.
+// sent is a stream that records the sent messages.
 type sent struct {
 	pb.Watch_WatchServer
 	messages []*encoded
-	sent     func() // is called after each; optional
+	sent     func() // called after each message; optional
 }
 
 func (s *sent) SendMsg(m any) error {
@@ -47,7 +47,7 @@ func watchHistory(h *history) *watched {
 	return w
 }
 
-// response makes a random response, and the message that it is.
+// response returns a random response and its expected message.
 func (w *watched) response() (*watch.Response, *pb.WatchResponse) {
 	r := &watch.Response{ID: w.Int64N(300) - 1, Revision: w.Int64N(1 << w.IntN(63)), PrevKV: w.IntN(2) == 0, Fragment: w.IntN(2) == 0}
 	switch w.IntN(6) {
@@ -65,7 +65,7 @@ func (w *watched) response() (*watch.Response, *pb.WatchResponse) {
 	from := w.IntN(len(w.events))
 	to := min(len(w.events), from+w.IntN(20))
 	r.Events = w.events[from:to]
-	for _, e := range w.told[from:to] {
+	for _, e := range w.wantEvents[from:to] {
 		e := &mvccpb.Event{Type: e.Type, Kv: e.Kv, PrevKv: e.PrevKv}
 		if !r.PrevKV {
 			e.PrevKv = nil
@@ -75,12 +75,12 @@ func (w *watched) response() (*watch.Response, *pb.WatchResponse) {
 	return r, want
 }
 
-// tell sends a response to a client that takes messages below limit, and gives the messages.
-func (w *watched) tell(r *watch.Response, limit int) []*encoded {
+// sendResponse sends r with a message size limit, and returns the messages.
+func (w *watched) sendResponse(r *watch.Response, limit int) []*encoded {
 	w.t.Helper()
 	w.sent.messages = nil
 	w.ws.opts.MaxRequestBytes = limit - grpcOverhead
-	if err := w.ws.tell(w.t.Context(), r); err != nil {
+	if err := w.ws.sendResponse(w.t.Context(), r); err != nil {
 		w.t.Fatal(err)
 	}
 	return w.sent.messages
@@ -108,26 +108,25 @@ func fragmented(m *pb.WatchResponse, limit int) (parts []*pb.WatchResponse) {
 	}
 }
 
-// TestWatchEncoding: what watchers are told is what generated code makes of it, with prev_kv and
-// without, also of an event that was encoded for another watcher, and in fragments.
+// Watch responses must equal protobuf's encoding: with and without prev_kv, with cached events, and in fragments.
 func TestWatchEncoding(t *testing.T) {
 	most := 0
 	for seed := range uint64(25) {
 		h := newHistory(t, seed)
 		h.fill(60)
-		if len(h.told) != len(h.events) {
-			t.Fatalf("%d events, %d are told", len(h.events), len(h.told))
+		if len(h.wantEvents) != len(h.events) {
+			t.Fatalf("got %d events, want %d", len(h.events), len(h.wantEvents))
 		}
 		w := watchHistory(h)
 		for range 40 {
 			r, want := w.response()
 			limit := 1 + h.IntN(proto.Size(want)+200)
-			got, parts := w.tell(r, limit), []*pb.WatchResponse{want}
+			got, parts := w.sendResponse(r, limit), []*pb.WatchResponse{want}
 			if r.Fragment {
 				parts = fragmented(want, limit)
 			}
 			if len(got) != len(parts) {
-				t.Fatalf("seed %d: %d messages instead of %d", seed, len(got), len(parts))
+				t.Fatalf("seed %d: %d messages, want %d", seed, len(got), len(parts))
 			}
 			for i := range got {
 				checkEncoded(t, got[i], parts[i])
@@ -140,7 +139,7 @@ func TestWatchEncoding(t *testing.T) {
 	}
 }
 
-// TestFragmentsAtTheLimit: a message may be one byte below the limit, and not as long as it.
+// A message must be at least one byte below the limit.
 func TestFragmentsAtTheLimit(t *testing.T) {
 	h := newHistory(t, 1)
 	for range 3 {
@@ -149,15 +148,15 @@ func TestFragmentsAtTheLimit(t *testing.T) {
 	w := watchHistory(h)
 	r := &watch.Response{ID: 5, Revision: 4, Fragment: true, Events: w.events}
 	want := &pb.WatchResponse{Header: header(w.ws.Server, 4), WatchId: 5}
-	for _, e := range h.told {
+	for _, e := range h.wantEvents {
 		want.Events = append(want.Events, &mvccpb.Event{Kv: e.Kv})
 	}
 	two := proto.CloneOf(want)
 	two.Fragment, two.Events = true, two.Events[:2]
 	for limit := proto.Size(two) - 3; limit < proto.Size(two)+4; limit++ {
-		messages := w.tell(r, limit)
+		messages := w.sendResponse(r, limit)
 		if parts := fragmented(want, limit); len(messages) != len(parts) {
-			t.Errorf("limit %d: %d messages instead of %d", limit, len(messages), len(parts))
+			t.Errorf("limit %d: %d messages, want %d", limit, len(messages), len(parts))
 		}
 		fits := proto.Size(two) < limit
 		if got := len(messages) == 2; got != fits {
@@ -166,8 +165,7 @@ func TestFragmentsAtTheLimit(t *testing.T) {
 	}
 }
 
-// TestWatchGivenUp: when a prev_kv is gone, the watcher is cancelled as compacted; none of its events
-// is sent, other watchers go on, and progress is told after the end.
+// If a prev_kv is scrubbed, its watch is canceled as compacted, without events. Other watches continue, and progress comes last.
 func TestWatchGivenUp(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("a", []byte("1"), 0)
