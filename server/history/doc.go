@@ -1,8 +1,9 @@
-// Package history serves keelson.v1.History: what the log has of the past, for `keelson history` and `keelson rewind`. It is on the client port, beside etcd's services.
+// Package history serves keelson.v1.History on the client port, for `keelson history` and `keelson rewind`. A member answers from
+// its own log, without a leader. The client performs a rewind itself, with etcd transactions.
 //
-// A call reads the log in parts, gives what it finds in messages of about 128 KiB, or of a single value that has more, and goes on when the client has taken
-// them. What it keeps in mind is bounded: of Changes one part, of Rewound the keys that have changed, sqllog.MostRewound at most. For so many calls at once (Options.AtOnce) the log is read; a call whose client is to take something
-// does not count. So many calls there are at once (Options.AtOnce and Options.Streams), and where there are as many, one whose client takes nothing is ended for one that waits (seats.go).
-// Who waits for long is told so.
-// It needs no leader: a member tells what it has. A rewind is done by the client, by etcd's own transactions.
+// A call reads the log in parts, as fast as the client receives them. A message holds about 128 KiB, or one larger value. Changes
+// keeps one part in memory. Rewound keeps the changed keys, at most sqllog.MostRewound.
+//
+// At most Options.AtOnce calls read the log at once; a call that waits for its client does not count. The number of open calls is
+// limited too (limiter.go). A call that waits too long at either limit fails.
 package history

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is what has the past.
+// Store reads the history from the log.
 type Store interface {
 	Extent(ctx context.Context) (sqllog.Extent, error)
 	RevisionAt(ctx context.Context, e sqllog.Extent, unixMs int64) (rev, written int64, err error)
@@ -23,9 +23,9 @@ type Store interface {
 	Rewound(ctx context.Context, e sqllog.Extent, rev int64, w sqllog.Wanted, fn func([]sqllog.Rewound) error) error
 }
 
-// Hider is a Store of which not everybody may read everything.
+// Hider is a Store that restricts which keys a caller may read.
 type Hider interface {
-	// Hidden reports whether the caller may not read all keys of a range.
+	// Hidden reports whether the range includes keys that the caller may not read.
 	Hidden(ctx context.Context, keys mvcc.Range) bool
 }
 
@@ -34,9 +34,9 @@ type Options struct {
 	Store Store
 	// Cluster and Member are the ids that answers carry.
 	Cluster, Member uint64
-	// AtOnce is for how many calls the log is read at once, and how many calls of Rewound there are at once, since each keeps much in mind. Default: 2.
+	// AtOnce limits the calls that read the log, and the open calls of Rewound, which need much memory. Default: 2.
 	AtOnce int
-	// Streams is how many calls of Changes there are at once. Default: 16.
+	// Streams limits the open calls of Changes. Default: 16.
 	Streams int
 }
 
@@ -44,8 +44,8 @@ type Options struct {
 type Service struct {
 	historypb.UnimplementedHistoryServer
 	o                Options
-	turns            *semaphore.Weighted // of reading the log
-	changing, rewind *seats
+	turns            *semaphore.Weighted // limits the calls that read the log
+	changing, rewind *limiter
 }
 
 // New makes a Service.
@@ -56,14 +56,14 @@ func New(o Options) *Service {
 	if o.Streams == 0 {
 		o.Streams = 16
 	}
-	return &Service{o: o, turns: semaphore.NewWeighted(int64(o.AtOnce)), changing: newSeats(o.Streams), rewind: newSeats(o.AtOnce)}
+	return &Service{o: o, turns: semaphore.NewWeighted(int64(o.AtOnce)), changing: newLimiter(o.Streams), rewind: newLimiter(o.AtOnce)}
 }
 
 var errKeys = status.Error(codes.InvalidArgument, "keelson: the request names no keys")
 
-// turn runs fn when it is its turn to read the log. What fn sends by way of send is sent out of turn: so nobody waits for a client that does not read.
+// turn runs fn once it may read the log. The turn is released during each send, so that a slow client delays no other call.
 func (s *Service) turn(ctx context.Context, c *call, fn func(send sender) error) error {
-	first, cancel := context.WithTimeout(ctx, waitMost)
+	first, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	if err := s.turns.Acquire(first, 1); err != nil {
 		if ctx.Err() == nil {
@@ -91,8 +91,7 @@ func (s *Service) turn(ctx context.Context, c *call, fn func(send sender) error)
 
 type sender func(message func() error) error
 
-// told is an extent as answers have it, to a caller who has asked for some keys.
-func (s *Service) told(ctx context.Context, e sqllog.Extent, keys *historypb.Range) *historypb.Extent {
+func (s *Service) extentMessage(ctx context.Context, e sqllog.Extent, keys *historypb.Range) *historypb.Extent {
 	hider, _ := s.o.Store.(Hider)
 	return &historypb.Extent{
 		ClusterId: s.o.Cluster, MemberId: s.o.Member, Revision: e.Rev, CompactRevision: e.Compact, CompleteRevision: e.Complete,
@@ -100,7 +99,8 @@ func (s *Service) told(ctx context.Context, e sqllog.Extent, keys *historypb.Ran
 	}
 }
 
-// moment gives the revision of a moment, 0 if there is none, and when that was written, if a time was asked for. ErrNotKept if all that there is came later.
+// moment returns the revision of m, or 0 if m is not set. For a time, it also returns when that revision was written. It returns
+// ErrNotKept if the whole log is newer than that time.
 func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Moment) (rev, written int64, err error) {
 	switch at := m.GetAt().(type) {
 	case *historypb.Moment_Revision:
@@ -113,7 +113,8 @@ func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Mome
 		return at.Revision, 0, nil
 	case *historypb.Moment_UnixMs:
 		if rev, written, err = s.o.Store.RevisionAt(ctx, e, at.UnixMs); err == nil && rev == 0 {
-			// All came later. That there was nothing does not follow: a store may have been restored, with the time of that, and clocks are set. Who means it says revision 1.
+			// The store was not necessarily empty then: a restore resets the times, and clocks can change. A client that wants the empty store
+			// asks for revision 1.
 			err = fmt.Errorf("%w: it is complete only from revision %d on, which was written after that time", sqllog.ErrNotKept, e.Complete)
 		}
 		return rev, written, err
@@ -135,7 +136,7 @@ func (s *Service) Changes(r *historypb.ChangesRequest, stream historypb.History_
 		return errKeys
 	}
 	ctx := stream.Context()
-	return grpcError(s.changing.attend(ctx, func(c *call) error {
+	return grpcError(s.changing.run(ctx, func(c *call) error {
 		return s.turn(ctx, c, func(send sender) error { return s.changes(r, stream, send) })
 	}))
 }
@@ -149,7 +150,7 @@ func (s *Service) changes(r *historypb.ChangesRequest, stream historypb.History_
 	w := wanted(r.GetKeys(), r.GetExcept())
 	w.Newest, w.Limit, w.KeysOnly = r.GetNewestFirst(), max(r.GetLimit(), 0), r.GetKeysOnly()
 	since, _, err := s.moment(ctx, e, r.GetSince())
-	if err != nil && !errors.Is(err, sqllog.ErrNotKept) { // then everything that there is was later
+	if err != nil && !errors.Is(err, sqllog.ErrNotKept) { // ErrNotKept: the whole log is newer, so send all of it
 		return err
 	}
 	w.From = since + 1
@@ -158,7 +159,9 @@ func (s *Service) changes(r *historypb.ChangesRequest, stream historypb.History_
 	} else if err != nil {
 		return err
 	}
-	if err := send(func() error { return stream.Send(&historypb.ChangesResponse{Extent: s.told(ctx, e, r.GetKeys())}) }); err != nil {
+	if err := send(func() error {
+		return stream.Send(&historypb.ChangesResponse{Extent: s.extentMessage(ctx, e, r.GetKeys())})
+	}); err != nil {
 		return err
 	}
 	err = s.o.Store.Changes(ctx, e, w, func(changes []sqllog.Change) error {
@@ -176,9 +179,11 @@ func (s *Service) changes(r *historypb.ChangesRequest, stream historypb.History_
 	if err != nil {
 		return err
 	}
-	now.Rev = e.Rev // what came later was not told
+	now.Rev = e.Rev // later revisions were not sent
 	now.Complete = min(now.Complete, now.Rev+1)
-	return send(func() error { return stream.Send(&historypb.ChangesResponse{Extent: s.told(ctx, now, r.GetKeys())}) })
+	return send(func() error {
+		return stream.Send(&historypb.ChangesResponse{Extent: s.extentMessage(ctx, now, r.GetKeys())})
+	})
 }
 
 func message(c *sqllog.Change) *historypb.Change {
@@ -194,7 +199,7 @@ func (s *Service) Rewound(r *historypb.RewoundRequest, stream historypb.History_
 		return errKeys
 	}
 	ctx := stream.Context()
-	return grpcError(s.rewind.attend(ctx, func(c *call) error {
+	return grpcError(s.rewind.run(ctx, func(c *call) error {
 		return s.turn(ctx, c, func(send sender) error { return s.rewound(r, stream, send) })
 	}))
 }
@@ -205,7 +210,7 @@ func (s *Service) rewound(r *historypb.RewoundRequest, stream historypb.History_
 	if err != nil {
 		return err
 	}
-	first := &historypb.RewoundResponse{Extent: s.told(ctx, e, r.GetKeys())}
+	first := &historypb.RewoundResponse{Extent: s.extentMessage(ctx, e, r.GetKeys())}
 	if first.Revision, first.UnixMs, err = s.moment(ctx, e, r.GetTo()); err != nil {
 		return err
 	}
@@ -235,7 +240,6 @@ func (s *Service) rewound(r *historypb.RewoundRequest, stream historypb.History_
 	})
 }
 
-// version gives a version of a key, nil if there was nothing.
 func version(v mvcc.Version, value []byte, written int64) *historypb.Change {
 	if v.Tombstone() {
 		return nil
@@ -243,7 +247,6 @@ func version(v mvcc.Version, value []byte, written int64) *historypb.Change {
 	return message(&sqllog.Change{Version: v, Value: value, Written: written})
 }
 
-// grpcError makes a gRPC status of an error.
 func grpcError(err error) error {
 	switch {
 	case err == nil:

@@ -19,12 +19,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// fake is a store that remembers what it was asked.
+// fake is a store that records its arguments.
 type fake struct {
 	extent  sqllog.Extent
-	later   sqllog.Extent // from the second question on, if it is set
+	later   sqllog.Extent // if set, Extent returns it from the second call on
 	asked   int
-	at      int64 // the revision of every time
+	at      int64 // returned by RevisionAt
 	err     error
 	wanted  sqllog.Wanted
 	rewound int64
@@ -136,7 +136,7 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// TestChangesScrubbedMeanwhile: in the end is told what the log has then, of what was told.
+// The last response has the final extent of the log, limited to the revisions that were sent.
 func TestChangesScrubbedMeanwhile(t *testing.T) {
 	for complete, want := range map[int64]int64{4: 4, 7: 7, 15: 10} {
 		f := &fake{extent: sqllog.Extent{Rev: 9, Compact: 6, Complete: 4}, later: sqllog.Extent{Rev: 20, Compact: 15, Complete: complete}}
@@ -196,7 +196,7 @@ func TestRewound(t *testing.T) {
 	if w := f.wanted; w.Keys != (mvcc.Range{Start: "k", End: "m"}) || len(w.Except) != 1 || !w.Except[0].Contains("ka") || !slices.Equal(w.Containing, []string{"/x/"}) {
 		t.Errorf("asked for %+v", w)
 	}
-	// Everything came later: that there was nothing at that time does not follow, whatever is kept.
+	// A time before the whole log is an error, even if the log is complete: the store need not have been empty then.
 	extent := f.extent
 	for _, complete := range []int64{1, extent.Complete} {
 		f.at, f.extent.Complete = 0, complete
@@ -217,7 +217,7 @@ func TestRewound(t *testing.T) {
 	} {
 		f.err = why
 		if _, err := ask(revision(5)); status.Code(err) != code {
-			t.Errorf("%v is told as %v", why, err)
+			t.Errorf("%v: got %v, with the wrong code", why, err)
 		}
 	}
 }

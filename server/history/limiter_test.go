@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// reader is a client's end of a stream, which takes its time for each message.
+// reader is a stream whose client needs some time for each message.
 type reader struct {
 	grpc.ServerStream
 	ctx   context.Context
@@ -39,13 +39,13 @@ func (r *reader) Send(*historypb.ChangesResponse) error {
 	}
 }
 
-// rewinder is the same of Rewound.
+// rewinder is a reader for Rewound.
 type rewinder struct{ *reader }
 
 func (r rewinder) Send(*historypb.RewoundResponse) error { return r.reader.Send(nil) }
 
-// attended calls a method as gRPC does, by which the stream ends when it returns.
-func attended(t *testing.T, r *reader, call func() error) (err <-chan error) {
+// asStream runs call and ends the stream when it returns, as gRPC does.
+func asStream(t *testing.T, r *reader, call func() error) (err <-chan error) {
 	ctx, cancel := context.WithCancel(t.Context())
 	r.ctx = ctx
 	done := make(chan error, 1)
@@ -57,18 +57,18 @@ func attended(t *testing.T, r *reader, call func() error) (err <-chan error) {
 }
 
 func (s *Service) changesTo(t *testing.T, r *reader) <-chan error {
-	return attended(t, r, func() error { return s.Changes(&historypb.ChangesRequest{Keys: &historypb.Range{Key: []byte("k")}}, r) })
+	return asStream(t, r, func() error { return s.Changes(&historypb.ChangesRequest{Keys: &historypb.Range{Key: []byte("k")}}, r) })
 }
 
 func (s *Service) rewoundTo(t *testing.T, r *reader) <-chan error {
-	return attended(t, r, func() error {
+	return asStream(t, r, func() error {
 		return s.Rewound(&historypb.RewoundRequest{Keys: &historypb.Range{Key: []byte("k")}, To: revision(5)}, rewinder{r})
 	})
 }
 
 func history(store Store) *Service { return New(Options{Store: store, AtOnce: 1, Streams: 2}) }
 
-func (s *seats) taken() int {
+func (s *limiter) taken() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.calls)
@@ -76,7 +76,7 @@ func (s *seats) taken() int {
 
 func aFake() *fake { return &fake{extent: sqllog.Extent{Rev: 9, Compact: 6, Complete: 4}} }
 
-// TestUnreadDoesNoHarm: a client that does not read keeps nobody else waiting while there are seats, and may do so for as long as it likes.
+// While slots are free, a client that does not read delays no other client and is never dropped.
 func TestUnreadDoesNoHarm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := history(aFake())
@@ -99,22 +99,22 @@ func TestUnreadDoesNoHarm(t *testing.T) {
 	})
 }
 
-// TestUnreadMakesRoom: where all seats are taken a client that does not read is ended for one that waits, and one that is slow is not.
+// When all slots are taken, a waiting call replaces a client that does not read, but not a slow client.
 func TestUnreadMakesRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := history(aFake())
-		slow := s.changesTo(t, &reader{takes: patience - time.Second}) // three messages
+		slow := s.changesTo(t, &reader{takes: sendTimeout - time.Second}) // three messages
 		unread := s.changesTo(t, &reader{takes: -1})
 		synctest.Wait()
 		start := time.Now()
-		if err := <-s.changesTo(t, &reader{}); err != nil || time.Since(start) > patience+lookEvery {
+		if err := <-s.changesTo(t, &reader{}); err != nil || time.Since(start) > sendTimeout+checkInterval {
 			t.Errorf("it was served after %v: %v", time.Since(start), err)
 		}
 		if err := <-unread; err != errUnread {
-			t.Errorf("who does not read is told %v", err)
+			t.Errorf("blocked client: got %v, want errUnread", err)
 		}
 		if err := <-slow; err != nil {
-			t.Errorf("who is slow is told %v", err)
+			t.Errorf("slow client: got %v, want nil", err)
 		}
 		rewind := s.rewoundTo(t, &reader{takes: -1})
 		synctest.Wait()
@@ -122,27 +122,26 @@ func TestUnreadMakesRoom(t *testing.T) {
 			t.Error(err)
 		}
 		if err := <-rewind; err != errUnread {
-			t.Errorf("who does not read is told %v", err)
+			t.Errorf("blocked client: got %v, want errUnread", err)
 		}
 		synctest.Wait()
 		if n, m := s.changing.taken(), s.rewind.taken(); n != 0 || m != 0 || !s.turns.TryAcquire(1) {
-			t.Errorf("%d and %d seats are taken still, or the turn is", n, m)
+			t.Errorf("%d and %d slots in use, want none and a free turn", n, m)
 		}
 	})
 }
 
-// TestBusy: who has waited for some seconds in vain is told so.
-func TestBusy(t *testing.T) {
+func TestBusyAfterMaxWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := history(aFake())
 		var slow []<-chan error
 		for range 2 {
-			slow = append(slow, s.changesTo(t, &reader{takes: patience - time.Second}))
+			slow = append(slow, s.changesTo(t, &reader{takes: sendTimeout - time.Second}))
 		}
 		synctest.Wait()
 		start := time.Now()
-		if err := <-s.changesTo(t, &reader{}); err != errBusy || time.Since(start) != waitMost {
-			t.Errorf("without a seat it is told %v after %v", err, time.Since(start))
+		if err := <-s.changesTo(t, &reader{}); err != errBusy || time.Since(start) != maxWait {
+			t.Errorf("without a slot: got %v after %v, want errBusy after maxWait", err, time.Since(start))
 		}
 		for _, done := range slow {
 			if err := <-done; err != nil {
@@ -153,8 +152,8 @@ func TestBusy(t *testing.T) {
 			t.Fatal(err)
 		}
 		start = time.Now()
-		if err := <-s.changesTo(t, &reader{}); err != errBusy || time.Since(start) != waitMost {
-			t.Errorf("without a turn it is told %v after %v", err, time.Since(start))
+		if err := <-s.changesTo(t, &reader{}); err != errBusy || time.Since(start) != maxWait {
+			t.Errorf("without a turn: got %v after %v, want errBusy after maxWait", err, time.Since(start))
 		}
 		s.turns.Release(1)
 		if err := <-s.changesTo(t, &reader{}); err != nil {
@@ -173,10 +172,10 @@ func (e endless) Changes(_ context.Context, _ sqllog.Extent, _ sqllog.Wanted, fn
 	return err
 }
 
-// TestUnreadConnection: so it is on a connection, which lasts.
+// A client that does not read also loses its slot on a real connection that stays open.
 func TestUnreadConnection(t *testing.T) {
 	s := New(Options{Store: endless{aFake()}, Streams: 1})
-	s.changing.patience = 20 * time.Millisecond
+	s.changing.sendTimeout = 20 * time.Millisecond
 	c := clientOf(t, s)
 	open := func() historypb.History_ChangesClient {
 		stream, err := c.Changes(t.Context(), &historypb.ChangesRequest{Keys: &historypb.Range{Key: []byte("k")}})
@@ -189,7 +188,7 @@ func TestUnreadConnection(t *testing.T) {
 		return stream
 	}
 	unread := open()
-	open() // comes to its first message when the other one has been ended
+	open() // returns only after the first call was ended
 	var err error
 	for err == nil {
 		_, err = unread.Recv()

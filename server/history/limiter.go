@@ -1,0 +1,135 @@
+package history
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// limiter has a fixed number of slots for open calls. A client may stop reading, for example behind a pager. That is harmless, so
+// its call is ended only when another call needs the slot.
+type limiter struct {
+	slots       int
+	sendTimeout time.Duration
+
+	mu    sync.Mutex
+	calls map[*call]bool
+	left  chan struct{} // closed when a call has left
+}
+
+// call is the holder of a slot.
+type call struct {
+	limiter *limiter
+	// since is when the current send began, or zero between sends.
+	since time.Time
+	ended bool
+	end   chan struct{} // closed when the call must give up its slot
+}
+
+const (
+	// sendTimeout is how long one send may block before the call can lose its slot. Most messages are small.
+	sendTimeout = 10 * time.Second
+	// maxWait limits the wait for a slot or a turn. It exceeds sendTimeout, so that a blocked call is ended in time.
+	maxWait = 15 * time.Second
+	// checkInterval is how often waiting calls look for blocked calls.
+	checkInterval = time.Second
+)
+
+var (
+	errBusy   = status.Errorf(codes.ResourceExhausted, "keelson: this server has been busy with other history requests for %v: try again later", maxWait)
+	errUnread = status.Errorf(codes.ResourceExhausted, "keelson: the client has read nothing of the history for %v, and others wait", sendTimeout)
+)
+
+func newLimiter(slots int) *limiter {
+	return &limiter{slots: slots, sendTimeout: sendTimeout, calls: map[*call]bool{}, left: make(chan struct{})}
+}
+
+// enter waits for a slot and takes it.
+func (s *limiter) enter(ctx context.Context) (*call, error) {
+	timeout := time.NewTimer(maxWait)
+	defer timeout.Stop()
+	check := time.NewTicker(min(checkInterval, s.sendTimeout))
+	defer check.Stop()
+	for {
+		c, left := s.tryEnter()
+		if c != nil {
+			return c, nil
+		}
+		select {
+		case <-left:
+		case <-check.C:
+		case <-timeout.C:
+			return nil, errBusy
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// tryEnter takes a free slot. If there is none, it ends the call that has been blocked longest, if sendTimeout has passed. It then
+// returns a channel that is closed when a slot becomes free.
+func (s *limiter) tryEnter() (*call, <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.calls) < s.slots {
+		c := &call{limiter: s, end: make(chan struct{})}
+		s.calls[c] = true
+		return c, nil
+	}
+	var blocked *call
+	for c := range s.calls {
+		if !c.ended && !c.since.IsZero() && (blocked == nil || c.since.Before(blocked.since)) {
+			blocked = c
+		}
+	}
+	if blocked != nil && time.Since(blocked.since) >= s.sendTimeout {
+		blocked.ended = true
+		close(blocked.end)
+	}
+	return nil, s.left
+}
+
+func (c *call) leave() {
+	s := c.limiter
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.calls, c)
+	close(s.left)
+	s.left = make(chan struct{})
+}
+
+// send runs fn, and marks the call as blocked on its client meanwhile.
+func (c *call) send(fn func() error) error {
+	c.mark(time.Now())
+	defer c.mark(time.Time{})
+	return fn()
+}
+
+func (c *call) mark(since time.Time) {
+	c.limiter.mu.Lock()
+	defer c.limiter.mu.Unlock()
+	c.since = since
+}
+
+// run runs fn in a slot. fn gets its own goroutine, because a blocked send ends only after this function returns.
+func (s *limiter) run(ctx context.Context, fn func(*call) error) error {
+	c, err := s.enter(ctx)
+	if err != nil {
+		return err
+	}
+	done := make(chan error, 1)
+	go func() {
+		err := fn(c)
+		c.leave() // first, so that the slot is free when the client gets the answer
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-c.end:
+		return errUnread
+	}
+}
