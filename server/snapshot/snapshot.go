@@ -1,8 +1,7 @@
-// Package snapshot makes etcd's database file of what a store has: what Maintenance.Snapshot streams, and what `etcdutl snapshot restore`, or an etcd
-// by it, starts from.
+// Package snapshot writes a store as an etcd database file, for Maintenance.Snapshot and `etcdutl snapshot restore`.
 //
-// The file is made whole before the first byte of it goes out, so its size is known and no reader of the log waits for a client. It is made in a directory of
-// its own under Options.Dir, and takes about as much room as the live data and the history that is not compacted; what a crash leaves there is removed by the next New.
+// The file is complete before its first byte is sent. So its size is known, and no reader of the log waits for a client. It is
+// written in a subdirectory of Options.Dir, and is about as large as the live data plus the uncompacted history.
 package snapshot
 
 import (
@@ -24,20 +23,19 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is what snapshots are made of.
+// Store is the source of snapshots. See sqllog.Store.Snapshot.
 type Store interface {
-	// Snapshot is sqllog.Store's.
 	Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
 }
 
 // Options configures a Maker. All but Members are required.
 type Options struct {
 	Store Store
-	// Dir is where files are made. It is made if it is not there.
+	// Dir is the directory for the files. It is created if needed.
 	Dir string
-	// Members gives the members of the cluster where the log does not have them.
+	// Members returns the members of the cluster. Set it if the log does not list them.
 	Members func() []*pb.Member
-	// Raft gives the term and index that a file of now speaks for, as in Status.
+	// Raft returns the current term and index, as Status reports them.
 	Raft   func() (term, index uint64)
 	Logger *slog.Logger
 }
@@ -48,10 +46,10 @@ type Maker struct {
 	turn chan struct{} // has a token while a file is made
 }
 
-// prefix begins the names of the directories in which files are made.
+// prefix starts the name of each work directory.
 const prefix = "snapshot-"
 
-// New gives a Maker, and removes what a crash has left. Two of them must not have one directory.
+// New returns a Maker, and removes files left by a crash. Two Makers must not share a directory.
 func New(o Options) *Maker {
 	left, _ := filepath.Glob(filepath.Join(o.Dir, prefix+"*"))
 	for _, dir := range left {
@@ -62,21 +60,22 @@ func New(o Options) *Maker {
 	return &Maker{o: o, turn: make(chan struct{}, 1)}
 }
 
-// Dir is where files are made.
+// Dir returns Options.Dir.
 func (m *Maker) Dir() string { return m.o.Dir }
 
-// Open makes a snapshot of a moment after the call came. It waits for another one that is being made. Its file has no name any more and is gone when it is closed.
+// Open waits for its turn and makes a snapshot at least as new as the call. The file is unlinked, so Close frees its space.
 func (m *Maker) Open(ctx context.Context) (*etcdfile.Stream, error) {
-	f, err := m.take(ctx)
+	f, err := m.makeUnlinked(ctx)
 	return f.stream, err
 }
 
-// ErrAltered says that a file has not got what was written to it.
+// ErrAltered means that a file differs from the data written to it.
 var ErrAltered = errors.New("snapshot: the file differs from what was written")
 
-// Take is Open, reads the whole file back, and tells the last revision that it has. The sha256 that a snapshot ends with is made as it is read, and so of whatever has become of the file.
+// Take is like Open, but also verifies the file and returns its last revision. The snapshot's sha256 cannot detect a damaged file,
+// because it is computed while the file is read.
 func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _ error) {
-	f, err := m.take(ctx)
+	f, err := m.makeUnlinked(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -86,7 +85,7 @@ func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _
 	return f.stream, f.revision, nil
 }
 
-func (m *Maker) take(ctx context.Context) (file, error) {
+func (m *Maker) makeUnlinked(ctx context.Context) (file, error) {
 	select {
 	case m.turn <- struct{}{}:
 		defer func() { <-m.turn }()
@@ -112,14 +111,13 @@ func (m *Maker) take(ctx context.Context) (file, error) {
 	return f, nil
 }
 
-// file is one that was made.
 type file struct {
 	stream   *etcdfile.Stream
 	revision int64
-	sum      rowSum // of what was written
+	sum      rowSum // of the rows written
 }
 
-// check reads it back.
+// check reads the file back and compares it with the rows written.
 func (f *file) check(ctx context.Context) error {
 	sum := newRowSum()
 	meta, err := f.stream.Check(func(r etcdfile.Row) error {
@@ -135,7 +133,7 @@ func (f *file) check(ctx context.Context) error {
 	return nil
 }
 
-// rowSum sums up rows.
+// rowSum is a checksum and a count of rows.
 type rowSum struct {
 	hash.Hash64
 	n int64
@@ -151,12 +149,12 @@ func (s *rowSum) add(r etcdfile.Row) {
 	if r.Tombstone {
 		head[24] = 1
 	}
-	s.Write(head[:]) // which does not fail
+	s.Write(head[:]) // never fails
 	s.Write(r.KeyValue)
 	s.n++
 }
 
-// Write makes a snapshot as a file at a path where there is none. It has no hash yet.
+// Write writes a snapshot without the final hash to path, which must not exist.
 func (m *Maker) Write(ctx context.Context, path string) error {
 	f, err := m.make(ctx, path)
 	if err == nil {
@@ -172,7 +170,7 @@ func (m *Maker) make(ctx context.Context, path string) (f file, _ error) {
 	var w *etcdfile.Writer
 	defer func() {
 		if w != nil {
-			_ = w.Close() // what counts is Finish
+			_ = w.Close() // Finish reports the errors that matter
 		}
 	}()
 	state, err := m.o.Store.Snapshot(ctx, func() (func(*mvcc.Row) error, error) {
@@ -210,7 +208,7 @@ func (m *Maker) make(ctx context.Context, path string) (f file, _ error) {
 	return f, err
 }
 
-// meta is what a file has beside its rows.
+// meta returns all contents of the file except the rows.
 func (m *Maker) meta(state *mvcc.Index) (*etcdfile.Meta, error) {
 	term, index := m.o.Raft()
 	meta := &etcdfile.Meta{

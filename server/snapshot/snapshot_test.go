@@ -19,7 +19,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// scripted is a store that does what a test wants.
 type scripted func(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
 
 func (s scripted) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
@@ -34,7 +33,7 @@ func row(main int64) *mvcc.Row {
 	return &mvcc.Row{Main: main, KeyValue: mvcc.AppendKeyValue(nil, fmt.Sprint("k", main), &mvcc.Version{Main: main, Create: main, Count: 1}, []byte("v"))}
 }
 
-// state is an index at a revision, with what the requests say.
+// state returns an index after the requests, filled with puts up to rev.
 func state(t *testing.T, rev int64, requests ...any) *mvcc.Index {
 	t.Helper()
 	ix := mvcc.NewIndex()
@@ -52,7 +51,6 @@ func state(t *testing.T, rev int64, requests ...any) *mvcc.Index {
 	return ix
 }
 
-// rowsTo gives rows up to a revision.
 func rowsTo(rev int64) func(add func(*mvcc.Row) error) error {
 	return func(add func(*mvcc.Row) error) error {
 		for main := int64(2); main <= rev; main++ {
@@ -64,8 +62,8 @@ func rowsTo(rev int64) func(add func(*mvcc.Row) error) error {
 	}
 }
 
-// giving is a store that has rows up to a revision.
-func giving(t *testing.T, rev int64) scripted {
+// storeWithRows is a store that has rows up to a revision.
+func storeWithRows(t *testing.T, rev int64) scripted {
 	return func(_ context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 		add, err := begin()
 		if err == nil {
@@ -75,7 +73,7 @@ func giving(t *testing.T, rev int64) scripted {
 	}
 }
 
-// read gives the file that a stream makes.
+// read saves a stream to a file and opens it.
 func read(t *testing.T, s *etcdfile.Stream) *etcdfile.File {
 	t.Helper()
 	b, err := io.ReadAll(s)
@@ -113,12 +111,12 @@ func vacant(t *testing.T, dir string) {
 	}
 }
 
-// TestSnapshotOpen: the file has what the store gives, and no name from the moment on at which it is whole.
+// The file has the store's contents, and is unlinked as soon as it is complete.
 func TestSnapshotOpen(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "made", "when needed")
 	member := &pb.Member{ID: 1, Name: "one", PeerURLs: []string{"http://one"}}
 	learner := &pb.Member{ID: 2, Name: "two", PeerURLs: []string{"http://two"}, IsLearner: true}
-	s := giving(t, 20)
+	s := storeWithRows(t, 20)
 	m := maker(dir, s)
 	m.o.Members = func() []*pb.Member { return []*pb.Member{member, learner} }
 	stream, err := m.Open(t.Context())
@@ -136,7 +134,6 @@ func TestSnapshotOpen(t *testing.T) {
 	}
 }
 
-// TestSnapshotMeta: what is no key comes along.
 func TestSnapshotMeta(t *testing.T) {
 	ix := state(t, 2, &mvcc.Member{ClusterID: 9, Member: &pb.Member{ID: 3, Name: "one"}}, &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.PutRequest{Key: []byte("k")},
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 3, Alarm: pb.AlarmType_CORRUPT}, &pb.AuthRoleAddRequest{Name: "r"}, &pb.AuthUserAddRequest{Name: "u"})
@@ -158,7 +155,7 @@ func TestSnapshotMeta(t *testing.T) {
 	}
 }
 
-// TestSnapshotFails: whatever fails, and wherever, is told and leaves nothing.
+// A failure at any step is returned and leaves no files.
 func TestSnapshotFails(t *testing.T) {
 	broken := errors.New("broken")
 	for name, s := range map[string]scripted{
@@ -183,7 +180,7 @@ func TestSnapshotFails(t *testing.T) {
 		}
 		vacant(t, dir)
 	}
-	// Rows that no etcd takes, and no room for a directory.
+	// Rows out of order, and a directory that cannot be created.
 	dir := t.TempDir()
 	_, err := maker(dir, scripted(func(_ context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 		add, err := begin()
@@ -197,13 +194,12 @@ func TestSnapshotFails(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := maker(file, giving(t, 5)).Open(t.Context()); err == nil {
+	if _, err := maker(file, storeWithRows(t, 5)).Open(t.Context()); err == nil {
 		t.Error("a file was taken for a directory")
 	}
 }
 
-// TestSnapshotBeginsAnew: of a state that was lost on the way nothing is in the file.
-func TestSnapshotBeginsAnew(t *testing.T) {
+func TestSnapshotRestartDiscardsRows(t *testing.T) {
 	dir := t.TempDir()
 	stream, err := maker(dir, scripted(func(_ context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 		for _, rev := range []int64{30, 3, 12} {
@@ -223,7 +219,7 @@ func TestSnapshotBeginsAnew(t *testing.T) {
 	vacant(t, dir)
 }
 
-// TestSnapshotLeftovers: what a crash has left is removed, and nothing else.
+// New removes the files left by a crash, and nothing else.
 func TestSnapshotLeftovers(t *testing.T) {
 	dir := t.TempDir()
 	if err := errors.Join(os.MkdirAll(filepath.Join(dir, prefix+"1"), 0o700), os.WriteFile(filepath.Join(dir, prefix+"1", "db"), []byte("half"), 0o600),
@@ -237,10 +233,10 @@ func TestSnapshotLeftovers(t *testing.T) {
 	}
 }
 
-// TestSnapshotTurns: one is made at a time; who gives up waiting is told so, and who waits gets one.
+// Snapshots are made one at a time. A waiting caller can cancel, or gets the next turn.
 func TestSnapshotTurns(t *testing.T) {
 	begun, go_ := make(chan struct{}), make(chan struct{})
-	s := giving(t, 5)
+	s := storeWithRows(t, 5)
 	m := maker(t.TempDir(), scripted(func(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 		begun <- struct{}{}
 		<-go_
@@ -261,7 +257,7 @@ func TestSnapshotTurns(t *testing.T) {
 	go open(ctx)
 	cancel()
 	if r := <-results; !errors.Is(r.err, context.Canceled) {
-		t.Errorf("who gave up: %v", r.err)
+		t.Errorf("canceled caller: got %v, want context.Canceled", r.err)
 	}
 	go open(t.Context())
 	go_ <- struct{}{}
@@ -280,12 +276,11 @@ func TestSnapshotTurns(t *testing.T) {
 		files = append(files, b)
 	}
 	if !slices.EqualFunc(files[:1], files[1:], bytes.Equal) {
-		t.Error("two of one state differ")
+		t.Error("two snapshots of the same state differ")
 	}
 }
 
-// TestSnapshotGivenUp: a client that goes away ends the making.
-func TestSnapshotGivenUp(t *testing.T) {
+func TestSnapshotCanceled(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	_, err := maker(dir, scripted(func(_ context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
@@ -302,7 +297,7 @@ func TestSnapshotGivenUp(t *testing.T) {
 	vacant(t, dir)
 }
 
-// TestTakeReadsBack: a file that has become another one since it was written is no backup, and what is sound comes whole after it was read back.
+// The check detects an altered file, and leaves the whole stream readable.
 func TestTakeReadsBack(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -313,7 +308,7 @@ func TestTakeReadsBack(t *testing.T) {
 		{"value", func(b []byte) []byte { return bytes.Replace(b, []byte("k7"), []byte("k8"), 1) }, ErrAltered},
 		{"page", func(b []byte) []byte { clear(b[len(b)/2 : len(b)/2+4096]); return b }, etcdfile.ErrDamaged},
 	} {
-		m := maker(t.TempDir(), giving(t, 1000))
+		m := maker(t.TempDir(), storeWithRows(t, 1000))
 		path := filepath.Join(t.TempDir(), "db")
 		f, err := m.make(t.Context(), path)
 		if err != nil {
@@ -337,7 +332,7 @@ func TestTakeReadsBack(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	m := maker(t.TempDir(), giving(t, 1000))
+	m := maker(t.TempDir(), storeWithRows(t, 1000))
 	stream, revision, err := m.Take(t.Context())
 	if err != nil || revision != 1000 {
 		t.Fatalf("%d, %v", revision, err)
