@@ -21,24 +21,25 @@ import (
 )
 
 const (
-	// adopting is where in a data directory that of a member is made of what an etcd has left there.
+	// adopting is the name of Adopt's work directory in the data directory.
 	adopting = "adopting"
-	// AdoptedFrom is what an etcd's member directory is called, within the data directory, when it has been taken over.
+	// AdoptedFrom is the name that Adopt gives to etcd's member directory.
 	AdoptedFrom = "member.etcd"
 )
 
-// ErrNotAlone says that an etcd's data directory is that of one of several members, each of which may have more or less than the others.
+// ErrNotAlone means that etcd's data belong to one of several members, so another member may have newer data.
 var ErrNotAlone = errors.New("the data directory belongs to one of several members of an etcd cluster, and another member may have newer data: save a snapshot of one member (etcdctl snapshot save) and restore it for each (keelson snapshot restore)")
 
-// ErrBehind says that an etcd was killed, or stopped otherwise than it should.
+// ErrBehind means that etcd was killed or did not stop cleanly.
 var ErrBehind = errors.New("the etcd's write-ahead log has more than its database: start etcd on it again and stop it with SIGTERM")
 
-// Adopt takes over what an etcd has left in the data directory that the options name, so that a server can start there: after etcdutl snapshot
-// restore, on one member or each of several, or where an etcd ran alone and was stopped. It does nothing if there is no etcd's data, or if the store is elsewhere.
+// Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from etcdutl snapshot
+// restore (of one or several members), or from a single etcd that was stopped. Adopt does nothing without such data, or with
+// --datastore. It works inside the data directory, which may be a mount, and never changes or removes etcd's files.
 //
-// All is within the data directory, which may be a mount: what is new is made and proven in the directory "adopting", then etcd's is renamed, to
-// AdoptedFrom, and what is new comes to its place. etcd's files are not altered and not removed. A kill at any time leaves what the next call goes on with: before the first rename
-// it begins anew, after it what is new is whole and is never removed. A directory that has only etcd's files aside, and nothing new, is refused: a server would begin an empty store.
+// Adopt writes and verifies the new data in "adopting", renames etcd's directory to AdoptedFrom, and moves the new data into place.
+// After a kill before the first rename, the next call starts over. After that rename, the new data are complete and are never
+// removed. If only AdoptedFrom exists, Adopt fails, because the server would start with an empty store.
 func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error {
 	if opts.Datastore != "" {
 		return nil
@@ -52,9 +53,9 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 	case err != nil:
 		return fmt.Errorf("read the data directory: %w", err)
 	case p.own, !p.etcd && !p.aside:
-		// A kill may have left them at the very end. A directory that has something in it stays, and there is nothing left to take over that the lock would be for.
+		// A late kill may have left an empty work directory and its lock file. No conversion remains, so no lock is needed.
 		_ = removeHeld(a.work.DataDir)
-		return nil // what else is in the way the server will say
+		return nil // the server reports any other problem
 	}
 	if err := a.run(ctx); err != nil {
 		return fmt.Errorf("convert etcd's data in %s: %w", a.opts.DataDir, err)
@@ -64,7 +65,7 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 
 type adoption struct {
 	opts   *config.Options
-	work   config.Options // with the directory in which the new one is made
+	work   config.Options // opts, with the work directory as DataDir
 	logger *slog.Logger
 }
 
@@ -72,7 +73,7 @@ func (a *adoption) path(elem ...string) string {
 	return filepath.Join(append([]string{a.opts.DataDir}, elem...)...)
 }
 
-// exist tells which of some paths are there. What cannot be told is an error: it must not look like an empty store.
+// exist reports which paths exist. A path that cannot be checked is an error: it must not look like an empty store.
 func exist(paths ...string) ([]bool, error) {
 	there := make([]bool, len(paths))
 	for i, path := range paths {
@@ -86,7 +87,7 @@ func exist(paths ...string) ([]bool, error) {
 	return there, nil
 }
 
-// parts of a data directory.
+// parts says which of these exist: Keelson's database, etcd's database, "member", AdoptedFrom, the converted data.
 type parts struct{ own, etcd, member, aside, made bool }
 
 func (a *adoption) look() (p parts, err error) {
@@ -108,7 +109,7 @@ func (a *adoption) run(ctx context.Context) error {
 		_ = removeHeld(a.work.DataDir)
 		return err
 	}
-	var from io.Closer // etcd's database, locked until it has its new name: no etcd starts on it
+	var from io.Closer // etcd's database, locked until it is renamed, so that no etcd starts on it
 	switch {
 	case p.etcd && p.aside:
 		err = fmt.Errorf("%s exists from an earlier conversion: move it away", a.path(AdoptedFrom))
@@ -137,7 +138,7 @@ func (a *adoption) run(ctx context.Context) error {
 	return nil
 }
 
-// removeIf removes what was made while etcd's files are at their place still, and otherwise a directory that is empty.
+// removeIf removes the work directory if it is empty or all is set. Set all only while etcd's files are still in place.
 func removeIf(all bool, dir string) error {
 	if all {
 		if err := os.RemoveAll(dir); err != nil {
@@ -148,7 +149,7 @@ func removeIf(all bool, dir string) error {
 	return nil
 }
 
-// make makes the new member directory. It gives etcd's database, open and locked.
+// make writes the new member directory. It returns etcd's database, open and locked.
 func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if a.opts.WALDir != "" {
 		return nil, errors.New("this is not possible with --wal-dir: save a snapshot and restore it (keelson snapshot restore)")
@@ -180,20 +181,20 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := mayBeTaken(f.Meta(), wal, founders, self); err != nil {
+	if err := checkConvertible(f.Meta(), wal, founders, self); err != nil {
 		return nil, err
 	}
 	a.logger.Warn("the data directory holds etcd's data; converting them", "revision", f.Meta().Revision, "kept-at", a.path(AdoptedFrom))
-	stand, err := member(ctx, f, &a.work, Options{Members: founders, Progress: a.tell("written"), Proved: a.tell("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
+	summary, err := writeMember(ctx, f, &a.work, Options{Members: founders, Progress: a.progressLogger("written"), Proved: a.progressLogger("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
 	if err != nil {
 		return nil, err
 	}
-	a.logger.Info("the data are written and checked", "revision", stand.Revision, "compact_revision", stand.Compact, "keys", stand.Keys, "hash", stand.Hash)
+	a.logger.Info("the data are written and checked", "revision", summary.Revision, "compact_revision", summary.Compact, "keys", summary.Keys, "hash", summary.Hash)
 	return f, nil
 }
 
-// mayBeTaken tells whether a database has all that its etcd has promised, and the cluster is that of the options.
-func mayBeTaken(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, self uint64) error {
+// checkConvertible checks that the database has every write that etcd acknowledged, and that its cluster matches the options.
+func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, self uint64) error {
 	switch {
 	case wal.Last > m.Index:
 		return fmt.Errorf("%w (entries %d and %d)", ErrBehind, wal.Last, m.Index)
@@ -211,11 +212,11 @@ func mayBeTaken(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, se
 	}
 	slices.Sort(ids)
 	slices.Sort(initial)
-	// A restore writes an entry for each member and nothing else. That of etcd 3.4 has the members in these entries alone.
+	// A restore writes one entry per member and nothing else. With etcd 3.4, only these entries list the members.
 	restored := wal.Last == uint64(max(len(ids), len(initial)))
 	switch alone := slices.Equal(ids, []uint64{wal.Member}) && len(initial) == 1; {
 	case alone:
-		return nil // under whatever id
+		return nil // any member ID is accepted
 	case !restored && len(ids) > 1:
 		return ErrNotAlone
 	case restored && (slices.Equal(ids, initial) || len(ids) == 0) && wal.Member == self:
@@ -224,12 +225,12 @@ func mayBeTaken(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, se
 	return fmt.Errorf("they belong to member %x of %x, but --name, --initial-cluster and --initial-cluster-token say %x of %x: use the same values for the restore and for the start", wal.Member, ids, self, initial)
 }
 
-// tell gives a function that tells the log now and then how far it is.
-func (a *adoption) tell(what string) func(int64) {
-	told := time.Now()
+// progressLogger returns a function that logs the number of rows, at most every five seconds.
+func (a *adoption) progressLogger(what string) func(int64) {
+	logged := time.Now()
 	return func(rows int64) {
-		if time.Since(told) > 5*time.Second {
-			told = time.Now()
+		if time.Since(logged) > 5*time.Second {
+			logged = time.Now()
 			a.logger.Info("converting etcd's data", what, rows)
 		}
 	}

@@ -11,11 +11,11 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Database makes the log that the options name in a Postgres database. It is at its place when all of it is in the database and was read back; a log that is
-// there is not touched. The servers that are started on it found its cluster.
+// Database restores f to Postgres. The log gets its name only when it is complete and verified; an existing log is never touched.
+// The servers started on the log found its cluster.
 //
-// After a kill there may be a schema of the log's name that ends in ".restoring", which the next Database removes.
-func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (stand Stand, err error) {
+// A kill may leave a schema with the suffix ".restoring". The next call removes it.
+func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (summary Stand, err error) {
 	if opts.InMemory() {
 		return Stand{}, server.ErrInMemory
 	}
@@ -28,8 +28,8 @@ func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Opt
 	}
 	defer func() { err = errors.Join(err, draft.Discard()) }()
 	open := func(readOnly bool) (datastore, error) { return draft.Open(ctx, readOnly) }
-	if _, stand, err = proven(ctx, open, f, o); err != nil {
+	if _, summary, err = writeAndProve(ctx, open, f, o); err != nil {
 		return Stand{}, err
 	}
-	return stand, draft.Publish(ctx)
+	return summary, draft.Publish(ctx)
 }

@@ -11,15 +11,15 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// TestDatabase: what a log in Postgres has that was restored is what the file has; what is there already is not touched, and what fails leaves nothing.
+// The restored log equals the file. An existing log is not touched, and a failed restore leaves no schema.
 func TestDatabase(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	server := pg.Run(t, pg.Options{})
 	schemas := func(want string) {
 		t.Helper()
 		got, err := server.Query(t.Context(), "SELECT coalesce(string_agg(nspname, ' ' ORDER BY nspname), '') FROM pg_namespace WHERE nspname LIKE 'keelson%'")
 		if err != nil || got != want {
-			t.Errorf("there is %q, %v, and not %q", got, err, want)
+			t.Errorf("got %q, %v, want %q", got, err, want)
 		}
 	}
 	o := config.Default()
@@ -33,18 +33,18 @@ func TestDatabase(t *testing.T) {
 		t.Error("a file that cannot be read was restored")
 	}
 	schemas("")
-	// Members are those that are started on it.
-	stand, err := Database(t.Context(), f, &o, Options{Members: members(1)}, discard())
-	if err != nil || stand.Revision != f.Meta().Revision || stand.Rows != int64(len(rows(t, f))) {
-		t.Errorf("%+v, %v", stand, err)
+	// Options.Members is ignored: the servers started on the log are its members.
+	summary, err := Database(t.Context(), f, &o, Options{Members: members(1)}, discard())
+	if err != nil || summary.Revision != f.Meta().Revision || summary.Rows != int64(len(rows(t, f))) {
+		t.Errorf("%+v, %v", summary, err)
 	}
 	schemas("keelson")
 	if _, err := Database(t.Context(), f, &o, Options{}, discard()); !errors.Is(err, postgres.ErrExists) {
-		t.Errorf("where there is one: %v", err)
+		t.Errorf("existing log: got %v, want ErrExists", err)
 	}
 	o.DatastoreName = "keelson_bumped"
 	bumped, err := Database(t.Context(), f, &o, Options{Bump: 50}, discard())
-	if err != nil || bumped.Revision != stand.Revision+50 {
+	if err != nil || bumped.Revision != summary.Revision+50 {
 		t.Errorf("%+v, %v", bumped, err)
 	}
 	schemas("keelson keelson_bumped")
@@ -61,7 +61,7 @@ func TestDatabase(t *testing.T) {
 		<-done
 	})
 	s := serve(t, log)
-	if h, err := s.HashKV(t.Context(), 0); err != nil || h.Sum != stand.Hash || h.Current != stand.Revision {
+	if h, err := s.HashKV(t.Context(), 0); err != nil || h.Sum != summary.Hash || h.Current != summary.Revision {
 		t.Errorf("%+v, %v", h, err)
 	}
 }

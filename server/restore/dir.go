@@ -17,11 +17,11 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Dir makes the data of a member in its data directory and its --wal-dir, as the options name them, beside the others of --initial-cluster: each of those
-// restores the same file with its own name. Both directories may be there and be empty, a mount or a symlink to such. Nothing is at its place before all of it is
-// on disk and was read back; nothing that is there is touched.
+// Dir restores f to a member's data directory and --wal-dir. Each member of --initial-cluster restores the same file under its own
+// name. The directories may exist if they are empty, and may be mounts or symlinks. The data move into place only when they are
+// synced and verified. Existing files are never touched.
 //
-// All is made in a directory "restoring" within each. After a kill there may be one, on which no server starts and which the next Dir removes.
+// Dir works in a subdirectory "restoring" of each. If a kill leaves it behind, no server starts until the next call removes it.
 func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Stand, error) {
 	if err := opts.VerifyBootstrap(ctx); err != nil {
 		return Stand{}, err
@@ -30,42 +30,41 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 	if err != nil {
 		return Stand{}, err
 	}
-	// A store that was restored is another one than that which the backup is of, and its backups are others.
+	// The restored store gets a new ID, so that its backups are not confused with those of the original.
 	if len(founders.Members) == 1 && opts.Indistinct() {
 		founders.ClusterID = rand.Uint64()
 	}
 	o.Members = founders
-	s, err := occupy(opts)
+	s, err := lockDestination(opts)
 	if err != nil {
 		return Stand{}, err
 	}
 	defer s.release()
-	stand, err := member(ctx, f, s.work(opts), o, raft.Identity{Cluster: founders.ClusterID, Member: self}, logger)
+	summary, err := writeMember(ctx, f, s.work(opts), o, raft.Identity{Cluster: founders.ClusterID, Member: self}, logger)
 	if err == nil {
 		err = s.place()
 	}
 	if err = s.finish(err); err != nil {
 		return Stand{}, err
 	}
-	return stand, nil
+	return summary, nil
 }
 
-// member makes the directories of a member.
-func member(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, id raft.Identity, logger *slog.Logger) (Stand, error) {
+func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, id raft.Identity, logger *slog.Logger) (Stand, error) {
 	path, err := server.DatabasePath(opts.DataDir)
 	if err != nil {
 		return Stand{}, err
 	}
-	// Close brings what was written to the disk.
+	// Lazy is safe, because Close saves the database.
 	open := func(readOnly bool) (datastore, error) {
 		return sqlite.Open(ctx, sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly, Lazy: true})
 	}
-	end, stand, err := proven(ctx, open, f, o)
+	end, summary, err := writeAndProve(ctx, open, f, o)
 	if err != nil {
 		return Stand{}, err
 	}
 	if len(o.Members.Members) > 1 {
-		if err := found(opts, o, id, end, logger); err != nil {
+		if err := createRaftLog(opts, o, id, end, logger); err != nil {
 			return Stand{}, err
 		}
 	}
@@ -74,17 +73,16 @@ func member(ctx context.Context, f *etcdfile.File, opts *config.Options, o Optio
 			return Stand{}, err
 		}
 	}
-	return stand, nil
+	return summary, nil
 }
 
-// datastore is a log in a database.
 type datastore interface {
 	drivers.Log
 	io.Closer
 }
 
-// proven writes a log and reads it back by another opening of its database.
-func proven(ctx context.Context, open func(readOnly bool) (datastore, error), f *etcdfile.File, o Options) (drivers.End, Stand, error) {
+// writeAndProve writes a log, reopens its database, and compares it with f.
+func writeAndProve(ctx context.Context, open func(readOnly bool) (datastore, error), f *etcdfile.File, o Options) (drivers.End, Stand, error) {
 	log, err := open(false)
 	if err != nil {
 		return drivers.End{}, Stand{}, err
@@ -96,12 +94,12 @@ func proven(ctx context.Context, open func(readOnly bool) (datastore, error), f 
 	if log, err = open(true); err != nil {
 		return drivers.End{}, Stand{}, err
 	}
-	stand, err := Prove(ctx, log, f, o)
-	return end, stand, errors.Join(err, log.Close())
+	summary, err := Prove(ctx, log, f, o)
+	return end, summary, errors.Join(err, log.Close())
 }
 
-// found makes the Raft log of one of several.
-func found(opts *config.Options, o Options, id raft.Identity, end drivers.End, logger *slog.Logger) error {
+// createRaftLog creates the Raft log for a member of a cluster with several members.
+func createRaftLog(opts *config.Options, o Options, id raft.Identity, end drivers.End, logger *slog.Logger) error {
 	dir := server.RaftDir(*opts)
 	if err := makeAll(filepath.Dir(dir)); err != nil {
 		return err

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// options are those of one of the members of a cluster, or of one that is alone.
+// options returns the options of member name, in a cluster with others.
 func options(t *testing.T, dir, name string, others ...string) *config.Options {
 	t.Helper()
 	o := config.Default()
@@ -37,7 +37,7 @@ func options(t *testing.T, dir, name string, others ...string) *config.Options {
 }
 
 func TestDir(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	for _, wal := range []bool{false, true} {
 		base := t.TempDir()
 		o := options(t, filepath.Join(base, "deep", "data"), "a", "b", "c")
@@ -57,11 +57,11 @@ func TestDir(t *testing.T) {
 		}
 		t.Cleanup(func() { log.Close() })
 		if got := tree(t, base); bytes.Contains(got, []byte(server.Restoring)) {
-			t.Errorf("it leaves\n%s", got)
+			t.Errorf("leftover files:\n%s", got)
 		}
 		before := tree(t, base)
 		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err == nil || !strings.Contains(err.Error(), "not empty") {
-			t.Errorf("to where there is something: %v", err)
+			t.Errorf("non-empty directory: got %v, want a refusal", err)
 		}
 		if after := tree(t, base); !bytes.Equal(before, after) {
 			t.Errorf("it was\n%s\nand is\n%s", before, after)
@@ -69,7 +69,7 @@ func TestDir(t *testing.T) {
 	}
 }
 
-// tree names what is under a directory.
+// tree lists the paths under dir.
 func tree(t *testing.T, dir string) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -85,9 +85,9 @@ func tree(t *testing.T, dir string) []byte {
 	return b.Bytes()
 }
 
-// TestDirAlone: a member that is alone has no Raft log, and an empty directory may be where its data come to be.
+// A single member is restored without a Raft log. Its directory may exist if it is empty.
 func TestDirAlone(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	o := options(t, t.TempDir(), "a")
 	if _, err := Dir(t.Context(), f, o, Options{Bump: 5}, discard()); err != nil {
 		t.Fatal(err)
@@ -97,9 +97,9 @@ func TestDirAlone(t *testing.T) {
 	}
 }
 
-// TestDirIndistinct: of one snapshot two stores are made whose backups are told apart, also where no flag sets them apart.
+// Two restores of one snapshot with default flags get different cluster IDs.
 func TestDirIndistinct(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	clusters := map[uint64]bool{}
 	for range 2 {
 		o := config.Default()
@@ -130,9 +130,9 @@ func TestDirIndistinct(t *testing.T) {
 	}
 }
 
-// TestDirBrokenOff: what fails, or was killed, leaves nothing at its place, and does not stand in the way of the next.
+// A failed or killed restore leaves no store, and does not block the next restore.
 func TestDirBrokenOff(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
 	o := options(t, filepath.Join(base, "data"), "a", "b")
 	o.WALDir = filepath.Join(base, "wal")
@@ -147,7 +147,7 @@ func TestDirBrokenOff(t *testing.T) {
 			t.Error("a file that cannot be read was restored")
 		}
 		if got := string(tree(t, base)); got != want {
-			t.Errorf("it leaves\n%s", got)
+			t.Errorf("leftover files:\n%s", got)
 		}
 	}
 	fail(base + "\n")
@@ -160,24 +160,24 @@ func TestDirBrokenOff(t *testing.T) {
 		}
 	}
 	if _, err := server.DatabasePath(o.DataDir); err == nil || !strings.Contains(err.Error(), "restore again") {
-		t.Errorf("a server on it: %v", err)
+		t.Errorf("DatabasePath after a killed restore: got %v, want a refusal", err)
 	}
 	fail(base + "\n" + o.DataDir + "\n" + o.WALDir + "\n")
 	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
 		t.Error(err)
 	}
 	if _, err := server.DatabasePath(o.DataDir); err != nil {
-		t.Errorf("a server on what is whole: %v", err)
+		t.Errorf("DatabasePath after a complete restore: %v", err)
 	}
 }
 
-// TestDirHeld: each of the two directories is one restore's alone, and who is refused takes nothing away.
+// A restore locks both directories. A refused restore removes nothing.
 func TestDirHeld(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
 	first, second, third := options(t, filepath.Join(base, "1"), "a", "b"), options(t, filepath.Join(base, "2"), "a", "b"), options(t, filepath.Join(base, "1"), "a", "b")
 	first.WALDir, second.WALDir, third.WALDir = filepath.Join(base, "wal"), filepath.Join(base, "wal"), filepath.Join(base, "wal of 3")
-	s, err := occupy(first)
+	s, err := lockDestination(first)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -188,7 +188,7 @@ func TestDirHeld(t *testing.T) {
 		}
 	}
 	if got := tree(t, base); !bytes.Equal(got, before) {
-		t.Errorf("there is\n%s\nand not\n%s", got, before)
+		t.Errorf("got\n%s\nwant\n%s", got, before)
 	}
 	s.leave()
 	s.release()
@@ -200,9 +200,9 @@ func TestDirHeld(t *testing.T) {
 	}
 }
 
-// TestDirPlaces: directories that are there and empty, symlinks to such, and the current one are used and stay what they are.
+// Dir uses empty directories, symlinks to them and the current directory, without replacing them.
 func TestDirPlaces(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	for name, c := range map[string]struct {
 		made, data, wal string
 		linked          bool
@@ -249,14 +249,14 @@ func TestDirPlaces(t *testing.T) {
 			}
 		}
 		if got := tree(t, base); bytes.Contains(got, []byte(server.Restoring)) {
-			t.Errorf("%s: it leaves\n%s", name, got)
+			t.Errorf("%s: leftover files:\n%s", name, got)
 		}
 	}
 }
 
-// TestDirRefused: places that cannot be used are refused before anything is made.
+// Dir refuses unusable paths before it creates anything.
 func TestDirRefused(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
 	t.Chdir(base)
 	if err := errors.Join(os.Symlink("nothing", "dangling"), os.Mkdir("d", 0o700), os.WriteFile("file", nil, 0o600), os.Mkdir("full", 0o700), os.Mkdir("full/member", 0o700)); err != nil {
@@ -281,15 +281,14 @@ func TestDirRefused(t *testing.T) {
 			t.Errorf("%s, %s: %v", c.data, c.wal, err)
 		}
 		if got := tree(t, base); !bytes.Equal(got, before) {
-			t.Errorf("%s, %s: there is\n%s\nand not\n%s", c.data, c.wal, got, before)
+			t.Errorf("%s, %s: got\n%s\nwant\n%s", c.data, c.wal, got, before)
 		}
 	}
 }
 
-// TestDirKilledWhilePlaced: of a process that was killed when the Raft log was at its place and the data not, the one is taken back by the next, and nothing
-// else is.
+// A restore is killed between moving the Raft log and moving the data. The next restore removes that Raft log, but no other.
 func TestDirKilledWhilePlaced(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
 	o := options(t, filepath.Join(base, "data"), "a", "b")
 	o.WALDir = filepath.Join(base, "wal")
@@ -316,13 +315,13 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 	}
 	kill()
 	if _, err := server.DatabasePath(o.DataDir); err == nil {
-		t.Error("a server would have begun on it")
+		t.Error("DatabasePath accepted an unfinished restore")
 	}
 	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
 		t.Fatal(err)
 	}
 	if got := tree(t, base); !bytes.Equal(got, whole) {
-		t.Errorf("there is\n%s\nand not\n%s", got, whole)
+		t.Errorf("got\n%s\nwant\n%s", got, whole)
 	}
 	kill()
 	if err := errors.Join(os.RemoveAll(placed), os.Mkdir(placed, 0o700), os.WriteFile(filepath.Join(placed, "other"), nil, 0o600)); err != nil {
@@ -336,13 +335,13 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 	}
 }
 
-// TestDirUnsynced: a disk that fails while the names are made durable leaves both directories at their places, or neither.
+// If a sync fails, either both directories are in place or neither is.
 func TestDirUnsynced(t *testing.T) {
 	for failing, want := range map[string]bool{"wal": false, "data": true} {
 		base := t.TempDir()
 		o := options(t, filepath.Join(base, "data"), "a", "b")
 		o.WALDir = filepath.Join(base, "wal")
-		s, err := occupy(o)
+		s, err := lockDestination(o)
 		if err == nil {
 			err = errors.Join(os.Mkdir(s.data.work("member"), 0o700), os.Mkdir(s.wal.work("raft"), 0o700))
 		}
@@ -366,7 +365,7 @@ func TestDirUnsynced(t *testing.T) {
 			}
 		}
 		if !want && exists(o.DataDir) {
-			t.Errorf("%s: it leaves\n%s", failing, tree(t, base))
+			t.Errorf("%s: leftover files:\n%s", failing, tree(t, base))
 		}
 	}
 }

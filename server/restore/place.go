@@ -14,57 +14,56 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// ErrUnsynced says that all is at its place, but that the disk has failed when the last name was to be made durable.
+// ErrUnsynced means that the data are in place, but syncing the last rename failed.
 var ErrUnsynced = errors.New("the data were written and checked, but the disk failed at the last sync: examine the disk, move the directories away and restore again")
 
-// spot is a directory in which something is made, in a directory of its own, before it gets its name.
-type spot struct {
+// destDir is a destination directory. New files are written in its work directory and then moved up.
+type destDir struct {
 	dir  string // without symlinks
-	made bool   // it was not there
+	made bool   // the restore created dir
 	free func()
 }
 
-func (p *spot) path(name string) string { return filepath.Join(p.dir, name) }
+func (p *destDir) path(name string) string { return filepath.Join(p.dir, name) }
 
-// work is where it is made.
-func (p *spot) work(name string) string { return filepath.Join(p.dir, server.Restoring, name) }
+func (p *destDir) work(name string) string { return filepath.Join(p.dir, server.Restoring, name) }
 
-// occupySpot holds a directory, which is made if it is not there.
-func occupySpot(dir string) (*spot, error) {
+// lockDestDir creates dir if needed, and locks its work directory.
+func lockDestDir(dir string) (*destDir, error) {
 	_, err := os.Lstat(dir)
-	p := &spot{dir: dir, made: errors.Is(err, fs.ErrNotExist)}
+	p := &destDir{dir: dir, made: errors.Is(err, fs.ErrNotExist)}
 	if p.free, err = hold(p.work("")); err != nil {
 		if p.made && !errors.Is(err, ErrBusy) {
-			_ = os.Remove(p.dir) // which removes only an empty one
+			_ = os.Remove(p.dir) // only if empty
 		}
 		return nil, err
 	}
 	return p, nil
 }
 
-// leave removes the directory in which things are made, if there is nothing in it.
-func (p *spot) leave() { _ = removeHeld(p.work("")) } // which removes no other
+// leave removes the work directory if it is empty.
+func (p *destDir) leave() { _ = removeHeld(p.work("")) }
 
-// release ends the hold, and removes the directory if there is nothing in it and it was made here: not before, as over NFS what is removed stays while it is open.
-func (p *spot) release() {
+// release unlocks, and then removes dir if it is new and empty. The order matters: NFS keeps a removed file while it is open.
+func (p *destDir) release() {
 	p.free()
 	if p.made {
 		_ = os.Remove(p.dir)
 	}
 }
 
-// site is where a member's data come to be.
-type site struct {
-	data *spot
-	wal  *spot                  // nil without a --wal-dir
+// destination holds the locked destination directories of a member.
+type destination struct {
+	data *destDir
+	wal  *destDir               // nil without a --wal-dir
 	sync func(dir string) error // makes the names in a directory durable
 }
 
-// target is where the options want a member's data.
+// target holds the resolved paths of a member's directories.
 type target struct {
 	opts      *config.Options
 	data, wal string // without symlinks; wal is empty if there is no --wal-dir
-	within    string // the name of the --wal-dir within the data directory, if it is there
+	within    string // the name of the --wal-dir, if it is inside the data directory
 }
 
 func newTarget(opts *config.Options) (t target, err error) {
@@ -79,7 +78,7 @@ func newTarget(opts *config.Options) (t target, err error) {
 	return t, err
 }
 
-// Vacant tells whether Dir would find the directories empty, but for what a restore has left that was killed.
+// Vacant returns an error unless the directories for Dir are empty. It ignores files left by a killed restore.
 func Vacant(opts *config.Options) error {
 	t, err := newTarget(opts)
 	if err != nil {
@@ -88,7 +87,7 @@ func Vacant(opts *config.Options) error {
 	return t.vacant()
 }
 
-// vacant refuses a target where there is something. The text is etcdutl's.
+// vacant implements Vacant. The error text is etcdutl's.
 func (t *target) vacant() error {
 	if err := vacant(t.data, t.within); err != nil {
 		return fmt.Errorf("data-dir %q not empty or could not be read: %w", t.opts.DataDir, err)
@@ -97,7 +96,7 @@ func (t *target) vacant() error {
 		return nil
 	}
 	mine := ""
-	if noted(t.data, t.wal) {
+	if hasOrphanedWAL(t.data, t.wal) {
 		mine = raftName
 	}
 	if err := vacant(t.wal, mine); err != nil {
@@ -106,8 +105,8 @@ func (t *target) vacant() error {
 	return nil
 }
 
-// occupy holds the directories of a member, makes sure that there is nothing in them, and removes what a process has left that was killed.
-func occupy(opts *config.Options) (*site, error) {
+// lockDestination locks a member's directories, checks that they are empty, and cleans up after a killed restore.
+func lockDestination(opts *config.Options) (*destination, error) {
 	t, err := newTarget(opts)
 	if err == nil {
 		err = t.vacant()
@@ -115,19 +114,19 @@ func occupy(opts *config.Options) (*site, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &site{sync: syncdir.Strict}
-	if s.data, err = occupySpot(t.data); err != nil {
+	s := &destination{sync: syncdir.Strict}
+	if s.data, err = lockDestDir(t.data); err != nil {
 		return nil, err
 	}
 	if t.wal != "" {
-		s.wal, err = occupySpot(t.wal)
+		s.wal, err = lockDestDir(t.wal)
 	}
-	// A server looks for the directory that is held here after it has made its own, and so one of the two sees the other.
+	// Check again. A server also creates its directory first and then looks for ours, so one side sees the other.
 	if err == nil {
 		err = t.vacant()
 	}
 	if err == nil {
-		err = s.prepare()
+		err = s.removeUnfinished()
 	}
 	if err != nil {
 		s.leave()
@@ -137,7 +136,7 @@ func occupy(opts *config.Options) (*site, error) {
 	return s, nil
 }
 
-// resolve gives the path without symlinks of a directory that need not be there.
+// resolve returns the absolute path of dir without symlinks. dir need not exist.
 func resolve(dir string) (string, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -154,7 +153,7 @@ func resolve(dir string) (string, error) {
 	return filepath.Join(above, filepath.Base(dir)), err
 }
 
-// inside gives the name of a --wal-dir within the data directory, if it is there.
+// inside returns the name of wal in the data directory, or "" if wal is outside it.
 func inside(data, wal string) (name string, err error) {
 	name, err = filepath.Rel(data, wal)
 	switch {
@@ -168,7 +167,7 @@ func inside(data, wal string) (name string, err error) {
 	return name, nil
 }
 
-// vacant refuses a directory in which there is something, but for what restores have left, what a file system has at its root, and one other name.
+// vacant returns an error if dir contains anything except a restore's work files, lost+found, and the name other.
 func vacant(dir, other string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -190,12 +189,12 @@ func vacant(dir, other string) error {
 const (
 	memberName = "member" // in a data directory
 	raftName   = "raft"   // in a --wal-dir
-	// placedWAL is a file in an unfinished data directory that tells which directory has been moved to its place in --wal-dir.
+	// placedWAL is a file in the work directory. It identifies the Raft log that the restore moved into --wal-dir.
 	placedWAL = "placed-wal"
 )
 
-// noted tells whether the Raft log in a --wal-dir was put there by a process that was killed before it had put the data to theirs.
-func noted(data, wal string) bool {
+// hasOrphanedWAL reports whether the Raft log in wal comes from a restore that ended before it moved the data into place.
+func hasOrphanedWAL(data, wal string) bool {
 	note, err := os.ReadFile(filepath.Join(data, server.Restoring, placedWAL))
 	if err != nil {
 		return false
@@ -204,8 +203,8 @@ func noted(data, wal string) bool {
 	return err == nil && string(note) == identify(info)
 }
 
-// work gives the options by which a member is made in the directories that are held.
-func (s *site) work(opts *config.Options) *config.Options {
+// work returns a copy of opts that points to the work directories.
+func (s *destination) work(opts *config.Options) *config.Options {
 	work := *opts
 	work.DataDir = s.data.work("")
 	if s.wal != nil {
@@ -214,19 +213,19 @@ func (s *site) work(opts *config.Options) *config.Options {
 	return &work
 }
 
-// prepare removes what a process has left that was killed.
-func (s *site) prepare() error {
+// removeUnfinished removes the files of an unfinished restore.
+func (s *destination) removeUnfinished() error {
 	if s.wal != nil {
-		if err := s.takeBack(); err != nil {
+		if err := s.rollBackWAL(); err != nil {
 			return err
 		}
 	}
 	return empty(s.data.work(""))
 }
 
-// takeBack removes what was made for a --wal-dir, also from its place if the data have not come to theirs.
-func (s *site) takeBack() error {
-	if noted(s.data.dir, s.wal.dir) {
+// rollBackWAL removes the Raft log of an unfinished restore, even if it was already moved into place.
+func (s *destination) rollBackWAL() error {
+	if hasOrphanedWAL(s.data.dir, s.wal.dir) {
 		if err := errors.Join(os.RemoveAll(s.wal.work(raftName)), os.Rename(s.wal.path(raftName), s.wal.work(raftName))); err != nil {
 			return err
 		}
@@ -234,8 +233,8 @@ func (s *site) takeBack() error {
 	return empty(s.wal.work(""))
 }
 
-// place gives what is whole its name: the data last, since without them the rest is nothing.
-func (s *site) place() error {
+// place moves the finished directories into place. The data go last, because that rename commits the restore.
+func (s *destination) place() error {
 	if s.wal != nil {
 		if info, err := os.Lstat(s.wal.work(raftName)); err == nil {
 			if err := writeSynced(s.data.work(placedWAL), identify(info)); err != nil {
@@ -249,39 +248,39 @@ func (s *site) place() error {
 	if err := os.Rename(s.data.work(memberName), s.data.path(memberName)); err != nil {
 		return err
 	}
-	// From here on a server may have begun on it.
+	// From here on, a server may be running on the data.
 	if err := s.sync(s.data.dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnsynced, err)
 	}
-	_ = empty(s.data.work("")) // of a note, which counts no more
+	_ = empty(s.data.work("")) // removes placedWAL, which is now obsolete
 	return nil
 }
 
-// finish removes what is not at its place, where there was an error, which it returns.
-func (s *site) finish(err error) error {
+// finish removes the work directories, after an error with their unfinished files. It returns err.
+func (s *destination) finish(err error) error {
 	if err != nil && !errors.Is(err, ErrUnsynced) {
-		err = errors.Join(err, s.prepare())
+		err = errors.Join(err, s.removeUnfinished())
 	}
 	s.leave()
 	return err
 }
 
-// leave removes the directories in which things are made, if there is nothing in them.
-func (s *site) leave() {
+// leave removes the work directories if they are empty.
+func (s *destination) leave() {
 	if s.wal != nil {
 		s.wal.leave()
 	}
 	s.data.leave()
 }
 
-func (s *site) release() {
+func (s *destination) release() {
 	if s.wal != nil {
 		s.wal.release()
 	}
 	s.data.release()
 }
 
-// identify tells a directory from others of its name. It is the same after the directory has got another name.
+// identify returns an ID that distinguishes a directory from others with its name, and survives a rename.
 func identify(info fs.FileInfo) string {
 	s := info.Sys().(*syscall.Stat_t)
 	return fmt.Sprintf("%d %d %d", s.Dev, s.Ino, info.ModTime().UnixNano())
@@ -296,9 +295,9 @@ func writeSynced(path, text string) error {
 	return errors.Join(err, file.Sync(), file.Close(), syncdir.Strict(filepath.Dir(path)))
 }
 
-// move renames a directory for good. An empty one may be at the place.
+// move renames a directory durably. It replaces an empty directory at the destination.
 func move(from, to string) error {
-	_ = os.Remove(to) // which removes no other
+	_ = os.Remove(to) // only if empty
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}

@@ -17,22 +17,22 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Stand is what a restored log was found to have.
+// Stand summarizes a restored log.
 type Stand struct {
-	Revision int64 // the current one
+	Revision int64 // the current revision
 	Compact  int64 // the compact revision, -1 if there was no compaction
-	Keys     int64 // that are there at Revision
-	Rows     int64 // the changes of keys that the file has
+	Keys     int64 // the number of keys at Revision
+	Rows     int64 // the number of key changes in the file
 	Leases   int64
-	Hash     uint32 // what HashKV answers at Revision
+	Hash     uint32 // the result of HashKV at Revision
 }
 
-// ErrDiffers says that what was read back is not what the file has.
+// ErrDiffers means that the restored log differs from the file.
 var ErrDiffers = errors.New("what was restored differs from the file")
 
-// Prove reads a log back that Write has made of a file with the same options: that it says what the file has, row by row, as a server on it will read it, and that no bit of
-// it is another one than Write has made, by the ids of its batches. It reads the log twice, and uses memory for its index, as a server on it will. Nobody else
-// may write to the log.
+// Prove verifies a log that Write made from f with the same options. It reads the log as a server would, and compares it with f row
+// by row. It also recomputes the batch IDs, to detect any changed bit. It reads the log twice, and keeps the index in memory. The
+// log must not be written meanwhile.
 func Prove(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (Stand, error) {
 	p := prover{ctx: ctx, log: log, file: f, o: o}
 	if o.Bump > 0 {
@@ -50,11 +50,11 @@ func Prove(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (S
 	if err := p.rows(); err != nil {
 		return Stand{}, err
 	}
-	if err := p.beside(); err != nil {
+	if err := p.compareMetadata(); err != nil {
 		return Stand{}, err
 	}
-	p.stand.Revision, p.stand.Compact, p.stand.Keys = p.last.Rev, p.last.Compact, p.last.Keys()
-	return p.stand, nil
+	p.summary.Revision, p.summary.Compact, p.summary.Keys = p.last.Rev, p.last.Compact, p.last.Keys()
+	return p.summary, nil
 }
 
 // prover compares a log with a file.
@@ -64,11 +64,11 @@ type prover struct {
 	file *etcdfile.File
 	o    Options
 
-	bump   []drivers.Entry // what raises the revision: the file has no such rows
-	raised int64           // the position of the first of these, once it is known
-	judge  *mvcc.Index     // of the log without those
-	last   *mvcc.Index     // of the whole log
-	stand  Stand
+	bump     []drivers.Entry // the entries for Options.Bump, which are not in the file
+	raised   int64           // the position of bump[0], once it is known
+	unbumped *mvcc.Index     // index of the log without bump
+	last     *mvcc.Index     // index of the whole log
+	summary  Stand
 }
 
 func differs(format string, args ...any) error {
@@ -84,7 +84,7 @@ func (p *prover) scan(values bool, fn func([]drivers.Entry) error) error {
 	return p.log.Scan(p.ctx, drivers.ScanOptions{Values: values}, fn)
 }
 
-// bumps tells whether an entry is one of those that raise the revision: they stand together, in their order.
+// bumps reports whether e is one of p.bump. These entries are consecutive in the log.
 func (p *prover) bumps(e *drivers.Entry) bool {
 	if p.raised == 0 && len(p.bump) > 0 && same(e, &p.bump[0]) {
 		p.raised = e.Position
@@ -95,9 +95,9 @@ func (p *prover) bumps(e *drivers.Entry) bool {
 
 func same(a, b *drivers.Entry) bool { return a.Kind == b.Kind && bytes.Equal(a.Meta, b.Meta) }
 
-// load makes the indexes.
+// load builds both indexes and checks their revisions.
 func (p *prover) load() error {
-	judge, last := mvcc.NewIndex().Edit(false), (*mvcc.Builder)(nil)
+	unbumped, last := mvcc.NewIndex().Edit(false), (*mvcc.Builder)(nil)
 	next := int64(1)
 	err := p.scan(false, func(entries []drivers.Entry) error {
 		for i := range entries {
@@ -108,7 +108,7 @@ func (p *prover) load() error {
 			next++
 			bumps := p.bumps(e)
 			if bumps && last == nil {
-				last = judge.Index(drivers.End{}).Edit(false)
+				last = unbumped.Index(drivers.End{}).Edit(false)
 			}
 			if last != nil {
 				if err := last.Load(entries[i : i+1]); err != nil {
@@ -118,7 +118,7 @@ func (p *prover) load() error {
 			if bumps {
 				continue
 			}
-			if err := judge.Load(entries[i : i+1]); err != nil {
+			if err := unbumped.Load(entries[i : i+1]); err != nil {
 				return err
 			}
 		}
@@ -127,16 +127,16 @@ func (p *prover) load() error {
 	if err != nil {
 		return err
 	}
-	judge.Settle()
-	p.judge = judge.Index(drivers.End{})
-	if p.last = p.judge; last != nil {
+	unbumped.Settle()
+	p.unbumped = unbumped.Index(drivers.End{})
+	if p.last = p.unbumped; last != nil {
 		last.Settle()
 		p.last = last.Index(drivers.End{})
 	}
 	m := p.file.Meta()
 	rev, compact := m.Revision, m.Compact
-	if p.judge.Rev != rev || p.judge.Compact != compact {
-		return differs("it is at revision %d, compacted at %d, but the file is at %d, compacted at %d", p.judge.Rev, p.judge.Compact, rev, compact)
+	if p.unbumped.Rev != rev || p.unbumped.Compact != compact {
+		return differs("it is at revision %d, compacted at %d, but the file is at %d, compacted at %d", p.unbumped.Rev, p.unbumped.Compact, rev, compact)
 	}
 	if p.o.Bump > 0 {
 		rev += p.o.Bump
@@ -152,7 +152,7 @@ func (p *prover) load() error {
 func (p *prover) rows() error {
 	next, stop := iter.Pull2(p.file.Rows())
 	defer stop()
-	d, h, again := mvcc.NewDump(p.judge), p.last.NewHasher(p.last.Rev), &writer{}
+	d, h, again := mvcc.NewDump(p.unbumped), p.last.NewHasher(p.last.Rev), &writer{}
 	compare := func(r *mvcc.Row) error {
 		want, err, more := next()
 		switch {
@@ -161,9 +161,9 @@ func (p *prover) rows() error {
 		case !more:
 			return differs("revision %d.%d is not in the file", r.Main, r.Sub)
 		case r.Main != want.Main || int64(r.Sub) != want.Sub || r.Tombstone != want.Tombstone || !bytes.Equal(r.KeyValue, want.KeyValue):
-			return differs("row %d of the file, revision %v, was read back as revision %d.%d, or with other content", p.stand.Rows+1, want.Revision, r.Main, r.Sub)
+			return differs("row %d of the file, revision %v, was read back as revision %d.%d, or with other content", p.summary.Rows+1, want.Revision, r.Main, r.Sub)
 		}
-		p.stand.Rows++
+		p.summary.Rows++
 		return nil
 	}
 	err := p.scan(true, func(entries []drivers.Entry) error {
@@ -183,7 +183,7 @@ func (p *prover) rows() error {
 			}
 		}
 		if p.o.Proved != nil {
-			p.o.Proved(p.stand.Rows)
+			p.o.Proved(p.summary.Rows)
 		}
 		return nil
 	})
@@ -193,7 +193,7 @@ func (p *prover) rows() error {
 	if row, err, more := next(); more || err != nil {
 		return errors.Join(err, differs("revision %v of the file is missing", row.Revision))
 	}
-	p.stand.Hash = h.Sum()
+	p.summary.Hash = h.Sum()
 	if err := again.flush(); err != nil {
 		return err
 	}
@@ -204,10 +204,10 @@ func (p *prover) rows() error {
 	return err
 }
 
-// beside compares what is no key, and the members with those that were to be recorded.
-func (p *prover) beside() error {
-	want, got := beside(p.file.Meta()), p.last.Beside()
-	p.stand.Leases = int64(len(got.Leases))
+// compareMetadata compares leases, alarms and authentication with the file, and the members with the options.
+func (p *prover) compareMetadata() error {
+	want, got := metadata(p.file.Meta()), p.last.Beside()
+	p.summary.Leases = int64(len(got.Leases))
 	for _, what := range []struct {
 		name string
 		same bool
@@ -234,7 +234,7 @@ func (p *prover) sameLeases(want []mvcc.Lease) bool {
 			return false
 		}
 	}
-	return p.stand.Leases == int64(len(want))
+	return p.summary.Leases == int64(len(want))
 }
 
 func (p *prover) sameMembers() bool {

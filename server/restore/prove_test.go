@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// entriesOf gives what Write makes of a file, and the id of its last batch.
+// entriesOf returns the entries that Write makes from f, and the ID of the last batch.
 func entriesOf(t *testing.T, f *etcdfile.File, o Options) (all []drivers.Entry, id drivers.BatchID) {
 	t.Helper()
 	log := memory.NewStore().Open()
@@ -33,7 +33,6 @@ func entriesOf(t *testing.T, f *etcdfile.File, o Options) (all []drivers.Entry, 
 	return all, end.Batch
 }
 
-// logOf makes a log of entries.
 func logOf(t *testing.T, entries []drivers.Entry, id drivers.BatchID) drivers.Log {
 	t.Helper()
 	log := memory.NewStore().Open()
@@ -53,10 +52,9 @@ func members(id uint64) *mvcc.Bootstrap {
 	return &mvcc.Bootstrap{ClusterID: 5, Members: []*pb.Member{{ID: id, Name: "a", PeerURLs: []string{"http://a"}}}}
 }
 
-// TestProve: what Write has made is proven, and says what it has.
-func TestProve(t *testing.T) {
+func TestProveAcceptsWrittenLog(t *testing.T) {
 	s := filled(t)
-	f := taken(t, s)
+	f := snapshotOf(t, s)
 	want, err := s.HashKV(t.Context(), 0)
 	if err != nil {
 		t.Fatal(err)
@@ -72,25 +70,25 @@ func TestProve(t *testing.T) {
 		if proved != count {
 			t.Errorf("%d rows were proven, of %d", proved, count)
 		}
-		stand := Stand{Revision: rev + o.Bump, Compact: 200, Keys: keys, Rows: count, Leases: 1, Hash: want.Sum}
+		summary := Stand{Revision: rev + o.Bump, Compact: 200, Keys: keys, Rows: count, Leases: 1, Hash: want.Sum}
 		if o.Bump > 0 {
-			stand.Compact = stand.Revision
+			summary.Compact = summary.Revision
 			restored := serve(t, made(t, f, o))
 			h, err := restored.HashKV(t.Context(), 0)
 			if err != nil {
 				t.Fatal(err)
 			}
-			stand.Hash = h.Sum
+			summary.Hash = h.Sum
 		}
-		if got != stand {
-			t.Errorf("bumped by %d: %+v, and not %+v", o.Bump, got, stand)
+		if got != summary {
+			t.Errorf("bumped by %d: %+v, want %+v", o.Bump, got, summary)
 		}
 	}
 }
 
-// TestProveDiffers: whatever is missing, comes twice or is altered in a log is noticed.
+// Prove detects every missing, duplicated or altered entry.
 func TestProveDiffers(t *testing.T) {
-	f := taken(t, filled(t))
+	f := snapshotOf(t, filled(t))
 	for _, o := range []Options{{Members: members(1)}, {Bump: 1000}} {
 		entries, id := entriesOf(t, f, o)
 		check := func(what string, i int, altered []drivers.Entry) {
@@ -114,17 +112,17 @@ func TestProveDiffers(t *testing.T) {
 					p := field(&altered[i])
 					*p = bytes.Clone(*p)
 					(*p)[b] ^= 1
-					check("a bit is another", i, altered)
+					check("a bit is flipped", i, altered)
 				}
 			}
 		}
 	}
 }
 
-// TestProveOther: a log of another file, of other members, with a hole.
+// Prove refuses a log from another file, with other members, or with a hole.
 func TestProveOther(t *testing.T) {
 	s := filled(t)
-	f := taken(t, s)
+	f := snapshotOf(t, s)
 	entries, id := entriesOf(t, f, Options{Members: members(1)})
 	for _, o := range []Options{{}, {Members: members(2)}, {Members: members(1), Bump: 3}} {
 		if _, err := Prove(t.Context(), logOf(t, entries, id), f, o); !errors.Is(err, ErrDiffers) {
@@ -144,20 +142,20 @@ func TestProveOther(t *testing.T) {
 		&pb.PutRequest{Key: []byte("more")},
 	} {
 		do(t, s, r)
-		if _, err := Prove(t.Context(), logOf(t, entries, id), taken(t, s), Options{Members: members(1)}); !errors.Is(err, ErrDiffers) {
+		if _, err := Prove(t.Context(), logOf(t, entries, id), snapshotOf(t, s), Options{Members: members(1)}); !errors.Is(err, ErrDiffers) {
 			t.Errorf("before %T: %v", r, err)
 		}
 	}
 }
 
-// TestProveMeaning: what a log says is compared by itself, without the ids of batches: of what Write makes of another file.
+// Prove detects a missing entry by content, even if the batch IDs are consistent.
 func TestProveMeaning(t *testing.T) {
 	s := filled(t)
-	f := taken(t, s)
+	f := snapshotOf(t, s)
 	entries, _ := entriesOf(t, f, Options{Bump: 10})
 	for i := range entries {
 		if entries[i].Kind == mvcc.KindBarrier {
-			continue // it says nothing of keys: that it is there, the ids of batches say
+			continue // a barrier has no content, so only the batch IDs cover it
 		}
 		altered := slices.Delete(slices.Clone(entries), i, i+1)
 		log := memory.NewStore().Open()

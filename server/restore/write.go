@@ -1,8 +1,8 @@
-// Package restore makes a store of an etcd's database file: a snapshot of Keelson's or of etcd's, or a member's own file.
+// Package restore builds a store from an etcd database file: a snapshot of Keelson or etcd, or a member's own file.
 //
-// Dir and Database write it beside its place (Write), read it back from the database and compare it with the file (Prove), and put it at its
-// place at once. So nothing is there of a restore that failed or was killed, and of two to the same place one is refused. Writing needs memory for a batch; reading
-// back needs it for the index, as a server on the store does.
+// Dir and Database write the store to a temporary place (Write), verify it (Prove), and move it into place atomically. So a failed
+// or killed restore leaves no store. Of two concurrent restores to one place, one is refused. Writing needs memory for one batch;
+// verifying needs memory for the index, as a server does.
 package restore
 
 import (
@@ -17,27 +17,27 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Options are how a file is taken over.
+// Options configures a restore.
 type Options struct {
-	// Bump raises the revision by so much behind what the file has, and compacts there: then no client's cache of what came after the snapshot is
-	// taken for what comes. 0: the revision goes on where the file ends. See etcdutl's --bump-revision and --mark-compacted.
+	// Bump is added to the file's revision, and the store is compacted there. This invalidates client caches that are newer than the
+	// snapshot. 0 keeps the revision. See etcdutl's --bump-revision and --mark-compacted.
 	Bump int64
-	// Members found the cluster that the store is of. Nil: the first server that is started on it does.
+	// Members are the founders of the new cluster. If it is nil, the first server started on the store founds the cluster.
 	Members *mvcc.Bootstrap
-	// Progress is told now and then how many rows have been written. Optional.
+	// Progress is called periodically with the number of rows written. Optional.
 	Progress func(rows int64)
-	// Proved is told now and then how many rows have been read back and found to be the file's. Optional.
+	// Proved is called periodically with the number of rows verified. Optional.
 	Proved func(rows int64)
 }
 
-// Batches end with so many entries or bytes.
+// A batch ends when it reaches one of these limits.
 const (
 	batchEntries = 5_000
 	batchBytes   = 4 << 20
 )
 
-// Write appends all that a file has to a log that is empty, and gives the end of it. What the file's members were is left out, as in etcd: they are those of another
-// cluster. The same file and options make the same batches, so that members that restore the same have the same log. After an error the log is good for nothing.
+// Write appends the contents of f to an empty log, and returns the log's end. As in etcd, it omits the old cluster's members. The
+// batches depend only on f and o, so all members restore the same log. After an error the log is unusable.
 func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (drivers.End, error) {
 	m := f.Meta()
 	w := &writer{ctx: ctx, log: log, o: o}
@@ -56,7 +56,7 @@ func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (d
 			return drivers.End{}, err
 		}
 	}
-	if err := r.Finish(beside(m)); err != nil {
+	if err := r.Finish(metadata(m)); err != nil {
 		return drivers.End{}, err
 	}
 	if err := w.members(); err != nil {
@@ -69,7 +69,7 @@ func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (d
 // writer appends entries in batches.
 type writer struct {
 	ctx   context.Context
-	log   drivers.Log // nil if it is just to tell where a log with these entries ends
+	log   drivers.Log // nil to only compute the end of the log
 	o     Options
 	end   drivers.End
 	batch []drivers.Entry
@@ -77,7 +77,7 @@ type writer struct {
 	rows  int64
 }
 
-// add takes in the next entry, and keeps it.
+// add adds e to the batch, without copying its bytes.
 func (w *writer) add(e drivers.Entry) error {
 	w.batch = append(w.batch, e)
 	w.bytes += len(e.Meta) + len(e.Value)
@@ -108,7 +108,7 @@ func (w *writer) flush() error {
 	return nil
 }
 
-// id is made of everything up to the end of the batch.
+// id returns a hash of all entries up to the end of the batch.
 func (w *writer) id() (id drivers.BatchID) {
 	h := sha256.New()
 	h.Write(w.end.Batch[:])
@@ -125,7 +125,7 @@ func (w *writer) id() (id drivers.BatchID) {
 	return id
 }
 
-// members records those of the cluster that is to begin here.
+// members records the founders of the new cluster.
 func (w *writer) members() error {
 	if w.o.Members == nil {
 		return nil
@@ -143,8 +143,8 @@ func (w *writer) members() error {
 	return nil
 }
 
-// beside is what a file has beside rows and members.
-func beside(m *etcdfile.Meta) *mvcc.Beside {
+// metadata returns the contents of a file other than rows and members.
+func metadata(m *etcdfile.Meta) *mvcc.Beside {
 	s := &mvcc.Beside{Users: m.Auth.Users, Roles: m.Auth.Roles, AuthRev: max(int64(m.Auth.Revision), 1), AuthEnabled: m.Auth.Enabled}
 	for _, l := range m.Leases {
 		s.Leases = append(s.Leases, mvcc.Lease{ID: l.ID, TTL: l.TTL, Remaining: l.Remaining})

@@ -53,8 +53,8 @@ func do(t *testing.T, s *sqllog.Store, requests ...any) {
 	}
 }
 
-// taken takes a snapshot of a store, and gives its file.
-func taken(t *testing.T, s *sqllog.Store) *etcdfile.File {
+// snapshotOf returns an open snapshot of s.
+func snapshotOf(t *testing.T, s *sqllog.Store) *etcdfile.File {
 	t.Helper()
 	f, err := etcdfile.Open(saved(t, s), etcdfile.Options{})
 	if err != nil {
@@ -64,7 +64,7 @@ func taken(t *testing.T, s *sqllog.Store) *etcdfile.File {
 	return f
 }
 
-// saved takes a snapshot of a store, and gives where it is.
+// saved returns the path of a new snapshot of s.
 func saved(t *testing.T, s *sqllog.Store) string {
 	t.Helper()
 	m := snapshot.New(snapshot.Options{Store: s, Dir: t.TempDir(), Logger: discard(), Raft: func() (term, index uint64) { return 2, 7 }})
@@ -98,7 +98,7 @@ func rows(t *testing.T, f *etcdfile.File) (all []string) {
 	return all
 }
 
-// filled has a bit of everything, compacted, with more behind.
+// filled returns a store with many kinds of entries, before and after a compaction.
 func filled(t *testing.T) *sqllog.Store {
 	t.Helper()
 	s := serve(t, memory.NewStore().Open())
@@ -114,16 +114,16 @@ func filled(t *testing.T) *sqllog.Store {
 	return s
 }
 
-// without gives a file's meta without what a restore leaves out, or has its own of.
+// without returns m without the fields that a restore drops or replaces.
 func without(m *etcdfile.Meta) etcdfile.Meta {
 	c := *m
 	c.Members, c.Removed, c.ConfState, c.Index, c.Term = nil, nil, nil, 0, 0
 	return c
 }
 
-// TestRoundTrip: what a store that was restored from a snapshot gives as its own is the same, and the store is sound and goes on.
+// A restored store is valid, produces the same snapshot, and accepts writes.
 func TestRoundTrip(t *testing.T) {
-	first := taken(t, filled(t))
+	first := snapshotOf(t, filled(t))
 	if m := first.Meta(); len(m.Members) != 1 || m.Members[0].Name != "one" || m.Index != 7 || m.Term != 2 || string(m.ConfState) != `{"voters":[3],"auto_leave":false}` {
 		t.Errorf("the snapshot has %+v, %s", m, m.ConfState)
 	}
@@ -134,14 +134,14 @@ func TestRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, err := log.ReadIndex(t.Context()); err != nil || b.End != end {
-		t.Errorf("the log ends at %v, %v, and not at %v", b.End, err, end)
+		t.Errorf("the log ends at %v, %v, want %v", b.End, err, end)
 	}
 	sum, err := verify.Walk(t.Context(), log, verify.Options{Report: func(f verify.Finding) { t.Error(f) }})
 	if err != nil || sum.Keys == 0 || sum.Leases != 1 {
 		t.Errorf("%+v, %v", sum, err)
 	}
 	s := serve(t, mem.Open())
-	second := taken(t, s)
+	second := snapshotOf(t, s)
 	if a, b := rows(t, first), rows(t, second); !reflect.DeepEqual(a, b) {
 		t.Errorf("%d rows became %d", len(a), len(b))
 	}
@@ -150,7 +150,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 	again := memory.NewStore().Open()
 	if same, err := Write(t.Context(), again, first, Options{}); err != nil || same != end {
-		t.Errorf("restored once more it ends at %v, %v, and not at %v", same, err, end)
+		t.Errorf("restored once more it ends at %v, %v, want %v", same, err, end)
 	}
 	do(t, s, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: 3, Alarm: pb.AlarmType_NOSPACE}, &pb.PutRequest{Key: []byte("next")})
 	if rev := s.Index().Rev; rev != first.Meta().Revision+1 {
@@ -158,9 +158,9 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// TestBump: the revision is raised, compacted there, and the keys are as they were; and a snapshot of that has it, too.
+// Bump raises the revision and compacts there, without changing keys. A later snapshot keeps that revision.
 func TestBump(t *testing.T) {
-	first := taken(t, filled(t))
+	first := snapshotOf(t, filled(t))
 	rev := first.Meta().Revision
 	mem := memory.NewStore()
 	if _, err := Write(t.Context(), mem.Open(), first, Options{Bump: 1000}); err != nil {
@@ -174,7 +174,7 @@ func TestBump(t *testing.T) {
 	if ix.Rev != rev+1000 || ix.Compact != rev+1000 {
 		t.Errorf("the store is at [%d, %d], the snapshot at %d", ix.Compact, ix.Rev, rev)
 	}
-	second := taken(t, s)
+	second := snapshotOf(t, s)
 	if m := second.Meta(); m.Revision != rev+1000 || m.Compact != rev+1000 {
 		t.Errorf("its snapshot is at [%d, %d]", m.Compact, m.Revision)
 	}
@@ -189,14 +189,13 @@ func TestBump(t *testing.T) {
 	if _, err := Write(t.Context(), third.Open(), second, Options{}); err != nil {
 		t.Fatal(err)
 	}
-	if got := rows(t, taken(t, serve(t, third.Open()))); !reflect.DeepEqual(got, all) {
+	if got := rows(t, snapshotOf(t, serve(t, third.Open()))); !reflect.DeepEqual(got, all) {
 		t.Errorf("%d rows became %d", len(all), len(got))
 	}
 }
 
-// TestMembers: the members of the new cluster are recorded, the same on each.
-func TestMembers(t *testing.T) {
-	first := taken(t, filled(t))
+func TestWriteRecordsFounders(t *testing.T) {
+	first := snapshotOf(t, filled(t))
 	founders := &mvcc.Bootstrap{ClusterID: 5, Members: []*pb.Member{{ID: 1, Name: "a", PeerURLs: []string{"http://a"}}, {ID: 2, Name: "b", PeerURLs: []string{"http://b"}}}}
 	var ends []drivers.End
 	for range 2 {
@@ -216,8 +215,7 @@ func TestMembers(t *testing.T) {
 	}
 }
 
-// TestAuthRestored: what asked for passwords asks for them again.
-func TestAuthRestored(t *testing.T) {
+func TestWriteKeepsAuthEnabled(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	w, err := etcdfile.Create(path)
 	if err != nil {
@@ -242,11 +240,10 @@ func TestAuthRestored(t *testing.T) {
 	}
 }
 
-// TestRefused: a log that is not empty.
-func TestRefused(t *testing.T) {
+func TestWriteRefusesNonEmptyLog(t *testing.T) {
 	mem := memory.NewStore()
 	do(t, serve(t, mem.Open()), &pb.PutRequest{Key: []byte("k")})
-	if _, err := Write(t.Context(), mem.Open(), taken(t, filled(t)), Options{}); !errors.Is(err, drivers.ErrConflict) {
+	if _, err := Write(t.Context(), mem.Open(), snapshotOf(t, filled(t)), Options{}); !errors.Is(err, drivers.ErrConflict) {
 		t.Error(err)
 	}
 }

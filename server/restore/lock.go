@@ -14,20 +14,20 @@ import (
 // ErrBusy says that another process restores to the same place.
 var ErrBusy = errors.New("another restore to it is running")
 
-// lockSuffix ends the name of the file that is locked where a directory is held. It is a file, open for writing, because over NFS Linux asks the server for the locks
-// of such alone, and grants one of a directory on each host by itself; with the mount options nolock and local_lock it does so with all, and then a directory is held
-// on one host only. And it is beside the directory, because there what is removed while it is open stays under another name, and the directory could not be removed.
+// lockSuffix is added to a directory's name to name its lock file. On NFS, Linux shares a lock between hosts only for a file open
+// for writing, and never with the mount options nolock and local_lock. The file is outside the directory, because NFS keeps a
+// removed open file under another name. That would prevent removing the directory.
 const lockSuffix = ".lock"
 
-// hold makes a directory this process's alone, until release is called or the process ends, also when that above it has got another name. It is made if it is not there.
+// hold creates dir if needed, and locks it until release is called or the process ends. The lock survives renaming the parent.
 func hold(dir string) (release func(), err error) { return holdBy(dir, flock) }
 
 func flock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
-// holdBy holds a directory by what locks an open file, or fails with EWOULDBLOCK.
+// holdBy is hold with a given lock function, which must return EWOULDBLOCK if the file is already locked.
 func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 	for {
-		if err := makeAbove(dir); err != nil {
+		if err := makeParent(dir); err != nil {
 			return nil, err
 		}
 		held, err := lock(dir+lockSuffix, by)
@@ -44,9 +44,9 @@ func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 	}
 }
 
-// makeAll makes a directory that is not there, and those above it, for good.
+// makeAll durably creates dir and its missing parents.
 func makeAll(dir string) error {
-	if err := makeAbove(dir); err != nil {
+	if err := makeParent(dir); err != nil {
 		return err
 	}
 	err := os.Mkdir(dir, 0o700)
@@ -60,8 +60,7 @@ func makeAll(dir string) error {
 	return err
 }
 
-// makeAbove makes the directory above a path, if it is not there.
-func makeAbove(path string) error {
+func makeParent(path string) error {
 	above := filepath.Dir(path)
 	if _, err := os.Stat(above); errors.Is(err, fs.ErrNotExist) {
 		return makeAll(above)
@@ -69,7 +68,7 @@ func makeAbove(path string) error {
 	return nil
 }
 
-// empty removes all that is in a directory that is held.
+// empty removes the contents of a locked directory.
 func empty(dir string) error {
 	left, err := os.ReadDir(dir)
 	for _, e := range left {
@@ -78,7 +77,7 @@ func empty(dir string) error {
 	return err
 }
 
-// removeHeld removes a directory that is held and has nothing in it, which is then held by nobody.
+// removeHeld removes an empty locked directory and its lock file, which ends the lock.
 func removeHeld(dir string) error {
 	for _, path := range []string{dir, dir + lockSuffix} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -88,14 +87,14 @@ func removeHeld(dir string) error {
 	return nil
 }
 
-// errMoved says that a file has got another name, or none, before it was locked.
+// errMoved means that a file was renamed or removed before it was locked.
 var errMoved = errors.New("the file is no longer there")
 
-// lock locks a file, which is made if it is not there, and sees that it still has its name then.
+// lock creates a file if needed, locks it, and checks that it is still at path.
 func lock(path string, by func(*os.File) error) (*os.File, error) {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, errMoved // with the directory that it was to be in
+		return nil, errMoved // its directory is gone
 	}
 	if err != nil {
 		return nil, err
@@ -113,7 +112,7 @@ func lock(path string, by func(*os.File) error) (*os.File, error) {
 	switch {
 	case errors.Is(err, syscall.EWOULDBLOCK):
 		err = ErrBusy
-	case errors.Is(err, syscall.ESTALE): // by another host
+	case errors.Is(err, syscall.ESTALE): // another host removed the file
 		err = errMoved
 	}
 	if err != nil {

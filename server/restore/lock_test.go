@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// nfs locks as Linux does over NFS: what is not a file open for writing is nobody's alone.
+// nfs locks as Linux does over NFS: only a file open for writing gets an exclusive lock.
 func nfs(f *os.File) error {
 	if info, err := f.Stat(); err != nil || info.IsDir() {
 		return err
@@ -23,7 +23,7 @@ func nfs(f *os.File) error {
 	return flock(f)
 }
 
-// TestHoldOverNFS: a directory is held where only files can be locked. What is open for that is not in it, and what comes after its removal is not taken for it.
+// hold works where only files can be locked. The lock file is outside the directory, and an old release keeps a newer lock.
 func TestHoldOverNFS(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data", "restoring")
 	release, err := holdBy(dir, nfs)
@@ -34,7 +34,7 @@ func TestHoldOverNFS(t *testing.T) {
 		t.Fatalf("a second one: %v", err)
 	}
 	if in, err := os.ReadDir(dir); err != nil || len(in) != 0 {
-		t.Errorf("in it there is %v, %v", in, err)
+		t.Errorf("got %v, %v, want an empty directory", in, err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "made"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -46,7 +46,7 @@ func TestHoldOverNFS(t *testing.T) {
 		t.Errorf("a second one after it was emptied: %v", err)
 	}
 	if err := removeHeld(dir); err != nil {
-		t.Errorf("what is empty stays: %v", err)
+		t.Errorf("removeHeld: %v", err)
 	}
 	again, err := holdBy(dir, nfs)
 	if err != nil {
@@ -54,12 +54,12 @@ func TestHoldOverNFS(t *testing.T) {
 	}
 	release()
 	if _, err := holdBy(dir, nfs); !errors.Is(err, ErrBusy) {
-		t.Errorf("beside the later one: %v", err)
+		t.Errorf("after the old release: got %v, want ErrBusy", err)
 	}
 	again()
 }
 
-// TestHoldRemoved: a lock that was waiting at a file which its holder has removed is none.
+// hold retries if the previous holder removed the lock file meanwhile.
 func TestHoldRemoved(t *testing.T) {
 	for _, gone := range []error{nil, syscall.ESTALE} { // as on the same host, and on another one
 		dir := filepath.Join(t.TempDir(), "restoring")
@@ -85,8 +85,7 @@ func TestHoldRemoved(t *testing.T) {
 	}
 }
 
-// TestHoldWithoutLocks: where nothing can be locked nothing is held.
-func TestHoldWithoutLocks(t *testing.T) {
+func TestHoldFailsWithoutLocks(t *testing.T) {
 	if _, err := holdBy(filepath.Join(t.TempDir(), "restoring"), func(*os.File) error { return syscall.ENOLCK }); !errors.Is(err, syscall.ENOLCK) {
 		t.Errorf("%v", err)
 	}
