@@ -14,39 +14,40 @@ import (
 
 // addresses are the peer URLs at which a member reaches the others.
 type addresses struct {
-	// urls are as the flags or another member tell them until the log does. Nil: nobody has.
+	// urls come from the log. Until the log lists members, they come from the flags or another member, or are nil.
 	urls map[uint64][]string
-	// said is where members say that they are themselves, if the log here does not say so, or something later, yet.
-	said map[uint64]whereabouts
-	// parting are members that were removed: true when the connections to them have been ended, false before.
-	parting map[uint64]bool
-	// toldAt is the position up to which the log was taken in that told of the members last.
-	toldAt int64
+	// claims holds the URLs that members report for themselves, while these are newer than the local log.
+	claims map[uint64]peerLocation
+	// dropped has a key for each removed member. The value becomes true when its connections are to be closed.
+	dropped map[uint64]bool
+	// position is the log position of the newest index passed to update.
+	position int64
 }
 
-// whereabouts are a member's peer URLs, as the log says at a position.
-type whereabouts struct {
+// peerLocation is a member's peer URLs, with the position of the entry that set them.
+type peerLocation struct {
 	urls     []string
 	position int64
 }
 
-// maxSaid bounds said: there are not so many members, but anybody who gets at the peer port may claim to be one.
-const maxSaid = 64
+// maxClaims bounds claims, because anybody who reaches the peer port can claim to be a member.
+const maxClaims = 64
 
-// hear takes note of where a member says that it is, and tells whether it was taken to be elsewhere. It may have moved while this member was away, and this one's answers go to where it takes it to be: without them
-// the log that would tell does not come. What a member says is what the log has there, be it behind or ahead of this one's, so of the two the later entry holds.
-func (a *addresses) hear(ix *mvcc.Index, id uint64, w whereabouts) bool {
+// recordClaim stores the URLs that a member claims, and reports whether they changed. The later log position wins.
+// The member may have moved while this server was down. Replies to its old URLs would be lost, and so this server would never
+// receive the entry with the new URLs.
+func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool {
 	m := ix.MemberByID(id)
 	_, met := a.urls[id]
 	switch {
 	case ix.Removed(id), m == nil && len(ix.Members()) == 0 && !met:
-		return false // it is not known
-	case m == nil && len(ix.Members()) > 0 && (w.position <= ix.End.Position || len(a.said) >= maxSaid):
-		return false // it is no member. One that was added later may be, and lead: then this one's log comes from it alone
-	case m != nil && m.Position() >= w.position, a.said[id].position >= w.position:
+		return false // unknown sender
+	case m == nil && len(ix.Members()) > 0 && (w.position <= ix.End.Position || len(a.claims) >= maxClaims):
+		return false // not a member; but a member added after the local log's end is accepted, since it may be the leader
+	case m != nil && m.Position() >= w.position, a.claims[id].position >= w.position:
 		return false
 	}
-	a.said[id] = w
+	a.claims[id] = w
 	moved := !slices.Equal(a.urls[id], w.urls)
 	if a.urls != nil {
 		a.urls[id] = w.urls
@@ -54,45 +55,45 @@ func (a *addresses) hear(ix *mvcc.Index, id uint64, w whereabouts) bool {
 	return moved
 }
 
-// meet takes note of the members that another one has told of.
-func (a *addresses) meet(members []*pb.Member) {
+// seed sets the URLs from the member list of another server.
+func (a *addresses) seed(members []*pb.Member) {
 	a.urls = map[uint64][]string{}
 	for _, m := range members {
 		a.urls[m.ID] = m.PeerURLs
-		if w, ok := a.said[m.ID]; ok {
-			a.urls[m.ID] = w.urls // it knows better than others
+		if w, ok := a.claims[m.ID]; ok {
+			a.urls[m.ID] = w.urls // a member knows its own URLs best
 		}
 	}
 }
 
-// take takes note of the members that the log has. It gives those that were removed and are to be parted from, once.
+// update sets the URLs from the index. It returns each newly removed member once, for the caller to disconnect later.
 //
-// As long as Raft's configuration has a removed member its vote may be needed, be it for the change that takes it out, and also after a start: then the log tells where it is. The
-// others are kept for a while: they may have an answer to give, and should hear that they were removed.
-func (a *addresses) take(ix *mvcc.Index, configured func(id uint64) bool) (removed []uint64) {
-	if ix.End.Position < a.toldAt {
-		return nil // somebody has told of a later one already
+// A removed member keeps its URLs while it is in Raft's configuration, even after a restart: its removal may need its vote. Other
+// removed members stay connected for a while, to send open answers and to learn of their removal.
+func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (removed []uint64) {
+	if ix.End.Position < a.position {
+		return nil // a newer index was already applied
 	}
-	a.toldAt = ix.End.Position
+	a.position = ix.End.Position
 	if len(ix.Members()) == 0 {
 		return nil
 	}
 	urls := map[uint64][]string{}
 	for _, m := range ix.Members() {
 		urls[m.ID] = m.PeerURLs
-		if w := a.said[m.ID]; w.position > m.Position() {
+		if w := a.claims[m.ID]; w.position > m.Position() {
 			urls[m.ID] = w.urls
 		} else {
-			delete(a.said, m.ID)
+			delete(a.claims, m.ID)
 		}
 	}
-	for id, w := range a.said {
+	for id, w := range a.claims {
 		switch {
 		case ix.MemberByID(id) != nil:
 		case !ix.Removed(id) && w.position > ix.End.Position:
 			urls[id] = w.urls
 		default:
-			delete(a.said, id)
+			delete(a.claims, id)
 		}
 	}
 	for _, m := range ix.RemovedMembers() {
@@ -100,13 +101,13 @@ func (a *addresses) take(ix *mvcc.Index, configured func(id uint64) bool) (remov
 		if len(m.PeerURLs) > 0 {
 			at = m.PeerURLs
 		}
-		parted, parting := a.parting[m.ID]
-		if len(at) == 0 || !configured(m.ID) && (!connected || parted) {
+		dropped, scheduled := a.dropped[m.ID]
+		if len(at) == 0 || !configured(m.ID) && (!connected || dropped) {
 			continue
 		}
 		urls[m.ID] = at
-		if !parting || parted {
-			a.parting[m.ID] = false
+		if !scheduled || dropped {
+			a.dropped[m.ID] = false
 			removed = append(removed, m.ID)
 		}
 	}
@@ -114,8 +115,8 @@ func (a *addresses) take(ix *mvcc.Index, configured func(id uint64) bool) (remov
 	return removed
 }
 
-// told takes note of the members that the log has.
-func (c *cluster) told(ix *mvcc.Index) {
+// membersChanged updates the connections and wakes run.
+func (c *cluster) membersChanged(ix *mvcc.Index) {
 	c.connect(ix)
 	select {
 	case c.changed <- struct{}{}:
@@ -123,15 +124,15 @@ func (c *cluster) told(ix *mvcc.Index) {
 	}
 }
 
-// connect brings the connections to the members that the log and Raft's configuration have.
+// connect updates the connections to match the members in the log and in Raft's configuration.
 func (c *cluster) connect(ix *mvcc.Index) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.net == nil {
 		return
 	}
-	for _, id := range c.addresses.take(ix, c.log.Configured) {
-		c.partLater(id)
+	for _, id := range c.addresses.update(ix, c.log.Configured) {
+		c.dropPeerLater(id)
 	}
 	if m := ix.MemberByID(c.id.Member); m != nil {
 		c.net.Located(m.PeerURLs, m.Position())
@@ -139,12 +140,12 @@ func (c *cluster) connect(ix *mvcc.Index) {
 	c.net.SetPeers(c.addresses.urls)
 }
 
-// located hears where another member says that it is.
-func (c *cluster) located(id uint64, w whereabouts) {
+// located is called when another member reports its own peer URLs.
+func (c *cluster) located(id uint64, w peerLocation) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ix := c.node.store.Index()
-	if !c.addresses.hear(ix, id, w) {
+	if !c.addresses.recordClaim(ix, id, w) {
 		return
 	}
 	c.logger.Info("a member has a new peer URL", "member", fmt.Sprintf("%x", id), "peer-urls", w.urls)
@@ -153,43 +154,43 @@ func (c *cluster) located(id uint64, w whereabouts) {
 	}
 }
 
-// removed tells whether a member has no part in the cluster any more. The log says so first; until Raft does, it votes.
+// removed reports whether both the log and Raft have removed a member. The member votes until Raft removes it.
 func (c *cluster) removed(id uint64) bool {
 	return c.node.store.Index().Removed(id) && !c.log.Configured(id)
 }
 
-// partTime is how long there are connections to a member after it was removed, at least.
-const partTime = 5 * time.Second
+// dropDelay is the minimum time that a removed member stays connected.
+const dropDelay = 5 * time.Second
 
-// part ends the connections to a member that was removed.
-func (c *cluster) part(id uint64) {
+// dropPeer closes the connections to a removed member, as soon as Raft has removed it too.
+func (c *cluster) dropPeer(id uint64) {
 	configured := c.log.Configured(id)
 	c.mu.Lock()
 	if configured {
-		c.partLater(id)
+		c.dropPeerLater(id)
 	} else {
-		c.addresses.parting[id] = true
+		c.addresses.dropped[id] = true
 	}
 	c.mu.Unlock()
 	if !configured {
-		c.told(c.node.store.Index())
+		c.membersChanged(c.node.store.Index())
 	}
 }
 
-// partLater has that done in a while, but not after close. The mutex is held.
-func (c *cluster) partLater(id uint64) {
+// dropPeerLater schedules dropPeer, unless the cluster is closed. The caller holds c.mu.
+func (c *cluster) dropPeerLater(id uint64) {
 	if !c.closed {
-		c.partings[id] = time.AfterFunc(partTime, func() { c.part(id) })
+		c.dropTimers[id] = time.AfterFunc(dropDelay, func() { c.dropPeer(id) })
 	}
 }
 
-// disconnect closes the connections to the others, after the log.
+// disconnect closes all peer connections. The log must be closed first.
 func (c *cluster) disconnect() {
 	c.mu.Lock()
 	c.closed = true
-	for id, timer := range c.partings {
+	for id, timer := range c.dropTimers {
 		timer.Stop()
-		delete(c.partings, id)
+		delete(c.dropTimers, id)
 	}
 	net := c.net
 	c.mu.Unlock()
@@ -207,10 +208,10 @@ func (c *cluster) connections() *peer.Network {
 // network connects this member to the others.
 func (c *cluster) network(id raft.Identity) (raft.Network, error) {
 	net := peer.NewNetwork(peer.NetworkOptions{
-		Count:   c.counter,
+		Count:   c.peerCounter,
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin, TLS: c.dialing.TLS, LocalAddr: c.dialing.LocalAddr, Logger: c.logger,
 		Unreachable: c.log.Unreachable, SnapshotLost: c.log.SnapshotLost, Removed: c.removedBy,
-		Unbegun: c.log.Unbegun, Begun: c.begunBefore,
+		Unbegun: c.log.Unbegun, Begun: c.reportedDataLoss,
 	})
 	c.mu.Lock()
 	old := c.net
@@ -218,7 +219,7 @@ func (c *cluster) network(id raft.Identity) (raft.Network, error) {
 	net.SetPeers(c.addresses.urls)
 	c.mu.Unlock()
 	if old != nil {
-		old.Close() // of a growth that failed
+		old.Close() // left from a failed attempt to grow the cluster
 	}
 	return copier{net, c.node.counted}, nil
 }

@@ -12,10 +12,9 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// TestOthers: other members of an initial cluster are refused where servers find each other by themselves, before anything is made.
-func TestOthers(t *testing.T) {
+func TestDatastoreRefusesOtherMembers(t *testing.T) {
 	for args, want := range map[string]error{
-		"--datastore=postgres://user:secret@db/keelson --name=a --initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2": errEqual,
+		"--datastore=postgres://user:secret@db/keelson --name=a --initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2": errSharedDatastore,
 	} {
 		dir := filepath.Join(t.TempDir(), "data")
 		opts, _, err := config.Load(config.Input{Args: append(strings.Fields(args), "--data-dir="+dir, "--initial-advertise-peer-urls=http://127.0.0.1:1")})
@@ -32,8 +31,7 @@ func TestOthers(t *testing.T) {
 	}
 }
 
-// TestBothData: a directory that an etcd was started on later is told from one of an etcd alone.
-func TestBothData(t *testing.T) {
+func TestDatabasePathDetectsMixedData(t *testing.T) {
 	dir := t.TempDir()
 	path, err := DatabasePath(dir)
 	if err == nil {

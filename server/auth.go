@@ -14,8 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// completeAuth makes the key for tokens, if authentication is on without one: the store was made of a snapshot. In a cluster only the
-// leader can do it.
+// completeAuth creates the token key if a restored store has authentication on and no key. In a cluster, only the leader can.
 func (n *Node) completeAuth(ctx context.Context) error {
 	if ix := n.store.Index(); !ix.AuthEnabled() || len(ix.TokenKey()) > 0 {
 		return nil
@@ -24,10 +23,9 @@ func (n *Node) completeAuth(ctx context.Context) error {
 	return err
 }
 
-// errOldServers says why authentication cannot be turned on.
 var errOldServers = errors.New("authentication cannot be enabled while a server of an older version is there, which would show all keys to everybody: upgrade or stop")
 
-// mayEnableAuth returns an error while another server on the same data could not ask for passwords, or does not answer.
+// mayEnableAuth returns an error if another server of the store does not support authentication, or does not answer.
 func (n *Node) mayEnableAuth(ctx context.Context) error {
 	old, err := n.group.withoutAuth(ctx)
 	if err != nil {
@@ -39,7 +37,6 @@ func (n *Node) mayEnableAuth(ctx context.Context) error {
 	return nil
 }
 
-// withoutAuth returns the members that cannot ask for passwords.
 func (c *cluster) withoutAuth(ctx context.Context) (old []string, err error) {
 	net := c.connections()
 	self := c.self()
@@ -61,7 +58,7 @@ func (c *cluster) withoutAuth(ctx context.Context) (old []string, err error) {
 // abilitiesField is the number of a field that etcd's Member does not have.
 const abilitiesField = 51000
 
-// abilities says, behind a server's Member in the roster, that the server can ask for passwords. Older servers say nothing.
+// abilities returns a suffix for the Member in the roster. It marks support for authentication; older servers omit it.
 func abilities() []byte {
 	return protowire.AppendVarint(protowire.AppendTag(nil, abilitiesField, protowire.VarintType), 1)
 }

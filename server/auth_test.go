@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// as connects to servers as a user, whose password is the name. "" is nobody.
+// as connects as a user whose password equals the name. An empty name means no login.
 func as(t *testing.T, user string, endpoints ...string) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{
@@ -46,8 +46,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-// users makes root, and for each of the others a user with a role of the same name, who may read and write what begins with that name and a slash. Then it
-// turns authentication on.
+// users creates root and the named users, and enables authentication. Each user's role may read and write "<name>/".
 func users(t *testing.T, endpoint string, names ...string) {
 	t.Helper()
 	ctx := t.Context()
@@ -71,7 +70,7 @@ func users(t *testing.T, endpoint string, names ...string) {
 	}
 }
 
-// watched is one watch of a client that hears what the server says: clientv3 drops events and the reason when a watch is cancelled.
+// watched is a raw watch stream. clientv3 would drop events and the reason when a watch is canceled.
 type watched struct {
 	t      *testing.T
 	stream pb.Watch_WatchClient
@@ -97,7 +96,7 @@ func (w *watched) next() *pb.WatchResponse {
 	return must[*pb.WatchResponse](w.t)(w.stream.Recv())
 }
 
-// TestWatchEndsWithTheRight: a watch has all events up to the moment when its user loses the right, and none after it.
+// A watch gets all events until its user loses the permission, and none after that.
 func TestWatchEndsWithTheRight(t *testing.T) {
 	address := serveNode(t)
 	ctx := t.Context()
@@ -105,12 +104,12 @@ func TestWatchEndsWithTheRight(t *testing.T) {
 	nobody.next()
 	users(t, address, "a", "b")
 	if r := nobody.next(); !r.Canceled || r.CancelReason != rpctypes.ErrGRPCUserEmpty.Error() {
-		t.Errorf("who had not logged in gets %v", r)
+		t.Errorf("anonymous watch: got %v, want it canceled", r)
 	}
 	root, watching, other := as(t, "root", address), watchAs(t, address, "a", "a/"), watchAs(t, address, "b", "b/")
 	watching.next()
 	other.next()
-	// Writes go on while the right is taken away: where exactly that is, the revisions say.
+	// Writes continue during the revocation. The revisions show exactly when it happened.
 	written, stop := make(chan int64, 1), make(chan struct{})
 	go func() {
 		for last := int64(0); ; {
@@ -208,7 +207,7 @@ func TestServicesAskForRights(t *testing.T) {
 		t.Errorf("b finds %q, %v", found, err)
 	}
 	if found, err := changes(as(t, "", address)); !errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty) {
-		t.Errorf("nobody finds %q, %v", found, err)
+		t.Errorf("anonymous history: got %q, %v, want ErrUserEmpty", found, err)
 	}
 	if _, err := as(t, "root", address).UserAdd(ctx, "roleless", "roleless"); err != nil {
 		t.Fatal(err)
@@ -241,8 +240,8 @@ func TestServicesAskForRights(t *testing.T) {
 	}
 }
 
-// everywhere tries what must hold on all servers of one store: a token of one of them is good on each, and a right that one of them takes away is missing on each.
-func everywhere(t *testing.T, addresses []string) {
+// checkAuthOnAll checks that a token from one server, and a revocation on one server, take effect on all servers.
+func checkAuthOnAll(t *testing.T, addresses []string) {
 	t.Helper()
 	ctx := t.Context()
 	last := addresses[len(addresses)-1]
@@ -262,7 +261,7 @@ func everywhere(t *testing.T, addresses []string) {
 			t.Errorf("a put of another user's key on server %d: %v", i, err)
 		}
 		if _, err := c.Put(ctx, key, "v"); !errors.Is(err, rpctypes.ErrUserEmpty) {
-			t.Errorf("nobody's put on server %d: %v", i, err)
+			t.Errorf("anonymous put on server %d: got %v, want ErrUserEmpty", i, err)
 		}
 		if _, err := c.UserAdd(with, "c", "c"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 			t.Errorf("a adds a user on server %d: %v", i, err)
@@ -311,16 +310,15 @@ func everywhere(t *testing.T, addresses []string) {
 	}
 }
 
-// withToken returns a context for requests that show a token.
 func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
 }
 
-// TestAuthInCluster: each member asks for passwords, whoever leads. The token of before is good under the next leader.
+// Every member requires passwords, and a token stays valid under the next leader.
 func TestAuthInCluster(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
-	everywhere(t, m.clients)
+	checkAuthOnAll(t, m.clients)
 	in := must[*clientv3.AuthenticateResponse](t)(as(t, "b", m.clients[1]).Authenticate(t.Context(), "b", "b"))
 	leader := slices.IndexFunc(nodes, func(n *Node) bool { return n.cluster().leaderID() == n.member.Load() })
 	if leader < 0 {
@@ -333,7 +331,6 @@ func TestAuthInCluster(t *testing.T) {
 	}
 }
 
-// TestAuthOnPostgres: each server on a database asks for passwords.
 func TestAuthOnPostgres(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	var addresses []string
@@ -342,5 +339,5 @@ func TestAuthOnPostgres(t *testing.T) {
 		defer stop()
 		addresses = append(addresses, n.endpoints[0].listeners[0].Addr().String())
 	}
-	everywhere(t, addresses)
+	checkAuthOnAll(t, addresses)
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/server/snapshot"
 )
 
-// BackupTarget opens the place for backups that options name. Of a directory it sees that it can be written.
+// BackupTarget opens the backup directory or bucket. It checks that a directory is writable.
 func BackupTarget(o config.Options, getenv func(string) string) (backup.Target, error) {
 	if o.BackupDir != "" {
 		return backup.OpenDir(o.BackupDir)
@@ -22,7 +22,7 @@ func BackupTarget(o config.Options, getenv func(string) string) (backup.Target, 
 	return backup.OpenS3(BackupS3(o, getenv))
 }
 
-// BackupS3 gives the options of a bucket. Nil: the process's environment.
+// BackupS3 returns the options of the backup bucket. A nil getenv means the environment of the process.
 func BackupS3(o config.Options, getenv func(string) string) backup.S3Options {
 	return backup.S3Options{
 		Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Endpoint: o.BackupS3Endpoint, Region: o.BackupS3Region,
@@ -30,13 +30,12 @@ func BackupS3(o config.Options, getenv func(string) string) backup.S3Options {
 	}
 }
 
-// backups are what is known of a server's backups before it serves.
 type backups struct {
 	schedule backup.Schedule
 	target   backup.Target
 }
 
-// openBackups sees that backups can be made as the options say; nil if they say nothing.
+// openBackups checks the backup options and sets n.backups, if there is a schedule.
 func (n *Node) openBackups() (err error) {
 	if n.opts.BackupSchedule == "" {
 		return nil
@@ -46,7 +45,7 @@ func (n *Node) openBackups() (err error) {
 		return fmt.Errorf("--backup-schedule: %w", err)
 	}
 	if n.opts.BackupDir != "" {
-		// It may be one that hangs, or that is away: nothing waits for it here.
+		// The directory may hang or be unmounted. The start must not wait for it.
 		b.target = backup.DirToBe(n.opts.BackupDir)
 	} else if n.host.OpenBucket == nil {
 		return errors.New("an embedded server cannot make backups to S3: use --backup-dir")
@@ -57,8 +56,7 @@ func (n *Node) openBackups() (err error) {
 	return nil
 }
 
-// backup gives what makes backups, once the cluster is known.
-func (n *Node) backup(cluster uint64, snapshots *snapshot.Maker) *backup.Runner {
+func (n *Node) newBackupRunner(cluster uint64, snapshots *snapshot.Maker) *backup.Runner {
 	places := backup.Places{Snapshots: snapshots.Dir(), Backups: n.opts.BackupDir}
 	if n.hasFiles() {
 		places.Stores = []string{n.opts.DataDir}
@@ -78,12 +76,11 @@ func (n *Node) backup(cluster uint64, snapshots *snapshot.Maker) *backup.Runner 
 		Target: n.backups.target, Schedule: n.backups.schedule, Cluster: cluster, Leads: n.group.inCharge, Logger: n.logger,
 		Ready:    func(ctx context.Context) error { return n.backupRoom(ctx, places) },
 		Keep:     backup.Keep{Count: n.opts.BackupKeep, For: n.opts.BackupKeepFor},
-		Revision: func() int64 { return n.store.Index().Rev }, Vouch: vouch,
+		Revision: func() int64 { return n.store.Index().Rev }, Vouch: verifyBackupHash,
 	})
 }
 
-// vouch tells whether a backup is a whole snapshot.
-func vouch(r io.Reader) error {
+func verifyBackupHash(r io.Reader) error {
 	err := etcdfile.VerifyHash(r)
 	if errors.Is(err, etcdfile.ErrHash) {
 		return fmt.Errorf("%w: %w", backup.ErrAltered, err)
@@ -91,22 +88,22 @@ func vouch(r io.Reader) error {
 	return err
 }
 
-// backupRoom sees that there is room for the snapshot of a backup, and for the backup itself where that is a directory. Nobody has asked for them, and they come again and again: they are not to
-// take the last room of a disk that may be the store's.
+// backupRoom checks that there is space for a snapshot, and for its copy in a backup directory. Scheduled backups run unattended,
+// so they must not fill a disk that the store may need.
 func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 	size, err := n.snapshotSize(ctx)
 	if err != nil {
 		return err
 	}
-	// It is the server's own, unlike the directory of backups.
+	// The server owns this directory, unlike the backup directory.
 	if err := os.MkdirAll(places.Snapshots, 0o700); err != nil {
 		return err
 	}
 	return places.Room(size)
 }
 
-// snapshotSize is about what a snapshot of now takes, which has nothing of what the log keeps beside the store, nor of what is free or dead in its database. It is no more than the log has in use,
-// where that is known.
+// snapshotSize estimates the size of a snapshot, which omits retained history and free or dead space. If the log knows exactly how
+// many bytes it uses, that number caps the estimate.
 func (n *Node) snapshotSize(ctx context.Context) (int64, error) {
 	needs := etcdfile.Needs(n.store.Index().Versions())
 	if _, estimated := n.log.(drivers.Estimator); estimated {

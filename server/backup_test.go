@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/server/snapshot"
 )
 
-// TestSnapshotSize: what a snapshot takes is told by what will be in it, and not by what the log has beside that; a log that has less in use knows better.
+// The estimate depends on the snapshot's contents, and is capped by the bytes that the log uses.
 func TestSnapshotSize(t *testing.T) {
 	n, err := openAlone(t, t.TempDir())
 	if err != nil {
@@ -40,32 +40,32 @@ func TestSnapshotSize(t *testing.T) {
 			t.Errorf("with %d in use: %d, %v; the snapshot takes %d", inUse, got, err, size)
 		}
 	}
-	// A database that has lost its statistics tells that next to nothing is in use.
+	// A database that has lost its statistics reports almost no bytes in use.
 	if got, err := (&Node{store: n.store, log: estimated{sized{inUse: 8192}}}).snapshotSize(t.Context()); err != nil || got < size || got > 2*size {
-		t.Errorf("where what is in use is not known: %d, %v; the snapshot takes %d", got, err, size)
+		t.Errorf("with an estimated size: got %d, %v; the snapshot takes %d", got, err, size)
 	}
 }
 
-// TestSnapshotDirs: a server with the default flags has the member id of every other such one, and leaves alone what that has in the same --snapshot-dir.
+// Servers with default flags have the same member ID. They must not delete each other's files in a shared --snapshot-dir.
 func TestSnapshotDirs(t *testing.T) {
 	n := &Node{logger: slog.New(slog.DiscardHandler)}
 	n.opts.SnapshotDir = t.TempDir()
 	n.member.Store(5)
-	one := n.snapshots(1)
+	one := n.snapshotOptions(1)
 	work := filepath.Join(one.Dir, "snapshot-1")
 	if err := os.MkdirAll(work, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	snapshot.New(n.snapshots(2))
+	snapshot.New(n.snapshotOptions(2))
 	if _, err := os.Stat(work); err != nil {
 		t.Errorf("another cluster's server has removed it: %v", err)
 	}
-	snapshot.New(n.snapshots(1))
+	snapshot.New(n.snapshotOptions(1))
 	if _, err := os.Stat(work); !os.IsNotExist(err) {
-		t.Errorf("what this server's crash has left is there: %v", err)
+		t.Errorf("the server's own leftover directory was not removed: %v", err)
 	}
 	n.member.Store(6)
-	if other := n.snapshots(1); other.Dir == one.Dir {
+	if other := n.snapshotOptions(1); other.Dir == one.Dir {
 		t.Errorf("two members have %s", one.Dir)
 	}
 }

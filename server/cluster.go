@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// cluster is a node's part in a cluster of members that each have the log, by Raft. The member may be the only one.
+// cluster is the group of a server whose log is replicated by Raft. The server may be the only member.
 type cluster struct {
 	node   *Node
 	log    *raft.Log
@@ -32,40 +32,40 @@ type cluster struct {
 	net       *peer.Network // nil before start
 	id        raft.Identity
 	addresses addresses
-	// partings are the timers of members that are to be parted from, by id; none when closed.
-	partings map[uint64]*time.Timer
-	closed   bool
-	// founders is what the first leader founds the cluster with, if the log has no member.
+	// dropTimers holds the timers of dropPeerLater by member ID. It is empty after close.
+	dropTimers map[uint64]*time.Timer
+	closed     bool
+	// founders is the request that the first leader commits if the log lists no members.
 	founders *mvcc.Bootstrap
-	// lost is closed when there has been no leader for long.
-	lost chan struct{}
-	// corrupted is closed while a CORRUPT alarm names this member. Those who change it hold mu.
+	// noLeader is closed and replaced by detectNoLeader.
+	noLeader chan struct{}
+	// corrupted is closed while a CORRUPT alarm names this member. Writers hold mu.
 	corrupted atomic.Pointer[chan struct{}]
 
-	open    chan struct{} // closed when the peer URLs are to be served
-	changed chan struct{} // the members have changed; capacity 1
+	open    chan struct{} // closed when the peer URLs must be served
+	changed chan struct{} // signals a change of members or alarms; capacity 1
 	// configuring has a token while Raft's configuration is changed.
 	configuring chan struct{}
-	gone        chan struct{} // closed when this server ends by itself, for why
+	gone        chan struct{} // closed when the server stops by itself; why holds the reason
 	why         error
 	goOnce      sync.Once
-	leaveOnce   sync.Once // of removedBy
+	leaveOnce   sync.Once // used by removedBy
 
-	openOnce  sync.Once
-	listeners []*listen.Listener // of the peer URLs; guarded by mu
-	forgotten chan struct{}      // closed when --force-new-cluster is done
-	patience  patience           // of run
-	hearsay   hearsay            // guarded by mu
+	openOnce        sync.Once
+	listeners       []*listen.Listener // on the peer URLs; guarded by mu
+	forceDone       chan struct{}      // closed when --force-new-cluster is done
+	handoverBackoff handoverBackoff    // used only by run
+	removalReports  removalReports     // guarded by mu
 }
 
-// peering is how members connect to this one, and this one to them.
+// peering has the settings for connections between members.
 type peering struct {
-	serverTLS *listen.TLS // nil: without
+	serverTLS *listen.TLS // nil without TLS
 	dialing   peer.Dialing
 }
 
-// peeringOnce returns the peering that the options ask for. openCluster is called again and again while another process uses the data directory: what there is
-// to say about certificates and addresses is logged at the first call only.
+// peeringOnce builds and caches the peering. So its messages are logged once, although openCluster is retried while another process
+// uses the data directory.
 func (n *Node) peeringOnce() (p peering, err error) {
 	if n.peering != nil {
 		return *n.peering, nil
@@ -78,7 +78,7 @@ func (n *Node) peeringOnce() (p peering, err error) {
 	return p, nil
 }
 
-// RaftDir is the directory of the Raft log of a new store. See FindRaftDir for one that may be there.
+// RaftDir returns the directory for the Raft log of a new store. Use FindRaftDir for an existing store.
 func RaftDir(o config.Options) string {
 	dir := filepath.Join(o.DataDir, "member")
 	if o.WALDir != "" {
@@ -87,8 +87,8 @@ func RaftDir(o config.Options) string {
 	return filepath.Join(dir, "raft")
 }
 
-// FindRaftDir returns the directory of a store's Raft log. It may be in the data directory in spite of --wal-dir: that had no effect on a store without a Raft log, and
-// might name a disk that is not kept. So such a store gets its Raft log beside the database.
+// FindRaftDir returns the directory of a store's Raft log. A store that began without a Raft log has it in the data directory,
+// despite --wal-dir. The flag had no effect on that store before, and might name a temporary disk.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.Clustered(dir)
@@ -102,7 +102,7 @@ func FindRaftDir(o config.Options) (string, error) {
 	return dir, err
 }
 
-// raftDefaults puts defaults in the place of zeroes, and says so, as etcd does.
+// raftDefaults replaces zero options by their defaults and logs that, as etcd does.
 func (n *Node) raftDefaults() {
 	usual := config.Default()
 	if o := &n.opts; o.SnapshotCount == 0 {
@@ -125,8 +125,8 @@ func raftOptions(o config.Options, path, dir string, logger *slog.Logger) raft.O
 	}
 }
 
-// takeWALDir makes the --wal-dir, if there is one, and takes it for this server alone: another one may have a data directory of its own and the same --wal-dir.
-func (n *Node) takeWALDir() error {
+// lockWALDir creates and locks the --wal-dir, if set. A server with another data directory may name the same --wal-dir.
+func (n *Node) lockWALDir() error {
 	if n.opts.WALDir == "" || n.opts.Datastore != "" {
 		return nil
 	}
@@ -138,17 +138,16 @@ func (n *Node) takeWALDir() error {
 	return err
 }
 
-// openCluster opens the log of a server with a data directory of its own, after founding or joining a cluster if the flags say so and the
-// directory is new.
+// openCluster opens the log in the data directory. If the directory is new, it first founds or joins a cluster.
 func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	path, err := DatabasePath(n.opts.DataDir)
 	if err != nil {
 		return nil, err
 	}
 	c := &cluster{
-		node: n, logger: n.logger, lost: make(chan struct{}), open: make(chan struct{}),
-		changed: make(chan struct{}, 1), gone: make(chan struct{}), forgotten: make(chan struct{}), configuring: make(chan struct{}, 1),
-		addresses: addresses{parting: map[uint64]bool{}, said: map[uint64]whereabouts{}}, partings: map[uint64]*time.Timer{}, hearsay: hearsay{heard: map[uint64]bool{}},
+		node: n, logger: n.logger, noLeader: make(chan struct{}), open: make(chan struct{}),
+		changed: make(chan struct{}, 1), gone: make(chan struct{}), forceDone: make(chan struct{}), configuring: make(chan struct{}, 1),
+		addresses: addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}}, dropTimers: map[uint64]*time.Timer{}, removalReports: removalReports{heard: map[uint64]bool{}},
 	}
 	c.corrupted.Store(new(make(chan struct{})))
 	if c.peering, err = n.peeringOnce(); err != nil {
@@ -160,7 +159,7 @@ func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	}
 	o := raftOptions(n.opts, path, dir, n.logger)
 	o.Synced, o.Flushed, o.Written, o.Marked, o.Copied = n.counted.Synced, n.counted.Committed, n.counted.Written, n.counted.Marked, n.counted.Copied
-	if err := c.begin(ctx, o); err != nil {
+	if err := c.bootstrap(ctx, o); err != nil {
 		return nil, err
 	}
 	if c.log, err = raft.Open(ctx, o); err != nil {
@@ -179,7 +178,6 @@ func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	return c, nil
 }
 
-// start has a member of a cluster take part in it, once the store is there.
 func (c *cluster) start(ctx context.Context) error {
 	ix := c.node.store.Index()
 	if _, clustered := c.log.Clustered(); !clustered {
@@ -188,7 +186,7 @@ func (c *cluster) start(ctx context.Context) error {
 		case err == nil:
 			err = c.adopt(ctx, ix)
 		case c.node.opts.ForceNewCluster:
-			err = c.forceAnew(ctx, ix, err)
+			err = c.forceWithoutRaftLog(ctx, ix, err)
 		}
 		if err != nil {
 			return err
@@ -196,20 +194,20 @@ func (c *cluster) start(ctx context.Context) error {
 	}
 	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {
 		if len(ix.Members()) == 0 && c.addresses.urls == nil && !c.log.Alone() {
-			if err := c.introduce(ctx, id.Cluster); err != nil {
+			if err := c.seedAddresses(ctx, id.Cluster); err != nil {
 				c.logger.Warn("the other members do not answer, trying again", "error", err)
 			}
 		}
 		if c.node.opts.ForceNewCluster && ix.Removed(id.Member) {
-			// The log says so first, and Raft's configuration follows.
+			// The log records a removal before Raft's configuration does.
 			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
 		}
-		if err := c.unknownAs(ctx, id, ix); err != nil {
+		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
 			return nil, err
 		}
 		net, err := c.network(id)
 		if err == nil {
-			c.told(ix)
+			c.membersChanged(ix)
 			err = c.initialCheck(ctx)
 		}
 		return net, err
@@ -217,7 +215,7 @@ func (c *cluster) start(ctx context.Context) error {
 	if err != nil {
 		return advise(err)
 	}
-	c.alarmed(ix)
+	c.alarmsChanged(ix)
 	if !c.needsPeerPort(ix) {
 		return nil
 	}
@@ -225,7 +223,6 @@ func (c *cluster) start(ctx context.Context) error {
 	return AwaitUnused(ctx, c.logger, "a peer URL's address", c.bindPeers)
 }
 
-// self returns which member of which cluster this server is.
 func (c *cluster) self() raft.Identity {
 	id, _ := c.log.Clustered()
 	return id
@@ -236,7 +233,7 @@ func (c *cluster) needsPeerPort(ix *mvcc.Index) bool {
 	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.node.opts.ForceNewCluster
 }
 
-// advise adds to the error of a member that was removed what can be done.
+// advise adds advice for the operator to raft.ErrRemoved.
 func advise(err error) error {
 	if errors.Is(err, raft.ErrRemoved) {
 		return fmt.Errorf("%w: its data directory cannot be used again. To add this server again, add a member (etcdctl member add) and start it with an empty data directory", err)
@@ -244,10 +241,8 @@ func advise(err error) error {
 	return err
 }
 
-// errRemoved ends a server that is a member no more.
 var errRemoved = errors.New("this member was removed from the cluster: its data directory cannot be used again")
 
-// leave stops this server: it was removed.
 func (c *cluster) leave() { c.end(errRemoved) }
 
 // end stops this server.
@@ -259,7 +254,7 @@ func (c *cluster) end(why error) {
 	})
 }
 
-// ended says why this server has stopped by itself, if it has.
+// ended returns the reason passed to end, or nil.
 func (c *cluster) ended() error {
 	select {
 	case <-c.gone:
@@ -269,7 +264,7 @@ func (c *cluster) ended() error {
 	}
 }
 
-// copier is a Network for the log.
+// copier adds database copies to peer.Network.
 type copier struct {
 	*peer.Network
 	counted *metrics.Metrics

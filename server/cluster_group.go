@@ -25,7 +25,7 @@ func (c *cluster) wireLessor(o *lessor.Options) {
 }
 
 func (c *cluster) wireStore(o *sqllog.Options) {
-	o.Members, o.Alarms = c.told, c.alarmed
+	o.Members, o.Alarms = c.membersChanged, c.alarmsChanged
 	o.Term = func() uint64 {
 		if _, term, leading, _ := c.log.Leader(); leading {
 			return term
@@ -36,7 +36,7 @@ func (c *cluster) wireStore(o *sqllog.Options) {
 
 func (c *cluster) wireAPI(api *etcdv3.Options) {
 	o := &c.node.opts
-	api.Members, api.Lead, api.Timeout = c, lead{c}, o.RequestTimeout()
+	api.Members, api.Lead, api.Timeout = c, leaderFinder{c}, o.RequestTimeout()
 	api.StrictReconfigCheck, api.MaxLearners = o.StrictReconfigCheck, o.MaxLearners
 	api.Learner, api.LeaderLost = c.isLearner, c.leaderLost
 	api.Cluster.Leader, api.Cluster.Raft = c.leaderID, c.indexes
@@ -46,7 +46,7 @@ func (c *cluster) wireAPI(api *etcdv3.Options) {
 func (c *cluster) wireMetrics(s *metrics.Sources) {
 	s.IsLeader = c.inCharge
 	s.Connected = func(id uint64) bool { return !c.ActiveSince(id).IsZero() }
-	s.Journaled = func() uint64 { return 0 } // all is in the Raft log
+	s.Journaled = func() uint64 { return 0 } // all writes go to the Raft log
 	s.Consensus = func() metrics.Consensus {
 		n, _ := c.log.Counts()
 		return metrics.Consensus{
@@ -56,10 +56,11 @@ func (c *cluster) wireMetrics(s *metrics.Sources) {
 	}
 }
 
-// identify also does the first tasks of a leader, if this is the only member. A member that cannot write its disk does not lead, and serves only reads.
+// identify also does the first tasks of a leader, if this is the only member. A member that cannot write its disk does not lead,
+// and serves only reads.
 func (c *cluster) identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
-		err = c.takeOver(ctx, term)
+		err = c.assumeLeadership(ctx, term)
 	}
 	id := c.self()
 	return &mvcc.Member{ClusterID: id.Cluster, Member: &pb.Member{ID: id.Member}}, err
@@ -68,11 +69,11 @@ func (c *cluster) identify(ctx context.Context) (_ *mvcc.Member, err error) {
 func (c *cluster) launch(ctx context.Context, api etcdv3.Options, spawn func(func(context.Context) error)) {
 	spawn(func(ctx context.Context) error { return c.serve(ctx, api) })
 	spawn(c.run)
-	spawn(c.seek)
-	spawn(c.watchLead)
-	spawn(c.watchLeaders)
-	spawn(c.watchData)
-	c.awaitForgotten(ctx)
+	spawn(c.pollMembers)
+	spawn(c.detectNoLeader)
+	spawn(c.abandonOldLeaders)
+	spawn(c.compareMembers)
+	c.awaitForceDone(ctx)
 }
 
 func (c *cluster) announce(ctx context.Context, ready func()) error {

@@ -44,7 +44,6 @@ func (m members) open(t *testing.T, i int, state string, more ...string) (*Node,
 	return Open(t.Context(), opts, slog.New(slog.DiscardHandler))
 }
 
-// options are those of one of them.
 func (m members) options(i int, state string, more ...string) (config.Options, error) {
 	var initial []string
 	for i, name := range m.names {
@@ -58,7 +57,7 @@ func (m members) options(i int, state string, more ...string) (config.Options, e
 	return opts, err
 }
 
-// start starts all of them, and returns when each knows how clients reach all.
+// start starts all members, and waits until each knows the client URLs of all.
 func (m members) start(t *testing.T) (nodes []*Node, stops []func()) {
 	t.Helper()
 	for i := range m.names {
@@ -77,7 +76,7 @@ func (m members) start(t *testing.T) (nodes []*Node, stops []func()) {
 	return nodes, stops
 }
 
-// TestLostData: a member whose data directory is lost is not the same member any more, whatever its flags say of the cluster's state.
+// A member that lost its data is refused, with either --initial-cluster-state.
 func TestLostData(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -97,7 +96,7 @@ func TestLostData(t *testing.T) {
 	}
 	for _, state := range []string{config.ClusterStateNew, "existing"} {
 		n, err := m.open(t, 2, state)
-		if !errors.Is(err, errBegun) {
+		if !errors.Is(err, errBootstrapped) {
 			t.Errorf("state %s: %v", state, err)
 		}
 		if err == nil {
@@ -106,7 +105,7 @@ func TestLostData(t *testing.T) {
 	}
 }
 
-// TestLostRaftLog: a server alone that has lost its Raft log may have lost what it had acknowledged, and goes on only if it is told to. That is so from its first write on.
+// A single server without its Raft log may have lost acknowledged writes, even its first. It starts only if forced.
 func TestLostRaftLog(t *testing.T) {
 	m := newMembers(t, 1)
 	start := func() (*Node, func()) {
@@ -153,7 +152,7 @@ func TestLostRaftLog(t *testing.T) {
 	}
 }
 
-// TestRemoveLeader: of two members the one that leads is removed, and the other one goes on alone. Started again, it knows that it was removed.
+// The leader of two members is removed. The other member continues, and the removed one refuses to restart.
 func TestRemoveLeader(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.start(t)
@@ -164,7 +163,7 @@ func TestRemoveLeader(t *testing.T) {
 	}
 	id := nodes[leader].cluster().self()
 	if _, err := nodes[leader].cluster().Change(t.Context(), &mvcc.RemoveMember{ID: id.Member}); err != nil {
-		t.Logf("the leader does not say how it went: %v", err)
+		t.Logf("removing the leader: %v", err)
 	}
 	until(t, nodes[other].group.inCharge)
 	if _, err := nodes[other].store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil {
@@ -189,7 +188,7 @@ func TestRemoveLeader(t *testing.T) {
 	}
 }
 
-// TestToldOfRemoval: a member that hears from the leader that it was removed leaves, but not before its own Raft log can say so too.
+// A member that the leader reports as removed waits before it stops, so that its Raft log can record the removal.
 func TestToldOfRemoval(t *testing.T) {
 	nodes, _ := newMembers(t, 2).start(t)
 	until(t, func() bool { return nodes[0].group.inCharge() || nodes[1].group.inCharge() })
@@ -202,13 +201,12 @@ func TestToldOfRemoval(t *testing.T) {
 	told := time.Now()
 	other.removedBy(id.Member)
 	if other.ended() != nil && time.Since(told) < leaveTime {
-		t.Error("it left at once")
+		t.Error("the member stopped before leaveTime")
 	}
 	until(t, func() bool { return errors.Is(other.ended(), errRemoved) })
 }
 
-// TestForceOther: who was removed from a cluster of two and has lost its Raft log has a database with one member, which is the other one. It is not told to become that, and
-// does not.
+// A removed member lost its Raft log, and its database lists only the other member. It must not take that identity.
 func TestForceOther(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.start(t)
@@ -229,14 +227,14 @@ func TestForceOther(t *testing.T) {
 	}
 }
 
-// TestForceRemoved: no new cluster is forced from the data of a member that was removed, as Raft's configuration says, or as the log does alone.
+// A removed member cannot force a new cluster, even if it is still in Raft's configuration.
 func TestForceRemoved(t *testing.T) {
 	for _, configured := range []bool{false, true} {
 		m := newMembers(t, 2)
 		nodes, stops := m.start(t)
 		if configured {
 			for _, n := range nodes {
-				n.cluster().configuring <- struct{}{} // held: nobody changes Raft's configuration
+				n.cluster().configuring <- struct{}{} // blocks changes of Raft's configuration
 			}
 			id := nodes[0].cluster().self()
 			until(t, func() bool {
@@ -263,8 +261,7 @@ func TestForceRemoved(t *testing.T) {
 	}
 }
 
-// TestForceBrokenOff: a new cluster is forced, and the server is killed before it has removed the others. It does not start without the flag, which would have those vote again; with
-// it the new cluster is made, and then it starts without.
+// After an interrupted --force-new-cluster, the flag is required until the other members are removed.
 func TestForceBrokenOff(t *testing.T) {
 	m := newMembers(t, 2)
 	_, stops := m.start(t)
@@ -278,7 +275,7 @@ func TestForceBrokenOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n, err := m.open(t, 0, config.ClusterStateNew); err == nil {
-		t.Error("it starts without the flag")
+		t.Error("the member started without --force-new-cluster")
 		_ = n.Close()
 	}
 	for _, extra := range [][]string{{"--force-new-cluster"}, nil} {
@@ -288,7 +285,7 @@ func TestForceBrokenOff(t *testing.T) {
 		stop := run(t, n)
 		until(t, n.group.inCharge)
 		if extra != nil {
-			<-n.cluster().forgotten
+			<-n.cluster().forceDone
 		}
 		if _, err := n.store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil || len(n.group.Members()) != 1 {
 			t.Errorf("%v: %v, members %v", extra, err, n.group.Members())
@@ -297,21 +294,20 @@ func TestForceBrokenOff(t *testing.T) {
 	}
 }
 
-// TestForceAlone: a server that is alone has nobody to forget, and so it does not forget the member that is added to it.
-func TestForceAlone(t *testing.T) {
+func TestForceKeepsMembersAddedLater(t *testing.T) {
 	m := newMembers(t, 1)
 	n, err := m.open(t, 0, config.ClusterStateNew, "--force-new-cluster")
 	if err != nil {
 		t.Fatal(err)
 	}
 	run(t, n)
-	<-n.cluster().forgotten // no client is served before
+	<-n.cluster().forceDone // clients are served only after this
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{"http://127.0.0.1:1"}, IsLearner: true}, MaxLearners: 1}
 	if _, err := n.cluster().Change(t.Context(), add); err != nil {
 		t.Fatal(err)
 	}
 	_, term, _, _ := n.cluster().log.Leader()
-	if err := n.cluster().takeOver(t.Context(), term); err != nil {
+	if err := n.cluster().assumeLeadership(t.Context(), term); err != nil {
 		t.Fatal(err)
 	}
 	if len(n.group.Members()) != 2 {
@@ -319,7 +315,7 @@ func TestForceAlone(t *testing.T) {
 	}
 }
 
-// remove removes the first of two members, and returns when it knows.
+// remove removes the first of two members, and waits until that member has learned of it.
 func (m members) remove(t *testing.T, nodes []*Node) {
 	t.Helper()
 	id := nodes[0].cluster().self()
@@ -335,13 +331,13 @@ func (m members) remove(t *testing.T, nodes []*Node) {
 	<-nodes[0].cluster().log.Removed()
 }
 
-// TestRemovedVotes: of three members one is removed, another one is down, and the two that are left are started again before Raft's configuration follows. The vote of the
-// one that was removed is needed for that, so it must be found where the log says that it was.
+// One of three members is down. Another is removed from the log, but not yet from Raft's configuration. After a restart its vote is
+// needed, so the log must still have its URLs.
 func TestRemovedVotes(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
 	for _, n := range nodes {
-		n.cluster().configuring <- struct{}{} // held: nobody changes Raft's configuration
+		n.cluster().configuring <- struct{}{} // blocks changes of Raft's configuration
 	}
 	gone := nodes[1].cluster().self()
 	until(t, func() bool {
@@ -352,20 +348,20 @@ func TestRemovedVotes(t *testing.T) {
 	})
 	until(t, func() bool { return nodes[0].store.Index().Removed(gone.Member) })
 	c := nodes[0].cluster()
-	parting := func() bool {
+	dropPending := func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return len(c.partings) > 0
+		return len(c.dropTimers) > 0
 	}
-	until(t, parting)
+	until(t, dropPending)
 	stops[2]()
 	stops[1]()
 	stops[0]()
-	if c.part(gone.Member); parting() {
-		t.Error("a server that has ended will part from a member")
+	if c.dropPeer(gone.Member); dropPending() {
+		t.Error("a closed cluster still has a drop timer")
 	}
 	start := func(i int) *Node {
-		n, err := m.open(t, i, "existing") // the flags tell nothing of the others
+		n, err := m.open(t, i, "existing") // the URLs do not come from the flags
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -383,8 +379,7 @@ func TestRemovedVotes(t *testing.T) {
 	})
 }
 
-// TestJoinerFirst: the second voter has joined and has no data yet, both are stopped, and it is started first. It knows nobody then, and without its vote there is no leader: it asks
-// until somebody tells who the members are.
+// A new voter without data restarts before the first member. It must keep asking for the members: the election needs its vote.
 func TestJoinerFirst(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}
@@ -413,8 +408,8 @@ func TestJoinerFirst(t *testing.T) {
 	}
 	stop()
 	joiner, _ = start(m, 1, "existing")
-	if joiner.cluster().met() || joiner.HasLeader() {
-		t.Error("it knows somebody")
+	if joiner.cluster().hasAddresses() || joiner.HasLeader() {
+		t.Error("the joiner already knows members or a leader")
 	}
 	first, _ = start(one, 0, config.ClusterStateNew)
 	until(t, func() bool {
@@ -422,26 +417,25 @@ func TestJoinerFirst(t *testing.T) {
 	})
 }
 
-// TestQuorate: a member that is left alone of three knows that it is no quorum, and nobody is fit to take over from it.
+// The last running member of three knows that it has no quorum and no successor.
 func TestQuorate(t *testing.T) {
 	nodes, stops := newMembers(t, 3).start(t)
 	last := nodes[2].cluster()
 	other := nodes[1].cluster().self()
-	until(t, func() bool { return last.quorate() && last.fit(other.Member) })
+	until(t, func() bool { return last.quorate() && last.canLead(other.Member) })
 	stops[0]()
-	until(t, func() bool { return last.quorate() && last.fit(other.Member) })
+	until(t, func() bool { return last.quorate() && last.canLead(other.Member) })
 	stops[1]()
-	until(t, func() bool { return !last.quorate() && !last.fit(other.Member) })
+	until(t, func() bool { return !last.quorate() && !last.canLead(other.Member) })
 	stops[2]()
 }
 
-// until waits until something is so.
 func until(t *testing.T, so func() bool) {
 	t.Helper()
 	for !so() {
 		select {
 		case <-t.Context().Done():
-			t.Fatal("it never was")
+			t.Fatal("the condition never became true")
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
@@ -469,3 +463,5 @@ func run(t *testing.T, n *Node) (stop func()) {
 }
 
 func freeURL(t *testing.T) string { return "http://" + ports.Address(t) }
+
+func (n *Node) cluster() *cluster { return n.group.(*cluster) }

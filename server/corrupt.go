@@ -17,13 +17,13 @@ func (c *cluster) corrupt(ix *mvcc.Index) bool {
 	return ix.Alarmed(int32(pb.AlarmType_CORRUPT))
 }
 
-// othersVote tells whether there is a member beside one that could serve in its place.
+// othersVote reports whether a voter other than id exists, which could serve instead.
 func othersVote(ix *mvcc.Index, id uint64) bool {
 	return slices.ContainsFunc(ix.Members(), func(m *mvcc.Member) bool { return m.ID != id && !m.IsLearner })
 }
 
-// alarmed takes note of the alarms that are raised.
-func (c *cluster) alarmed(ix *mvcc.Index) {
+// alarmsChanged updates c.corrupted and wakes run.
+func (c *cluster) alarmsChanged(ix *mvcc.Index) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.net == nil {
@@ -51,5 +51,4 @@ func (c *cluster) alarmed(ix *mvcc.Index) {
 	}
 }
 
-// sound tells whether no CORRUPT alarm stops a member.
-func (c *cluster) sound(id uint64) bool { return !c.node.store.Index().Corrupt(id) }
+func (c *cluster) notCorrupt(id uint64) bool { return !c.node.store.Index().Corrupt(id) }

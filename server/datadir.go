@@ -11,11 +11,11 @@ import (
 // databaseName is the database's name under the data directory's member directory.
 const databaseName = "keelson.db"
 
-// Restoring is the directory within a data directory or a --wal-dir in which a restore makes what it will put there.
+// Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
 const Restoring = "restoring"
 
-// DatabasePath gives the path of the database under a data directory and
-// makes its directory. It refuses a directory that holds etcd's data, or to which a restore is not finished.
+// DatabasePath returns the path of the database and creates its directory. It refuses a data directory that holds etcd's data or an
+// unfinished restore.
 func DatabasePath(dataDir string) (string, error) {
 	dir := filepath.Join(dataDir, "member")
 	for _, foreign := range []string{"snap", "wal"} {
@@ -26,22 +26,22 @@ func DatabasePath(dataDir string) (string, error) {
 			return "", fmt.Errorf("the data directory %s holds the data of an etcd (%s): choose another --data-dir, or restore it (keelson snapshot restore)", dataDir, filepath.Join("member", foreign))
 		}
 	}
-	if err := restored(dataDir); err != nil {
+	if err := checkNotRestoring(dataDir); err != nil {
 		return "", err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("make the data directory: %w", err)
 	}
-	// A restore looks for this directory after it has made its own, and so one of the two sees the other.
-	if err := restored(dataDir); err != nil {
-		_ = os.Remove(dir) // which removes only an empty one
+	// Check again. A restore also creates its directory first and then looks for ours, so one side sees the other.
+	if err := checkNotRestoring(dataDir); err != nil {
+		_ = os.Remove(dir) // only if empty
 		return "", err
 	}
 	return filepath.Join(dir, databaseName), nil
 }
 
-// restored refuses a data directory that does not have what a restore is to put there. What is at its place is whole.
-func restored(dataDir string) error {
+// checkNotRestoring returns an error during an unfinished restore. A database at its final path is always complete.
+func checkNotRestoring(dataDir string) error {
 	if _, err := os.Stat(filepath.Join(dataDir, "member", databaseName)); err == nil {
 		return nil
 	}
@@ -55,13 +55,12 @@ func restored(dataDir string) error {
 	return fmt.Errorf("a restore to the data directory %s is running or was interrupted: wait for it, or restore again (keelson snapshot restore), or remove %s to begin with an empty store", dataDir, work)
 }
 
-// guardText is what stands in the way of an etcd.
 const guardText = `The data in this directory are Keelson's, in keelson.db. An etcd that is started here would begin with an empty store:
 this file is where it wants a directory, so it does not start. To go back to etcd see "keelson migrate --help".
 `
 
-// guard makes an etcd fail that is started on a data directory of Keelson's, as after an image was changed back: it would begin with
-// an empty store. etcd makes member/snap a directory before anything else.
+// guard keeps etcd from starting with an empty store in this directory, for example after an image rollback. It puts a file at
+// member/snap, where etcd first of all creates a directory.
 func guard(dataDir string) error {
 	f, err := os.OpenFile(filepath.Join(dataDir, "member", "snap"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {

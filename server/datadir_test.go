@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestDatabasePathOfFile: a data directory that is a file is not taken for one with an unfinished restore.
+// A data directory that is a file must not be reported as an unfinished restore.
 func TestDatabasePathOfFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {

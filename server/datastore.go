@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Datastore is an open log, with what else a server needs of its database.
+// Datastore is an open log, with the other database operations that a server needs.
 type Datastore interface {
 	drivers.Log
 	drivers.Sizer
@@ -28,10 +28,9 @@ type Datastore interface {
 // ErrInMemory refuses to open or restore a store in memory without its server.
 var ErrInMemory = errors.New("a store in memory exists only while its server runs: use the server's endpoint")
 
-// errEqual says that options name others where servers find each other by themselves.
-var errEqual = errors.New("servers that share a --datastore find each other there")
+var errSharedDatastore = errors.New("servers that share a --datastore find each other there")
 
-// refuseOthers refuses an initial cluster of several members, and discovery, for a server that shares a datastore: it would seem to obey.
+// refuseOthers refuses other members and discovery with --datastore. These options would be silently ignored.
 func refuseOthers(o config.Options) error {
 	switch others, err := o.Others(); {
 	case err != nil:
@@ -39,14 +38,14 @@ func refuseOthers(o config.Options) error {
 	case o.InMemory() && (len(others) > 0 || o.Discovers()):
 		return errors.New("a server with --datastore=memory: cannot have other members: remove them from --initial-cluster, and use no discovery")
 	case len(others) > 0 && o.Datastore != "":
-		return fmt.Errorf("--initial-cluster names other members (%s): %w: name this member only, or none", strings.Join(others, ", "), errEqual)
+		return fmt.Errorf("--initial-cluster names other members (%s): %w: name this member only, or none", strings.Join(others, ", "), errSharedDatastore)
 	case o.Discovers() && o.Datastore != "":
-		return fmt.Errorf("--discovery-endpoints and --discovery-srv are not possible with --datastore: %w", errEqual)
+		return fmt.Errorf("--discovery-endpoints and --discovery-srv are not possible with --datastore: %w", errSharedDatastore)
 	}
 	return nil
 }
 
-// OpenDatastore opens the log that options name, without the other members of a cluster. With readOnly it is opened for inspection, and nothing is made or changed.
+// OpenDatastore opens the configured log, without contacting other members. With readOnly it creates and changes nothing.
 func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
 	if o.InMemory() {
 		return nil, ErrInMemory
@@ -60,7 +59,7 @@ func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, r
 	if err != nil {
 		return nil, err
 	}
-	dir, err := FindRaftDir(o) // and what the database lacks is there
+	dir, err := FindRaftDir(o) // the Raft log has the writes that the database lacks
 	if err != nil {
 		return nil, err
 	}

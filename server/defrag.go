@@ -5,8 +5,7 @@ import (
 	"fmt"
 )
 
-// defragFirst gives back free space before the server serves, if there is as much as --bootstrap-defrag-threshold-megabytes
-// says. The words are etcd's.
+// defragFirst defragments at the start, if --bootstrap-defrag-threshold-megabytes are free. The messages are etcd's.
 func (n *Node) defragFirst(ctx context.Context) error {
 	threshold := int64(n.opts.BootstrapDefragThreshold) << 20
 	if threshold == 0 {

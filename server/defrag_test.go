@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// sizes is a log of a size, of which a part is free until it is defragmented.
+// sizes is a fake log that shrinks when it is defragmented.
 type sizes struct {
 	Datastore
 	size, inUse int64
@@ -19,8 +19,7 @@ type sizes struct {
 func (s *sizes) Size(context.Context) (int64, int64, error) { return s.size, s.inUse, nil }
 func (s *sizes) Defragment(context.Context) error           { s.size = s.inUse; return nil }
 
-// TestDefragFirst: free space is given back before a server serves if there is as much as the flag says, and etcd's words tell.
-func TestDefragFirst(t *testing.T) {
+func TestDefragAtStartHonorsThreshold(t *testing.T) {
 	for _, c := range []struct {
 		threshold uint
 		size      int64
@@ -43,7 +42,6 @@ func TestDefragFirst(t *testing.T) {
 	}
 }
 
-// TestRaftDefaults: zeroes are etcd's defaults, and its words say so.
 func TestRaftDefaults(t *testing.T) {
 	var log bytes.Buffer
 	n := &Node{logger: slog.New(slog.NewTextHandler(&log, nil))}
@@ -58,8 +56,7 @@ func TestRaftDefaults(t *testing.T) {
 	}
 }
 
-// TestSnapshotDirOfAnother: a --snapshot-dir in which nothing can be made does not keep snapshots from being made.
-func TestSnapshotDirOfAnother(t *testing.T) {
+func TestUnwritableSnapshotDirIsIgnored(t *testing.T) {
 	var log bytes.Buffer
 	n := &Node{logger: slog.New(slog.NewTextHandler(&log, nil))}
 	n.opts.Datastore, n.group = "postgres://", new(equals)
@@ -68,7 +65,7 @@ func TestSnapshotDirOfAnother(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.opts.SnapshotDir = filepath.Join(file, "dir")
-	if dir := n.snapshots(1).Dir; !strings.HasPrefix(dir, os.TempDir()) || strings.HasPrefix(dir, file) || !strings.Contains(log.String(), "--snapshot-dir") {
+	if dir := n.snapshotOptions(1).Dir; !strings.HasPrefix(dir, os.TempDir()) || strings.HasPrefix(dir, file) || !strings.Contains(log.String(), "--snapshot-dir") {
 		t.Errorf("in %s, logged %s", dir, log.String())
 	}
 }

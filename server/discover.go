@@ -16,8 +16,7 @@ import (
 // has no members before there is a leader, and a member that restarts before that must not ask again.
 const discoveredName = "discovered"
 
-// discover sets the initial cluster of a new server that finds the other members by discovery. For a member of a cluster it reads what was discovered
-// when the member was new.
+// discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead.
 func (c *cluster) discover(ctx context.Context, clustered, data bool) error {
 	opts := &c.node.opts
 	if !opts.Discovers() || opts.InitialCluster != "" {
@@ -49,7 +48,7 @@ func (c *cluster) discover(ctx context.Context, clustered, data bool) error {
 	return nil
 }
 
-// writeDurably writes a file, which may be cut short until this returns.
+// writeDurably writes and syncs a file. A crash before it returns may leave the file incomplete.
 func writeDurably(path, text string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {

@@ -17,8 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// TestDiscoveredBeforeALeader: members that have found each other, and are stopped before there is a leader, know each other after a restart. The discovery
-// service is not there any more.
+// Members that stop before the first election remember each other, without the discovery service.
 func TestDiscoveredBeforeALeader(t *testing.T) {
 	service := newMembers(t, 1)
 	s, err := service.open(t, 0, config.ClusterStateNew)
@@ -71,7 +70,7 @@ func TestDiscoveredBeforeALeader(t *testing.T) {
 	}
 }
 
-// TestDiscoverBySRV: members whose peer URLs are in SRV records find each other, and one that has none does not start.
+// Members find each other by SRV records. A member without a record does not start.
 func TestDiscoverBySRV(t *testing.T) {
 	m := newMembers(t, 4)
 	records := map[string][]dnsmessage.ResourceBody{}
@@ -130,7 +129,7 @@ func TestDiscoverBySRV(t *testing.T) {
 	}
 }
 
-// resolve has this process resolve names by these records alone, until the test ends. It answers itself: no other machine is asked.
+// resolve serves these DNS records to this process until the test ends. No other machine is asked.
 func resolve(t *testing.T, records map[string][]dnsmessage.ResourceBody) {
 	t.Helper()
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")

@@ -17,16 +17,16 @@ import (
 )
 
 const (
-	// logCheck is how often the leader compares what the members have applied.
+	// logCheck is how often the leader compares the members' logs.
 	logCheck = 10 * time.Second
-	// logHashes is at how many positions at most.
+	// logHashes is the maximum number of positions that it compares.
 	logHashes = 64
 	// hashTime is how long another member may take to read all of its database.
 	hashTime = time.Minute
 )
 
-// watchData has the leader compare the members, until ctx ends: what they have applied, and, as the options say, what their databases hold.
-func (c *cluster) watchData(ctx context.Context) error {
+// compareMembers compares the members' logs while this server is the leader, and their databases if the options ask for it.
+func (c *cluster) compareMembers(ctx context.Context) error {
 	select {
 	case <-c.open:
 	case <-ctx.Done():
@@ -76,9 +76,9 @@ func (c *cluster) watchData(ctx context.Context) error {
 	}
 }
 
-// others asks all other members something, at the same time, and waits until ask has returned for each. Who cannot be reached is passed over.
-func (c *cluster) others(ask func(id uint64, conn *grpc.ClientConn)) (count int) {
-	self, net := c.member(), c.connections()
+// askOthers calls ask in parallel for each other reachable member, and waits. The count includes unreachable members.
+func (c *cluster) askOthers(ask func(id uint64, conn *grpc.ClientConn)) (count int) {
+	self, net := c.memberID(), c.connections()
 	var asking sync.WaitGroup
 	for _, m := range c.node.store.Index().Members() {
 		if m.ID == self {
@@ -93,26 +93,25 @@ func (c *cluster) others(ask func(id uint64, conn *grpc.ClientConn)) (count int)
 	return count
 }
 
-// member is this member's id.
-func (c *cluster) member() uint64 {
+func (c *cluster) memberID() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.id.Member
 }
 
-// compareLogs compares the hashes of what the members have applied. Who has none of the last positions in memory is far behind, and passed over.
+// compareLogs compares the hashes of the applied commands. It skips members too far behind to have the recent positions.
 func (c *cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	hashes := map[int64]map[uint64]uint64{}
 	r := new(peerpb.HashesRequest)
 	for _, h := range c.log.Hashes(logHashes) {
 		r.Positions = append(r.Positions, h.Position)
-		hashes[h.Position] = map[uint64]uint64{c.member(): h.Sum}
+		hashes[h.Position] = map[uint64]uint64{c.memberID(): h.Sum}
 	}
 	asking, cancel := context.WithTimeout(ctx, c.node.opts.RequestTimeout())
 	defer cancel()
 	var mu sync.Mutex
-	c.others(func(id uint64, conn *grpc.ClientConn) {
+	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
 		resp, err := peerpb.NewPeerClient(conn).Hashes(asking, r)
 		if err != nil {
 			c.logger.Debug("a member does not report its hashes", "member", fmt.Sprintf("%x", id), "error", err)
@@ -126,19 +125,18 @@ func (c *cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 			}
 		}
 	})
-	at, answers := common(hashes)
-	return false, c.accuse(ctx, term, verdict(answers, votersOf(c.node.store.Index())), "position", at, "hashes", shown(answers))
+	at, answers := bestPosition(hashes)
+	return false, c.raiseCorrupt(ctx, term, verdict(answers, votersOf(c.node.store.Index())), "position", at, "hashes", formatAnswers(answers))
 }
 
-// content is what a member says of its database.
-type content struct {
+type databaseHash struct {
 	sum uint32
-	// ahead is set if it claims what is not in the log.
+	// ahead is set if the member reports a revision that the log has not reached.
 	ahead bool
 }
 
-// compareDatabases compares the hashes of what the members' databases hold at one revision. Who has another compact revision, or is not there
-// yet, is passed over; complete tells that none was.
+// compareDatabases compares the members' database hashes at one revision. It skips members that lag or have another compact
+// revision. complete reports that no member was skipped.
 func (c *cluster) compareDatabases(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	own, err := c.node.store.HashKV(ctx, 0)
@@ -147,7 +145,7 @@ func (c *cluster) compareDatabases(ctx context.Context) (complete bool, err erro
 	}
 	responses := map[uint64]*pb.HashKVResponse{}
 	var mu sync.Mutex
-	count := c.others(func(id uint64, conn *grpc.ClientConn) {
+	count := c.askOthers(func(id uint64, conn *grpc.ClientConn) {
 		resp, err := hashOf(ctx, conn, own.Revision)
 		if err != nil {
 			c.logger.Warn("a member's database cannot be compared", "member", fmt.Sprintf("%x", id), "revision", own.Revision, "error", err)
@@ -161,18 +159,18 @@ func (c *cluster) compareDatabases(ctx context.Context) (complete bool, err erro
 	if err != nil {
 		return false, err
 	}
-	answers := map[uint64]content{c.member(): {sum: own.Sum}}
+	answers := map[uint64]databaseHash{c.memberID(): {sum: own.Sum}}
 	for id, r := range responses {
 		switch ahead := r.GetHeader().GetRevision() > now.Rev || r.CompactRevision > now.Compact; {
 		case ahead:
-			answers[id] = content{ahead: true}
+			answers[id] = databaseHash{ahead: true}
 		case r.CompactRevision == own.Compact:
-			answers[id] = content{sum: r.Hash}
+			answers[id] = databaseHash{sum: r.Hash}
 		}
 	}
 	complete = len(answers) == count+1
 	c.logger.Info("compared the members' databases", "revision", own.Revision, "compact_revision", own.Compact, "members", len(answers))
-	return complete, c.accuse(ctx, term, verdict(answers, votersOf(now)), "revision", own.Revision, "compact_revision", own.Compact, "hashes", shown(answers))
+	return complete, c.raiseCorrupt(ctx, term, verdict(answers, votersOf(now)), "revision", own.Revision, "compact_revision", own.Compact, "hashes", formatAnswers(answers))
 }
 
 func hashOf(ctx context.Context, conn *grpc.ClientConn, revision int64) (*pb.HashKVResponse, error) {
@@ -181,8 +179,8 @@ func hashOf(ctx context.Context, conn *grpc.ClientConn, revision int64) (*pb.Has
 	return pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 }
 
-// accuse raises the CORRUPT alarm for members, if this one still leads as it did when it began to look.
-func (c *cluster) accuse(ctx context.Context, term uint64, members []uint64, found ...any) error {
+// raiseCorrupt raises the CORRUPT alarm for members, if this server is still the leader of term.
+func (c *cluster) raiseCorrupt(ctx context.Context, term uint64, members []uint64, found ...any) error {
 	var errs []error
 	for _, id := range members {
 		if _, now, leading, _ := c.log.Leader(); !leading || now != term {
@@ -204,7 +202,7 @@ func (c *cluster) accuse(ctx context.Context, term uint64, members []uint64, fou
 	return errors.Join(errs...)
 }
 
-// raised tells whether the CORRUPT alarm of this very member is raised.
+// raised reports whether a CORRUPT alarm names exactly this ID.
 func raised(ix *mvcc.Index, id uint64) bool {
 	for _, a := range ix.Alarms() {
 		if a.Member == id && a.Type == int32(pb.AlarmType_CORRUPT) {
@@ -214,8 +212,7 @@ func raised(ix *mvcc.Index, id uint64) bool {
 	return false
 }
 
-// shown gives answers as a log shows them.
-func shown[A any](answers map[uint64]A) map[string]string {
+func formatAnswers[A any](answers map[uint64]A) map[string]string {
 	out := map[string]string{}
 	for id, a := range answers {
 		out[fmt.Sprintf("%x", id)] = fmt.Sprintf("%+v", a)
@@ -223,28 +220,28 @@ func shown[A any](answers map[uint64]A) map[string]string {
 	return out
 }
 
-// initialCheck compares, as etcd's does, the database of a member that has one with the others', before it takes part in anything. Who cannot
-// be reached, has compacted otherwise or is not as far is passed over.
+// initialCheck compares an existing database with those of the other members before Raft starts, as etcd does. It skips members
+// that are unreachable, lag, or have another compact revision.
 func (c *cluster) initialCheck(ctx context.Context) error {
 	store := c.node.store
 	if !c.node.opts.FeatureGates.Enabled("InitialCorruptCheck") || len(store.Index().Members()) == 0 {
 		return nil
 	}
-	self := fmt.Sprintf("%x", c.member())
+	self := fmt.Sprintf("%x", c.memberID())
 	own, err := store.HashHere(ctx, 0)
 	if err != nil {
 		return fmt.Errorf("%s failed to fetch hash (%w)", self, err)
 	}
 	var mu sync.Mutex
 	differ, same := 0, 0
-	c.others(func(id uint64, conn *grpc.ClientConn) {
+	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
 		resp, err := hashOf(ctx, conn, own.Revision)
 		mu.Lock()
 		defer mu.Unlock()
 		text := ""
 		switch {
 		case err != nil:
-			text = unanswered(err)
+			text = hashErrorText(err)
 		case resp.Hash == own.Sum:
 			same++
 			return
@@ -268,8 +265,7 @@ func describeHash(h sqllog.Hash) []any {
 	return []any{"revision", h.Revision, "compact_revision", h.Compact, "hash", h.Sum}
 }
 
-// unanswered says why another member gave no hash.
-func unanswered(err error) string {
+func hashErrorText(err error) string {
 	switch {
 	case errors.Is(err, rpctypes.ErrGRPCFutureRev):
 		return "cannot fetch hash from slow remote peer"

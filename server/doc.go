@@ -1,19 +1,26 @@
-// Package server is one node: it puts the driver, the store, the watch hub, the
-// lessor, the compactor and the API together, and starts and stops them.
+// Package server assembles one node from the driver, the store, the watch hub, the lessor, the compactor and the API.
+//
+// Read node.go first: it opens the parts. run.go runs and stops them. group.go describes the other servers of the store.
 //
 // # The way of a write
 //
-// Package etcdv3 checks a request, sqllog evaluates it, and the driver makes it durable.
+//  1. In package etcdv3, Server.unary receives the call. Server.route (forward.go) asks leaderFinder for the leader.
+//  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (forward.go in this package).
+//     There service.Answer (peers.go) passes it to [etcdv3.Server.Answer].
+//  3. On the leader, a handler such as kvServer.Put checks the request and calls [sqllog.Store.Do].
+//  4. The commit loop, [sqllog.Store.Run], evaluates a batch of requests with [mvcc.Evaluate].
+//  5. [raft.Log.Append] in drivers/raft returns when a majority has persisted the batch. See drivers/raft/DESIGN.md.
+//  6. The leader answers. A follower first waits in [sqllog.Store.Await] until it has applied the write itself.
 //
-// Read node.go first: it opens the parts. run.go runs and stops them. group.go has all that depends on the other servers of the store.
+// Servers on Postgres forward nothing: each runs steps 3 and 4 itself, and appends through drivers/postgres.
 //
 // # Members that differ
 //
-// The leader of a cluster compares what the members have applied, every ten seconds: the hash of all commands up to positions that they share. It compares what
-// their databases hold, by etcd's HashKV, as --corrupt-check-time says, and after compactions if the feature gate CompactHashCheck is on. It raises the
-// CORRUPT alarm for a member that differs from a majority of the voters, and for member 0, which means all, if there is no majority. With
-// InitialCorruptCheck a member does not start whose database differs from another's.
+// Every ten seconds the leader compares the members' hashes of all commands up to a common position. It compares their databases
+// with etcd's HashKV every --corrupt-check-time, and after compactions with the feature gate CompactHashCheck. A member that
+// differs from a majority of the voters gets the CORRUPT alarm. Without a majority the alarm names member 0, which means all. With
+// InitialCorruptCheck, a member refuses to start if its database differs from another member's.
 //
-// Other than in etcd, where any CORRUPT alarm makes all members refuse changes, it stops the members that it names alone: they refuse reads and watches too,
-// and do not lead. So the leader is judged like any other: etcd's periodic check holds it to be right.
+// In etcd, any CORRUPT alarm makes all members refuse writes. Here it stops only the members that it names. These also refuse reads
+// and watches, and give up leadership. The leader is checked like any member, whereas etcd's periodic check trusts it.
 package server

@@ -22,8 +22,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// endpoint is one group of URLs and what is served there. Its sockets are bound
-// when the node is opened and served when it runs, so that a taken port is told before.
+// endpoint is a group of URLs and their protocols. Open binds the sockets, so that a port in use is reported before Run.
 type endpoint struct {
 	name      string
 	listeners []*listen.Listener
@@ -72,8 +71,8 @@ func (n *Node) open(ctx context.Context, e endpoint, urls []url.URL, tls *listen
 	return nil
 }
 
-// listen serves all endpoints until ctx ends.
-func (n *Node) listen(ctx context.Context, api etcdv3.Options) error {
+// listen serves all endpoints until ctx ends. It runs announce once their servers are started.
+func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(context.Context) error) error {
 	// Watches end only with their clients, so they are ended first when the server stops.
 	streams, endStreams := context.WithCancel(context.WithoutCancel(ctx))
 	defer endStreams()
@@ -84,11 +83,11 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options) error {
 
 	var client *listen.Server
 	self := func(ctx context.Context) (net.Conn, error) { return client.Dial(ctx) }
-	waiting, err := locks.Register(g, self, &n.passes)
+	lockService, err := locks.Register(g, self, &n.passes)
 	if err != nil {
 		return err
 	}
-	defer waiting.Stop()
+	defer lockService.Stop()
 	gateway, err := httpapi.NewGateway(int(n.opts.MaxRequestBytes), self)
 	if err != nil {
 		return err
@@ -103,13 +102,13 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options) error {
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	context.AfterFunc(ctx, func() {
-		waiting.Stop()
+		lockService.Stop()
 		endStreams()
 		stopServing()
 	})
 	for _, e := range n.endpoints {
 		o := listen.ServerOptions{
-			Listeners: e.listeners, Name: "client", Log: n.logger, // in etcd's log they all are
+			Listeners: e.listeners, Name: "client", Log: n.logger, // etcd logs all endpoints as "client"
 			StopTimeout: cmp.Or(n.host.StopTimeout, n.opts.RequestTimeout()), MaxConcurrentStreams: n.opts.MaxConcurrentStreams,
 		}
 		if e.grpc {
@@ -127,11 +126,12 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options) error {
 		}
 		eg.Go(func() error { return s.Run(serving) })
 	}
-	eg.Go(func() error { return n.group.announce(ctx, n.becameReady) })
+	eg.Go(func() error { return announce(ctx) })
 	return eg.Wait()
 }
 
-// becameReady is called when the other servers know where clients reach this one, as in etcd. The server answers before that, as far as it can.
+// becameReady is called when the other servers know where clients reach this one, as in etcd. The server answers before that, as
+// far as it can.
 func (n *Node) becameReady() {
 	close(n.ready)
 	n.logger.Info("ready to serve client requests", "addresses", n.opts.ListenClientURLs.Strings())

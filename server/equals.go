@@ -46,7 +46,7 @@ func (e *equals) wireStore(o *sqllog.Options) {
 		e.roster.Quit() // this server has seen another log than the others
 	}
 	o.Appended = func(requests, entries int, took time.Duration) {
-		// An append is all that this server sees of the disk.
+		// The duration of an append is this server's only measure of the disk.
 		e.node.counted.Synced(took)
 		e.node.counted.Committed(took)
 		e.node.appended(requests, entries, took)
@@ -79,7 +79,7 @@ func (e *equals) start(context.Context) error { return nil }
 func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	o := &e.node.opts
 	self := &pb.Member{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: o.AdvertiseClientURLs.Strings()}
-	// Logs are told apart by chance, not by flags: hundreds of them may have been started with the same.
+	// The cluster ID is random, because hundreds of stores may have been started with the same flags.
 	founder := &mvcc.Member{ClusterID: rand.Uint64(), Member: &pb.Member{ID: rand.Uint64(), Name: self.Name, PeerURLs: self.PeerURLs}}
 	resp, err := e.node.store.Do(ctx, &mvcc.Founding{Member: founder}, 0)
 	if err != nil {
@@ -136,7 +136,7 @@ func (e *equals) Members() (members []*pb.Member) {
 	for _, s := range e.roster.Servers() {
 		m := new(pb.Member)
 		if err := proto.Unmarshal(s.Info, m); err == nil && m.ID == s.ID {
-			m.ProtoReflect().SetUnknown(nil) // its abilities
+			m.ProtoReflect().SetUnknown(nil) // strip the suffix from abilities
 			members = append(members, m)
 		}
 	}

@@ -14,8 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// TestFailover: a server whose database has lost commits that it had served answers nothing, but is not restarted for that; one that is
-// started anew goes on with what is there.
+// If the database loses acknowledged commits, the server refuses requests but passes /livez. It works again after a restart.
 func TestFailover(t *testing.T) {
 	primary := pg.Run(t, pg.Options{})
 	proxy, err := pg.StartProxy(primary)
@@ -44,7 +43,7 @@ func TestFailover(t *testing.T) {
 	proxy.Redirect(standby)
 	proxy.Cut()
 
-	// Nobody asks anything: the server notices by itself.
+	// The server must notice without any request.
 	for n.store.Failure() == nil || !errors.Is(n.store.Failure(), drivers.ErrDiverged) {
 		select {
 		case <-t.Context().Done():
@@ -59,7 +58,7 @@ func TestFailover(t *testing.T) {
 		t.Errorf("a serializable read: %v", err)
 	}
 	if err := n.LinearizableRead(t.Context()); err == nil {
-		t.Error("/readyz is well")
+		t.Error("/readyz passed, want a failure")
 	}
 	if err := n.SerializableRead(t.Context()); err != nil {
 		t.Errorf("/livez fails, and the server would be restarted: %v", err)

@@ -6,7 +6,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// TestFoundedAlone: two servers that were given no flags about their cluster have two clusters; with flags they have what etcd makes of those.
+// The cluster ID is random with default flags, and follows etcd's formula otherwise.
 func TestFoundedAlone(t *testing.T) {
 	ids := func(args ...string) (cluster, member uint64) {
 		t.Helper()

@@ -21,8 +21,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// begin makes the Raft log of a server that is a member of a cluster from the start.
-func (c *cluster) begin(ctx context.Context, o raft.Options) error {
+// bootstrap creates the Raft log of a new server, by founding or joining a cluster.
+func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 	opts := &c.node.opts
 	clustered, err := raft.Clustered(o.Dir)
 	if err != nil {
@@ -38,7 +38,7 @@ func (c *cluster) begin(ctx context.Context, o raft.Options) error {
 	}
 	switch alone := len(others) == 0 && opts.ClusterState == config.ClusterStateNew; {
 	case none == nil && !clustered:
-		return nil // start makes its Raft log, or refuses to
+		return nil // start creates the Raft log, or refuses the database
 	case alone && clustered:
 		return nil
 	case alone:
@@ -48,14 +48,14 @@ func (c *cluster) begin(ctx context.Context, o raft.Options) error {
 	case opts.ClusterState != config.ClusterStateNew:
 		return c.join(ctx, o)
 	}
-	// One that has founded the cluster may have been stopped before the log had its founders.
+	// A restarted founder needs this too: it may have stopped before the log listed the founders.
 	if err := c.found(ctx, o, !clustered); err != nil && !clustered {
 		return err
 	}
 	return nil
 }
 
-// foundAlone makes this server the only member of a new cluster. The log says so as soon as the member leads: see takeOver.
+// foundAlone makes this server the only member of a new cluster. assumeLeadership later records that in the log.
 func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	if err := c.node.opts.VerifyBootstrap(ctx); err != nil {
 		return err
@@ -67,8 +67,8 @@ func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	return raft.Bootstrap(o, id, []uint64{id.Member}, drivers.End{})
 }
 
-// founder returns the member that founds a cluster alone, by etcd's formula. With the flags that every server has which is given none, the cluster's id is a random one: by it backups of
-// different stores are told apart where they come to one place. It is in the log from then on, and so the members' that are added.
+// founder returns the IDs of a single founder, by etcd's formula. With default flags the cluster ID is random instead, to
+// distinguish backups of different stores in one place. The log keeps that ID, and added members share it.
 func founder(o *config.Options) (raft.Identity, error) {
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
 	if err != nil {
@@ -81,7 +81,7 @@ func founder(o *config.Options) (raft.Identity, error) {
 	return id, nil
 }
 
-// adopt makes the Raft log of a server that has a database without one: it was restored, or a version wrote it that had none for a server alone.
+// adopt creates the Raft log for a database from a restore, or from a version whose single servers had no Raft log.
 func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	var id raft.Identity
 	if m := ix.Member(); m != nil {
@@ -103,7 +103,7 @@ func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	return c.log.Found(ctx, id, RaftDir(o))
 }
 
-// found makes this server one of the founders that the flags name. All of them find the same ids.
+// found makes this server one of the founders that the flags name.
 func (c *cluster) found(ctx context.Context, o raft.Options, create bool) error {
 	opts := &c.node.opts
 	if err := opts.VerifyBootstrap(ctx); err != nil {
@@ -122,14 +122,14 @@ func (c *cluster) found(ctx context.Context, o raft.Options, create bool) error 
 		return nil
 	}
 	identity := raft.Identity{Cluster: founders.ClusterID, Member: self}
-	if err := c.unknown(ctx, identity, c.addresses.urls); err != nil {
+	if err := c.checkFounder(ctx, identity, c.addresses.urls); err != nil {
 		return err
 	}
 	c.logger.Info("founding a cluster", "cluster_id", fmt.Sprintf("%x", founders.ClusterID), "member_id", fmt.Sprintf("%x", self), "members", opts.InitialCluster)
 	return raft.Bootstrap(o, identity, voters, drivers.End{})
 }
 
-// Founding gives the cluster that options found, and which of its members the server with these options is. All of them find the same ids.
+// Founding returns the cluster that opts describe, and this server's member ID. All founders compute the same IDs.
 func Founding(opts *config.Options) (founders *mvcc.Bootstrap, self uint64, err error) {
 	urls, err := opts.Founders()
 	if err != nil {
@@ -153,13 +153,13 @@ func Founding(opts *config.Options) (founders *mvcc.Bootstrap, self uint64, err 
 	return founders, self, nil
 }
 
-// join makes this server the member of an existing cluster that was added for it.
+// join joins an existing cluster, to which this server must have been added.
 func (c *cluster) join(ctx context.Context, o raft.Options) error {
 	opts := &c.node.opts
 	if err := opts.VerifyBootstrap(ctx); err != nil {
 		return err
 	}
-	known, err := c.ask(ctx)
+	known, err := c.fetchMembers(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot fetch cluster info from peer urls: %w", err)
 	}
@@ -176,15 +176,16 @@ func (c *cluster) join(ctx context.Context, o raft.Options) error {
 	if i < 0 {
 		return fmt.Errorf("error validating peerURLs: the cluster has no member with the peer URLs %s, only %s: add it first (etcdctl member add)", strings.Join(own, ","), describe(members))
 	}
-	if err := begun(members[i]); err != nil {
+	if err := checkUnpublished(members[i]); err != nil {
 		return err
 	}
-	c.addresses.meet(members)
+	c.addresses.seed(members)
 	c.logger.Info("joining a cluster", "cluster_id", fmt.Sprintf("%x", known.Cluster), "member_id", fmt.Sprintf("%x", members[i].ID))
 	return raft.Join(o, raft.Identity{Cluster: known.Cluster, Member: members[i].ID, Origin: known.Origin})
 }
 
-// sharedName returns a hint if a name in --initial-cluster has the URLs of several members: a member was added with the name of another one.
+// sharedName returns a hint if a name in --initial-cluster has the URLs of several members: a member was added with the name of
+// another one.
 func sharedName(urls map[string]config.URLs, members []*pb.Member) string {
 	for _, name := range slices.Sorted(maps.Keys(urls)) {
 		count := 0
@@ -208,8 +209,8 @@ func describe(members []*pb.Member) string {
 	return strings.Join(all, " ")
 }
 
-// ask asks the others that the flags name who the members are.
-func (c *cluster) ask(ctx context.Context) (*peer.Known, error) {
+// fetchMembers fetches the member list from the other servers in --initial-cluster.
+func (c *cluster) fetchMembers(ctx context.Context) (*peer.Known, error) {
 	urls, err := c.node.opts.Founders()
 	if err != nil {
 		return nil, err
@@ -223,41 +224,36 @@ func (c *cluster) ask(ctx context.Context) (*peer.Known, error) {
 	return c.dialing.Members(ctx, all)
 }
 
-// introduce asks them, and takes note of where the members are as long as nobody else tells.
-func (c *cluster) introduce(ctx context.Context, cluster uint64) error {
-	known, err := c.ask(ctx)
+// seedAddresses fetches the members' URLs, for use until the log lists them.
+func (c *cluster) seedAddresses(ctx context.Context, cluster uint64) error {
+	known, err := c.fetchMembers(ctx)
 	switch {
 	case err != nil:
 		return err
 	case known.Cluster != cluster || len(known.Members) == 0:
-		return errStrangers
+		return errNoMemberList
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.addresses.meet(known.Members)
+	c.addresses.seed(known.Members)
 	return nil
 }
 
-// errStrangers says that who was asked does not know the members either.
-var errStrangers = errors.New("the server that answers is not a member of the cluster, or has no data yet")
+var errNoMemberList = errors.New("the server that answers is not a member of the cluster, or has no data yet")
 
-// seek asks who the members are as long as the log does not say, from time to time, until ctx ends. One that knows nobody cannot answer anybody: without its vote there may
-// be no leader, from whom it would learn it. Who leads may also be one that was added since it was told.
-func (c *cluster) seek(ctx context.Context) error {
+// pollMembers calls seedAddresses repeatedly until the log lists members. Without their URLs this server cannot vote, and the
+// election may need its vote. One success is not enough: the leader may be a member that was added later.
+func (c *cluster) pollMembers(ctx context.Context) error {
 	id := c.self()
 	for c.founders == nil && len(c.node.store.Index().Members()) == 0 {
 		pause := leaderCheck
-		if !c.met() {
-			pause = seekAgain
+		if !c.hasAddresses() {
+			pause = pollRetry
 		}
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !sleep(ctx, pause) {
 			return nil
 		}
-		if err := c.introduce(ctx, id.Cluster); err != nil {
+		if err := c.seedAddresses(ctx, id.Cluster); err != nil {
 			c.logger.Debug("the other members do not answer", "error", err)
 		}
 		c.connect(c.node.store.Index())
@@ -265,12 +261,11 @@ func (c *cluster) seek(ctx context.Context) error {
 	return nil
 }
 
-// met tells whether anybody has told where the members are.
-func (c *cluster) met() bool {
+func (c *cluster) hasAddresses() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.addresses.urls != nil
 }
 
-// seekAgain is the pause before the others are asked again who the members are, if nobody has told.
-const seekAgain = time.Second
+// pollRetry is the pause of pollMembers while no addresses are known.
+const pollRetry = time.Second

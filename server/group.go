@@ -12,10 +12,13 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// group is all servers of one store, as one of them sees them. There are two kinds, and a Node does not ask which it has.
+// group is all servers of one store, as one of them sees them. Node.openLog chooses one of two kinds:
 //
 //   - cluster: each member has files of its own, and Raft keeps them equal. A single server is a cluster of one.
 //   - equals: the servers share one log, and each of them may append. A server in memory is the only one on its log.
+//
+// A Node coordinates with other servers only through this interface. It tells the kinds apart with hasFiles in four places: the
+// space for backups, the snapshot options, /livez, and whether members can be added.
 type group interface {
 	wiring
 	lifecycle
@@ -31,7 +34,7 @@ type wiring interface {
 	wireMetrics(*metrics.Sources)
 }
 
-// lifecycle has the steps of a server's life, in their order.
+// lifecycle lists the steps of a server in order. node.go calls start and close; run.go calls the others.
 type lifecycle interface {
 	// start is called when the store is loaded.
 	start(ctx context.Context) error
@@ -41,17 +44,16 @@ type lifecycle interface {
 	launch(ctx context.Context, api etcdv3.Options, spawn func(task func(context.Context) error))
 	// announce tells the others where clients reach this server, and then calls ready. It may go on until ctx ends.
 	announce(ctx context.Context, ready func()) error
-	// awaitStop returns when the server must stop serving: after stop is closed, or for the reason that it returns. It gives up when ctx ends.
+	// awaitStop returns when stop is closed, ctx ends, or the group stops the server. In the last case it returns the reason.
 	awaitStop(ctx context.Context, stop <-chan struct{}) error
 	// close closes the log, and all connections to other servers.
 	close() error
 }
 
-// roles says what each server is.
 type roles interface {
 	// Members returns the servers as MemberList shows them.
 	Members() []*pb.Member
-	// inCharge reports whether this server does the work that one does for all, such as backups.
+	// inCharge reports whether this server runs the tasks that only one server may run, such as backups.
 	inCharge() bool
 	isLearner() bool
 	term() uint64

@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// openAlone opens a server that is alone.
 func openAlone(t *testing.T, dir string) (*Node, error) {
 	t.Helper()
 	opts, _, err := config.Load(config.Input{Args: []string{
@@ -29,30 +28,14 @@ func openAlone(t *testing.T, dir string) (*Node, error) {
 	return Open(t.Context(), opts, slog.New(slog.DiscardHandler))
 }
 
-func runNode(t *testing.T, n *Node) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- n.Run(ctx) }()
-	return func() {
-		cancel()
-		if err := <-ended; err != nil {
-			t.Error(err)
-		}
-		if err := n.Close(); err != nil {
-			t.Error(err)
-		}
-	}
-}
-
-// TestGrowAndGiveUp: whatever becomes of the request that adds a second member, the server serves its peer URLs from then on. And it refuses to start when its
-// Raft log is missing.
+// Even a canceled request to add a member opens the peer URLs. The grown cluster refuses to start without its Raft log.
 func TestGrowAndGiveUp(t *testing.T) {
 	dir := t.TempDir()
 	n, err := openAlone(t, dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	stop := runNode(t, n)
+	stop := run(t, n)
 	for n.store.Index().Member() == nil {
 		if _, err := n.store.Do(t.Context(), &mvcc.Barrier{}, 0); err != nil {
 			t.Fatal(err)
@@ -68,9 +51,9 @@ func TestGrowAndGiveUp(t *testing.T) {
 	select {
 	case <-n.cluster().open:
 	default:
-		t.Fatal("it does not serve its peer URLs")
+		t.Fatal("the peer URLs are not served")
 	}
-	// The first request may have done it, though it was given up.
+	// The canceled request may have added the member.
 	if _, err := n.cluster().Change(t.Context(), add); err != nil && !errors.Is(err, mvcc.ErrMemberExists) {
 		t.Fatal(err)
 	}
@@ -84,14 +67,13 @@ func TestGrowAndGiveUp(t *testing.T) {
 	}
 }
 
-// TestAddSecond: a voter that is not started yet can be added to one that is alone, however often Raft's configuration is looked at. Together they have no quorum
-// that could be asked about it.
+// Adding a second voter that is not running loses the quorum. Change and a repeated configure must still succeed.
 func TestAddSecond(t *testing.T) {
 	n, err := openAlone(t, t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer runNode(t, n)()
+	defer run(t, n)()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	for n.store.Index().Member() == nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// TestAnswerOfAnEarlierLeader: who asked a leader that does not answer is told so when another one leads, and not only when that one answers or its connection breaks.
+// A request forwarded to a hanging leader fails when a new leader takes over, although the connection still works.
 func TestAnswerOfAnEarlierLeader(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, _ := m.start(t)
@@ -38,7 +38,7 @@ func TestAnswerOfAnEarlierLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// While the leader's database is read as a whole nothing is freed there, which the answer to this one waits for.
+	// A running Load blocks scrubbing on the leader, so the physical compaction below hangs.
 	reading, read := make(chan struct{}), make(chan struct{})
 	loaded := make(chan error, 1)
 	go func() {
@@ -65,7 +65,7 @@ func TestAnswerOfAnEarlierLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-compacted; status.Code(err) != status.Code(rpctypes.ErrGRPCTimeoutDueToConnectionLost) || status.Convert(err).Message() != status.Convert(rpctypes.ErrGRPCTimeoutDueToConnectionLost).Message() {
-		t.Errorf("the answer of the earlier leader, which it still owes: %v", err)
+		t.Errorf("request to the old leader: got %v, want a lost connection", err)
 	}
 	close(read)
 	if err := <-loaded; err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// Alarms implements httpapi.Health. A CORRUPT alarm is one of the members that it stops.
+// Alarms implements httpapi.Health. It lists a CORRUPT alarm only if the alarm stops this server.
 func (n *Node) Alarms() []pb.AlarmType {
 	var types []pb.AlarmType
 	ix := n.store.Index()
@@ -35,7 +35,7 @@ func (n *Node) HasLeader() bool { return n.group.hasLeader() }
 // IsLearner implements httpapi.Health.
 func (n *Node) IsLearner() bool { return n.group.isLearner() }
 
-// LinearizableRead implements httpapi.Health. Where etcd answers nobody before the cluster knows where clients reach the member, this waits for that.
+// LinearizableRead implements httpapi.Health. It waits until the client URLs are published, as etcd does for all requests.
 func (n *Node) LinearizableRead(ctx context.Context) error {
 	_, err := n.store.Linearizable(ctx)
 	if err == nil {
@@ -51,7 +51,7 @@ func (n *Node) LinearizableRead(ctx context.Context) error {
 	return explained(err)
 }
 
-// explained is an error in the words that are for operators. The server's log has its own.
+// explained rewords err for operators. The server's log has the original error.
 func explained(err error) error {
 	if err == nil {
 		return nil
@@ -59,11 +59,11 @@ func explained(err error) error {
 	return errors.New(etcdv3.Explain(err))
 }
 
-// SerializableRead implements httpapi.Health. /livez asks for nothing else, and a server that fails there is restarted. So these are no failures:
-//   - a full disk: reads go on, and a start may fail
-//   - a database that is away
-//   - a directory that was deleted: only the running server still has the data
-//   - a log with another history: a person has to decide how to go on
+// SerializableRead implements httpapi.Health. It is the only check of /livez, where a failure causes a restart. So it ignores:
+//   - a full disk: reads still work, and a start may fail
+//   - an unreachable database
+//   - a deleted directory: only the running server still has the data
+//   - a diverged log: an operator must decide how to continue
 func (n *Node) SerializableRead(ctx context.Context) error {
 	err := n.healthy(ctx)
 	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) || !n.hasFiles() {
@@ -72,7 +72,7 @@ func (n *Node) SerializableRead(ctx context.Context) error {
 	return explained(err)
 }
 
-// failure tells of a storage that failed when it was used last.
+// failure returns the error of the last storage operation, or nil.
 func (n *Node) failure() error {
 	if err := n.group.diskFailure(); err != nil {
 		return err
@@ -80,7 +80,7 @@ func (n *Node) failure() error {
 	return n.store.Failure()
 }
 
-// healthy tells of a storage that failed, after trying whether it still does.
+// healthy is like failure, but first probes whether the storage still fails.
 func (n *Node) healthy(ctx context.Context) error {
 	if err := n.group.diskFailure(); err != nil {
 		return err
@@ -103,7 +103,7 @@ func (versions) ClusterVersion() string {
 // StorageVersion implements httpapi.Versions.
 func (versions) StorageVersion() string { return etcdv3.StorageVersion }
 
-// notifySupervisor tells systemd, if it is what started the server, that it is ready.
+// notifySupervisor reports readiness to systemd, if systemd started the server.
 func notifySupervisor(logger *slog.Logger) {
 	path := os.Getenv("NOTIFY_SOCKET")
 	if path == "" {

@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// inUseTimeout is how long a server that starts waits for what another process has in use. The other one may be its
-	// predecessor, which Kubernetes and systemd give so long to stop.
+	// inUseTimeout is how long a starting server waits for a directory or port. The previous server may still hold it: Kubernetes and
+	// systemd allow a server this long to stop.
 	inUseTimeout = 30 * time.Second
 	inUseRetry   = 100 * time.Millisecond
 )
 
-// AwaitUnused tries to take something until no other process has it in use. It gives up after half a minute, and at once
-// when ctx ends or try fails otherwise. What names it in the log and in the error.
+// AwaitUnused repeats try while another process holds a resource, for up to 30 seconds. It returns at once if ctx ends or try fails
+// for another reason. The argument what names the resource in messages.
 func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
 	start := time.Now()
 	for waiting := false; ; waiting = true {
@@ -42,13 +42,11 @@ func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func
 	}
 }
 
-// inUse reports whether an error says that another process has something that there is only once.
 func inUse(err error) bool {
 	return errors.Is(err, drivers.ErrLocked) || errors.Is(err, etcdfile.ErrInUse) || errors.Is(err, syscall.EADDRINUSE)
 }
 
-// lockDir takes a directory for this process alone, until the file is closed or the process ends. Where the file system
-// cannot lock a directory, it does without.
+// lockDir locks a directory until the file is closed or the process ends. It only warns if the file system cannot lock.
 func lockDir(dir string, logger *slog.Logger) (*os.File, error) {
 	f, err := os.Open(dir)
 	if err != nil {

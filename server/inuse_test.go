@@ -18,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// TestAwaitUnused: how long, how often it is said, and what ends it.
 func TestAwaitUnused(t *testing.T) {
 	other := errors.New("another")
 	for name, c := range map[string]struct {
@@ -74,7 +73,7 @@ func (w *signalWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestSuccessorWaits: a server that starts while another one still has its data directory, its --wal-dir or its port takes over when that is closed.
+// A new server waits until the old one releases the data directory, the --wal-dir or the port.
 func TestSuccessorWaits(t *testing.T) {
 	for name, shared := range map[string]string{"data directory": "--data-dir", "Raft log": "--wal-dir", "port": "--listen-client-urls"} {
 		t.Run(name, func(t *testing.T) {
@@ -126,7 +125,7 @@ func TestSuccessorWaits(t *testing.T) {
 				t.Error(err)
 			}
 			if n := strings.Count(log.String(), "member local address"); n != 1 {
-				t.Errorf("what is decided once was logged %d times", n)
+				t.Errorf("the local address was logged %d times, want 1", n)
 			}
 		})
 	}

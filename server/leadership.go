@@ -12,25 +12,25 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// run does what falls to a member of a cluster when the leader or the members change, until ctx ends or it was removed.
+// run reacts to changes of the leader and the members, until ctx ends or this member stops.
 func (c *cluster) run(ctx context.Context) error {
 	leaving := false
 	for {
 		if c.log.Failure() == nil {
-			c.patience.healed()
+			c.handoverBackoff.reset()
 		}
 		leader, term, leading, moved := c.log.Leader()
 		removed := c.log.Removed()
 		if leaving {
 			removed = nil
 		}
-		// Raft's configuration changes without a word of the log's.
+		// Raft's configuration can change without a new entry in the store's log.
 		c.connect(c.node.store.Index())
 		switch {
-		case leading && c.yield(ctx):
+		case leading && c.stepDownIfUnfit(ctx):
 			c.node.lessor.Demote()
 		case leading:
-			if err := c.takeOver(ctx, term); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrNotLeader) {
+			if err := c.assumeLeadership(ctx, term); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrNotLeader) {
 				c.logger.Warn("this member has become the leader, but cannot finish the first tasks of a leader yet", "error", err)
 			}
 		default:
@@ -44,7 +44,7 @@ func (c *cluster) run(ctx context.Context) error {
 		case <-c.changed:
 		case <-retry.C:
 		case <-removed:
-			// The others should hear first that it is agreed on: if it led, nobody else tells them.
+			// Wait before stopping: a removed leader must still tell the others that the removal is committed.
 			leaving = true
 			time.AfterFunc(leaveTime, c.leave)
 		case <-c.log.Failed():
@@ -62,22 +62,22 @@ func (c *cluster) run(ctx context.Context) error {
 	}
 }
 
-// leaderCheck is how often a leader looks whether Raft's configuration is what the log says.
+// leaderCheck is how often the leader compares Raft's configuration with the members in the log.
 const leaderCheck = 5 * time.Second
 
-// leaveTime is how long a member goes on after it has learned that it was removed, as in etcd.
+// leaveTime is how long a member keeps running after it learns of its removal, as in etcd.
 const leaveTime = time.Second
 
-// yield hands over the lead if this member should not have it and another one may, and tells whether it has.
-func (c *cluster) yield(ctx context.Context) bool {
+// stepDownIfUnfit hands over the leadership if this member is corrupt or cannot write. It reports whether the member stepped down.
+func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	id := c.self()
 	var why string
 	hand := c.log.Resign
 	switch err := c.log.Failure(); {
-	case !c.sound(id.Member):
+	case !c.notCorrupt(id.Member):
 		why = "a CORRUPT alarm is raised for it"
-	case err != nil && c.patience.over(time.Now()):
-		// Nobody knows whether the others' disks can be written: the lead goes round until it is with one whose disk can.
+	case err != nil && c.handoverBackoff.over(time.Now()):
+		// The state of the other disks is unknown. So leadership rotates until it reaches a member that can write.
 		why, hand = err.Error(), c.log.HandOn
 	default:
 		return false
@@ -85,37 +85,36 @@ func (c *cluster) yield(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, leaderCheck)
 	defer cancel()
 	c.logger.Warn("this member hands over the leadership, if another member can take it", "why", why)
-	if err := hand(ctx, c.fit); err != nil {
+	if err := hand(ctx, c.canLead); err != nil {
 		c.logger.Warn("the leadership could not be handed over", "error", err)
 	}
 	_, _, leading, _ := c.log.Leader()
 	return !leading
 }
 
-// patience says when a member that cannot write may hand over the lead again: each time after a longer pause. If nobody can write the lead would go
-// round for nothing, and every change gives all leases more time.
-type patience struct {
-	last  time.Time // when it did
+// handoverBackoff spaces out the handovers of a member that cannot write. If no member can write, handovers are useless, and each
+// one extends all leases.
+type handoverBackoff struct {
+	last  time.Time // time of the last handover
 	pause time.Duration
 }
 
-// maxPatience is the longest pause.
-const maxPatience = time.Minute
+const maxHandoverPause = time.Minute
 
-// over tells whether the pause is, and begins the next one.
-func (p *patience) over(now time.Time) bool {
+// over reports whether the pause is over. If so, it starts a longer one.
+func (p *handoverBackoff) over(now time.Time) bool {
 	if now.Sub(p.last) < p.pause {
 		return false
 	}
-	p.last, p.pause = now, min(max(2*p.pause, leaderCheck), maxPatience)
+	p.last, p.pause = now, min(max(2*p.pause, leaderCheck), maxHandoverPause)
 	return true
 }
 
-// healed makes the pause a short one: the disk can be written. One that comes and goes does not have the lead go round faster.
-func (p *patience) healed() { p.pause = min(p.pause, leaderCheck) }
+// reset is called when the disk works. A short pause remains, so that a flaky disk cannot speed up handovers.
+func (p *handoverBackoff) reset() { p.pause = min(p.pause, leaderCheck) }
 
-// takeOver does what a leader of a term does, once it has applied all that was agreed on before it led.
-func (c *cluster) takeOver(ctx context.Context, term uint64) error {
+// assumeLeadership does the first tasks of the leader of term, after applying all earlier commits. It may be repeated.
+func (c *cluster) assumeLeadership(ctx context.Context, term uint64) error {
 	ix, err := c.node.store.Linearizable(ctx)
 	if err != nil {
 		return err
@@ -134,7 +133,7 @@ func (c *cluster) takeOver(ctx context.Context, term uint64) error {
 		}
 	}
 	if c.node.opts.ForceNewCluster {
-		if err := c.forget(ctx); err != nil {
+		if err := c.removeOthers(ctx); err != nil {
 			return err
 		}
 	}
@@ -152,11 +151,11 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	}}
 }
 
-// forget removes all other members, once: there is no way to them any more. A start without --force-new-cluster is refused until it is done: this member would have
-// them vote again.
-func (c *cluster) forget(ctx context.Context) error {
+// removeOthers removes all other members for --force-new-cluster, once. Until it is done, a start without that flag is refused,
+// because the unreachable members would become voters again.
+func (c *cluster) removeOthers(ctx context.Context) error {
 	select {
-	case <-c.forgotten:
+	case <-c.forceDone:
 		return nil
 	default:
 	}
@@ -177,33 +176,33 @@ func (c *cluster) forget(ctx context.Context) error {
 	if err := c.log.EndForcing(); err != nil {
 		return fmt.Errorf("note that the new cluster is there: %w", err)
 	}
-	close(c.forgotten)
+	close(c.forceDone)
 	return nil
 }
 
-// awaitForgotten waits until that is done, if it is to be done: clients see a cluster of one from the start.
-func (c *cluster) awaitForgotten(ctx context.Context) {
+// awaitForceDone waits for removeOthers under --force-new-cluster, so that clients only ever see a cluster of one.
+func (c *cluster) awaitForceDone(ctx context.Context) {
 	if !c.node.opts.ForceNewCluster {
 		return
 	}
 	select {
-	case <-c.forgotten:
+	case <-c.forceDone:
 	case <-ctx.Done():
 	}
 }
 
-// leader gives the leader that clients are told of, 0 if none is known: as the log has it, but for a member that stands still. What is decided asks the log itself, where
-// nothing hangs on how long something took.
+// leader returns the leader to report to clients: 0 if none is known or this member is stalled. Decisions must use c.log.Leader
+// instead, which does not depend on timing.
 func (c *cluster) leader() (leader uint64, leading bool, changed <-chan struct{}) {
 	leader, _, leading, changed = c.log.Leader()
-	if c.halted() {
+	if c.stalled() {
 		return 0, false, changed
 	}
 	return leader, leading, changed
 }
 
-// halted tells whether this member stands still.
-func (c *cluster) halted() bool {
+// stalled reports whether this member's disk hangs.
+func (c *cluster) stalled() bool {
 	select {
 	case <-c.log.Halted():
 		return true
@@ -212,9 +211,9 @@ func (c *cluster) halted() bool {
 	}
 }
 
-// watchLeaders gives up what a leader was asked and has not answered when another one has followed it, until ctx ends. One that has lost the lead first finds out what
-// became of its requests, and says so: so it is given an election timeout.
-func (c *cluster) watchLeaders(ctx context.Context) error {
+// abandonOldLeaders fails the requests forwarded to a leader, one election timeout after another leader replaces it. The delay lets
+// the old leader learn and report the outcome of these requests.
+func (c *cluster) abandonOldLeaders(ctx context.Context) error {
 	grace := time.Duration(c.node.opts.ElectionTimeout) * time.Millisecond
 	var last uint64
 	for {
@@ -238,8 +237,8 @@ func (c *cluster) watchLeaders(ctx context.Context) error {
 	}
 }
 
-// watchLead closes lost when there has been no leader for three election timeouts, as long as etcd waits, until ctx ends.
-func (c *cluster) watchLead(ctx context.Context) error {
+// detectNoLeader closes c.noLeader after three election timeouts without a leader. etcd waits as long.
+func (c *cluster) detectNoLeader(ctx context.Context) error {
 	timeout := 3 * time.Duration(c.node.opts.ElectionTimeout) * time.Millisecond
 	for {
 		leader, leading, moved := c.leader()
@@ -260,8 +259,8 @@ func (c *cluster) watchLead(ctx context.Context) error {
 			return nil
 		case <-timer.C:
 			c.mu.Lock()
-			close(c.lost)
-			c.lost = make(chan struct{})
+			close(c.noLeader)
+			c.noLeader = make(chan struct{})
 			c.mu.Unlock()
 			select {
 			case <-moved:
@@ -272,15 +271,13 @@ func (c *cluster) watchLead(ctx context.Context) error {
 	}
 }
 
-// leaderLost gives the channel that is closed then.
 func (c *cluster) leaderLost() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.lost
+	return c.noLeader
 }
 
-// resign hands over what this member does for the others, before it stops. Without a quorum it does not: what it would write down, or ask of the others, it
-// would wait for in vain.
+// resign hands over the leases and the leadership before a stop. Without a quorum both would time out, so it skips them.
 func (c *cluster) resign(ctx context.Context) {
 	id := c.self()
 	if _, leading, _ := c.leader(); !leading {
@@ -291,15 +288,14 @@ func (c *cluster) resign(ctx context.Context) {
 		return
 	}
 	c.node.lessor.Stop(ctx)
-	if err := c.log.Resign(ctx, c.fit); err != nil {
+	if err := c.log.Resign(ctx, c.canLead); err != nil {
 		c.logger.Warn("the leadership could not be handed over", "member", fmt.Sprintf("%x", id.Member), "error", err)
 	}
 }
 
-// fit tells whether another member can take over the lead: it may have it, and is connected.
-func (c *cluster) fit(id uint64) bool { return c.sound(id) && !c.ActiveSince(id).IsZero() }
+func (c *cluster) canLead(id uint64) bool { return c.notCorrupt(id) && !c.ActiveSince(id).IsZero() }
 
-// quorate tells whether a majority of the members that vote are connected. One that is alone is one.
+// quorate reports whether a majority of the voters is connected, counting this member.
 func (c *cluster) quorate() bool {
 	self := c.self()
 	voters, connected := 0, 0
@@ -315,11 +311,11 @@ func (c *cluster) quorate() bool {
 	return 2*connected > voters
 }
 
-// indexes gives the indexes of the Raft log's last entry, and of the last one applied, for Status. The last entry of a member that does not say counts as applied.
+// indexes implements group. If Raft does not answer, it returns the applied index for both.
 func (c *cluster) indexes() (index, applied uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	if !c.halted() {
+	if !c.stalled() {
 		if s, err := c.log.Status(ctx); err == nil {
 			return s.Last, s.Applied
 		}

@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// TestPatience: the lead is handed on at once the first time, then after longer and longer pauses, and after a short one when the disk could be written in between.
-func TestPatience(t *testing.T) {
-	var p patience
+func TestHandoverBackoff(t *testing.T) {
+	var p handoverBackoff
 	now := time.Now()
 	due := func(after time.Duration) {
 		t.Helper()
@@ -18,13 +17,13 @@ func TestPatience(t *testing.T) {
 			t.Errorf("not handed on after %v", after)
 		}
 	}
-	p.healed()
+	p.reset()
 	due(0)
-	for pause := leaderCheck; pause < maxPatience; pause *= 2 {
+	for pause := leaderCheck; pause < maxHandoverPause; pause *= 2 {
 		due(pause)
 	}
-	due(maxPatience)
-	p.healed()
+	due(maxHandoverPause)
+	p.reset()
 	due(leaderCheck)
 	due(2 * leaderCheck)
 }

@@ -17,8 +17,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// TestStopWithWaitingLocks stops a server while a client waits for a lock. The client is told why, and its key is gone: it
-// must keep nobody waiting after the restart.
+// A stop fails a client that waits for a lock, and deletes its key. The key would block other clients after the restart.
 func TestStopWithWaitingLocks(t *testing.T) {
 	port, err := ports.Free()
 	if err != nil {

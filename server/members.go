@@ -8,23 +8,14 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/server/etcdv3"
-	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
-	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-)
-
-var (
-	_ etcdv3.Members = (*cluster)(nil)
-	_ etcdv3.Lead    = lead{}
 )
 
 // Members implements etcdv3.Members.
@@ -32,7 +23,7 @@ func (c *cluster) Members() []*pb.Member { return mvcc.Messages(c.node.store.Ind
 
 // ActiveSince implements etcdv3.Members.
 func (c *cluster) ActiveSince(id uint64) time.Time {
-	// There are connections to one that was removed for a while.
+	// A removed member stays connected for a while, but must not count as active.
 	if net := c.connections(); net != nil && c.node.store.Index().MemberByID(id) != nil {
 		return net.ActiveSince(id)
 	}
@@ -56,10 +47,10 @@ func (c *cluster) Progress(id uint64) (etcdv3.Progress, error) {
 	}
 }
 
-// Change implements etcdv3.Members. What the log decides counts; Raft follows.
+// Change implements etcdv3.Members. It commits the change to the log, and then updates Raft's configuration.
 func (c *cluster) Change(ctx context.Context, request any) ([]*pb.Member, error) {
 	if _, add := request.(*mvcc.AddMember); add {
-		// What is refused is no reason to open the peer URLs.
+		// Do not open the peer URLs for a request that will be refused.
 		if _, results := mvcc.Evaluate(c.node.store.Index(), mvcc.Env{}, []any{request}); results[0].Err != nil {
 			return nil, results[0].Err
 		}
@@ -73,18 +64,18 @@ func (c *cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 		return nil, err
 	}
 	members := mvcc.Messages(resp.([]*mvcc.Member))
-	c.told(c.node.store.Index())
+	c.membersChanged(c.node.store.Index())
 	switch err := c.configure(ctx); {
 	case err == nil, errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum):
-		// Whoever leads next does it.
+		// If the update failed, the next leader does it.
 	default:
 		return nil, err
 	}
 	return members, nil
 }
 
-// configure brings Raft's configuration to the members that the log has. Who is wanted is found out by one at a time, and holds for the term: somebody with
-// an older list would bring back a voter that was removed, and is not there to vote.
+// configure makes Raft's configuration match the members in the log. Calls run one at a time, and each is bound to its term.
+// Otherwise a stale member list could bring back a removed voter that no longer runs.
 func (c *cluster) configure(ctx context.Context) error {
 	select {
 	case c.configuring <- struct{}{}:
@@ -92,8 +83,8 @@ func (c *cluster) configure(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// Somebody else, who has heard of the change too, may have done it. Then a quorum is not asked: if a second member was added to one that was
-	// alone, there is none until the second is started, and that waits for the answer.
+	// Another goroutine may have made the change. Then do not wait for a quorum: after a second member is added, there is none until
+	// that member starts, and its start waits for this answer.
 	if c.log.Follows(wanted(c.node.store.Index())) {
 		return nil
 	}
@@ -112,7 +103,7 @@ func (c *cluster) configure(ctx context.Context) error {
 	return c.log.ConfigureIn(ctx, term, want)
 }
 
-// wanted gives Raft's configuration as the log has it.
+// wanted returns the Raft configuration that the log asks for.
 func wanted(ix *mvcc.Index) []raft.Member {
 	var all []raft.Member
 	for _, m := range ix.Members() {
@@ -126,139 +117,22 @@ func (c *cluster) MoveLeader(ctx context.Context, id uint64) error {
 	return c.log.Transfer(ctx, id)
 }
 
-// lead brings requests to the leader.
-type lead struct{ *cluster }
-
-// Leader implements etcdv3.Lead.
-func (l lead) Leader(ctx context.Context) (etcdv3.Leader, error) {
-	id, conn, err := l.find(ctx)
-	if err != nil || conn == nil {
-		return nil, err
-	}
-	return leader{l.connections(), id, conn}, nil
-}
-
-// find waits until there is a leader that can be reached, and gives the connection to it, nil if it is this server. drivers.ErrNoLeader if this member stands still.
-func (l lead) find(ctx context.Context) (uint64, *grpc.ClientConn, error) {
-	for {
-		leader, leading, changed := l.leader()
-		switch {
-		case l.halted():
-			return 0, nil, drivers.ErrNoLeader
-		case leading:
-			return 0, nil, nil
-		}
-		if conn := l.ready(leader); conn != nil {
-			return leader, conn, nil
-		}
-		moved, cancel := context.WithCancel(ctx)
-		go func() {
-			select {
-			case <-changed:
-				cancel()
-			case <-moved.Done():
-			}
-		}()
-		conn := l.reach(moved, leader)
-		if conn == nil && leader == 0 {
-			<-moved.Done()
-		}
-		cancel()
-		if conn != nil {
-			return leader, conn, nil
-		}
-		if err := ctx.Err(); err != nil {
-			return 0, nil, err
-		}
-	}
-}
-
-// ready gives the connection to a member if there is one.
-func (l lead) ready(id uint64) *grpc.ClientConn {
-	net := l.connections()
-	if id == 0 || net == nil {
-		return nil
-	}
-	if conn, err := net.Conn(id); err == nil && conn.GetState() == connectivity.Ready {
-		return conn
-	}
-	return nil
-}
-
-// reach waits until there is a connection to a member, or ctx ends.
-func (l lead) reach(ctx context.Context, id uint64) *grpc.ClientConn {
-	net := l.connections()
-	for id != 0 && net != nil && ctx.Err() == nil {
-		conn, err := net.Conn(id)
-		if err != nil {
-			// The log has not told yet where it is.
-			timer := time.NewTimer(memberAgain)
-			select {
-			case <-timer.C:
-			case <-ctx.Done():
-				timer.Stop()
-			}
-			continue
-		}
-		state := conn.GetState()
-		if state == connectivity.Ready {
-			return conn
-		}
-		conn.WaitForStateChange(ctx, state)
-	}
-	return nil
-}
-
-// memberAgain is the pause before it is looked again where a member is, or tried again to tell it something.
-const memberAgain = 100 * time.Millisecond
-
-// leader is another member that leads.
-type leader struct {
-	net  *peer.Network
-	id   uint64
-	conn *grpc.ClientConn
-}
-
-// Answer implements etcdv3.Leader.
-func (l leader) Answer(ctx context.Context, method string, request []byte) (etcdv3.Answer, error) {
-	a, err := l.net.ForwardCall(ctx, l.id, &peerpb.Call{Method: method, Request: request, Caller: callerMessage(sqllog.CallerOf(ctx))})
-	switch {
-	case errors.Is(err, peer.ErrNotSent):
-		return etcdv3.Answer{}, etcdv3.ErrNotSent
-	case errors.Is(err, peer.ErrLost):
-		return etcdv3.Answer{}, etcdv3.ErrLost
-	case err != nil:
-		return etcdv3.Answer{}, err
-	}
-	return etcdv3.Answer{
-		Response: a.GetResponse(), Err: status.Error(codes.Code(a.GetCode()), a.GetText()), NotLeader: a.GetNotLeader(), Position: a.GetPosition(),
-	}, nil
-}
-
-// Renew implements etcdv3.Leader.
-func (l leader) Renew(ctx context.Context, lease int64) (ttl, position int64, err error) {
-	resp, err := peerpb.NewPeerClient(l.conn).Renew(ctx, &peerpb.RenewRequest{Lease: lease})
-	return resp.GetTtl(), resp.GetPosition(), err
-}
-
-// publish tells the cluster what this member is called and where clients reach it, until it knows.
+// publish records this member's name and client URLs in the log. It retries until it succeeds or ctx ends.
 func (c *cluster) publish(ctx context.Context) error {
 	urls := c.node.opts.AdvertiseClientURLs.Strings()
 	for {
-		c.mu.Lock()
-		self := c.id.Member
-		c.mu.Unlock()
+		self := c.memberID()
 		m := c.node.store.Index().MemberByID(self)
 		if m != nil && m.Name == c.node.opts.Name && slices.Equal(m.ClientURLs, urls) {
 			return nil
 		}
-		_, conn, err := lead{c}.find(ctx)
+		_, conn, err := leaderFinder{c}.find(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case err != nil: // it stands still
+		case err != nil: // this member is stalled
 		case c.log.Unbegun():
-			// Whoever knows where its clients reach it is to be sure that it has begun, and that it knows so itself.
+			// Wait for the first Raft entry: other members take published URLs as proof that this member has entries.
 		case conn == nil:
 			if _, err = c.node.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.node.opts.Name, ClientURLs: urls}, 0); err == nil {
 				return nil
@@ -269,15 +143,21 @@ func (c *cluster) publish(ctx context.Context) error {
 		if err != nil {
 			c.logger.Debug("this member is not published yet", "error", err)
 		}
-		timer := time.NewTimer(memberAgain)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !sleep(ctx, memberRetry) {
 			return nil
 		}
 	}
 }
 
-// errNotLeading answers another member that takes this one for the leader.
+// errNotLeading answers a member that mistakes this server for the leader.
 var errNotLeading = status.Error(codes.Unavailable, "this member is not the leader")
+
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

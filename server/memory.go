@@ -8,26 +8,25 @@ import (
 )
 
 const (
-	// quietCheck is how often a server looks whether it is quiet.
 	quietCheck = time.Second
-	// quietFor is how long what was allocated last would have to go on, at least, to come to what can be given back: then a server is quiet. So memory is
-	// given back no more often than that, and costs a collection each time.
+	// quietFor defines a quiet server: at its current rate, allocating the spare memory would take at least this many checks. That also
+	// limits how often memory is released, which costs a garbage collection.
 	quietFor = 30
-	// worthGiving is how much is worth a collection, at least.
-	worthGiving = 4 << 20
+	// minRelease is the least amount of memory that is worth a garbage collection.
+	minRelease = 4 << 20
 )
 
-// usage is what memory there was at one moment, in bytes.
+// usage is a sample of the heap statistics, in bytes.
 type usage struct {
 	allocated uint64 // by all allocations so far
 	live      uint64 // after the last collection
 	objects   uint64 // live or not
-	free      uint64 // kept from the system for objects to come
+	free      uint64 // reserved for future objects
 }
 
-// giveBack returns to the system what a burst of requests took, when it is over, until ctx ends. Left alone, Go's runtime collects a heap that does not grow
-// after two minutes, and keeps a part of what it finds.
-func giveBack(ctx context.Context) error {
+// releaseMemory returns spare memory to the system after each burst of requests. By itself, Go's runtime would collect an idle heap
+// only after two minutes, and keep part of the freed memory.
+func releaseMemory(ctx context.Context) error {
 	tick := time.NewTicker(quietCheck)
 	defer tick.Stop()
 	read := usageReader()
@@ -50,10 +49,10 @@ func giveBack(ctx context.Context) error {
 	}
 }
 
-// quiet tells whether a server allocates so little that what is not needed now should go back.
+// quiet reports whether the server allocates so little that its spare memory should be released.
 func (now usage) quiet(last usage) bool {
 	spare := now.free + now.objects - min(now.objects, now.live)
-	return spare >= max(worthGiving, now.live/8) && now.allocated-last.allocated <= spare/quietFor
+	return spare >= max(minRelease, now.live/8) && now.allocated-last.allocated <= spare/quietFor
 }
 
 func usageReader() func() usage {

@@ -8,12 +8,11 @@ import (
 	"time"
 )
 
-// TestQuiet: memory is given back when there is much to give and little is asked for.
 func TestQuiet(t *testing.T) {
 	const mb = 1 << 20
 	tests := []struct {
 		name      string
-		allocated uint64 // since the last look
+		allocated uint64 // since the last sample
 		now       usage
 		want      bool
 	}{
@@ -35,7 +34,6 @@ func TestQuiet(t *testing.T) {
 	}
 }
 
-// TestUsage: what is read of the runtime is what it says.
 func TestUsage(t *testing.T) {
 	read := usageReader()
 	before := read()
@@ -49,8 +47,7 @@ func TestUsage(t *testing.T) {
 
 var garbage []byte
 
-// TestGiveBack: garbage that nothing follows on is collected within seconds.
-func TestGiveBack(t *testing.T) {
+func TestIdleServerReleasesMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		collections := func() uint32 {
 			var m runtime.MemStats
@@ -59,13 +56,13 @@ func TestGiveBack(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
-		go func() { ended <- giveBack(ctx) }()
+		go func() { ended <- releaseMemory(ctx) }()
 		garbage = make([]byte, 64<<20)
 		garbage = nil
 		before := collections()
 		time.Sleep(3 * quietCheck)
 		if collections() == before {
-			t.Error("nothing was given back")
+			t.Error("no memory was released")
 		}
 		cancel()
 		if err := <-ended; err != nil {

@@ -13,13 +13,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// page is what a node's /metrics says.
+// page scrapes the node's /metrics.
 func (n *Node) page(t *testing.T) map[string]float64 {
 	t.Helper()
 	return scrape(t, n.endpoints[0].listeners[0].Addr().String())
 }
 
-// client connects to a node.
 func (n *Node) client(t *testing.T) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient(n.endpoints[0].listeners[0].Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -30,14 +29,14 @@ func (n *Node) client(t *testing.T) *grpc.ClientConn {
 	return conn
 }
 
-// expectFamilies holds a page to the table of etcd's metrics: those of it that this server has are there.
+// expectFamilies checks that page has every etcd metric that Keelson supports.
 func expectFamilies(t *testing.T, page map[string]float64) {
 	t.Helper()
 	table, err := os.ReadFile("metrics/testdata/etcd.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
-	// As in etcd these are there once there is something to count.
+	// As in etcd, these metrics appear only after their first event.
 	late := map[string]bool{
 		"etcd_debugging_server_alarms": true, "etcd_server_client_requests_total": true, "etcd_server_learner_promote_failures": true,
 		"grpc_server_handling_seconds": true, "promhttp_metric_handler_requests_total": true,
@@ -59,7 +58,6 @@ func expectFamilies(t *testing.T, page map[string]float64) {
 	}
 }
 
-// TestClusterMetrics: what each of three members says of the cluster is true, and each of etcd's metrics is there.
 func TestClusterMetrics(t *testing.T) {
 	nodes, stops := newMembers(t, 3).start(t)
 	leader := -1
@@ -81,7 +79,7 @@ func TestClusterMetrics(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Without waiting for more than what comes by itself: commits in the background, and the first round trips.
+	// Wait for the background commits and the first round trips.
 	for i, n := range nodes {
 		until(t, func() bool {
 			page := n.page(t)
@@ -104,7 +102,7 @@ func TestClusterMetrics(t *testing.T) {
 			want["etcd_server_is_leader"] = 1
 		}
 		if i == follower {
-			want["grpc_server_started_total"+put] = puts // and not the leader's, too
+			want["grpc_server_started_total"+put] = puts // the leader must not count them too
 		}
 		for j := range nodes {
 			local := fmt.Sprintf(`{Local="%s",Remote="%s"}`, id(i), id(j))
@@ -140,7 +138,7 @@ func TestClusterMetrics(t *testing.T) {
 			t.Errorf("member %d has applied what is not committed", i)
 		}
 	}
-	// All values went from the follower to the leader, and from that to the third.
+	// All values went from the follower to the leader, and from the leader to the third member.
 	for from, to := range map[int]int{follower: leader, leader: third} {
 		if got := nodes[from].page(t)[`etcd_network_peer_sent_bytes_total{To="`+id(to)+`"}`]; got < puts<<16 {
 			t.Errorf("member %d has sent %v bytes to member %d", from, got, to)
@@ -171,7 +169,7 @@ func TestClusterMetrics(t *testing.T) {
 	}
 }
 
-// TestGrownMetrics: a server that was alone and grows goes on counting, and in Raft's indexes.
+// Counters continue when a single server grows into a cluster, and follow Raft's indexes.
 func TestGrownMetrics(t *testing.T) {
 	m := newMembers(t, 1)
 	nodes, _ := m.start(t)
@@ -184,7 +182,7 @@ func TestGrownMetrics(t *testing.T) {
 		}
 	}
 	if before["etcd_disk_wal_fsync_duration_seconds_count"] == 0 || before["etcd_disk_backend_commit_duration_seconds_count"] == 0 {
-		t.Error("alone, its disks are not counted")
+		t.Error("a single server has no disk metrics")
 	}
 	urls := []string{freeURL(t)}
 	if _, err := n.cluster().Change(t.Context(), &mvcc.AddMember{Member: &pb.Member{ID: 0xbeef, PeerURLs: urls, IsLearner: true}, MaxLearners: 1}); err != nil {
@@ -220,7 +218,7 @@ func TestGrownMetrics(t *testing.T) {
 	}
 }
 
-// TestCopyMetrics: who joins a server that was alone fetches a copy of its database, which both count, and the leader counts that it is promoted.
+// Both members count the database copy for a new learner. Only the leader counts the promotion.
 func TestCopyMetrics(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}
@@ -268,6 +266,6 @@ func TestCopyMetrics(t *testing.T) {
 		t.Error("no promotion has failed")
 	}
 	if joiner.page(t)["etcd_server_learner_promote_successes"] != 0 {
-		t.Error("who was promoted counts it")
+		t.Error("the promoted member counted the promotion")
 	}
 }

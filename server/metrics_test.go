@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// serveNode runs a node on a free port until the test ends and gives its address.
+// serveNode runs a node on a free port until the test ends, and returns its address.
 func serveNode(t *testing.T, args ...string) string {
 	t.Helper()
 	args = append(args, "--bcrypt-cost=4", "--data-dir", t.TempDir(), "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")
@@ -46,7 +46,7 @@ func serveNode(t *testing.T, args ...string) string {
 	return n.endpoints[0].listeners[0].Addr().String()
 }
 
-// scrape gives the samples of /metrics, by name and labels as they stand there.
+// scrape returns the samples of /metrics, keyed by name and labels.
 func scrape(t *testing.T, address string) map[string]float64 {
 	t.Helper()
 	resp, err := http.Get("http://" + address + "/metrics")
@@ -67,7 +67,6 @@ func scrape(t *testing.T, address string) map[string]float64 {
 	return samples
 }
 
-// TestMetrics: what a client does shows on /metrics.
 func TestMetrics(t *testing.T) {
 	address := serveNode(t, "--metrics=extensive", "--warning-apply-duration=1ns")
 	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestLeaderMovedWhileAway: the leader's peer URL has changed while a member was away. The leader reaches it, and says where its answers reach the leader, before the log does.
+// The leader's peer URL changed while a member was down. The member must learn the URL from the leader, before the log arrives.
 func TestLeaderMovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -32,7 +32,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(t, first)
-	// It says so already where it is not the leader: there the log has told.
+	// Make the moved member the leader. The running member knows the new URL from the log.
 	until(t, func() bool {
 		if !first.group.inCharge() {
 			_ = nodes[1].cluster().MoveLeader(t.Context(), moved.Member)
@@ -40,16 +40,16 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 		return first.group.inCharge()
 	})
 	putSomewhere(t, "k", first, nodes[1])
-	last, err := m.open(t, 2, "existing") // its flags do not tell either
+	last, err := m.open(t, 2, "existing") // its flags have the old URL too
 	if err != nil {
 		t.Fatal(err)
 	}
 	if at := last.store.Index().MemberByID(moved.Member).PeerURLs; !slices.Equal(at, m.peers[:1]) {
-		t.Fatalf("it knows that the leader is at %v", at)
+		t.Fatalf("got leader URLs %v, want the old ones", at)
 	}
 	run(t, last)
 	until(t, func() bool {
-		if !first.group.inCharge() { // an election, and another leader would bring it back anyway
+		if !first.group.inCharge() { // after an election; with another leader the test would prove nothing
 			_ = nodes[1].cluster().MoveLeader(t.Context(), moved.Member)
 		}
 		return last.store.Index().Rev == first.store.Index().Rev && slices.Equal(last.store.Index().MemberByID(moved.Member).PeerURLs, update.PeerURLs)
@@ -60,7 +60,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	})
 }
 
-// TestLeaderAddedWhileAway: a member is added while another one is away, and leads when that comes back. It gets the log from the new one, of which its own log does not know.
+// A returning member accepts the log from a leader that was added while it was down.
 func TestLeaderAddedWhileAway(t *testing.T) {
 	const id = 0xadded
 	m := newMembers(t, 3)
@@ -100,8 +100,7 @@ func TestLeaderAddedWhileAway(t *testing.T) {
 	})
 }
 
-// TestHear: where a member says that it is counts if it is known, and says something later than the log here.
-func TestHear(t *testing.T) {
+func TestOnlyNewerAddressClaimsCount(t *testing.T) {
 	joined := &mvcc.Bootstrap{ClusterID: 9, Members: []*pb.Member{
 		{ID: 1, PeerURLs: []string{"http://a"}}, {ID: 2, PeerURLs: []string{"http://b"}}, {ID: 3, PeerURLs: []string{"http://c"}},
 	}}
@@ -126,8 +125,8 @@ func TestHear(t *testing.T) {
 	}
 	configured := func(uint64) bool { return true }
 	of := func(ix *mvcc.Index) *addresses {
-		a := &addresses{parting: map[uint64]bool{}, said: map[uint64]whereabouts{}}
-		a.take(ix, configured)
+		a := &addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}}
+		a.update(ix, configured)
 		return a
 	}
 	there := func(a *addresses, id uint64, want string) {
@@ -136,66 +135,66 @@ func TestHear(t *testing.T) {
 			t.Errorf("%d is at %v, want %s", id, got, want)
 		}
 	}
-	bb := whereabouts{[]string{"http://bb"}, is}
+	bb := peerLocation{[]string{"http://bb"}, is}
 
 	a := of(before)
-	if a.hear(before, 2, whereabouts{[]string{"http://x"}, was}) {
-		t.Error("what is no later than the log counts")
+	if a.recordClaim(before, 2, peerLocation{[]string{"http://x"}, was}) {
+		t.Error("a claim no newer than the log was accepted")
 	}
-	if !a.hear(before, 2, bb) || a.hear(before, 2, bb) || a.hear(before, 2, whereabouts{[]string{"http://x"}, is - 1}) {
-		t.Error("what is later counts, and that once")
+	if !a.recordClaim(before, 2, bb) || a.recordClaim(before, 2, bb) || a.recordClaim(before, 2, peerLocation{[]string{"http://x"}, is - 1}) {
+		t.Error("a newer claim must be accepted exactly once")
 	}
 	there(a, 2, "http://bb")
-	if a.hear(before, 2, whereabouts{[]string{"http://bb"}, is + 1}) || a.said[2].position != is+1 {
-		t.Error("it is where it was, as a later entry has it")
+	if a.recordClaim(before, 2, peerLocation{[]string{"http://bb"}, is + 1}) || a.claims[2].position != is+1 {
+		t.Error("a newer claim with the same URLs must update only the position")
 	}
-	a.said[2] = bb
-	a.take(before, configured)
+	a.claims[2] = bb
+	a.update(before, configured)
 	there(a, 2, "http://bb")
-	// One that is no member may have become one later than what the log here has.
-	if a.hear(before, 4, whereabouts{[]string{"http://x"}, before.End.Position}) || a.urls[4] != nil {
-		t.Error("who is no member counts")
+	// An unknown sender may have been added after the end of the local log.
+	if a.recordClaim(before, 4, peerLocation{[]string{"http://x"}, before.End.Position}) || a.urls[4] != nil {
+		t.Error("the claim of a non-member was accepted")
 	}
-	if !a.hear(before, 4, whereabouts{[]string{"http://d"}, after.End.Position}) {
-		t.Error("who may have become a member does not count")
+	if !a.recordClaim(before, 4, peerLocation{[]string{"http://d"}, after.End.Position}) {
+		t.Error("the claim of a possible new member was refused")
 	}
-	a.take(before, configured)
+	a.update(before, configured)
 	there(a, 4, "http://d")
-	for id := range uint64(2 * maxSaid) {
-		a.hear(before, 1000+id, whereabouts{[]string{"http://x"}, after.End.Position})
+	for id := range uint64(2 * maxClaims) {
+		a.recordClaim(before, 1000+id, peerLocation{[]string{"http://x"}, after.End.Position})
 	}
-	if len(a.said) > maxSaid {
-		t.Errorf("it keeps the words of %d who may be no members", len(a.said))
+	if len(a.claims) > maxClaims {
+		t.Errorf("got %d claims, want at most maxClaims", len(a.claims))
 	}
-	a.take(after, configured)
+	a.update(after, configured)
 	there(a, 2, "http://bb")
 	if a.urls[4] != nil {
-		t.Error("who has not become a member counts")
+		t.Error("the URLs of a non-member were kept")
 	}
-	if len(a.said) != 0 {
-		t.Errorf("it is kept: %v", a.said)
+	if len(a.claims) != 0 {
+		t.Errorf("got claims %v, want none", a.claims)
 	}
-	if a.hear(after, 3, whereabouts{[]string{"http://x"}, is + 9}) {
-		t.Error("who was removed counts")
+	if a.recordClaim(after, 3, peerLocation{[]string{"http://x"}, is + 9}) {
+		t.Error("the claim of a removed member was accepted")
 	}
 	there(a, 3, "http://c")
 
-	// The log has nobody, and the flags or another member have told.
+	// The log lists no members, so the URLs come from the flags or another member.
 	a = of(nobody)
-	if a.hear(nobody, 2, bb) {
-		t.Error("nobody has told of it")
+	if a.recordClaim(nobody, 2, bb) {
+		t.Error("the claim of an unknown member was accepted")
 	}
-	a.meet([]*pb.Member{{ID: 2, PeerURLs: []string{"http://b"}}})
-	if !a.hear(nobody, 2, bb) {
-		t.Error("somebody has told of it")
+	a.seed([]*pb.Member{{ID: 2, PeerURLs: []string{"http://b"}}})
+	if !a.recordClaim(nobody, 2, bb) {
+		t.Error("the claim of a seeded member was refused")
 	}
 	there(a, 2, "http://bb")
-	a.meet([]*pb.Member{{ID: 2, PeerURLs: []string{"http://b"}}})
+	a.seed([]*pb.Member{{ID: 2, PeerURLs: []string{"http://b"}}})
 	there(a, 2, "http://bb")
-	a.take(after, configured)
+	a.update(after, configured)
 	there(a, 2, "http://bb")
-	if a.take(grown(after, &mvcc.UpdateMember{ID: 2, PeerURLs: []string{"http://bbb"}}), configured); len(a.said) != 0 {
-		t.Errorf("it is kept: %v", a.said)
+	if a.update(grown(after, &mvcc.UpdateMember{ID: 2, PeerURLs: []string{"http://bbb"}}), configured); len(a.claims) != 0 {
+		t.Errorf("got claims %v, want none", a.claims)
 	}
 	there(a, 2, "http://bbb")
 }

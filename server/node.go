@@ -40,15 +40,15 @@ type Node struct {
 	metrics   *prometheus.Registry
 	counted   *metrics.Metrics
 	endpoints []endpoint
-	backups   *backups // nil if none are to be made
+	backups   *backups // nil without a backup schedule
 	walDir    *os.File // the --wal-dir, locked; nil if there is none
 	peering   *peering // nil until peeringOnce is called
 	tokens    token.Provider
 	passes    token.Passes
 }
 
-// Open opens the log, loads the store and binds the sockets. It waits a while for what another process still uses: a
-// server that stops. The node must be closed; it serves in Run.
+// Open opens the log, loads the store and binds the sockets. It waits a while if a stopping server still holds them. The caller
+// calls Run to serve, and must call Close.
 func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node, error) {
 	return OpenIn(ctx, opts, Host{Logger: logger, OwnsProcess: true, OpenBucket: BackupTarget})
 }
@@ -62,7 +62,7 @@ func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) 
 		return nil, errors.Join(err, n.Close())
 	}
 	if host.OwnsProcess {
-		// Loading, and starting at all, take memory that serving does not.
+		// Starting and loading need more memory than serving.
 		debug.FreeOSMemory()
 	}
 	return n, nil
@@ -80,7 +80,7 @@ func (n *Node) prepare(ctx context.Context) error {
 	if err := n.openBackups(); err != nil {
 		return err
 	}
-	if err := n.take(ctx); err != nil {
+	if err := n.acquireLog(ctx); err != nil {
 		return err
 	}
 	if err := n.load(ctx); err != nil {
@@ -105,7 +105,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 		Log: n.log, Logger: n.logger, Server: n.member.Load, MinLeaseTTL: minLeaseTTL(n.opts), Timeout: n.opts.RequestTimeout(),
 		Publish: n.published, Leases: n.leasesChanged, Appended: n.appended, Applied: n.counted.Applied, Pruned: n.counted.Pruned,
 		Reloaded: n.reloaded, Diverged: n.hub.Break, Compacted: n.compacted,
-		Auth: n.hub.Restrict, Corrupt: n.group.corrupt, Retain: n.opts.HistoryRetention, Pressed: n.pressed,
+		Auth: n.hub.Restrict, Corrupt: n.group.corrupt, Retain: n.opts.HistoryRetention, Pressed: n.nearQuota,
 	}
 	n.group.wireStore(&store)
 	if n.store, err = sqllog.Open(ctx, store); err != nil {
@@ -125,9 +125,9 @@ func (n *Node) load(ctx context.Context) (err error) {
 	return nil
 }
 
-// take opens the log, when no other process uses it any more.
-func (n *Node) take(ctx context.Context) error {
-	if err := AwaitUnused(ctx, n.logger, "the --wal-dir "+n.opts.WALDir, n.takeWALDir); err != nil {
+// acquireLog opens the log as soon as no other process uses it.
+func (n *Node) acquireLog(ctx context.Context) error {
+	if err := AwaitUnused(ctx, n.logger, "the --wal-dir "+n.opts.WALDir, n.lockWALDir); err != nil {
 		return err
 	}
 	err := AwaitUnused(ctx, n.logger, "the data directory "+n.opts.DataDir, func() error { return n.openLog(ctx) })

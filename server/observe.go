@@ -10,19 +10,17 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// published passes the events of a commit on to the hub.
 func (n *Node) published(ix *mvcc.Index, events []*mvcc.Event) {
 	n.hub.Publish(ix, events)
 	n.counted.Published(events)
 }
 
-// leasesChanged passes the leases that a commit changed on to the lessor.
 func (n *Node) leasesChanged(ix *mvcc.Index, ids []int64) {
 	n.counted.LeasesChanged(ix, ids, n.remaining)
 	n.lessor.Changed(ix, ids)
 }
 
-// remaining tells what is left of a lease, and whether there is one. Who does not count it does not know that it has expired.
+// remaining returns the time left of a lease, and whether it exists. Only the server that times leases can report an expiry.
 func (n *Node) remaining(id int64) (time.Duration, bool) {
 	left, known := n.lessor.Remaining(id)
 	if !n.lessor.Counting() {
@@ -31,13 +29,12 @@ func (n *Node) remaining(id int64) (time.Duration, bool) {
 	return left, known
 }
 
-// reloaded passes on that the index was loaded anew.
 func (n *Node) reloaded(ix *mvcc.Index) {
 	n.hub.Reloaded(ix)
 	n.lessor.Reloaded(ix)
 }
 
-// compacted tells the compactor, which is made after the store.
+// compacted wakes the compactor, which is still nil while the store loads.
 func (n *Node) compacted() {
 	if n.compactor != nil {
 		n.compactor.Compacted()
@@ -47,14 +44,13 @@ func (n *Node) compacted() {
 // appended warns of appends that take long, as etcd warns of slow applies.
 func (n *Node) appended(requests, entries int, took time.Duration) {
 	if n.counted.Appended(took) {
-		// Each slow request has a line of its own, in etcd's words.
+		// Package etcdv3 also logs each slow request, with etcd's message.
 		n.logger.Warn("a commit took too long", "took", took,
 			"expected-duration", n.opts.WarningApplyDuration, "requests", requests, "entries", entries)
 	}
 }
 
-// showMetrics registers what /metrics tells of this node.
-func (n *Node) showMetrics(member uint64) error {
+func (n *Node) registerMetrics(member uint64) error {
 	cluster := versions{}.ClusterVersion()
 	s := metrics.Sources{
 		Index: n.store.Index, Hub: n.hub.Stats, Pending: n.hub.Pending, Size: n.log.Size, Kept: n.store.Kept,
@@ -79,5 +75,4 @@ func (n *Node) memberIDs() (ids []uint64) {
 	return ids
 }
 
-// counter gives who counts what passes between this member and another one.
-func (c *cluster) counter(id uint64) peer.Counter { return c.node.counted.Peer(id) }
+func (c *cluster) peerCounter(id uint64) peer.Counter { return c.node.counted.Peer(id) }

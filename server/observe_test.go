@@ -11,8 +11,7 @@ import (
 	"github.com/keelson-io/keelson/server/metrics"
 )
 
-// TestSlowAppend: an append beyond --warning-apply-duration is warned of, with how many requests it held up.
-func TestSlowAppend(t *testing.T) {
+func TestSlowAppendIsLogged(t *testing.T) {
 	var log bytes.Buffer
 	opts := config.Default()
 	opts.WarningApplyDuration = 100 * time.Millisecond

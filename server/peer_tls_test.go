@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// peerNode is a node with these flags, as far as its TLS goes. "DIR" stands for its data directory's parent.
+// peerNode returns a node with just enough state for TLS. "DIR" in args is replaced by dir.
 func peerNode(t *testing.T, dir, args string) *Node {
 	t.Helper()
 	fields := strings.Fields(strings.ReplaceAll(args, "DIR", dir))
@@ -56,10 +56,9 @@ func handshake(t *testing.T, server *listen.TLS, client *tls.Config) error {
 	return errors.Join(err, <-ended)
 }
 
-// TestPeerTLS: what the flags say of the TLS between members.
 func TestPeerTLS(t *testing.T) {
 	dir := t.TempDir()
-	for _, name := range []string{"a", "b"} { // each an authority of its own, with itself as its only member
+	for _, name := range []string{"a", "b"} { // each certificate is its own authority
 		if _, err := listen.SelfSigned(filepath.Join(dir, name), []url.URL{{Host: "127.0.0.1:2380"}}, 1); err != nil {
 			t.Fatal(err)
 		}
@@ -112,7 +111,6 @@ func TestPeerTLS(t *testing.T) {
 	}
 }
 
-// TestPeerLocalAddr: from where members are called, by the feature gate and the advertised peer URLs.
 func TestPeerLocalAddr(t *testing.T) {
 	const on = "--feature-gates=SetMemberLocalAddr=true --initial-advertise-peer-urls="
 	for args, want := range map[string]string{

@@ -34,26 +34,26 @@ func (c *cluster) bindPeers() error {
 	return err
 }
 
-// serve serves the peer URLs from when there is another member until ctx ends. What a new cluster that is forced has before it has removed the others would be no
-// answer to them.
+// serve serves the peer URLs once there is another member. A forced new cluster first removes the old members, so that it never
+// answers them from the old list.
 func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	select {
 	case <-c.open:
 	case <-ctx.Done():
 		return nil
 	}
-	if c.awaitForgotten(ctx); ctx.Err() != nil {
+	if c.awaitForceDone(ctx); ctx.Err() != nil {
 		return nil
 	}
 	id := c.self()
 	guard := peer.NewGuard(peer.GuardOptions{
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin,
-		Removed: c.removed, Begun: c.hasBegun,
-		Count: c.counter,
+		Removed: c.removed, Begun: c.hasPublished,
+		Count: c.peerCounter,
 		Seen:  c.connections().Retry,
 	})
 	api.Lead, api.Learner, api.ForMembers, api.Stopping = nil, nil, true, ctx.Done()
-	api.Observe = c.node.counted.Forwarded() // clients are counted by who they have asked
+	api.Observe = c.node.counted.Forwarded() // the member that the client called counts the request
 	options := append(peer.ServerOptions(), grpc.Creds(peer.Credentials(listen.Credentials())),
 		grpc.ChainUnaryInterceptor(guard.Unary), grpc.ChainStreamInterceptor(guard.Stream))
 	server := etcdv3.New(api)
@@ -62,7 +62,7 @@ func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	return listen.NewServer(listen.ServerOptions{Listeners: c.listeners, Name: "peer", Log: c.logger, GRPC: g}).Run(ctx)
 }
 
-// service is what this member does for the others.
+// service handles the calls of other members.
 type service struct {
 	*cluster
 	api *etcdv3.Server
@@ -77,7 +77,7 @@ var (
 func (s service) Deliver(_ context.Context, m *raftpb.Message) error {
 	err := s.log.Deliver(m)
 	if errors.Is(err, raft.ErrBusy) {
-		// The end of the stream is what the sender's Raft hears of.
+		// The error ends the stream, and so the sender's Raft learns of the lost message.
 		return status.Error(codes.ResourceExhausted, err.Error())
 	}
 	return err
@@ -85,7 +85,7 @@ func (s service) Deliver(_ context.Context, m *raftpb.Message) error {
 
 // Located implements peer.Locator.
 func (s service) Located(ctx context.Context, urls []string, position int64) {
-	s.located(peer.From(ctx), whereabouts{urls, position})
+	s.located(peer.From(ctx), peerLocation{urls, position})
 }
 
 // Answer implements peer.Service.
@@ -107,7 +107,7 @@ func (s service) Renew(ctx context.Context, lease int64) (ttl, position int64, e
 	case errors.Is(err, mvcc.ErrLeaseNotFound):
 		ttl = 0
 	case errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum), errors.Is(err, sqllog.ErrHalted):
-		return 0, 0, errNotLeading // a renewal may be done twice
+		return 0, 0, errNotLeading // a renewal is safe to repeat
 	case err != nil:
 		return 0, 0, status.FromContextError(err).Err()
 	}
@@ -133,7 +133,7 @@ func (s service) Hashes(_ context.Context, positions []int64) ([]*peerpb.Positio
 	return out, nil
 }
 
-// Copy implements peer.Service. A send that the member does not take ends when this returns, with the stream.
+// Copy implements peer.Service. Returning closes the stream, which also ends a blocked send.
 func (s service) Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) (err error) {
 	ended := s.node.counted.Peer(peer.From(ctx)).Sending()
 	defer func() { ended(err) }()

@@ -6,17 +6,18 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// pressedAt is the part of the quota, in percent, from which on history is kept for a shorter time than was asked for. Where what is free in the database is an estimate, that is
-// trusted less from fullAt on, when NOSPACE would come next, which knows of no free space: what the entries need is to be no more than halfFull then.
+// Thresholds of nearQuota, in percent of the quota. From pressedAt on, history is retained for less than the configured time. From
+// fullAt on, NOSPACE is near, and that alarm ignores free space. So an estimate of free space is then trusted only if the entries
+// need less than halfFull.
 const (
 	pressedAt = 80
 	fullAt    = 95
 	halfFull  = 50
 )
 
-// pressed tells whether the database is nearly as large as its quota allows. What is free in it counts as room; where that is not known, what is more than the entries need does:
-// else history that has given way would give way over and over, since the database does not become smaller by it.
-func (n *Node) pressed(ctx context.Context, needed func() (entries, bytes int64)) bool {
+// nearQuota reports whether the data nearly fill the quota. Free space in the database does not count; if unknown, it is estimated
+// from the entries. Otherwise history would be cut again and again, because cutting it does not shrink the database.
+func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int64)) bool {
 	quota := n.opts.QuotaBackendBytes
 	if quota <= 0 {
 		return false

@@ -8,11 +8,9 @@ import (
 	"syscall"
 )
 
-// releaseProgram gives back to the system what starting has read of the program's file and serving hardly needs: the code that sets packages up, and the tables for it. The system maps a page's
-// neighbours along with it, so by then nearly the whole file is in the process's memory, some 28 MiB. What is needed is mapped again, from the system's cache of files, at the
-// first use. Only mappings of the program that cannot be written and never were are touched: their pages are those of the file.
-//
-// What cannot be read or released stays.
+// releaseProgram drops the executable's pages from memory, ignoring errors. Package initialization maps nearly the whole file,
+// about 28 MiB, because the kernel also maps neighbouring pages. Serving needs few of them, and these come back from the page
+// cache. Only read-only mappings that were never written are dropped, since they equal the file.
 func releaseProgram() {
 	program, err := os.Readlink("/proc/self/exe")
 	if err != nil {
@@ -30,7 +28,7 @@ func releaseProgram() {
 			area = m
 			continue
 		}
-		// It comes after the area's first line, and says how much of it is no longer as in the file.
+		// This line follows the mapping's header, and says how much of the mapping differs from the file.
 		if anonymous, ok := strings.CutPrefix(line, "Anonymous:"); ok && area.path == program && area.perms[1] == '-' && strings.TrimSpace(anonymous) == "0 kB" {
 			_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, area.from, area.to-area.from, syscall.MADV_DONTNEED)
 		}

@@ -8,7 +8,6 @@ import (
 	"testing"
 )
 
-// TestReleaseProgram: fewer of the program's pages are in memory, and it goes on.
 func TestReleaseProgram(t *testing.T) {
 	before := programPages(t)
 	releaseProgram()
@@ -18,7 +17,7 @@ func TestReleaseProgram(t *testing.T) {
 	}
 }
 
-// programPages gives how much of this program's file is in memory, in KiB.
+// programPages returns how much of this program's file is in memory, in KiB.
 func programPages(t *testing.T) (kib int) {
 	t.Helper()
 	program, err := os.Readlink("/proc/self/exe")

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// restore makes the data directory of a member as a restore does. What was restored is told by the id of its only batch.
+// restore creates a member's data directory as a restore does. The batch ID stands for the snapshot.
 func (m members) restore(t *testing.T, i int, id drivers.BatchID) {
 	t.Helper()
 	opts, err := m.options(i, config.ClusterStateNew)
@@ -50,7 +50,7 @@ func (m members) restore(t *testing.T, i int, id drivers.BatchID) {
 	}
 }
 
-// again loses a member's data directory and restores it.
+// again deletes a member's data directory and restores it.
 func (m members) again(t *testing.T, i int, id drivers.BatchID) {
 	t.Helper()
 	if err := os.RemoveAll(m.dir[i]); err != nil {
@@ -59,7 +59,7 @@ func (m members) again(t *testing.T, i int, id drivers.BatchID) {
 	m.restore(t, i, id)
 }
 
-// TestRestoredAgain: a member of a restored cluster that is restored once more has forgotten what it has acknowledged, and is not let in, neither when those that know it run nor when they are started later.
+// A member that is restored twice has lost acknowledged writes. The others refuse it, whether they start before or after it.
 func TestRestoredAgain(t *testing.T) {
 	m := newMembers(t, 3)
 	snapshot := drivers.BatchID{1}
@@ -69,7 +69,7 @@ func TestRestoredAgain(t *testing.T) {
 	nodes, stops := m.start(t)
 	putSomewhere(t, "k", nodes...)
 	stops[0]()
-	// One that has just been restarted is the member that it was.
+	// A plain restart is accepted.
 	n, stop := m.startOne(t, 0)
 	putSomewhere(t, "l", n, nodes[1], nodes[2])
 	stop()
@@ -79,12 +79,12 @@ func TestRestoredAgain(t *testing.T) {
 		if err == nil {
 			_ = n.Close()
 		}
-		if !errors.Is(err, errBegun) {
+		if !errors.Is(err, errBootstrapped) {
 			t.Errorf("state %s: %v", state, err)
 		}
 	}
 
-	// The other two are away when it starts. Then one of them comes, and its vote would do.
+	// The other two members are down at its start. Then one returns, which would be enough for a majority.
 	stops[1]()
 	stops[2]()
 	n, err := m.open(t, 0, config.ClusterStateNew)
@@ -94,24 +94,24 @@ func TestRestoredAgain(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()
 	other, _ := m.startOne(t, 2)
-	if err := <-ended; !errors.Is(err, errBegun) {
-		t.Errorf("it ended with %v", err)
+	if err := <-ended; !errors.Is(err, errBootstrapped) {
+		t.Errorf("Run: got %v, want errBootstrapped", err)
 	}
 	if other.group.inCharge() {
-		t.Error("it has voted, and was heard")
+		t.Error("the vote of the restored member was counted")
 	}
 	n, err = m.open(t, 0, config.ClusterStateNew)
 	if err == nil {
 		_ = n.Close()
 	}
-	if !errors.Is(err, errBegun) {
+	if !errors.Is(err, errBootstrapped) {
 		t.Errorf("started again: %v", err)
 	}
 	last, _ := m.startOne(t, 1)
 	putSomewhere(t, "m", last, other)
 }
 
-// TestFoundedAgain: the same of a member that has founded the cluster anew from nothing while the others were away.
+// A member that lost its data and founded the cluster again is stopped when another member returns.
 func TestFoundedAgain(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -128,12 +128,12 @@ func TestFoundedAgain(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()
 	m.startOne(t, 1)
-	if err := <-ended; !errors.Is(err, errBegun) {
-		t.Errorf("it ended with %v", err)
+	if err := <-ended; !errors.Is(err, errBootstrapped) {
+		t.Errorf("Run: got %v, want errBootstrapped", err)
 	}
 }
 
-// TestRestoredOtherwise: members that were restored of something else, or not at all, are not of one cluster. When that is mended they are; and one that joins is of the cluster that there is.
+// A member with another snapshot, or none, is refused until it restores the right one. A joining member inherits the origin.
 func TestRestoredOtherwise(t *testing.T) {
 	m := newMembers(t, 3)
 	snapshot := drivers.BatchID{1}
@@ -164,7 +164,7 @@ func TestRestoredOtherwise(t *testing.T) {
 	if err := os.RemoveAll(m.dir[2]); err != nil {
 		t.Fatal(err)
 	}
-	apart(0, 1) // it is founded empty
+	apart(0, 1) // member 2 starts as an empty founder
 	m.again(t, 2, snapshot)
 	third, _ := m.startOne(t, 2)
 	has := func(n *Node, revision int64) {
@@ -176,7 +176,7 @@ func TestRestoredOtherwise(t *testing.T) {
 	}
 	has(third, 2)
 
-	// One is replaced.
+	// Replace a member.
 	gone := m.identity(t, 1)
 	until(t, func() bool {
 		for _, n := range []*Node{first, second, third} { // one of them leads
@@ -200,11 +200,11 @@ func TestRestoredOtherwise(t *testing.T) {
 	run(t, n)
 	has(n, 2)
 	if id := n.cluster().self(); id.Origin == 0 {
-		t.Error("it has no origin")
+		t.Error("the new member has no origin")
 	}
 }
 
-// identity is who a member is by its flags.
+// identity returns the IDs that follow from a member's flags.
 func (m members) identity(t *testing.T, i int) raft.Identity {
 	t.Helper()
 	opts, err := m.options(i, config.ClusterStateNew)

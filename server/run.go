@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// stopTime bounds each last write of a server that stops.
+// stopTime is the timeout of each final write during a stop.
 const stopTime = 2 * time.Second
 
 // Run serves until ctx ends, or this member was removed from its cluster, and then stops gracefully.
@@ -30,7 +30,7 @@ func (n *Node) Run(ctx context.Context) error {
 	spawn(n.store.Run)
 	spawn(n.store.Follow)
 	if n.host.OwnsProcess {
-		spawn(giveBack)
+		spawn(releaseMemory)
 	}
 
 	serving, stopServing := context.WithCancel(storeCtx)
@@ -49,7 +49,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	stopStore()
 	for _, err := range []error{served, background.Wait(), <-reason} {
-		// The stop itself cancels. A removal is no failure, as in etcd.
+		// A normal stop causes context.Canceled. A removal is not a failure, as in etcd.
 		if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, errRemoved) {
 			return err
 		}
@@ -65,10 +65,10 @@ func (n *Node) serve(ctx context.Context, spawn func(func(context.Context) error
 	}
 	n.member.Store(member.ID)
 	n.logger.Info("this server is a member", "cluster_id", fmt.Sprintf("%x", member.ClusterID), "member_id", fmt.Sprintf("%x", member.ID), "revision", n.store.Index().Rev)
-	if err := n.showMetrics(member.ID); err != nil {
+	if err := n.registerMetrics(member.ID); err != nil {
 		return err
 	}
-	snapshots := snapshot.New(n.snapshots(member.ClusterID))
+	snapshots := snapshot.New(n.snapshotOptions(member.ClusterID))
 	api := n.apiOptions(member, snapshots)
 	if err := n.completeAuth(ctx); err != nil {
 		return err
@@ -78,14 +78,15 @@ func (n *Node) serve(ctx context.Context, spawn func(func(context.Context) error
 	g.Go(func() error { return n.lessor.Run(gctx) })
 	g.Go(func() error { return n.compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) })
 	if n.backups != nil {
-		runner := n.backup(member.ClusterID, snapshots)
+		runner := n.newBackupRunner(member.ClusterID, snapshots)
 		if err := n.metrics.Register(runner); err != nil {
 			return fmt.Errorf("register metrics: %w", err)
 		}
 		g.Go(func() error { return runner.Run(gctx) })
 	}
 	n.group.launch(gctx, api, spawn)
-	g.Go(func() error { return n.listen(gctx, api) })
+	announce := func(ctx context.Context) error { return n.group.announce(ctx, n.becameReady) }
+	g.Go(func() error { return n.listen(gctx, api, announce) })
 	return g.Wait()
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/keelson-io/keelson/server/snapshot"
 )
 
-// snapshots says how snapshots are made: where the options say, or beside the data, or, where those are in another place, where temporary files are.
-func (n *Node) snapshots(cluster uint64) snapshot.Options {
+// snapshotOptions chooses the directory for snapshots: --snapshot-dir, else the store's, else the temporary directory.
+func (n *Node) snapshotOptions(cluster uint64) snapshot.Options {
 	n.checkSnapshotDir(cluster)
 	o := snapshot.Options{Store: n.store, Logger: n.logger}
 	o.Raft = func() (term, index uint64) {
@@ -20,15 +20,15 @@ func (n *Node) snapshots(cluster uint64) snapshot.Options {
 	o.Dir = n.ownDir(os.TempDir(), cluster)
 	switch {
 	case !n.hasFiles():
-		o.Members = n.group.Members // the log does not have them
+		o.Members = n.group.Members // a shared log does not list the members
 	case n.opts.SnapshotDir == "":
 		o.Dir = filepath.Join(n.opts.DataDir, "member")
 	}
 	return o
 }
 
-// checkSnapshotDir does without a --snapshot-dir that cannot be written. ETCD_SNAPSHOT_DIR may be meant for another program, and
-// a snapshot that is made elsewhere is better than none.
+// checkSnapshotDir ignores a --snapshot-dir that cannot be written. ETCD_SNAPSHOT_DIR may be meant for another program, and a
+// snapshot elsewhere is better than none.
 func (n *Node) checkSnapshotDir(cluster uint64) {
 	if n.opts.SnapshotDir == "" {
 		return
@@ -39,7 +39,8 @@ func (n *Node) checkSnapshotDir(cluster uint64) {
 	}
 }
 
-// ownDir is this server's own directory under --snapshot-dir, or under another one if that is not given: others may have the same. Members of different clusters may have one id.
+// ownDir returns this server's subdirectory of --snapshot-dir, or else of usual. Other servers may share the parent, and member IDs
+// can repeat across clusters.
 func (n *Node) ownDir(usual string, cluster uint64) string {
 	return filepath.Join(cmp.Or(n.opts.SnapshotDir, usual), fmt.Sprintf("keelson-%x-%x", cluster, n.member.Load()))
 }

@@ -43,7 +43,7 @@ func (n *Node) clientTLS(urls []url.URL, checkSAN bool) (*listen.TLS, error) {
 
 func secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
-// peerTLS gives the TLS of the peer URLs, nil if there is none, and the configuration for connections to other members'.
+// peerTLS returns the TLS for serving the peer URLs (nil without TLS), and the configuration for dialing other members.
 func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 	t, selfSigned := n.opts.PeerTLS, false
 	if t.AutoTLS && t.Empty() {
@@ -55,7 +55,7 @@ func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 		if t.ClientCertAuth || t.TrustedCAFile != "" {
 			n.logger.Warn("members are not authenticated: --peer-auto-tls overrides --peer-client-cert-auth and --peer-trusted-ca-file, as in etcd")
 		}
-		// Nobody vouches for certificates that each member signs for itself.
+		// Self-signed certificates cannot be verified.
 		t, selfSigned = config.TLS{CertFile: pair.CertFile, KeyFile: pair.KeyFile}, true
 	}
 	o, err := n.tlsOptions(t)
@@ -76,8 +76,8 @@ func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 	return server, client, err
 }
 
-// peerLocalAddr returns the address from which to connect to other members, the zero value if that is left to the system. As in etcd it is the first one of the advertised
-// peer URLs that others can reach.
+// peerLocalAddr returns the source address for peer connections, or zero to let the system choose. As in etcd, it is the first
+// advertised peer address that other hosts can reach.
 func (n *Node) peerLocalAddr() netip.Addr {
 	if !n.opts.FeatureGates.Enabled("SetMemberLocalAddr") {
 		return netip.Addr{}
@@ -92,7 +92,6 @@ func (n *Node) peerLocalAddr() netip.Addr {
 	return netip.Addr{}
 }
 
-// tlsOptions translates the options of one side.
 func (n *Node) tlsOptions(t config.TLS) (listen.TLSOptions, error) {
 	suites, err := n.opts.CipherSuiteIDs()
 	if err != nil {

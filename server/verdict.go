@@ -7,12 +7,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// everyone is the member of an alarm for all of them.
+// everyone is the member ID of an alarm for all members.
 const everyone = 0
 
-// verdict says for whom to raise the CORRUPT alarm, by what members answered to a question to which all should answer the same, as etcd's
-// CompactHashCheck decides it: for those that differ from a majority of the voters, and for everyone if no majority agrees. Who did
-// not answer is not judged, and counts among those of whom there has to be a majority. A learner has no vote.
+// verdict returns the members whose answer differs from a majority of the voters, as etcd's CompactHashCheck does. If answers
+// differ and none has a majority, it returns everyone. A silent voter is not blamed, but still counts in the size of the cluster.
+// Learners have no vote.
 func verdict[A comparable](answers map[uint64]A, voters []uint64) []uint64 {
 	votes, different := map[A]int{}, map[A]bool{}
 	for id, a := range answers {
@@ -39,7 +39,6 @@ func verdict[A comparable](answers map[uint64]A, voters []uint64) []uint64 {
 	return []uint64{everyone}
 }
 
-// votersOf gives the ids of the members that vote.
 func votersOf(ix *mvcc.Index) []uint64 {
 	var ids []uint64
 	for _, m := range ix.Members() {
@@ -50,8 +49,8 @@ func votersOf(ix *mvcc.Index) []uint64 {
 	return ids
 }
 
-// common gives the position for which most members gave a hash, the last such one, and what they gave.
-func common(hashes map[int64]map[uint64]uint64) (at int64, answers map[uint64]uint64) {
+// bestPosition returns the position for which most members sent a hash, and those hashes. A tie goes to the later position.
+func bestPosition(hashes map[int64]map[uint64]uint64) (at int64, answers map[uint64]uint64) {
 	for _, p := range slices.Sorted(maps.Keys(hashes)) {
 		if len(hashes[p]) >= len(answers) {
 			at, answers = p, hashes[p]

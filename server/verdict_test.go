@@ -34,15 +34,15 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-func TestCommon(t *testing.T) {
+func TestBestPosition(t *testing.T) {
 	hashes := map[int64]map[uint64]uint64{
 		10: {1: 5, 2: 5, 3: 5}, 20: {1: 6, 2: 6, 3: 7}, 30: {1: 8, 2: 8}, 40: {1: 9},
 	}
-	at, answers := common(hashes)
+	at, answers := bestPosition(hashes)
 	if at != 20 || !maps.Equal(answers, hashes[20]) {
 		t.Errorf("%v at %d", answers, at)
 	}
-	if _, answers := common(nil); answers != nil {
+	if _, answers := bestPosition(nil); answers != nil {
 		t.Errorf("%v", answers)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// sized is a log of some size, exact or, as Postgres', estimated.
+// sized is a fake log with an exact size. Type estimated only estimates its size, as Postgres does.
 type sized struct {
 	Datastore
 	total, inUse int64
@@ -21,8 +21,8 @@ type estimated struct{ sized }
 
 func (estimated) Needs(entries, bytes int64) int64 { return 10*entries + bytes }
 
-// TestPressed: history gives way from 80 % of the quota on. What is free in the database is room, also where only the entries tell that there must be some.
-func TestPressed(t *testing.T) {
+// History is cut from 80% of the quota on. Free space in the database, exact or estimated, does not count.
+func TestNearQuota(t *testing.T) {
 	const quota = 1_000_000
 	for name, c := range map[string]struct {
 		log   Datastore
@@ -45,7 +45,7 @@ func TestPressed(t *testing.T) {
 		opts := config.Default()
 		opts.QuotaBackendBytes = c.quota
 		n := &Node{opts: opts, log: c.log}
-		if got := n.pressed(t.Context(), func() (int64, int64) { return 1000, c.bytes }); got != c.want {
+		if got := n.nearQuota(t.Context(), func() (int64, int64) { return 1000, c.bytes }); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

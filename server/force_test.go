@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// startOne opens a member and runs it.
 func (m members) startOne(t *testing.T, i int, more ...string) (*Node, func()) {
 	t.Helper()
 	n, err := m.open(t, i, config.ClusterStateNew, more...)
@@ -26,7 +25,7 @@ func (m members) startOne(t *testing.T, i int, more ...string) (*Node, func()) {
 	return n, run(t, n)
 }
 
-// putSomewhere puts a key by one of some members.
+// putSomewhere puts a key through any node that accepts it.
 func putSomewhere(t *testing.T, key string, nodes ...*Node) {
 	t.Helper()
 	until(t, func() bool {
@@ -37,8 +36,7 @@ func putSomewhere(t *testing.T, key string, nodes ...*Node) {
 	})
 }
 
-// TestForceRefused: no new cluster is forced while another member runs, also if the Raft log is lost, or if the one that runs has just been founded anew by the same flags. Nothing
-// is changed then: the member starts as the one that it was.
+// --force-new-cluster is refused and changes nothing while another member runs, even if either member has lost its Raft log.
 func TestForceRefused(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -46,7 +44,7 @@ func TestForceRefused(t *testing.T) {
 	refused := func(who ...int) {
 		t.Helper()
 		n, err := m.open(t, 2, config.ClusterStateNew, "--force-new-cluster")
-		if !errors.Is(err, errBeside) {
+		if !errors.Is(err, errOthersRunning) {
 			t.Errorf("with others running: %v", err)
 		}
 		if err == nil {
@@ -71,7 +69,7 @@ func TestForceRefused(t *testing.T) {
 	stops[0]()
 	refused(1)
 
-	// A quorum is not needed for that, and no data: this one has founded the cluster anew.
+	// A member without a quorum or data also counts: this one has founded the cluster again.
 	stops[1]()
 	if err := os.RemoveAll(m.dir[1]); err != nil {
 		t.Fatal(err)
@@ -81,9 +79,9 @@ func TestForceRefused(t *testing.T) {
 		n, err := m.open(t, 2, config.ClusterStateNew, "--force-new-cluster")
 		if err == nil {
 			_ = n.Close()
-			t.Fatal("forced beside one that was founded anew")
+			t.Fatal("a new cluster was forced while an empty founder was running")
 		}
-		return errors.Is(err, errBeside)
+		return errors.Is(err, errOthersRunning)
 	})
 	if err := os.RemoveAll(filepath.Join(m.dir[2], "member", "raft")); err != nil {
 		t.Fatal(err)
@@ -91,14 +89,13 @@ func TestForceRefused(t *testing.T) {
 	refused()
 	stop()
 	n, _ = m.startOne(t, 2, "--force-new-cluster")
-	<-n.cluster().forgotten
+	<-n.cluster().forceDone
 	if len(n.group.Members()) != 1 {
 		t.Errorf("the members are %v", n.group.Members())
 	}
 }
 
-// TestForceBesideStrangers: who is of another cluster is not in the way, wherever it is.
-func TestForceBesideStrangers(t *testing.T) {
+func TestForceIgnoresOtherClusters(t *testing.T) {
 	m := newMembers(t, 2)
 	_, stops := m.start(t)
 	stops[0]()
@@ -107,13 +104,13 @@ func TestForceBesideStrangers(t *testing.T) {
 	strangers.peers[0] = m.peers[1]
 	nodes, _ := strangers.start(t)
 	n, _ := m.startOne(t, 0, "--force-new-cluster")
-	<-n.cluster().forgotten
+	<-n.cluster().forceDone
 	if len(n.group.Members()) != 1 || len(nodes[0].group.Members()) != 2 {
 		t.Errorf("the members are %v, those of the other cluster %v", n.group.Members(), nodes[0].group.Members())
 	}
 }
 
-// TestForceBesideOthers: if the others come back while a member is made a cluster of its own it says that they were removed. They have a leader that does not, and go on.
+// A forced member tells returning members that they were removed. They have their own leader, so they keep running.
 func TestForceBesideOthers(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -128,14 +125,14 @@ func TestForceBesideOthers(t *testing.T) {
 	b, _ := m.startOne(t, 1)
 	putSomewhere(t, "k", a, b)
 	run(t, forced)
-	<-forced.cluster().forgotten
+	<-forced.cluster().forceDone
 	id := forced.cluster().self()
 	for _, n := range []*Node{a, b} {
 		c := n.cluster()
 		until(t, func() bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			return c.hearsay.heard[id.Member] || c.ended() != nil
+			return c.removalReports.heard[id.Member] || c.ended() != nil
 		})
 	}
 	for _, n := range []*Node{a, b} {
@@ -145,11 +142,11 @@ func TestForceBesideOthers(t *testing.T) {
 	}
 	putSomewhere(t, "k", a, b)
 	if !forced.group.inCharge() || len(forced.group.Members()) != 1 {
-		t.Errorf("the one that was forced: members %v", forced.group.Members())
+		t.Errorf("forced member: got members %v, want it to lead alone", forced.group.Members())
 	}
 }
 
-// TestRemovedWhileAway: a member that is removed while it is away is told when it comes back, by members that are not its leader: it has none.
+// A member that was removed while it was down has no leader. It must learn of the removal from any member.
 func TestRemovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -165,9 +162,8 @@ func TestRemovedWhileAway(t *testing.T) {
 	until(t, func() bool { return errors.Is(n.cluster().ended(), errRemoved) })
 }
 
-// TestHearsay: that a member was removed is believed when it has had no leader for long, and others have said so all the while.
-func TestHearsay(t *testing.T) {
-	const patience = 3 * time.Second
+func TestRemovalBelievedOnlyWithoutLeader(t *testing.T) {
+	const timeout = 3 * time.Second
 	type heard struct {
 		led  bool
 		at   time.Duration
@@ -179,10 +175,10 @@ func TestHearsay(t *testing.T) {
 		"an election":              {{true, 0, false}, {false, time.Second, false}, {false, 3 * time.Second, false}, {true, 3500 * time.Millisecond, false}, {false, 4 * time.Second, false}, {false, 6 * time.Second, false}, {false, 7 * time.Second, true}},
 		"one election and another": {{false, 0, false}, {false, time.Second, false}, {false, time.Hour, false}, {false, time.Hour + 2*time.Second, false}, {false, time.Hour + 3*time.Second, true}},
 	} {
-		var h hearsay
+		var h removalReports
 		began := time.Now()
 		for _, x := range all {
-			if got := h.believed(x.led, began.Add(x.at), patience); got != x.want {
+			if got := h.believed(x.led, began.Add(x.at), timeout); got != x.want {
 				t.Errorf("%s: %v at %v", what, got, x.at)
 			}
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// change makes a change of the members by whichever of some nodes can, until the first of them knows that it is done.
+// change tries a member change on each node until done is true for the first node.
 func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*Node) {
 	t.Helper()
 	until(t, func() bool {
@@ -39,8 +39,7 @@ func (m members) refused(t *testing.T, i int, want error) {
 	}
 }
 
-// TestLostAfterReplacement: members that were replaced have other IDs than as founders. When they lose their data they must not found the cluster anew by their first command line, beside
-// the member that has all data.
+// Replaced members have new IDs. If they lose their data, their original flags must not found a second cluster.
 func TestLostAfterReplacement(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -65,7 +64,7 @@ func TestLostAfterReplacement(t *testing.T) {
 		nodes[i], stops[i] = n, run(t, n)
 		until(t, func() bool {
 			added := nodes[0].store.Index().MemberByID(id)
-			return added != nil && begun(added.Member) != nil
+			return added != nil && checkUnpublished(added.Member) != nil
 		})
 	}
 	stops[1]()
@@ -75,10 +74,10 @@ func TestLostAfterReplacement(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	m.refused(t, 1, errBegun)
-	m.refused(t, 2, errBegun)
+	m.refused(t, 1, errBootstrapped)
+	m.refused(t, 2, errBootstrapped)
 
-	// The member with the data is away when the first of them starts. It comes back before that one has a majority.
+	// The member with the data is down when an empty member starts. It returns before the empty member has a majority.
 	stops[0]()
 	n, err := m.open(t, 1, config.ClusterStateNew)
 	if err != nil {
@@ -88,12 +87,11 @@ func TestLostAfterReplacement(t *testing.T) {
 	m.startOne(t, 0)
 	until(t, func() bool { return errors.Is(n.cluster().ended(), errRemoved) })
 	stop()
-	m.refused(t, 1, errBegun)
-	m.refused(t, 2, errBegun)
+	m.refused(t, 1, errBootstrapped)
+	m.refused(t, 2, errBootstrapped)
 }
 
-// TestKnownFounder tells a founder without data from one that has a new cluster to found, by what a running server answers.
-func TestKnownFounder(t *testing.T) {
+func TestFounderDetectsLostData(t *testing.T) {
 	const url = "http://10.0.0.2:2380"
 	other := &pb.Member{ID: 1, PeerURLs: []string{"http://10.0.0.1:2380"}, ClientURLs: []string{"http://10.0.0.1:2379"}}
 	added := &pb.Member{ID: 9, PeerURLs: []string{url}}
@@ -107,9 +105,9 @@ func TestKnownFounder(t *testing.T) {
 		"the founder has not begun":   {cluster: 5, members: []*pb.Member{other, {ID: 2, PeerURLs: []string{url}}}},
 		"removed":                     {cluster: 5, members: []*pb.Member{other}, want: errRemovedFounder},
 		"added again":                 {cluster: 5, members: []*pb.Member{other, added}, want: errAdded},
-		"replaced":                    {cluster: 5, members: []*pb.Member{other, serves}, want: errBegun},
+		"replaced":                    {cluster: 5, members: []*pb.Member{other, serves}, want: errBootstrapped},
 		"strangers":                   {cluster: 6, members: []*pb.Member{other}},
-		"a member of a grown cluster": {cluster: 6, members: []*pb.Member{other, serves}, want: errBegun},
+		"a member of a grown cluster": {cluster: 6, members: []*pb.Member{other, serves}, want: errBootstrapped},
 		"added to a grown cluster":    {cluster: 6, members: []*pb.Member{other, added}, want: errAdded},
 		"restored beside the old one": {cluster: 6, origin: 3, members: []*pb.Member{other, serves}},
 	} {

@@ -1,0 +1,161 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+var errOthersRunning = errors.New("--force-new-cluster requires that no other member runs; stop these first")
+
+const probeTimeout = 3 * time.Second
+
+// mayForce returns the check that --force-new-cluster runs before it changes anything: all other members must be down.
+func (c *cluster) mayForce(ctx context.Context) func(raft.Identity) error {
+	return func(self raft.Identity) error {
+		ix, err := c.loadMembers(ctx)
+		if err != nil {
+			return err
+		}
+		return c.refuseIfOthersRun(ctx, self, ix)
+	}
+}
+
+// loadMembers reads the members from the database, before the store is loaded.
+func (c *cluster) loadMembers(ctx context.Context) (*mvcc.Index, error) {
+	b := mvcc.NewIndex().Edit(false)
+	err := c.log.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
+		for i, e := range entries {
+			if e.Kind != mvcc.KindMember && e.Kind != mvcc.KindJoined {
+				continue
+			}
+			if err := b.Load(entries[i : i+1]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read who the members are: %w", err)
+	}
+	return b.Index(drivers.End{}), nil
+}
+
+// refuseIfOthersRun calls all current and former members in parallel, and returns an error naming those that answer. Any server
+// with this cluster's ID counts, even a replacement, or an empty one founded again with the same flags.
+func (c *cluster) refuseIfOthersRun(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	var mu sync.Mutex
+	found := map[string]bool{}
+	for _, url := range c.urlsOfOthers(self.Member, ix) {
+		asking.Go(func() {
+			resp, err := c.dialing.MembersAt(ctx, url)
+			if err != nil {
+				c.logger.Info("another member does not answer", "url", url, "error", err)
+				return
+			}
+			if h := resp.GetHeader(); h.GetClusterId() == self.Cluster {
+				mu.Lock()
+				defer mu.Unlock()
+				found[fmt.Sprintf("member %s at %s", memberLabel(h.GetMemberId(), resp.GetMembers()), url)] = true
+			}
+		})
+	}
+	asking.Wait()
+	if len(found) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: %s", errOthersRunning, strings.Join(slices.Sorted(maps.Keys(found)), ", "))
+}
+
+func memberLabel(id uint64, members []*pb.Member) string {
+	for _, m := range members {
+		if m.ID == id && m.Name != "" {
+			return fmt.Sprintf("%x (%s)", id, m.Name)
+		}
+	}
+	return fmt.Sprintf("%x", id)
+}
+
+// urlsOfOthers returns the peer URLs of all other members, including removed and half-removed ones. If the log lists no members,
+// the URLs come from the flags.
+func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
+	all := map[uint64][]string{}
+	if len(ix.Members()) == 0 {
+		maps.Copy(all, c.addresses.urls)
+	}
+	for _, m := range slices.Concat(ix.Members(), ix.RemovedMembers()) {
+		all[m.ID] = m.PeerURLs
+	}
+	delete(all, self)
+	urls := slices.Concat(slices.Collect(maps.Values(all))...)
+	slices.Sort(urls)
+	return slices.Compact(urls)
+}
+
+// removedBy is called when member id reports that this server was removed. The report is believed if it comes from the leader. It
+// is also believed after a while without a leader, because leaders disconnect removed members. If a leader is still connected, the
+// sender must have been forced into a cluster of its own.
+//
+// The server stops after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a later start. A founder
+// without entries stops at once: it lost its data, and must not found the cluster again with other such founders.
+func (c *cluster) removedBy(id uint64) {
+	leader, _, leading, _ := c.log.Leader()
+	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()
+	unbegun, delay := c.log.Unbegun(), leaveTime
+	if unbegun {
+		delay = 0
+	}
+	c.mu.Lock()
+	believed := unbegun || !leading && leader == id || c.removalReports.believed(led, time.Now(), c.leaderTimeout())
+	news := !c.removalReports.heard[id]
+	c.removalReports.heard[id] = true
+	c.mu.Unlock()
+	says := fmt.Sprintf("%x", id)
+	switch {
+	case believed:
+		c.leaveOnce.Do(func() {
+			c.logger.Error("this member was removed from the cluster", "says-member", says)
+			time.AfterFunc(delay, c.leave)
+		})
+	case led && news:
+		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", says)
+	}
+}
+
+// removalReports tracks reports from followers that this server was removed.
+type removalReports struct {
+	since time.Time       // first report without a leader; zero while there is a leader
+	last  time.Time       // latest report; a long gap resets since
+	heard map[uint64]bool // the senders
+}
+
+// believed records a report. It returns true once reports have continued for timeout without a leader.
+func (h *removalReports) believed(led bool, now time.Time, timeout time.Duration) bool {
+	switch {
+	case led:
+		h.since = time.Time{}
+	case h.since.IsZero(), now.Sub(h.last) > timeout:
+		h.since = now
+	}
+	h.last = now
+	return !led && now.Sub(h.since) >= timeout
+}
+
+// leaderTimeout is how long a member waits for a leader, as in etcd. The minimum leaves time for several removal reports.
+func (c *cluster) leaderTimeout() time.Duration {
+	return max(3*time.Duration(c.node.opts.ElectionTimeout)*time.Millisecond, 3*time.Second)
+}

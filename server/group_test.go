@@ -1,3 +1,0 @@
-package server
-
-func (n *Node) cluster() *cluster { return n.group.(*cluster) }
