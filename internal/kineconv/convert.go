@@ -1,4 +1,4 @@
-// Package kineconv converts the rows of kine's table into those of etcd, and checks the result in an independent way.
+// Package kineconv converts kine's rows into etcd's rows, and checks the result independently.
 package kineconv
 
 import (
@@ -13,35 +13,35 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// APIRow is the name of the row in which kine keeps kube-apiserver's key compact_rev_key. kine uses that name itself.
-// The row's value begins with the key's version.
+// APIRow is the row name under which kine stores kube-apiserver's key compact_rev_key, because kine needs that key's name for
+// itself. The row's value begins with the key's version.
 const APIRow = "compact_rev_key_apiserver"
 
-// Converter makes the rows of an etcd that shows clients the same as kine did.
+// Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //
-// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. Above the compact revision, an empty row
-// stands at the end of each run of them, so that no revision is missing. etcdutl does the same when it raises the revision.
+// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. Above the compact revision, each run
+// of such ids ends with an empty row, so that no revision is missing. etcdutl does the same when it raises the revision.
 //
 // kine keeps no versions, so they are counted from 1. If a key's first changes were compacted, the count begins at 2.
 //
-// kine's lease ID is the number of seconds that the client asked for. Each key expires that long after its last change, or after kine's start.
-// Here each such number becomes a lease with that ID and TTL. So keys expire as if kine had started when the new server starts.
+// kine's lease ID is the TTL in seconds. A key expires that long after its last change, or after kine's start. Each such number
+// becomes a lease with that ID and TTL. So keys expire as they would after a restart of kine.
 type Converter struct {
 	emit    func(etcdfile.Row) error
 	compact int64
 	last    int64 // the last revision
 	keys    map[string]kineKey
 	guessed int64              // keys whose version was not known
-	broken  int64              // changes that follow one that the table does not have
-	first   string             // says which is the first of them
-	leases  map[int64]struct{} // also those of earlier changes, which nobody has any more: then a kine can be made of it again that shows the same
+	broken  int64              // changes whose predecessor is missing from the table
+	first   string             // describes the first broken change
+	leases  map[int64]struct{} // includes the leases of old versions, so that a conversion back to kine loses nothing
 	buf     []byte
 }
 
-// kineKey is a key that lives, at its last change.
+// kineKey is the state of a live key after its last change.
 type kineKey struct{ create, version, last int64 }
 
-// Notes says what kine could not tell.
+// Notes describes the data that kine lacks and the converter had to derive.
 func (k *Converter) Notes(meta *etcdfile.Meta) []string {
 	notes := []string{"kine has no versions of keys: they are counted from the existing changes"}
 	if k.guessed > 0 {
@@ -58,7 +58,7 @@ func NewConverter(compact int64, emit func(etcdfile.Row) error) *Converter {
 	return &Converter{emit: emit, compact: compact, last: 1, keys: map[string]kineKey{}, leases: map[int64]struct{}{}}
 }
 
-// Add takes in the next change.
+// Add converts the next change.
 func (k *Converter) Add(c *kinetable.Change) error {
 	if !c.Key() {
 		return nil
@@ -66,7 +66,7 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	if c.ID < 2 {
 		return fmt.Errorf("key %q has revision %d, which etcd does not use: write the key again in kine (its value may stay the same), and try again", c.Name, c.ID)
 	}
-	if err := k.reach(c.ID - 1); err != nil {
+	if err := k.advanceTo(c.ID - 1); err != nil {
 		return err
 	}
 	name, value, version := c.Name, c.Value, int64(0)
@@ -75,10 +75,10 @@ func (k *Converter) Add(c *kinetable.Change) error {
 		version, value = decodeVersion(value)
 	}
 	before, lives := k.keys[name]
-	k.follow(c, before, lives)
+	k.checkPredecessor(c, before, lives)
 	if c.Deleted {
 		if !lives {
-			return nil // kine writes a row for the delete of a key that is not there; etcd does nothing
+			return nil // kine writes a row for the delete of a missing key; etcd does not
 		}
 		delete(k.keys, name)
 		k.buf = mvcc.AppendKeyValue(k.buf[:0], name, &mvcc.Version{}, nil)
@@ -98,9 +98,10 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	return k.row(c.ID, false)
 }
 
-// follow finds out whether the table has lost the change before this one. Each change of a key that lives names the one before it, and a key is not created while it lives.
-// What a row that creates a key names does not count: in older kines that is no change of the same key.
-func (k *Converter) follow(c *kinetable.Change, before kineKey, lives bool) {
+// checkPredecessor counts c as broken if the key's previous change is missing from the table. A change of a live key must point to
+// the previous change, and must not be a create. The prev_revision of a create is ignored: in older kine versions it is not a
+// change of the same key.
+func (k *Converter) checkPredecessor(c *kinetable.Change, before kineKey, lives bool) {
 	if c.ID <= k.compact || !lives && (c.Created || c.PrevRevision == 0) || lives && !c.Created && c.PrevRevision == before.last {
 		return
 	}
@@ -109,7 +110,7 @@ func (k *Converter) follow(c *kinetable.Change, before kineKey, lives bool) {
 	}
 }
 
-// Lost says what the table must have had and has not.
+// Lost describes the changes that are missing from the table.
 func (k *Converter) Lost() []string {
 	if k.broken == 0 {
 		return nil
@@ -117,7 +118,7 @@ func (k *Converter) Lost() []string {
 	return []string{fmt.Sprintf("changes that are missing in kine's table: %d existing changes follow a missing one, the first for %s", k.broken, k.first)}
 }
 
-// begin is the first row of a key: it creates the key, or those before it were compacted.
+// begin returns a key's state after its first row. That row creates the key, or the earlier rows were compacted.
 func (k *Converter) begin(c *kinetable.Change, version int64) kineKey {
 	now := kineKey{create: c.ID, version: 1}
 	if !c.Created && c.ID <= k.compact && c.CreateRevision > 1 && c.CreateRevision < c.ID {
@@ -135,8 +136,8 @@ func (k *Converter) row(revision int64, tombstone bool) error {
 	return k.emit(etcdfile.Row{Revision: etcdfile.Revision{Main: revision}, Tombstone: tombstone, KeyValue: k.buf})
 }
 
-// reach makes the revision at least this one. What is missing up to the compact revision may be missing.
-func (k *Converter) reach(revision int64) error {
+// advanceTo raises the last revision to revision by an empty row. Gaps up to the compact revision need no row.
+func (k *Converter) advanceTo(revision int64) error {
 	if revision <= max(k.last, k.compact) {
 		return nil
 	}
@@ -144,9 +145,9 @@ func (k *Converter) reach(revision int64) error {
 	return k.emit(etcdfile.Row{Revision: etcdfile.Revision{Main: revision}})
 }
 
-// Finish brings the file to the current revision, and gives what it has beside rows.
+// Finish advances to the current revision, and returns the file's metadata.
 func (k *Converter) Finish(current int64) (*etcdfile.Meta, error) {
-	if err := k.reach(current); err != nil {
+	if err := k.advanceTo(current); err != nil {
 		return nil, err
 	}
 	meta := &etcdfile.Meta{Compact: -1}
@@ -160,7 +161,7 @@ func (k *Converter) Finish(current int64) (*etcdfile.Meta, error) {
 	return meta, nil
 }
 
-// decodeVersion takes kine's value of the API server's key apart. Old ones are just a version.
+// decodeVersion splits the value of APIRow, "VERSION|VALUE". Older kine versions store only VERSION.
 func decodeVersion(value []byte) (version int64, rest []byte) {
 	number, rest, ok := bytes.Cut(value, []byte("|"))
 	if !ok {

@@ -17,11 +17,11 @@ type Event struct {
 	Revision int64
 	Key      string
 	Value    []byte
-	Seconds  int64 // to live
+	Seconds  int64 // TTL
 	Deleted  bool
 }
 
-// Append adds all of the event to b.
+// Append appends the encoded event to b.
 func (e *Event) Append(b []byte) []byte {
 	value, seconds := e.Value, e.Seconds
 	if e.Deleted {
@@ -36,7 +36,7 @@ func (e *Event) Append(b []byte) []byte {
 	return strconv.AppendBool(b, e.Deleted)
 }
 
-// EventOf is what a row of kine's shows, if it is the change of a key. Its value is the row's.
+// EventOf returns the event of a row that changes a key. The event's Value shares memory with the row.
 func EventOf(c *kinetable.Change) Event {
 	e := Event{Revision: c.ID, Key: c.Name, Value: c.Value, Seconds: max(c.Lease, 0), Deleted: c.Deleted}
 	if c.Name == APIRow {
@@ -50,14 +50,15 @@ func EventOf(c *kinetable.Change) Event {
 	return e
 }
 
-// Witness sums up what the table of a kine that is the source shows. It is given all rows, the newest first, and finds by itself what the compaction keeps. So it has nothing
-// in common with the reading that Converter copies, neither the query nor the rules, and a row that one of the two misses makes them differ.
+// Witness computes a checksum of the events in kine's table, to verify a copy. It receives all rows, newest first, and works out
+// which rows survive compaction. It shares neither the query nor the rules with Converter. So the checksums differ if either side
+// misses a row.
 type Witness struct {
 	compact int64
 	sum     Sum
-	// deletes are those whose key has no older row yet: to clients a delete of what is not there is nothing.
+	// deletes holds each delete until the key's previous row arrives. Clients do not see the delete of a missing key.
 	deletes map[string]Event
-	// kept has the keys whose last row up to the compact revision has come. Their older rows are freed.
+	// kept holds the keys whose last row up to the compact revision has arrived. Their older rows are compacted.
 	kept map[string]struct{}
 }
 
@@ -88,7 +89,7 @@ func (w *Witness) Add(c *kinetable.Change) {
 	case !c.Deleted:
 		w.sum.Add(e)
 	case c.ID > w.compact:
-		e.Value = nil // which is the row's
+		e.Value = nil // do not retain the row's buffer
 		w.deletes[e.Key] = e
 	}
 }
@@ -108,7 +109,7 @@ type Sum struct {
 	buf  []byte
 }
 
-// Add adds an event.
+// Add adds e to the checksum.
 func (s *Sum) Add(e Event) {
 	s.buf = e.Append(s.buf[:0])
 	s.hash += xxhash.Sum64(s.buf)

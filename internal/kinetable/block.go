@@ -10,7 +10,7 @@ import (
 // A block makes the database refuse all writes to kine's table. It consists of triggers, and of the table keelson_takeover.
 // Both are created and removed in one transaction. kine's rows do not change.
 
-// Phase says how far a takeover has come.
+// Phase is the progress of a takeover.
 type Phase int
 
 const (
@@ -26,11 +26,11 @@ const (
 type Status struct {
 	Exists bool
 	Phase  Phase
-	// Revision is the table's highest id now, and BlockedAt when it was blocked.
+	// Revision is the table's highest id. BlockedAt is the highest id at the time of the block.
 	Revision, BlockedAt int64
 	// Schema is where the table is in Postgres, or would be created.
 	Schema string
-	// Searched has all names in the search path of Postgres, also those of missing schemas.
+	// Searched lists the schemas in the search path of Postgres, including missing ones.
 	Searched []string
 	// PublicBlocked reports whether the schema public has a block.
 	PublicBlocked bool
@@ -69,7 +69,7 @@ func unblockSQL(d Dialect) []string {
 func OpenFile(ctx context.Context, source string) (*DB, error) {
 	d, err := open(ctx, SQLite, sqliteURI(source, "mode=rw&_busy_timeout=5000&_synchronous=EXTRA&_mutex=no"))
 	if err != nil {
-		return nil, damaged(err, source)
+		return nil, wrapDamage(err, source)
 	}
 	d.path = source
 	d.db.SetMaxIdleConns(0) // Unused would count an idle connection
@@ -80,7 +80,7 @@ func OpenFile(ctx context.Context, source string) (*DB, error) {
 func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	query := `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'kine'), EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'keelson_takeover'), ''`
 	if d.dialect == Postgres {
-		// kine creates its table in the first schema of the search path, also if a later schema has one.
+		// kine creates its table in the first schema of the search path, even if a later schema has one.
 		query = `SELECT to_regclass(quote_ident(current_schema()) || '.kine') IS NOT NULL,
 			to_regclass(quote_ident(current_schema()) || '.keelson_takeover') IS NOT NULL, COALESCE(current_schema(), '')`
 	}
@@ -98,10 +98,10 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	if err == nil && blocked {
 		err = d.db.QueryRowContext(ctx, `SELECT phase, revision FROM keelson_takeover`).Scan(&s.Phase, &s.BlockedAt)
 	}
-	return s, damaged(err, d.path)
+	return s, wrapDamage(err, d.path)
 }
 
-// Block leads to the phase Copying. It creates a missing table: otherwise a kine would begin an empty store there.
+// Block enters the phase Copying. It creates the table if necessary, so that kine cannot start an empty store there.
 func (d *DB) Block(ctx context.Context) error {
 	create := createSQLite
 	if d.dialect == Postgres {
@@ -111,12 +111,12 @@ func (d *DB) Block(ctx context.Context) error {
 	return d.transact(ctx, slices.Concat([]string{create}, unblockSQL(d.dialect), blockSQL(d.dialect))...)
 }
 
-// Own leads from Copying to Owned.
+// Own changes the phase from Copying to Owned.
 func (d *DB) Own(ctx context.Context) error {
 	return d.transact(ctx, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned))
 }
 
-// Unblock leads to Free.
+// Unblock removes the block. The phase is then Free.
 func (d *DB) Unblock(ctx context.Context) error { return d.transact(ctx, unblockSQL(d.dialect)...) }
 
 func (d *DB) transact(ctx context.Context, statements ...string) error {
@@ -126,12 +126,12 @@ func (d *DB) transact(ctx context.Context, statements ...string) error {
 	}
 	defer func() { _ = tx.Rollback() }() // does nothing after Commit
 	if d.dialect == Postgres {
-		// Only the first schema is ours to change.
+		// Limit the search path to its first schema, so that no other schema is changed.
 		statements = slices.Insert(statements, 0, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, `SET LOCAL lock_timeout = '30s'`, `SET LOCAL synchronous_commit = on`,
 			`SELECT set_config('search_path', COALESCE(quote_ident(current_schema()), ''), true)`)
 	}
 	if err := exec(ctx, tx, statements...); err != nil {
-		return damaged(err, d.path)
+		return wrapDamage(err, d.path)
 	}
 	return tx.Commit()
 }

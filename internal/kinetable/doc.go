@@ -5,8 +5,9 @@
 //
 //	id  name  created  deleted  create_revision  prev_revision  lease  value  old_value
 //
-// lease is how many seconds the key lives, and no lease's id. Rows that are no change of a key: compact_rev_key, whose prev_revision is the compact revision; and gap-N at id N, which stands for an id that
-// the database has given away and not used.
+// The column lease is a TTL in seconds, not a lease ID. Two kinds of rows change no key. The row compact_rev_key has the compact
+// revision in prev_revision. A row gap-N fills the id N, which the database allocated but did not use.
 //
-// A reading is of one moment, and kine may go on meanwhile. It reads the table and not its indexes, which may lack rows. A table that is filled comes to be as a whole or not at all.
+// A read sees a consistent snapshot, so kine may keep running. It avoids the indexes, which may lack rows. Fill creates a table
+// completely or not at all.
 package kinetable

@@ -12,10 +12,11 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// unfinished ends the name of a file, and of a table where creating one is no part of a transaction, until it is whole.
+// unfinished is the suffix of an incomplete file. MySQL cannot create a table in a transaction, so it uses kine_migrating
+// likewise.
 const unfinished = ".migrating"
 
-// columns is kine's own definition; so are the indexes.
+// The definitions of the tables and indexes are copied from kine.
 const (
 	createSQLite = `CREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, deleted INTEGER, create_revision INTEGER,
 		prev_revision INTEGER, lease INTEGER, value BLOB, old_value BLOB)`
@@ -28,7 +29,7 @@ const (
 	insertPostgres = `INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`
 	insertMySQL    = `INSERT INTO kine_migrating (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
 
-	// By the primary key. kine has an old value where the change before was no delete.
+	// kine sets old_value unless the previous change was a delete. The join uses the primary key.
 	oldValues      = `UPDATE kine SET old_value = p.value FROM kine AS p WHERE p.id = kine.prev_revision AND kine.prev_revision <> 0 AND p.deleted = 0`
 	oldValuesMySQL = `UPDATE kine_migrating AS k JOIN kine_migrating AS p ON p.id = k.prev_revision SET k.old_value = p.value
 		WHERE k.prev_revision <> 0 AND p.deleted = 0`
@@ -41,7 +42,7 @@ const (
 	existsMySQL    = `SELECT COUNT(*) > 0 FROM information_schema.TABLES WHERE table_schema = DATABASE() AND table_name = 'kine'`
 )
 
-// indexes are made before the rows where they come in by themselves, so that kine finds all it would make.
+// indexes returns the statements for all indexes that kine would create. They run before the rows are inserted.
 func indexes(d Dialect) []string {
 	all := []string{
 		`CREATE INDEX kine_name_index ON kine (name)`,
@@ -77,12 +78,12 @@ func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	return errors.Join(d.vacant(ctx), d.Close())
 }
 
-// vacantFile refuses also what SQLite has beside a database: it would take a log that was left for one of the new file's.
+// vacantFile also refuses leftover journal files, because SQLite would apply them to the new database.
 func vacantFile(path string) error {
-	for _, beside := range []string{"", "-wal", "-journal", "-shm"} {
-		switch _, err := os.Lstat(path + beside); {
+	for _, suffix := range []string{"", "-wal", "-journal", "-shm"} {
+		switch _, err := os.Lstat(path + suffix); {
 		case err == nil:
-			return fmt.Errorf("kine: %w: %s", ErrExists, path+beside)
+			return fmt.Errorf("kine: %w: %s", ErrExists, path+suffix)
 		case !errors.Is(err, fs.ErrNotExist):
 			return fmt.Errorf("kine: %w", err)
 		}
@@ -105,7 +106,7 @@ func (d *DB) vacant(ctx context.Context) error {
 	return nil
 }
 
-// Fill makes the table out of the changes that fill adds, in the order of their ids. After an error, or a kill, there is none.
+// Fill creates the table from the changes that fill adds, in the order of their ids. An error or a crash leaves no table.
 func Fill(ctx context.Context, dialect Dialect, source string, fill func(add func(*Change) error) error) error {
 	if err := Vacant(ctx, dialect, source); err != nil {
 		return err
@@ -127,13 +128,13 @@ func Fill(ctx context.Context, dialect Dialect, source string, fill func(add fun
 	return nil
 }
 
-// fillFile makes an SQLite file beside its place, and moves it there.
+// fillFile writes an SQLite file under a temporary name, and renames it to path.
 func fillFile(ctx context.Context, path string, fill func(add func(*Change) error) error) error {
 	work := path + unfinished
 	if err := os.Remove(work); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("kine: %w", err)
 	}
-	// It has everything that the keys have, so it is its owner's alone.
+	// The file holds all values, so only its owner may read it.
 	file, err := os.OpenFile(work, os.O_CREATE|os.O_EXCL, 0o600)
 	if err == nil {
 		err = file.Close()
@@ -141,13 +142,13 @@ func fillFile(ctx context.Context, path string, fill func(add func(*Change) erro
 	if err != nil {
 		return fmt.Errorf("kine: %w", err)
 	}
-	// Until it has its name it may be lost.
+	// The file need not be durable until it is renamed.
 	d, err := open(ctx, SQLite, sqliteURI(work, "mode=rwc&_journal_mode=MEMORY&_synchronous=OFF"))
 	if err != nil {
 		return err
 	}
 	if err = errors.Join(d.fill(ctx, fill), d.Close()); err == nil {
-		err = place(work, path)
+		err = install(work, path)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("kine: fill: %w", err), os.RemoveAll(work))
@@ -155,24 +156,24 @@ func fillFile(ctx context.Context, path string, fill func(add func(*Change) erro
 	return nil
 }
 
-func place(work, path string) error {
+func install(work, path string) error {
 	if err := syncdir.Strict(work); err != nil {
 		return err
 	}
-	if err := rename(work, path); err != nil {
+	if err := renameNoReplace(work, path); err != nil {
 		return err
 	}
 	return syncdir.Strict(filepath.Dir(path))
 }
 
-// rename gives a file its name if nothing has it.
-func rename(work, path string) error {
+// renameNoReplace renames work to path. It fails if path exists.
+func renameNoReplace(work, path string) error {
 	err := os.Link(work, path)
 	if err == nil {
 		return os.Remove(work)
 	}
 	// Not every file system has links.
-	if _, there := os.Lstat(path); errors.Is(there, fs.ErrNotExist) {
+	if _, statErr := os.Lstat(path); errors.Is(statErr, fs.ErrNotExist) {
 		return os.Rename(work, path)
 	}
 	return err
@@ -188,7 +189,7 @@ func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error)
 	}
 	statements := append([]string{create}, indexes(d.dialect)...)
 	if d.dialect == MySQL {
-		// There a statement that creates something ends the transaction.
+		// In MySQL, CREATE ends the transaction, so these statements run before it.
 		if err := exec(ctx, d.db, append([]string{dropMySQL}, statements...)...); err != nil {
 			return err
 		}
@@ -200,7 +201,7 @@ func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error)
 	}
 	defer func() {
 		if err != nil {
-			_ = tx.Rollback() // what counts is the error
+			_ = tx.Rollback() // the first error is the one to report
 		}
 	}()
 	if err := exec(ctx, tx, statements...); err != nil {
@@ -219,7 +220,7 @@ func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error)
 	return tx.Commit()
 }
 
-// executor is a transaction, or a database without one.
+// executor is a *sql.Tx or a *sql.DB.
 type executor interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 }

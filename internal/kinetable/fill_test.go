@@ -9,29 +9,29 @@ import (
 	"testing"
 )
 
-func one(add func(*Change) error) error {
+func oneRow(add func(*Change) error) error {
 	return add(&Change{ID: 2, Name: "k", Created: true, Value: []byte("v")})
 }
 
-// TestFillFile: a file is made where there is nothing, neither a database nor what SQLite has left of one.
+// TestFillFile checks that Fill refuses an existing database and leftover journal files.
 func TestFillFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	for _, beside := range []string{"", "-wal", "-journal", "-shm"} {
-		if err := os.WriteFile(path+beside, nil, 0o600); err != nil {
+	for _, suffix := range []string{"", "-wal", "-journal", "-shm"} {
+		if err := os.WriteFile(path+suffix, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := Fill(t.Context(), SQLite, path, one); !errors.Is(err, ErrExists) {
-			t.Errorf("with state.db%s: %v", beside, err)
+		if err := Fill(t.Context(), SQLite, path, oneRow); !errors.Is(err, ErrExists) {
+			t.Errorf("with state.db%s: %v", suffix, err)
 		}
-		if err := os.Remove(path + beside); err != nil {
+		if err := os.Remove(path + suffix); err != nil {
 			t.Fatal(err)
 		}
 	}
-	// What a kill has left is in nobody's way.
+	// The temporary file of a killed process must not block Fill.
 	if err := os.WriteFile(path+unfinished, []byte("SQLite format 3"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := Fill(t.Context(), SQLite, path, one); err != nil {
+	if err := Fill(t.Context(), SQLite, path, oneRow); err != nil {
 		t.Fatal(err)
 	}
 	var got []Change
@@ -40,26 +40,26 @@ func TestFillFile(t *testing.T) {
 		err = errors.Join(db.All(t.Context(), func(c *Change) error { got = append(got, *c); return nil }), db.Close())
 	}
 	if err != nil || len(got) != 1 || got[0].ID != 2 || got[0].Name != "k" {
-		t.Errorf("it has %+v, %v", got, err)
+		t.Errorf("got rows %+v, %v; want k at id 2", got, err)
 	}
 	if left, err := os.ReadDir(filepath.Dir(path)); err != nil || len(left) != 1 {
-		t.Errorf("there is %v, %v", left, err)
+		t.Errorf("got files %v, %v; want one", left, err)
 	}
 }
 
-// TestFillFails: of what fails nothing is left.
-func TestFillFails(t *testing.T) {
+func TestFailedFillLeavesNoFiles(t *testing.T) {
 	path, failed := filepath.Join(t.TempDir(), "state.db"), errors.New("failed")
-	err := Fill(t.Context(), SQLite, path, func(add func(*Change) error) error { return errors.Join(one(add), failed) })
+	err := Fill(t.Context(), SQLite, path, func(add func(*Change) error) error { return errors.Join(oneRow(add), failed) })
 	if left, listed := os.ReadDir(filepath.Dir(path)); !errors.Is(err, failed) || listed != nil || len(left) != 0 {
-		t.Errorf("%v, and there is %v, %v", err, left, listed)
+		t.Errorf("got %v and files %v, %v; want the callback's error and no files", err, left, listed)
 	}
 }
 
-// TestOpenLeaves: what SQLite leaves beside a database in WAL mode that was read is empty and belongs to the database's owner, so that nobody is kept from it.
-func TestOpenLeaves(t *testing.T) {
+// TestReadLeavesDatabaseUsable checks the files that a read leaves in WAL mode. The WAL must be empty. The files must belong to
+// the database's owner, or kine could not open them.
+func TestReadLeavesDatabaseUsable(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	if err := Fill(t.Context(), SQLite, path, one); err != nil {
+	if err := Fill(t.Context(), SQLite, path, oneRow); err != nil {
 		t.Fatal(err)
 	}
 	d, err := open(t.Context(), SQLite, sqliteURI(path, "mode=rw&_journal_mode=WAL"))
@@ -84,14 +84,14 @@ func TestOpenLeaves(t *testing.T) {
 	if !bytes.Equal(contents(t, path), before) {
 		t.Error("reading has changed the database")
 	}
-	owner := owned(t, path)
-	for _, beside := range []string{"-wal", "-shm"} {
-		info, err := os.Stat(path + beside)
+	owner := ownerOf(t, path)
+	for _, suffix := range []string{"-wal", "-shm"} {
+		info, err := os.Stat(path + suffix)
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
-		if err != nil || owned(t, path+beside) != owner || beside == "-wal" && info.Size() > 0 {
-			t.Errorf("%s: %v, %v, of %d and not of %d", beside, info, err, owned(t, path+beside), owner)
+		if err != nil || ownerOf(t, path+suffix) != owner || suffix == "-wal" && info.Size() > 0 {
+			t.Errorf("%s: got %v, %v, owner %d; want owner %d", suffix, info, err, ownerOf(t, path+suffix), owner)
 		}
 	}
 }
@@ -105,7 +105,7 @@ func contents(t *testing.T, path string) []byte {
 	return b
 }
 
-func owned(t *testing.T, path string) uint32 {
+func ownerOf(t *testing.T, path string) uint32 {
 	t.Helper()
 	var s syscall.Stat_t
 	if err := syscall.Stat(path, &s); err != nil {

@@ -10,15 +10,15 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// takeoverLock is the first key of the advisory lock that Lock takes. The second one is the schema.
+// takeoverLock is the first key of TryLock's advisory lock. The second key is a hash of the schema name.
 const takeoverLock = 0x6b696e65
 
-// unhurried turns off the timeouts that would end a long transaction. Older servers lack some of them.
-const unhurried = `SELECT set_config(name, '0', true) FROM pg_settings
+// disableTimeouts turns off the timeouts that would end a long transaction. Older servers lack some of them.
+const disableTimeouts = `SELECT set_config(name, '0', true) FROM pg_settings
 	WHERE name IN ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')`
 
-// TryLock takes the takeover lock of a Postgres database. unlock is nil if another process has it.
-// The lock belongs to a transaction, so it works through a pooler. It is held until unlock, also after ctx has ended.
+// TryLock takes the takeover lock of a Postgres database. unlock is nil if another process holds the lock. The lock belongs to a
+// transaction, so it works through a pooler. It is held until unlock is called, even after ctx ends.
 func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 	held, release := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, release)()
@@ -32,7 +32,7 @@ func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 		release()
 	}
 	var got bool
-	if err = exec(ctx, tx, unhurried, `SET LOCAL tcp_keepalives_idle = 10`, `SET LOCAL tcp_keepalives_interval = 2`); err == nil {
+	if err = exec(ctx, tx, disableTimeouts, `SET LOCAL tcp_keepalives_idle = 10`, `SET LOCAL tcp_keepalives_interval = 2`); err == nil {
 		err = tx.QueryRowContext(ctx, `SELECT pg_try_advisory_xact_lock($1, hashtext(COALESCE(current_schema(), '')))`, takeoverLock).Scan(&got)
 	}
 	if !got {

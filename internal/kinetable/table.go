@@ -25,7 +25,7 @@ type Change struct {
 	Name             string
 	Created, Deleted bool
 	CreateRevision   int64 // 0 in most rows that have created set
-	PrevRevision     int64 // the id of the change of the key before, or 0
+	PrevRevision     int64 // the id of the key's previous change, or 0
 	Lease            int64 // seconds
 	Value            []byte
 }
@@ -33,15 +33,15 @@ type Change struct {
 // CompactName is the name of the row whose prev_revision is the compact revision.
 const CompactName = "compact_rev_key"
 
-// GapName is the name of the row that fills an id which is no change.
+// GapName returns the name of the row that fills an unused id.
 func GapName(id int64) string { return fmt.Sprintf("gap-%d", id) }
 
-// Key tells whether the row is the change of a key.
+// Key reports whether the row changes a key.
 func (c *Change) Key() bool {
 	return c.Name != CompactName && !(c.Deleted && !c.Created && c.PrevRevision == 0 && c.Name == GapName(c.ID))
 }
 
-// State is what a table says of the whole.
+// State holds a table's revisions and its number of rows.
 type State struct {
 	// Compact is the compact revision, or 0.
 	Compact int64
@@ -51,33 +51,33 @@ type State struct {
 	Rows int64
 }
 
-// errTable says that a database has no table of kine's.
 var errTable = errors.New("there is no table kine, or it cannot be read")
 
-// ErrExists says that there is a table already.
+// ErrExists means that the table already exists.
 var ErrExists = errors.New("the table kine exists already")
 
-// DB is a database with kine's table, or one in which it is to be made.
+// DB is a database for kine's table. The table need not exist yet.
 type DB struct {
 	db      *sql.DB
 	dialect Dialect
 	path    string // of an SQLite file
 }
 
-// Open opens a database to read it. source is a path for SQLite, a URL for Postgres and a DSN for MySQL, the latter two as kine takes them behind its scheme. Nothing is written.
+// Open opens a database for reading. source is a path for SQLite, a URL for Postgres, and a DSN for MySQL. URLs and DSNs have
+// kine's syntax.
 func Open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 	if dialect != SQLite {
 		return open(ctx, dialect, source)
 	}
 	d, err := open(ctx, dialect, sqliteURI(source, "mode=ro&_busy_timeout=30000&_query_only=true"))
 	if err != nil {
-		return nil, damaged(err, source)
+		return nil, wrapDamage(err, source)
 	}
 	d.path = source
 	return d, nil
 }
 
-// sqliteURI escapes what SQLite would take for parameters.
+// sqliteURI builds a file: URI, and escapes the special characters in path.
 func sqliteURI(path, params string) string {
 	return "file:" + strings.NewReplacer("%", "%25", "?", "%3f", "#", "%23").Replace(path) + "?" + params
 }
@@ -111,7 +111,7 @@ func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 // Close closes the database.
 func (d *DB) Close() error { return d.db.Close() }
 
-// All calls fn with every row there is, in the order of their ids and as of one moment. A row is valid during the call.
+// All calls fn with every row of a consistent snapshot, in id order. A row is valid only during the call.
 func (d *DB) All(ctx context.Context, fn func(*Change) error) error {
 	return d.View(ctx, func(v *View) error { return v.all(ctx, fn) })
 }

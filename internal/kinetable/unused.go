@@ -15,21 +15,21 @@ import (
 // ErrInUse means that a kine still runs on the table.
 var ErrInUse = errors.New("kine's table is still in use: stop every kine on this database, and start again")
 
-// observeFor is longer than the second after which an idle kine polls its table.
+// observeFor must be longer than the poll interval of an idle kine, which is one second.
 const observeFor = 1500 * time.Millisecond
 
-// ownQuery marks a query that must not be taken for kine's.
+// ownQuery marks Keelson's queries, so that probeSessions does not mistake them for kine's.
 const ownQuery = "/* keelson */"
 
-// Unused returns ErrInUse if it finds a running kine. It may miss an idle one, whose next write then meets the block.
+// Unused returns ErrInUse if it finds a running kine. It may miss an idle kine; the block then refuses that kine's next write.
 func (d *DB) Unused(ctx context.Context) error {
 	before, err := d.Status(ctx)
 	if err != nil {
 		return err
 	}
-	look := d.lookAtFile
+	look := d.probeFile
 	if d.dialect == Postgres {
-		look = d.lookAtSessions
+		look = d.probeSessions
 	}
 	if certain, err := look(ctx, 0); certain || err != nil {
 		return err
@@ -49,9 +49,9 @@ func (d *DB) Unused(ctx context.Context) error {
 	return err
 }
 
-// lookAtFile tries to lock the whole file. In WAL mode every open connection prevents that, so the answer is certain.
-// In other modes it also looks for the file among those of all visible processes.
-func (d *DB) lookAtFile(ctx context.Context, _ time.Duration) (certain bool, err error) {
+// probeFile tries to lock the whole file. In WAL mode every open connection prevents that, so the answer is certain. In other
+// modes it also searches the open files of all visible processes.
+func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err error) {
 	var mode string
 	probe, err := open(ctx, SQLite, sqliteURI(d.path, "mode=rw&_locking_mode=EXCLUSIVE&_busy_timeout=1000"))
 	if err == nil {
@@ -80,9 +80,9 @@ func (d *DB) lookAtFile(ctx context.Context, _ time.Duration) (certain bool, err
 	return false, err
 }
 
-// lookAtSessions looks for recent queries of the table. It sees only those of its own role.
-// If several schemas have a table kine, a query does not show which one it reads.
-func (d *DB) lookAtSessions(ctx context.Context, within time.Duration) (certain bool, err error) {
+// probeSessions looks for recent queries on the table. It sees only the queries of its own role. It reports nothing if several
+// schemas have a table kine, because a query does not show its schema.
+func (d *DB) probeSessions(ctx context.Context, within time.Duration) (certain bool, err error) {
 	var found bool
 	err = d.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM pg_tables WHERE tablename = 'kine') = 1 AND EXISTS (SELECT FROM pg_stat_activity
 		WHERE datname = current_database() AND backend_type = 'client backend' AND query ~* '(from|into|update)\s+kine\M' AND strpos(query, $1) = 0

@@ -9,11 +9,11 @@ import (
 	"slices"
 )
 
-// View is the table as of one moment. It is valid until the function that got it from DB.View returns.
+// View is a consistent snapshot of the table. It is valid only inside the callback of DB.View.
 //
-// Kept and Backward read the same rows in two ways, so that a caller can compare them: a row that one way misses shows in the other.
-// Kept reads the table itself and never an index, and compares names byte by byte in Go: an index may lack rows after a crash or an update of the
-// system's collations, and the database's collation may take two names for one.
+// Kept and Backward read the rows in two ways, so that a caller can detect a missed row. Kept never uses an index, because an
+// index may lack rows after a crash or a collation update. Kept also compares names bytewise in Go, because a collation may treat
+// two names as equal.
 type View struct {
 	tx      *sql.Tx
 	dialect Dialect
@@ -21,14 +21,14 @@ type View struct {
 	state   State
 }
 
-// statements are what a database is asked. Each has a way of its own to keep the planner from an index.
+// statements holds the SQL fragments of a dialect. Each dialect has its own way to disable indexes.
 type statements struct {
-	// table and reverse are the table's name in a query that reads it forward, and in one that reads it backward.
+	// table and reverse are the FROM clauses for reading forward and backward.
 	table, reverse string
-	// forward and backward are run before such queries.
+	// forward and backward are run before a read in that direction.
 	forward, backward []string
-	// odd is true of a row that is none of kine's.
-	odd string
+	// invalid is a condition that matches rows which kine would never write.
+	invalid string
 	// id is the placeholder of a revision.
 	id string
 }
@@ -36,39 +36,39 @@ type statements struct {
 var dialects = map[Dialect]statements{
 	SQLite: {
 		table: "kine NOT INDEXED", reverse: "kine NOT INDEXED", id: "?",
-		// SQLite keeps any type in any column. Older tables have an INTEGER column for names, in which a name of digits is a number.
-		odd: `typeof(name) NOT IN ('text', 'integer') OR name = '' OR typeof(created) NOT IN ('integer', 'null') OR typeof(deleted) NOT IN ('integer', 'null')
+		// SQLite allows any type in any column. Older tables declare name as INTEGER, so a name of digits is stored as a number.
+		invalid: `typeof(name) NOT IN ('text', 'integer') OR name = '' OR typeof(created) NOT IN ('integer', 'null') OR typeof(deleted) NOT IN ('integer', 'null')
 			OR typeof(create_revision) NOT IN ('integer', 'null') OR typeof(prev_revision) NOT IN ('integer', 'null') OR typeof(lease) NOT IN ('integer', 'null')`,
 	},
 	Postgres: {
-		table: "kine", reverse: "kine", id: "$1", odd: `COALESCE(name, '') = ''`,
-		// The settings are for the planner, whatever the server, the database or the user have set.
-		forward:  []string{unhurried, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
+		table: "kine", reverse: "kine", id: "$1", invalid: `COALESCE(name, '') = ''`,
+		// These planner settings override any defaults of the server, the database or the user.
+		forward:  []string{disableTimeouts, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},
 	// InnoDB keeps the table in its primary key.
-	MySQL: {table: "kine FORCE INDEX (PRIMARY)", reverse: "kine FORCE INDEX (PRIMARY)", id: "?", odd: `COALESCE(name, '') = ''`},
+	MySQL: {table: "kine FORCE INDEX (PRIMARY)", reverse: "kine FORCE INDEX (PRIMARY)", id: "?", invalid: `COALESCE(name, '') = ''`},
 }
 
 const columns = "id, name, created, deleted, create_revision, prev_revision, lease, value"
 
-// View calls fn with the table as of now. kine may go on meanwhile.
+// View calls fn with a snapshot of the table. kine may keep writing.
 func (d *DB) View(ctx context.Context, fn func(*View) error) error {
 	opts := &sql.TxOptions{ReadOnly: true, Isolation: sql.LevelRepeatableRead}
 	if d.dialect == SQLite {
-		opts = nil // every transaction of SQLite sees one moment
+		opts = nil // every SQLite transaction sees a snapshot
 	}
 	tx, err := d.db.BeginTx(ctx, opts)
 	if err != nil {
-		return fmt.Errorf("kine: %w", damaged(err, d.path))
+		return fmt.Errorf("kine: %w", wrapDamage(err, d.path))
 	}
-	defer func() { _ = tx.Rollback() }() // it has written nothing
+	defer func() { _ = tx.Rollback() }() // the transaction only reads
 	v := &View{tx: tx, dialect: d.dialect, path: d.path}
 	if err = v.begin(ctx); err == nil {
 		err = fn(v)
 	}
 	if err != nil {
-		return fmt.Errorf("kine: read: %w", damaged(err, d.path))
+		return fmt.Errorf("kine: read: %w", wrapDamage(err, d.path))
 	}
 	return nil
 }
@@ -79,22 +79,22 @@ func (v *View) begin(ctx context.Context) error {
 	if err := exec(ctx, v.tx, s.forward...); err != nil {
 		return err
 	}
-	var odd sql.NullInt64
-	query := `SELECT COALESCE(MAX(id), 0), COUNT(*), COALESCE(MAX(CASE WHEN name = 'compact_rev_key' THEN prev_revision END), 0), MIN(CASE WHEN ` + s.odd + ` THEN id END) FROM ` + s.table
-	if err := v.tx.QueryRowContext(ctx, query).Scan(&v.state.Current, &v.state.Rows, &v.state.Compact, &odd); err != nil {
+	var invalid sql.NullInt64
+	query := `SELECT COALESCE(MAX(id), 0), COUNT(*), COALESCE(MAX(CASE WHEN name = 'compact_rev_key' THEN prev_revision END), 0), MIN(CASE WHEN ` + s.invalid + ` THEN id END) FROM ` + s.table
+	if err := v.tx.QueryRowContext(ctx, query).Scan(&v.state.Current, &v.state.Rows, &v.state.Compact, &invalid); err != nil {
 		return fmt.Errorf("%w: %w", errTable, err)
 	}
-	if odd.Valid {
-		return fmt.Errorf("%w: the row with the id %d has no name, or a value of a type that kine does not write: in a copy of the database, correct or delete the row", ErrDamaged, odd.Int64)
+	if invalid.Valid {
+		return fmt.Errorf("%w: the row with the id %d has no name, or a value of a type that kine does not write: in a copy of the database, correct or delete the row", ErrDamaged, invalid.Int64)
 	}
 	return nil
 }
 
-// State returns what the table says of the whole.
+// State returns the table's revisions and its number of rows.
 func (v *View) State() State { return v.state }
 
-// Kept calls fn with the rows that the compaction keeps, in the order of their ids. A row is valid during the call.
-// kine frees rows in small steps, and its older versions left some behind.
+// Kept calls fn with the rows that survive compaction, in id order. A row is valid only during the call. The table may still hold
+// compacted rows: kine deletes them in small steps, and older versions left some behind.
 func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
 	last, err := v.last(ctx)
 	if err != nil {
@@ -138,15 +138,15 @@ func (v *View) all(ctx context.Context, fn func(*Change) error) error {
 	before := int64(-1)
 	return v.each(ctx, `SELECT `+columns+` FROM `+dialects[v.dialect].table+` ORDER BY id`, func(c *Change) error {
 		if c.ID <= before {
-			return twice(c.ID)
+			return duplicateID(c.ID)
 		}
 		before = c.ID
 		return fn(c)
 	})
 }
 
-// Backward calls fn with every row, also those that a compaction has freed, the newest first. A row is valid during the call.
-// In Postgres it reads by an index, and elsewhere the table in the other direction. Nothing can be read by Kept after it.
+// Backward calls fn with every row, newest first, including compacted rows. A row is valid only during the call. It uses an index
+// in Postgres, and a reverse table scan elsewhere. Kept must not be called afterwards.
 func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 	s := dialects[v.dialect]
 	if err := exec(ctx, v.tx, s.backward...); err != nil {
@@ -155,7 +155,7 @@ func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 	return v.each(ctx, `SELECT `+columns+` FROM `+s.reverse+` ORDER BY id DESC`, fn)
 }
 
-func twice(id int64) error {
+func duplicateID(id int64) error {
 	return fmt.Errorf("%w: two rows have the id %d: in a copy of the database, delete the wrong one and rebuild the primary key", ErrDamaged, id)
 }
 
