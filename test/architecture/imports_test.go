@@ -1,4 +1,4 @@
-// Package architecture holds the project's imports against the rules of ARCHITECTURE.md.
+// Package architecture checks the project's imports against the rules of ARCHITECTURE.md.
 package architecture
 
 import (
@@ -13,7 +13,7 @@ import (
 
 const module = "github.com/keelson-io/keelson/"
 
-// allowed says what each package, and those below it, may import of the project. The longest name counts.
+// allowed lists the project's packages that each package and its subpackages may import. The longest matching path applies.
 func allowed() map[string][]string {
 	api := []string{"server", "sqllog", "watch", "compact", "drivers", "backup"}
 	return map[string][]string{
@@ -32,6 +32,7 @@ func allowed() map[string][]string {
 		"internal/locks":      {"internal/token"},
 		"internal/token":      {"sqllog", "sqllog/mvcc"},
 		"internal/pemfile":    {},
+		"internal/etcdclient": {"internal/pemfile", "etcdfile"},
 		"internal/reminder":   {},
 		"internal/syncdir":    {},
 		"etcdfile":            {"internal/syncdir"},
@@ -49,7 +50,7 @@ func allowed() map[string][]string {
 		"server/snapshot":     {"etcdfile", "sqllog/mvcc"},
 		"sqllog/verify":       {"sqllog/mvcc", "drivers"},
 		"server/metrics":      {"sqllog/mvcc", "watch", "compact", "sqllog"},
-		"migrate":             {"internal/pemfile", "internal/syncdir", "internal/kineconv", "internal/kinetable", "migrate/kine", "etcdfile", "drivers", "drivers/raft", "server", "server/config", "server/restore", "server/snapshot", "sqllog", "sqllog/mvcc", "sqllog/verify"},
+		"migrate":             {"internal/etcdclient", "internal/syncdir", "internal/kineconv", "internal/kinetable", "migrate/kine", "etcdfile", "drivers", "drivers/raft", "server", "server/config", "server/restore", "server/snapshot", "sqllog", "sqllog/mvcc", "sqllog/verify"},
 		"migrate/kine":        {"internal/kinetable"},
 		"internal/pgclient":   {},
 		"internal/kinetable":  {"internal/pgclient", "internal/syncdir"},
@@ -59,7 +60,7 @@ func allowed() map[string][]string {
 		"internal/kineserver": {"embed/kine/drivers", "embed/kine/drivers/generic", "embed/kine/tls", "internal/instance", "internal/kinetable", "internal/takeover", "drivers/postgres", "server", "server/config", "server/listen"},
 		"embed":               {"embed/kine/tls", "internal/instance", "internal/takeover", "drivers/postgres", "server", "server/config"},
 		"embed/kine":          {"embed/kine/endpoint", "embed/kine/tls", "internal/kineserver", "server"},
-		"cmd":                 append(api, "internal/kineserver", "internal/pemfile", "internal/syncdir", "etcdfile", "migrate", "sqllog/verify", "sqllog/mvcc", "drivers/sqlite", "server/config", "server/history/historypb", "server/restore"),
+		"cmd":                 append(api, "internal/kineserver", "internal/etcdclient", "internal/syncdir", "etcdfile", "migrate", "sqllog/verify", "sqllog/mvcc", "drivers/sqlite", "server/config", "server/history/historypb", "server/restore"),
 	}
 }
 
@@ -120,7 +121,7 @@ func checkFile(t *testing.T, path, pkg string) {
 		if strings.Contains(name, "jackc/pgx") && !strings.HasSuffix(name, "/pgconn") && !strings.HasSuffix(name, "/pgproto3") {
 			t.Errorf("%s imports %s, which makes the binary much larger: use pgconn", path, name)
 		}
-		// Raft's library is no part of etcd's API.
+		// The Raft library is not part of etcd's API.
 		raft := strings.HasPrefix(name, "go.etcd.io/raft/") && strings.HasPrefix(pkg, "drivers/raft")
 		if strings.HasPrefix(name, "go.etcd.io/") && strings.HasPrefix(pkg, "drivers") && !raft {
 			t.Errorf("%s imports %s: drivers know nothing of etcd", path, name)
@@ -129,11 +130,7 @@ func checkFile(t *testing.T, path, pkg string) {
 		if !ok {
 			continue
 		}
-		found := false
-		for _, m := range may {
-			found = found || own == m
-		}
-		if !found {
+		if !slices.Contains(may, own) {
 			t.Errorf("%s: %s may not import %s", path, pkg, own)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestEmbedLeavesOut: a program that embeds a server does not get what only the command needs.
+// TestEmbedLeavesOut checks that package embed does not link packages that only the command needs.
 func TestEmbedLeavesOut(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", module+"embed/...").Output()
 	packages := strings.Fields(string(out))
