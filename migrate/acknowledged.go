@@ -13,21 +13,21 @@ import (
 )
 
 var (
-	// ErrLagging says that a snapshot lacks what its cluster had acknowledged before it was asked for.
+	// ErrLagging means that a snapshot lacks writes that the cluster acknowledged before the snapshot was requested.
 	ErrLagging = errors.New("the server lags behind its cluster")
-	// ErrAlone says that a server cannot tell what its cluster has acknowledged.
+	// ErrAlone means that a server cannot find out its cluster's current revision.
 	ErrAlone = errors.New("the server may lack writes that its cluster has acknowledged")
 )
 
-// acknowledgedTime is what a server may take to tell. An etcd that has no leader says so sooner.
-const acknowledgedTime = 30 * time.Second
+// acknowledgedTimeout limits the read in Acknowledged. An etcd without a leader fails sooner.
+const acknowledgedTimeout = 30 * time.Second
 
-// Acknowledged asks a server what its cluster has acknowledged: the revision of a linearizable read. What a server gives as its snapshot is only what it has itself, so one that is asked
-// for on the same connection later has to reach this revision, or is refused as lagging. Calls go with ctx, and so with its token.
+// Acknowledged returns the cluster's current revision, by a linearizable read. An auth token in ctx is sent along. A snapshot
+// holds only the server's local data. So take the snapshot afterwards on the same connection, and check it with [Reaches].
 func Acknowledged(ctx context.Context, cc grpc.ClientConnInterface) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, acknowledgedTime)
+	ctx, cancel := context.WithTimeout(ctx, acknowledgedTimeout)
 	defer cancel()
-	resp, err := pb.NewKVClient(cc).Range(ctx, &pb.RangeRequest{Key: []byte("/")}) // a key that also a kine can be asked for
+	resp, err := pb.NewKVClient(cc).Range(ctx, &pb.RangeRequest{Key: []byte("/")}) // kine accepts this key too
 	if status.Code(err) == codes.PermissionDenied {
 		return 0, fmt.Errorf("%s: only users with the role root may take snapshots", status.Convert(err).Message())
 	}
@@ -37,7 +37,7 @@ func Acknowledged(ctx context.Context, cc grpc.ClientConnInterface) (int64, erro
 	return resp.GetHeader().GetRevision(), nil
 }
 
-// Reaches refuses a snapshot of a revision that does not reach what was acknowledged.
+// Reaches returns ErrLagging if a snapshot's revision is below the acknowledged revision.
 func Reaches(revision, acknowledged int64) error {
 	if revision >= acknowledged {
 		return nil

@@ -18,7 +18,7 @@ type refusing struct {
 
 func (r refusing) Invoke(context.Context, string, any, any, ...grpc.CallOption) error { return r.err }
 
-// TestAcknowledgedRefused checks that only a server without a leader is said to lag behind: a user without rights needs other advice.
+// TestAcknowledgedRefused checks that a missing leader causes ErrAlone, but a missing permission does not.
 func TestAcknowledgedRefused(t *testing.T) {
 	_, err := Acknowledged(t.Context(), refusing{err: rpctypes.ErrGRPCPermissionDenied})
 	if err == nil || errors.Is(err, ErrAlone) || !strings.Contains(err.Error(), "permission denied: only users with the role root") {

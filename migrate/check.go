@@ -14,40 +14,43 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// ErrUnsettled says that the history which a store still has does not tell whether it ever had all keys of its source.
+// ErrUnsettled means that the store's remaining history is too short to prove that every key of the source arrived.
 var ErrUnsettled = errors.New("not every key could be compared")
 
-// Comparison is what Check finds. The keys of the source are those that live at its last revision; each of them is counted once.
+// Comparison is the result of Check. It counts each key that exists at the source's last revision exactly once.
 type Comparison struct {
-	// Revision is the last one of the source, and Keys is the number of its keys.
+	// Revision is the source's last revision, and Keys is its number of keys.
 	Revision int64 `json:"revision"`
 	Keys     int64 `json:"keys"`
 	// Current and Compact are the revisions of the store.
 	Current int64 `json:"store_revision"`
 	Compact int64 `json:"store_compact_revision"`
-	// Renewed says that the store has revisions of its own, as a running server does that was given the keys. Then values are compared, and revisions are not.
+	// Renewed is true if the store assigned new revisions, as a running target does. Only values are compared then.
 	Renewed bool `json:"renewed"`
 
-	// Equal counts the keys that the store had with the same value, and Changed those that it had and that were changed since: their value before is compacted.
+	// Equal counts the keys that arrived with the same value. Changed counts the keys that arrived, but whose value was since
+	// overwritten and compacted.
 	Equal   int64 `json:"equal"`
 	Changed int64 `json:"changed"`
-	// Restored counts the keys that the store was given later, with the same value.
+	// Restored counts the keys that were created in the store later, with the same value.
 	Restored int64 `json:"restored"`
-	// Missing are the keys that the store did not have, Different those that it had with another value or revision.
+	// Missing lists the keys that did not arrive. Different lists the keys that arrived with another value or revision.
 	Missing   []string `json:"missing"`
 	Different []string `json:"different"`
-	// Unknown are the keys that the store does not have, or has created anew with another value: it had them and they were deleted since, or it never had them.
+	// Unknown lists the keys that are absent from the store, or were created later with another value. They either never arrived
+	// or were deleted since.
 	Unknown []string `json:"unknown"`
-	// Hidden are such keys which a damaged index of the source hides. A Keelson that read by indexes has missed them.
+	// Hidden is like Unknown, for keys that a damaged index of the source hides. Older Keelson versions missed these keys.
 	Hidden []string `json:"hidden"`
 	// Extra are the keys that the store had and the source did not.
 	Extra []string `json:"extra"`
-	// Notes say what else one should know, such as damage to the source.
+	// Notes holds other remarks, for example on damage to the source.
 	Notes []string `json:"notes"`
 }
 
-// Check compares the source of an earlier migration, From, with the store that was made of it, To, which may have moved on since. It writes to neither. A source that is damaged is read as far as it can be.
-// The error is ErrDiffers or ErrUnsettled if the comparison does not prove that the store had every key.
+// Check compares o.From, the source of an earlier migration, with o.To, the resulting store. The store may have changed since.
+// Check writes to neither, and reads a damaged source as far as possible. It returns ErrDiffers or ErrUnsettled unless every key
+// provably arrived.
 func Check(ctx context.Context, o Options) (c Comparison, err error) {
 	if o.Progress == nil {
 		o.Progress = func(string, int64, int64) {}
@@ -57,15 +60,15 @@ func Check(ctx context.Context, o Options) (c Comparison, err error) {
 		return c, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	source := &migration{Options: o, dir: dir, damagedToo: true}
-	from, err := source.take(ctx, o.From)
+	source := &migration{Options: o, dir: dir, allowDamage: true}
+	from, err := source.openSource(ctx, o.From)
 	if err != nil {
 		return c, fmt.Errorf("read %v: %w", o.From, err)
 	}
 	defer func() { err = errors.Join(err, from.Close()) }()
 	store := &migration{Options: o, dir: dir, n: source.n}
 	store.Client, store.WALDir = o.TargetClient, ""
-	to, err := store.take(ctx, o.To)
+	to, err := store.openSource(ctx, o.To)
 	if err != nil {
 		return c, fmt.Errorf("read %v: %w", o.To, err)
 	}
@@ -87,10 +90,10 @@ func (c *Comparison) verdict() error {
 	return nil
 }
 
-// claim is a key of the source, and what the store has of it.
-type claim struct {
+// sourceKey is a key of the source, with the result of its lookup in the store.
+type sourceKey struct {
 	revision int64
-	value    [16]byte // the begin of its sha256
+	value    [16]byte // the first half of the value's sha256
 	found    finding
 }
 
@@ -101,38 +104,38 @@ const (
 	equal             // with the same value and revision
 	shifted           // with the same value at another revision
 	different         // with another value
-	changed           // it was there, and what it was is compacted
-	again             // it was not there, and was created later with the same value
+	changed           // arrived, but that version is compacted
+	recreated         // created later with the same value
 )
 
-// compare reads a store's history for what it had at the source's last revision.
-// hidden has the revisions of the source that its indexes hide.
+// compare compares the source with the store's state at the source's last revision. hidden holds the revisions that the source's
+// indexes lack.
 func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool) (Comparison, error) {
-	s := comparing{
+	s := comparer{
 		Comparison: Comparison{Revision: from.Meta().Revision, Current: to.Meta().Revision, Compact: to.Meta().Compact,
 			Missing: []string{}, Different: []string{}, Unknown: []string{}, Hidden: []string{}, Extra: []string{}},
-		claims: map[string]*claim{},
+		keys: map[string]*sourceKey{},
 	}
 	err := changes(ctx, from, func(row *etcdfile.Row, kv *mvccpb.KeyValue) {
 		if row.Tombstone {
-			delete(s.claims, string(kv.Key))
+			delete(s.keys, string(kv.Key))
 		} else {
-			s.claims[string(kv.Key)] = &claim{revision: row.Main, value: short(kv.Value)}
+			s.keys[string(kv.Key)] = &sourceKey{revision: row.Main, value: shortHash(kv.Value)}
 		}
 	})
 	if err != nil {
 		return s.Comparison, err
 	}
-	s.Keys = int64(len(s.claims))
+	s.Keys = int64(len(s.keys))
 	if err := s.read(ctx, to); err != nil {
 		return s.Comparison, err
 	}
 	counts := map[finding]int{}
-	for _, c := range s.claims {
+	for _, c := range s.keys {
 		counts[c.found]++
 	}
-	// Where values are found, but most of them not at their revisions, the store has counted for itself.
-	s.Renewed = s.Current < s.Revision || counts[shifted] > 0 && counts[equal] <= counts[shifted] || counts[equal] == 0 && counts[different]+counts[again] > 0
+	// If most matching values have other revisions, the store has assigned its own revisions.
+	s.Renewed = s.Current < s.Revision || counts[shifted] > 0 && counts[equal] <= counts[shifted] || counts[equal] == 0 && counts[different]+counts[recreated] > 0
 	if s.Renewed {
 		if err := s.read(ctx, to); err != nil {
 			return s.Comparison, err
@@ -142,26 +145,26 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 	return s.Comparison, nil
 }
 
-type comparing struct {
+type comparer struct {
 	Comparison
-	claims map[string]*claim
-	others map[string]struct{} // keys that the store had at the source's last revision, and the source had not
+	keys   map[string]*sourceKey
+	others map[string]struct{} // keys that only the store had at the source's last revision
 }
 
-// read finds out for each claim what the store's history has of it.
-func (s *comparing) read(ctx context.Context, to *etcdfile.File) error {
+// read looks up each key of the source in the store's history.
+func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	s.others = map[string]struct{}{}
-	for _, c := range s.claims {
+	for _, c := range s.keys {
 		c.found = absent
 	}
 	return changes(ctx, to, func(row *etcdfile.Row, kv *mvccpb.KeyValue) {
-		c := s.claims[string(kv.Key)]
+		c := s.keys[string(kv.Key)]
 		switch {
 		case s.Renewed && c != nil:
-			c.renewed(row, kv)
+			c.matchValue(row, kv)
 		case s.Renewed:
 		case c != nil:
-			c.at(s.Revision, row, kv)
+			c.matchAt(s.Revision, row, kv)
 		case row.Tombstone && row.Main <= s.Revision:
 			delete(s.others, string(kv.Key))
 		case !row.Tombstone && kv.CreateRevision <= s.Revision:
@@ -170,10 +173,10 @@ func (s *comparing) read(ctx context.Context, to *etcdfile.File) error {
 	})
 }
 
-// at takes in a row of a store that has the source's revisions. What it had at the source's last one is the last row up to there. If that is compacted, a later row
-// tells by its create revision that the key was there.
-func (c *claim) at(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
-	same := c.value == short(kv.Value)
+// matchAt processes a row of a store that kept the source's revisions. The key's last row up to revision last decides. If that row
+// is compacted, the create revision of a later row shows whether the key existed.
+func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
+	same := c.value == shortHash(kv.Value)
 	switch {
 	case row.Main > last:
 		switch {
@@ -181,7 +184,7 @@ func (c *claim) at(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
 		case kv.CreateRevision <= last:
 			c.found = changed
 		case same:
-			c.found = again
+			c.found = recreated
 		}
 	case row.Tombstone:
 		c.found = absent
@@ -194,31 +197,32 @@ func (c *claim) at(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	}
 }
 
-// renewed takes in a row of a store that has revisions of its own: the key was there if it has any, and is equal if one of them has the value.
-func (c *claim) renewed(row *etcdfile.Row, kv *mvccpb.KeyValue) {
+// matchValue processes a row of a store that assigned new revisions. Any put shows that the key arrived. The key is equal if one
+// put has the source's value.
+func (c *sourceKey) matchValue(row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	switch {
 	case row.Tombstone || c.found == equal:
-	case c.value == short(kv.Value):
+	case c.value == shortHash(kv.Value):
 		c.found = equal
 	default:
 		c.found = changed
 	}
 }
 
-func (s *comparing) conclude(hidden map[int64]bool) {
-	// Up to which revision the store must still have its history for a key that is absent there to have been absent.
-	whole := s.Compact <= s.Revision && !s.Renewed || s.Compact <= 0
-	for key, c := range s.claims {
+func (s *comparer) conclude(hidden map[int64]bool) {
+	// An absent key is certainly missing only if the store's history reaches back to the migration.
+	hasHistory := s.Compact <= s.Revision && !s.Renewed || s.Compact <= 0
+	for key, c := range s.keys {
 		switch {
 		case c.found == equal:
 			s.Equal++
 		case c.found == changed:
 			s.Changed++
-		case c.found == again:
+		case c.found == recreated:
 			s.Restored++
 		case c.found == shifted || c.found == different:
 			s.Different = append(s.Different, key)
-		case whole:
+		case hasHistory:
 			s.Missing = append(s.Missing, key)
 		case hidden[c.revision]:
 			s.Hidden = append(s.Hidden, key)
@@ -234,12 +238,12 @@ func (s *comparing) conclude(hidden map[int64]bool) {
 	}
 }
 
-func short(value []byte) [16]byte {
+func shortHash(value []byte) [16]byte {
 	sum := sha256.Sum256(value)
 	return [16]byte(sum[:])
 }
 
-// changes calls fn with each change of a key that a file has.
+// changes calls fn with each change of a key in f.
 func changes(ctx context.Context, f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue)) error {
 	for row, err := range f.Rows() {
 		if err == nil {

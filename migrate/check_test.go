@@ -19,8 +19,8 @@ type put struct {
 	key, value       string
 }
 
-// stored makes a file of a store's history.
-func stored(t *testing.T, compact, current int64, puts ...put) (path string) {
+// storeFile writes an etcd database file with this history.
+func storeFile(t *testing.T, compact, current int64, puts ...put) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "snapshot")
 	err := writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
@@ -52,7 +52,8 @@ func stored(t *testing.T, compact, current int64, puts ...put) (path string) {
 	return path
 }
 
-// TestCheck compares a source, whose indexes hide two of its three keys, with stores that have moved on: what they had then is what counts, and where that is compacted nothing is claimed.
+// TestCheck compares a source with stores that have changed since. The source's indexes hide two of its three keys. Check must
+// judge by the state at the migration, and must not guess if that state is compacted.
 func TestCheck(t *testing.T) {
 	source := unindexed(t) // /a, /b and /c at revisions 3, 4 and 5
 	a, b, c := put{3, 3, "/a", "a"}, put{4, 4, "/b", "b"}, put{5, 5, "/c", "c"}
@@ -83,11 +84,11 @@ func TestCheck(t *testing.T) {
 		"given some of the keys":                         {-1, 4, []put{{2, 2, "/a", "a"}, {3, 3, "/b", "b"}, {4, 3, "/b", "x"}}, ErrDiffers, "2 0 0 [/c] [] [] [] []"},
 		"given the keys, and compacted":                  {4, 4, []put{{2, 2, "/a", "a"}, {4, 3, "/b", "x"}}, ErrUnsettled, "1 1 0 [] [] [] [/c] []"},
 	} {
-		o := Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: source}, To: Place{Kind: Snapshot, Where: stored(t, s.compact, s.current, s.puts...)}, Logger: quiet()}
+		o := Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: source}, To: Place{Kind: Snapshot, Where: storeFile(t, s.compact, s.current, s.puts...)}, Logger: quiet()}
 		got, err := Check(t.Context(), o)
 		text := fmt.Sprint(got.Equal, got.Changed, got.Restored, got.Missing, got.Different, got.Unknown, got.Hidden, got.Extra)
 		if !errors.Is(err, s.err) || text != s.want || got.Revision != 5 || got.Keys != 3 || len(got.Notes) != 1 {
-			t.Errorf("%s: %s, %v, and not %s, %v; %+v", name, text, err, s.want, s.err, got)
+			t.Errorf("%s: %s, %v, want %s, %v; %+v", name, text, err, s.want, s.err, got)
 		}
 	}
 }

@@ -3,28 +3,20 @@ package migrate
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
-	"math"
 	"os"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/pemfile"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
-// Client says how a server is spoken to: the flags of etcdctl with these names.
+// Client holds the connection options for a server. The fields match etcdctl's flags.
 type Client struct {
 	CACert, Cert, Key     string
 	InsecureSkipTLSVerify bool
@@ -34,51 +26,34 @@ type Client struct {
 
 const kineAdvice = "give its database instead: kine+sqlite:PATH, kine+postgres://… or kine+mysql://…"
 
-// conn is a connection to a server, whose calls go with a token if there is a user.
-type conn struct {
-	*grpc.ClientConn
-	token string
+// dial connects to the first endpoint that answers. It does no load balancing: all calls must reach the same server.
+func (c Client) dial(ctx context.Context, endpoints string) (*etcdclient.Conn, error) {
+	return etcdclient.First(endpoints, func(endpoint string) (*etcdclient.Conn, error) { return c.dialOne(ctx, endpoint) })
 }
 
-// dial connects to the first of the endpoints that answers. Nothing is balanced: what is read and written must be one server's.
-func (c Client) dial(ctx context.Context, endpoints string) (*conn, error) {
-	var failed error
-	for endpoint := range strings.SplitSeq(endpoints, ",") {
-		conn, err := c.dialOne(ctx, strings.TrimSpace(endpoint))
-		if err == nil {
-			return conn, nil
-		}
-		failed = errors.Join(failed, fmt.Errorf("%s: %w", endpoint, err))
-	}
-	return nil, failed
-}
-
-func (c Client) dialOne(ctx context.Context, endpoint string) (*conn, error) {
+func (c Client) dialOne(ctx context.Context, endpoint string) (_ *etcdclient.Conn, err error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
 		return nil, noPlace("%q is not a URL", endpoint)
 	}
-	creds := insecure.NewCredentials()
+	var config *tls.Config
 	if scheme == "https" {
-		config, err := c.tls()
+		config, err = etcdclient.TLS{CAFile: c.CACert, CertFile: c.Cert, KeyFile: c.Key, SkipVerify: c.InsecureSkipTLSVerify}.Config()
 		if err != nil {
 			return nil, err
 		}
-		creds = credentials.NewTLS(config)
 	}
-	cc, err := grpc.NewClient("passthrough:///"+strings.TrimSuffix(address, "/"), grpc.WithTransportCredentials(creds),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)))
+	conn, err := etcdclient.New("passthrough:///"+strings.TrimSuffix(address, "/"), config)
 	if err != nil {
 		return nil, err
 	}
-	conn := &conn{ClientConn: cc}
-	if err := conn.begin(ctx, c.User); err != nil {
-		return nil, errors.Join(c.explain(scheme, err), cc.Close())
+	if err := handshake(ctx, conn, c.User); err != nil {
+		return nil, errors.Join(c.explain(scheme, err), conn.Close())
 	}
 	return conn, nil
 }
 
-// explain says what to do about an error of the first call.
+// explain adds advice to an error of the first call.
 func (c Client) explain(scheme string, err error) error {
 	said := errors.New(status.Convert(err).Message())
 	switch {
@@ -92,8 +67,8 @@ func (c Client) explain(scheme string, err error) error {
 	return said
 }
 
-// begin logs in, or finds out that somebody is there.
-func (c *conn) begin(ctx context.Context, user string) error {
+// handshake logs in. Without a user it only checks that the server answers.
+func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 	if user == "" {
 		_, err := pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{})
 		if status.Code(err) == codes.Unimplemented {
@@ -102,43 +77,10 @@ func (c *conn) begin(ctx context.Context, user string) error {
 		return err
 	}
 	name, password, _ := strings.Cut(user, ":")
-	resp, err := pb.NewAuthClient(c).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})
-	switch {
-	case errors.Is(rpctypes.Error(err), rpctypes.ErrAuthNotEnabled):
-		return nil // without a token
-	case err == nil:
-		c.token = resp.Token
-	}
-	return err
+	return c.Login(ctx, name, password)
 }
 
-// with adds the token to a call.
-func (c *conn) with(ctx context.Context) context.Context {
-	if c.token == "" {
-		return ctx
-	}
-	return metadata.AppendToOutgoingContext(ctx, "token", c.token)
-}
-
-func (c Client) tls() (*tls.Config, error) {
-	config := &tls.Config{InsecureSkipVerify: c.InsecureSkipTLSVerify, MinVersion: tls.VersionTLS12}
-	if c.CACert != "" {
-		config.RootCAs = x509.NewCertPool()
-		if err := pemfile.AddAuthorities(config.RootCAs, c.CACert, x509.ExtKeyUsageServerAuth); err != nil {
-			return nil, err
-		}
-	}
-	if c.Cert != "" || c.Key != "" {
-		pair, err := pemfile.LoadKeyPair(c.Cert, c.Key)
-		if err != nil {
-			return nil, err
-		}
-		config.Certificates = []tls.Certificate{pair}
-	}
-	return config, nil
-}
-
-// download has a server make a snapshot, and gives the revision that it has to reach.
+// download saves a server's snapshot at path. It returns the revision that the snapshot must reach.
 func (m *migration) download(ctx context.Context, p Place, path string) (acknowledged int64, err error) {
 	conn, err := m.Client.dial(ctx, p.Where)
 	if err != nil {
@@ -146,46 +88,17 @@ func (m *migration) download(ctx context.Context, p Place, path string) (acknowl
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
 	if !m.LostQuorum {
-		if acknowledged, err = Acknowledged(conn.with(ctx), conn); err != nil {
+		if acknowledged, err = Acknowledged(ctx, conn); err != nil {
 			return 0, err
 		}
 	}
-	return acknowledged, m.fetch(ctx, conn, path)
-}
-
-func (m *migration) fetch(ctx context.Context, conn *conn, path string) error {
-	stream, err := pb.NewMaintenanceClient(conn).Snapshot(conn.with(ctx), &pb.SnapshotRequest{})
-	if err != nil {
-		return err
-	}
 	out, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	defer func() { err = errors.Join(err, out.Close()) }()
-	var done int64
-	for {
-		resp, err := stream.Recv()
-		switch {
-		case errors.Is(err, io.EOF):
-			return whole(done)
-		case done == 0 && (status.Code(err) == codes.Unimplemented || status.Code(err) == codes.Unknown):
-			return fmt.Errorf("%w (kine makes no snapshots: %s)", errors.New(status.Convert(err).Message()), kineAdvice)
-		case err != nil:
-			return err
-		}
-		if _, err := out.Write(resp.Blob); err != nil {
-			return err
-		}
-		done += int64(len(resp.Blob))
-		m.Progress("reading (bytes)", done, done+int64(resp.RemainingBytes))
+	got, err := etcdclient.Download(ctx, conn, out, func(done, total int64) { m.Progress("reading (bytes)", done, total) })
+	if s, ok := status.FromError(err); ok && got.Size == 0 && (s.Code() == codes.Unimplemented || s.Code() == codes.Unknown) {
+		err = fmt.Errorf("%s (kine makes no snapshots: %s)", s.Message(), kineAdvice)
 	}
-}
-
-// whole refuses what came without the hash that etcd sends in the end.
-func whole(size int64) error {
-	if size%512 != etcdfile.HashSize {
-		return fmt.Errorf("%w: the snapshot has no hash (%d bytes)", etcdfile.ErrHash, size)
-	}
-	return nil
+	return acknowledged, errors.Join(err, out.Close())
 }

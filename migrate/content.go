@@ -15,12 +15,12 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// Content is what a file has, and what a target has to know of it.
+// Content summarizes a store's data. A target makes its plan from it.
 type Content struct {
 	Revision int64 `json:"revision"`
 	Compact  int64 `json:"compact"` // -1 if never
 	Rows     int64 `json:"rows"`    // changes that are kept
-	Keys     int64 `json:"keys"`    // that live
+	Keys     int64 `json:"keys"`    // live keys
 	Bytes    int64 `json:"bytes"`   // of all rows
 	Leases   int64 `json:"leases"`
 	Users    int64 `json:"users"`
@@ -28,21 +28,21 @@ type Content struct {
 	Alarms   int64 `json:"alarms"`
 
 	hash     string
-	shared   int64 // changes that are not the only one of their revision
+	shared   int64 // changes that have the same revision as the previous change
 	deletes  int64
-	versions int64 // changes that a target without versions shows otherwise: all that are no first one
+	versions int64 // changes with a version above 1, which kine cannot represent
 	auth     bool
-	live     map[string]etcdfile.Revision // the last change of each key that lives
+	live     map[string]etcdfile.Revision // the last change of each live key
 	leases   map[int64]int64              // the TTL of each lease
-	spent    bool                         // a lease has run for a while
+	spent    bool                         // some lease has used part of its TTL
 }
 
 func (c *Content) digest() Digest {
 	return Digest{Revision: c.Revision, Rows: c.Rows, Keys: c.Keys, Hash: c.hash}
 }
 
-// survey goes through a file once. It has the living keys in memory then. rows is how many there should be, or 0.
-func (m *migration) survey(ctx context.Context, step string, f *etcdfile.File, rows int64) (*Content, error) {
+// summarize scans f once, and keeps all live keys in memory. rows is the expected number of rows, or 0.
+func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File, rows int64) (*Content, error) {
 	meta := f.Meta()
 	c := &Content{
 		Revision: meta.Revision, Compact: meta.Compact, Leases: int64(len(meta.Leases)), Users: int64(len(meta.Auth.Users)), Roles: int64(len(meta.Auth.Roles)),
@@ -108,7 +108,7 @@ func hashRow(h hash.Hash, row *etcdfile.Row) {
 	h.Write(row.KeyValue)
 }
 
-// hashMeta adds what belongs to the whole: not members, whose cluster is another one in each place, nor what a file says of Raft.
+// hashMeta adds the metadata to h. It leaves out members and Raft state, which differ between source and target.
 func hashMeta(h hash.Hash, m *etcdfile.Meta) error {
 	fmt.Fprintf(h, "compact %d revision %d auth %v %d\n", max(m.Compact, 0), m.Revision, m.Auth.Enabled, max(m.Auth.Revision, 1))
 	var lines []string

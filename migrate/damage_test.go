@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// run runs statements on an SQLite file, each on a connection of its own, as only a new one sees a schema that was written by hand.
+// run runs statements on an SQLite file. Each gets a new connection, because open connections miss direct edits of the schema.
 func run(t *testing.T, path string, statements ...string) {
 	t.Helper()
 	for _, s := range statements {
@@ -30,7 +30,7 @@ func run(t *testing.T, path string, statements ...string) {
 	}
 }
 
-// unindexed makes a table with three keys, of which the indexes by name have one.
+// unindexed creates a table with three keys. The indexes on name contain only one of them.
 func unindexed(t *testing.T) (path string) {
 	t.Helper()
 	path = fill(t, []kine.Change{{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 5}, {ID: 3, Name: "/a", Created: true, Value: []byte("a")}})
@@ -44,8 +44,8 @@ func unindexed(t *testing.T) (path string) {
 	return path
 }
 
-// restored makes a file that was restored beside the log of the one before it.
-func restored(t *testing.T) (path string) {
+// withForeignWAL creates a database that was restored from a backup, with a newer WAL left next to it.
+func withForeignWAL(t *testing.T) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "state.db")
 	before := fill(t, []kine.Change{{ID: 1, Name: kine.CompactName, Created: true}})
@@ -86,7 +86,7 @@ func restored(t *testing.T) (path string) {
 	return path
 }
 
-// alteredTable makes a sound table of three keys and runs statements on it.
+// alteredTable creates a small valid table and runs statements on it.
 func alteredTable(t *testing.T, statements ...string) (path string) {
 	t.Helper()
 	path = fill(t, []kine.Change{
@@ -97,7 +97,7 @@ func alteredTable(t *testing.T, statements ...string) (path string) {
 	return path
 }
 
-// TestDamagedSource: a damaged database of kine's is refused, with what is wrong and what to do, and nothing is made of it.
+// TestDamagedSource checks that a damaged kine database is refused with advice, and that no target is created.
 func TestDamagedSource(t *testing.T) {
 	cut := alteredTable(t)
 	if err := os.Truncate(cut, 20_000); err != nil {
@@ -105,7 +105,7 @@ func TestDamagedSource(t *testing.T) {
 	}
 	for name, c := range map[string]struct{ path, says string }{
 		"an index without rows":   {unindexed(t), "REINDEX"},
-		"the log of another file": {restored(t), "state.db-wal does not belong to it"},
+		"the log of another file": {withForeignWAL(t), "state.db-wal does not belong to it"},
 		"a file that was cut":     {cut, ".recover"},
 		"an id that two rows have": {alteredTable(t, `CREATE TABLE other AS SELECT * FROM kine`, `DROP TABLE kine`, `ALTER TABLE other RENAME TO kine`,
 			`INSERT INTO kine SELECT * FROM kine WHERE id = 4`), "two rows have the id 4"},
@@ -125,10 +125,10 @@ func TestDamagedSource(t *testing.T) {
 	}
 }
 
-// TestDamagedLog: a Keelson's log with a value that is not the one that was written is refused.
+// TestDamagedLog checks that a Keelson log with a corrupt value is refused.
 func TestDamagedLog(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	moved(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: alteredTable(t)}, To: Place{Kind: KeelsonDir, Where: dir}, Member: config.Default()})
+	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: alteredTable(t)}, To: Place{Kind: KeelsonDir, Where: dir}, Member: config.Default()})
 	path, err := server.DatabasePath(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -140,25 +140,25 @@ func TestDamagedLog(t *testing.T) {
 	}
 }
 
-// TestRepairedSource: what the refusal advises helps.
+// TestRepairedSource checks that REINDEX, which the error recommends, repairs the source.
 func TestRepairedSource(t *testing.T) {
 	path := unindexed(t)
 	run(t, path, `REINDEX`)
-	proof := moved(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}})
+	proof := mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}})
 	if proof.Target.Keys != 3 {
-		t.Errorf("%+v", proof)
+		t.Errorf("unexpected result: %+v", proof)
 	}
 }
 
-// TestNulls: a number that is missing is 0 to kine, and a value that is missing is empty.
+// TestNulls checks that NULL is read as 0 or as an empty value, as in kine.
 func TestNulls(t *testing.T) {
 	path := alteredTable(t, `UPDATE kine SET deleted = NULL, create_revision = NULL, lease = NULL, value = NULL WHERE id = 3`)
-	if proof := moved(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}}); proof.Target.Rows != 5 {
-		t.Errorf("%+v", proof)
+	if proof := mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}}); proof.Target.Rows != 5 {
+		t.Errorf("unexpected result: %+v", proof)
 	}
 }
 
-// TestLostRows: rows that others follow and that are gone, from the indexes as well, are told as lost.
+// TestLostRows checks that a row missing from both table and indexes is reported, if a later row refers to it.
 func TestLostRows(t *testing.T) {
 	for lost, says := range map[int]string{
 		3: `1 existing changes follow a missing one, the first for "/a" before revision 5`,
@@ -170,7 +170,7 @@ func TestLostRows(t *testing.T) {
 			t.Errorf("without row %d: %v", lost, err)
 		}
 		o.Accept = true
-		if proof := moved(t, o); proof.Target.Keys != 1 {
+		if proof := mustRun(t, o); proof.Target.Keys != 1 {
 			t.Errorf("without row %d: %+v", lost, proof)
 		}
 	}

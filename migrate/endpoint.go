@@ -20,9 +20,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
-// A transaction has at most so many changes and bytes, below what etcd takes by default.
+// The limits of one transaction. They are below etcd's defaults.
 const (
 	txnChanges = 100
 	txnBytes   = 1 << 20
@@ -31,20 +32,20 @@ const (
 // pageKeys is how many keys are read back at once.
 const pageKeys = 200
 
-// errOpen says that a target would show to everybody what the source shows to users.
-var errOpen = errors.New("authentication is enabled in the source, but not in the target")
+// errUnprotected means that the target would expose data that the source protects by authentication.
+var errUnprotected = errors.New("authentication is enabled in the source, but not in the target")
 
 // endpointTarget is a running server.
 type endpointTarget struct {
 	*migration
-	had   int64           // keys before
-	kept  map[int64]int64 // the TTLs of the leases that have another there than in the source, which was told
-	alive *keeper         // from write to the end of prove
+	existingKeys int64           // number of keys before the migration
+	changedTTLs  map[int64]int64 // by lease: the target's TTL, if it differs from the source's; already reported
+	keeper       *leaseKeeper    // runs from write until the end of prove
 }
 
-func (t *endpointTarget) dial(ctx context.Context) (*conn, error) {
+func (t *endpointTarget) dial(ctx context.Context) (*etcdclient.Conn, error) {
 	c, err := t.TargetClient.dial(ctx, t.To.Where)
-	if err == nil && t.TargetClient.User != "" && c.token == "" {
+	if err == nil && t.TargetClient.User != "" && !c.LoggedIn() {
 		return nil, errors.Join(fmt.Errorf("%v has no users: authentication is not enabled there, so --to-user has no meaning", t.To), c.Close())
 	}
 	return c, err
@@ -56,24 +57,24 @@ func (t *endpointTarget) vacant(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	// kine's headers name no cluster. It takes no transactions but those of Kubernetes.
-	if s, err := pb.NewMaintenanceClient(c).Status(c.with(ctx), &pb.StatusRequest{}); err == nil && s.GetHeader().GetClusterId() == 0 {
+	// kine sends no cluster ID. It cannot be a target, because it accepts only the transactions of Kubernetes.
+	if s, err := pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{}); err == nil && s.GetHeader().GetClusterId() == 0 {
 		return fmt.Errorf("%v is a kine server, which cannot be the target: %s", t.To, kineAdvice)
 	}
-	all, err := pb.NewKVClient(c).Range(c.with(ctx), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true})
+	all, err := pb.NewKVClient(c).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true})
 	switch {
 	case err != nil:
 		return err
 	case all.Count > 0 && !t.Merge:
 		return fmt.Errorf("%w: %v has %d keys: --merge adds to them, and overwrites keys with the same name", ErrNotEmpty, t.To, all.Count)
 	}
-	t.had = all.Count
+	t.existingKeys = all.Count
 	return nil
 }
 
 func (t *endpointTarget) plan(ctx context.Context, c *Content, p *Plan) error {
 	if c.auth && t.TargetClient.User == "" {
-		return fmt.Errorf("%w: create users and roles in the target, enable authentication there, and give a user who may write with --to-user", errOpen)
+		return fmt.Errorf("%w: create users and roles in the target, enable authentication there, and give a user who may write with --to-user", errUnprotected)
 	}
 	p.Kept = append(p.Kept, "every current key, with its value")
 	if c.Leases > 0 {
@@ -86,11 +87,11 @@ func (t *endpointTarget) plan(ctx context.Context, c *Content, p *Plan) error {
 	if c.spent {
 		p.Lost = append(p.Lost, "the remaining time of leases: each lease begins again")
 	}
-	if err := t.foreign(ctx, c); err != nil {
+	if err := t.findChangedTTLs(ctx, c); err != nil {
 		return err
 	}
-	if len(t.kept) > 0 {
-		p.Lost = append(p.Lost, "the TTLs of leases that the target already has with another TTL: "+differences(c.leases, t.kept))
+	if len(t.changedTTLs) > 0 {
+		p.Lost = append(p.Lost, "the TTLs of leases that the target already has with another TTL: "+differences(c.leases, t.changedTTLs))
 	}
 	if c.Users+c.Roles > 0 {
 		p.Lost = append(p.Lost, "users and roles")
@@ -98,8 +99,8 @@ func (t *endpointTarget) plan(ctx context.Context, c *Content, p *Plan) error {
 	if c.Alarms > 0 {
 		p.Lost = append(p.Lost, "alarms")
 	}
-	if t.had > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("the target has %d keys already: keys with the same name are overwritten, the others stay", t.had))
+	if t.existingKeys > 0 {
+		p.Notes = append(p.Notes, fmt.Sprintf("the target has %d keys already: keys with the same name are overwritten, the others stay", t.existingKeys))
 	}
 	p.Notes = append(p.Notes, "to keep everything, migrate to a new store instead: --to dir:PATH for Keelson, or --to snapshot:FILE and etcdutl snapshot restore FILE for etcd",
 		"nothing else may write to the target meanwhile; after an interruption, run the command again with --merge")
@@ -111,10 +112,10 @@ func (t *endpointTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 	if err != nil {
 		return err
 	}
-	t.alive = keepAlive(ctx, conn)
+	t.keeper = keepAlive(ctx, conn)
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, t.alive.end())
+			err = errors.Join(err, t.keeper.stop())
 		}
 	}()
 	if err := t.grant(ctx, conn, c); err != nil {
@@ -136,7 +137,7 @@ func (t *endpointTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 		if row.Marker() || !t.History && c.live[string(kv.Key)] != row.Revision {
 			continue
 		}
-		// With its history each revision is a transaction of its own.
+		// With History, each revision gets its own transaction.
 		if t.History && row.Main != last {
 			if err := w.flush(); err != nil {
 				return err
@@ -150,8 +151,8 @@ func (t *endpointTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 	return w.flush()
 }
 
-// foreign finds the leases that are there with another TTL.
-func (t *endpointTarget) foreign(ctx context.Context, c *Content) (err error) {
+// findChangedTTLs finds the leases that the target already has with another TTL.
+func (t *endpointTarget) findChangedTTLs(ctx context.Context, c *Content) (err error) {
 	if !t.Merge || len(c.leases) == 0 {
 		return nil
 	}
@@ -165,20 +166,20 @@ func (t *endpointTarget) foreign(ctx context.Context, c *Content) (err error) {
 		return err
 	}
 	maps.DeleteFunc(ttls, func(id, ttl int64) bool { return ttl == 0 || ttl == c.leases[id] })
-	t.kept = ttls
+	t.changedTTLs = ttls
 	return nil
 }
 
-// granted gives the TTL that a lease was granted with, or 0 if there is none.
-func (c *conn) granted(ctx context.Context, id int64) (int64, error) {
-	resp, err := pb.NewLeaseClient(c).LeaseTimeToLive(c.with(ctx), &pb.LeaseTimeToLiveRequest{ID: id})
+// grantedTTL returns the TTL that a lease was granted with, or 0 if the lease does not exist.
+func grantedTTL(ctx context.Context, c *etcdclient.Conn, id int64) (int64, error) {
+	resp, err := pb.NewLeaseClient(c).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
 	if err != nil {
 		return 0, fmt.Errorf("read lease %x: %w", id, err)
 	}
 	return resp.GrantedTTL, nil
 }
 
-// differences tells of the leases that have another TTL than they should, or of the first of many.
+// differences describes the first few leases whose TTL differs from want.
 func differences(want, got map[int64]int64) string {
 	const most = 5
 	var texts []string
@@ -197,11 +198,11 @@ func differences(want, got map[int64]int64) string {
 	return strings.Join(texts, ", ")
 }
 
-// grant makes the leases, and tells of those that get another TTL than they should, before there is a key. Nobody is asked: a running server is written to
-// only if what is lost was accepted, as something always is.
-func (t *endpointTarget) grant(ctx context.Context, conn *conn, c *Content) error {
-	told := t.kept
-	t.kept = map[int64]int64{}
+// grant creates the leases before any key is written, and reports TTLs that the target changed. It needs no confirmation: a
+// running target always loses something, so the caller has already set Accept.
+func (t *endpointTarget) grant(ctx context.Context, conn *etcdclient.Conn, c *Content) error {
+	reported := t.changedTTLs
+	t.changedTTLs = map[int64]int64{}
 	others := map[int64]int64{}
 	var n int64
 	for id, want := range c.leases {
@@ -211,11 +212,11 @@ func (t *endpointTarget) grant(ctx context.Context, conn *conn, c *Content) erro
 		if err != nil {
 			return fmt.Errorf("grant lease %x: %w", id, err)
 		}
-		t.alive.add(id, ttl)
+		t.keeper.add(id, ttl)
 		if ttl != want {
-			t.kept[id] = ttl
+			t.changedTTLs[id] = ttl
 		}
-		if ttl != want && ttl != told[id] {
+		if ttl != want && ttl != reported[id] {
 			others[id] = ttl
 		}
 	}
@@ -225,28 +226,28 @@ func (t *endpointTarget) grant(ctx context.Context, conn *conn, c *Content) erro
 	return nil
 }
 
-// grantOne gives the TTL of a lease that is granted, or is there already.
-func (t *endpointTarget) grantOne(ctx context.Context, c *conn, r *pb.LeaseGrantRequest) (int64, error) {
+// grantOne grants a lease and returns its TTL. With Merge it accepts an existing lease.
+func (t *endpointTarget) grantOne(ctx context.Context, c *etcdclient.Conn, r *pb.LeaseGrantRequest) (int64, error) {
 	for {
-		resp, err := pb.NewLeaseClient(c).LeaseGrant(c.with(ctx), r)
+		resp, err := pb.NewLeaseClient(c).LeaseGrant(ctx, r)
 		if !t.Merge || !errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseExist) {
 			return resp.GetTTL(), err
 		}
-		if ttl, err := c.granted(ctx, r.ID); ttl != 0 || err != nil {
+		if ttl, err := grantedTTL(ctx, c, r.ID); ttl != 0 || err != nil {
 			return ttl, err
 		}
-		// It has ended since.
+		// The existing lease has just ended. Try again.
 	}
 }
 
 // txns gathers changes into transactions.
 type txns struct {
 	ctx    context.Context
-	conn   *conn
+	conn   *etcdclient.Conn
 	leases map[int64]int64
 	ops    []*pb.RequestOp
 	bytes  int
-	keys   map[string]struct{} // of ops: etcd has no key twice in a transaction
+	keys   map[string]struct{} // the keys in ops: etcd refuses a transaction that writes a key twice
 }
 
 func (w *txns) add(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
@@ -260,7 +261,7 @@ func (w *txns) add(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: kv.Key}}})
 	} else {
 		put := &pb.PutRequest{Key: kv.Key, Value: kv.Value}
-		if _, ok := w.leases[kv.Lease]; ok { // that of an earlier change may be gone
+		if _, ok := w.leases[kv.Lease]; ok { // the lease of an old version may be gone
 			put.Lease = kv.Lease
 		}
 		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
@@ -274,7 +275,7 @@ func (w *txns) flush() error {
 	if len(w.ops) == 0 {
 		return nil
 	}
-	_, err := pb.NewKVClient(w.conn).Txn(w.conn.with(w.ctx), &pb.TxnRequest{Success: w.ops})
+	_, err := pb.NewKVClient(w.conn).Txn(w.ctx, &pb.TxnRequest{Success: w.ops})
 	if err != nil {
 		return fmt.Errorf("a transaction of %d changes and %d bytes: %w", len(w.ops), w.bytes, errors.New(status.Convert(err).Message()))
 	}
@@ -283,12 +284,12 @@ func (w *txns) flush() error {
 	return nil
 }
 
-// prove compares what lives. The revisions are those of either side, and no part of it.
+// prove compares the live keys and the leases. It ignores revisions, because the target assigns its own.
 func (t *endpointTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (proof Proof, err error) {
 	proof.Of = "current keys, their values and leases, and the leases' TTLs"
 	defer func() {
-		if told := t.alive.end(); err != nil {
-			err = errors.Join(err, told)
+		if stopErr := t.keeper.stop(); err != nil {
+			err = errors.Join(err, stopErr)
 		}
 	}()
 	var source, back liveSum
@@ -308,7 +309,7 @@ func (t *endpointTarget) prove(ctx context.Context, f *etcdfile.File, c *Content
 		}
 	}
 	want := maps.Clone(c.leases)
-	maps.Copy(want, t.kept)
+	maps.Copy(want, t.changedTTLs)
 	source.leases(want)
 	proof.Source = source.digest()
 	conn, err := t.dial(ctx)
@@ -316,7 +317,7 @@ func (t *endpointTarget) prove(ctx context.Context, f *etcdfile.File, c *Content
 		return proof, err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	err = conn.all(ctx, func(kv *mvccpb.KeyValue) {
+	err = eachKey(ctx, conn, func(kv *mvccpb.KeyValue) {
 		if _, ours := c.live[string(kv.Key)]; ours || !t.Merge {
 			back.add(kv)
 		} else {
@@ -341,12 +342,12 @@ func (t *endpointTarget) prove(ctx context.Context, f *etcdfile.File, c *Content
 	return proof, nil
 }
 
-// ttls asks for the TTLs that the source's leases have there, 0 of one that has ended.
-func (t *endpointTarget) ttls(ctx context.Context, conn *conn, c *Content) (map[int64]int64, error) {
+// ttls returns the target's TTL for each lease of the source. The TTL of a missing lease is 0.
+func (t *endpointTarget) ttls(ctx context.Context, conn *etcdclient.Conn, c *Content) (map[int64]int64, error) {
 	ttls := map[int64]int64{}
 	for id := range c.leases {
 		t.Progress("reading the target's leases", int64(len(ttls)), c.Leases)
-		ttl, err := conn.granted(ctx, id)
+		ttl, err := grantedTTL(ctx, conn, id)
 		if err != nil {
 			return nil, err
 		}
@@ -355,11 +356,11 @@ func (t *endpointTarget) ttls(ctx context.Context, conn *conn, c *Content) (map[
 	return ttls, nil
 }
 
-// all reads all keys as of one revision.
-func (c *conn) all(ctx context.Context, fn func(*mvccpb.KeyValue)) error {
+// eachKey calls fn with all keys, read at one revision.
+func eachKey(ctx context.Context, c *etcdclient.Conn, fn func(*mvccpb.KeyValue)) error {
 	r := &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: pageKeys}
 	for {
-		resp, err := pb.NewKVClient(c).Range(c.with(ctx), r)
+		resp, err := pb.NewKVClient(c).Range(ctx, r)
 		if err != nil {
 			return err
 		}
@@ -373,13 +374,13 @@ func (c *conn) all(ctx context.Context, fn func(*mvccpb.KeyValue)) error {
 			return io.ErrUnexpectedEOF
 		}
 		if r.Revision == 0 {
-			r.Revision = resp.Header.Revision // of the first page, for all
+			r.Revision = resp.Header.Revision // read all pages at the revision of the first
 		}
 		r.Key = append(resp.Kvs[len(resp.Kvs)-1].Key, 0)
 	}
 }
 
-// xorSum is a hash over pieces that is the same in whatever order they come.
+// xorSum is a hash that does not depend on the order of its inputs.
 type xorSum [sha256.Size]byte
 
 func (s *xorSum) mix(b []byte) {
@@ -406,7 +407,7 @@ func (s *liveSum) add(kv *mvccpb.KeyValue) {
 // leases adds the TTLs of leases.
 func (s *liveSum) leases(ttls map[int64]int64) {
 	for id, ttl := range ttls {
-		b := binary.BigEndian.AppendUint64(nil, math.MaxUint64) // the length of no key
+		b := binary.BigEndian.AppendUint64(nil, math.MaxUint64) // an impossible key length, to tell leases from keys
 		s.mix(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(id)), uint64(ttl)))
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// keys is a server that has keys and leases, and takes puts and grants of others.
-type keys struct {
+// fakeTarget is a fake server that stores keys and leases.
+type fakeTarget struct {
 	pb.UnimplementedMaintenanceServer
 	pb.UnimplementedKVServer
 	pb.UnimplementedLeaseServer
@@ -30,15 +30,15 @@ type keys struct {
 	ttls   map[int64]int64 // of its leases
 }
 
-func (k *keys) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
+func (k *fakeTarget) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
 	return &pb.StatusResponse{Header: &pb.ResponseHeader{ClusterId: 1}}, nil
 }
 
-func (k *keys) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (k *fakeTarget) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: 9}, Kvs: k.kvs, Count: int64(len(k.kvs))}, nil
 }
 
-func (k *keys) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (k *fakeTarget) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for _, op := range r.Success {
 		put := op.GetRequestPut()
 		k.kvs = slices.DeleteFunc(k.kvs, func(kv *mvccpb.KeyValue) bool { return bytes.Equal(kv.Key, put.Key) })
@@ -47,7 +47,7 @@ func (k *keys) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error)
 	return &pb.TxnResponse{}, nil
 }
 
-func (k *keys) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+func (k *fakeTarget) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if _, there := k.ttls[r.ID]; there {
@@ -57,7 +57,7 @@ func (k *keys) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.Lease
 	return &pb.LeaseGrantResponse{ID: r.ID, TTL: k.ttls[r.ID]}, nil
 }
 
-func (k *keys) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
+func (k *fakeTarget) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if ttl, there := k.ttls[r.ID]; there {
@@ -66,7 +66,7 @@ func (k *keys) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest) 
 	return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil
 }
 
-func (k *keys) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
+func (k *fakeTarget) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	for {
 		r, err := stream.Recv()
 		if err != nil {
@@ -81,7 +81,7 @@ func (k *keys) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	}
 }
 
-func (k *keys) start(t *testing.T) (url string) {
+func (k *fakeTarget) start(t *testing.T) (url string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -96,21 +96,22 @@ func (k *keys) start(t *testing.T) (url string) {
 	return "http://" + l.Addr().String()
 }
 
-// TestLeaseTTLs: a lease that the target has with another TTL is told in the plan, and one that it grants another TTL before there is a key.
+// TestLeaseTTLs checks when a different TTL is reported. An existing lease appears in the plan. A new lease is reported before the
+// first key is written.
 func TestLeaseTTLs(t *testing.T) {
 	from := Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, []kine.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v"), Lease: 60}})}
 	for _, c := range []struct {
-		target  *keys
+		target  *fakeTarget
 		merge   bool
 		planned string
-		lost    string // is told after the plan
+		lost    string // reported after the plan
 	}{
-		{target: &keys{ttls: map[int64]int64{}}},
-		{target: &keys{ttls: map[int64]int64{1: 5}}, merge: true},
-		{target: &keys{ttls: map[int64]int64{60: 60}}, merge: true},
-		{target: &keys{ttls: map[int64]int64{60: 30}}, merge: true, planned: "lease 3c has 30 s instead of 60 s"},
-		{target: &keys{ttls: map[int64]int64{}, minTTL: 90}, lost: "lease 3c has 90 s instead of 60 s"},
-		{target: &keys{ttls: map[int64]int64{}, minTTL: 90}, merge: true, lost: "lease 3c has 90 s instead of 60 s"},
+		{target: &fakeTarget{ttls: map[int64]int64{}}},
+		{target: &fakeTarget{ttls: map[int64]int64{1: 5}}, merge: true},
+		{target: &fakeTarget{ttls: map[int64]int64{60: 60}}, merge: true},
+		{target: &fakeTarget{ttls: map[int64]int64{60: 30}}, merge: true, planned: "lease 3c has 30 s instead of 60 s"},
+		{target: &fakeTarget{ttls: map[int64]int64{}, minTTL: 90}, lost: "lease 3c has 90 s instead of 60 s"},
+		{target: &fakeTarget{ttls: map[int64]int64{}, minTTL: 90}, merge: true, lost: "lease 3c has 90 s instead of 60 s"},
 	} {
 		var planned, lost string
 		o := Options{
@@ -118,31 +119,31 @@ func TestLeaseTTLs(t *testing.T) {
 			Plan: func(p Plan) { planned = strings.Join(p.Lost, "\n") },
 			Lost: func(text string) {
 				if lost += text; planned == "" || len(c.target.kvs) > 0 {
-					t.Errorf("%+v: %q is told at another time", c, text)
+					t.Errorf("%+v: %q must be reported after the plan and before the first key", c, text)
 				}
 			},
 		}
 		name := fmt.Sprint(c.target.ttls)
-		proof := moved(t, o)
-		if told := strings.Contains(planned, "TTLs of leases"); told != (c.planned != "") || !strings.Contains(planned, c.planned) {
-			t.Errorf("%s: it is planned that there is lost\n%s", name, planned)
+		proof := mustRun(t, o)
+		if reported := strings.Contains(planned, "TTLs of leases"); reported != (c.planned != "") || !strings.Contains(planned, c.planned) {
+			t.Errorf("%s: unexpected losses in the plan:\n%s", name, planned)
 		}
 		if (lost != "") != (c.lost != "") || !strings.Contains(lost, c.lost) {
-			t.Errorf("%s: it is told that there is lost %q", name, lost)
+			t.Errorf("%s: unexpected loss after the plan: %q", name, lost)
 		}
 		if proof.Source != proof.Target || proof.Target.Keys != 1 {
 			t.Errorf("%s: %+v", name, proof)
 		}
 		o.Merge, lost = true, ""
-		if moved(t, o); !strings.Contains(planned, c.planned+c.lost) || lost != "" {
-			t.Errorf("%s: the second time it is planned that there is lost\n%s\nand told %q", name, planned, lost)
+		if mustRun(t, o); !strings.Contains(planned, c.planned+c.lost) || lost != "" {
+			t.Errorf("%s: second run: got planned losses\n%s\nand later loss %q", name, planned, lost)
 		}
 	}
 }
 
-// TestLeaseEnded: a lease that is not there in the end is told by its id, though all keys are.
+// TestLeaseEnded checks that the final comparison names a missing lease, even if all keys are present.
 func TestLeaseEnded(t *testing.T) {
-	target := &keys{ttls: map[int64]int64{}}
+	target := &fakeTarget{ttls: map[int64]int64{}}
 	from := fill(t, []kine.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v"), Lease: 60}})
 	o := Options{
 		From: Place{Kind: Kine, Dialect: kine.SQLite, Where: from}, To: Place{Kind: Endpoint, Where: target.start(t)}, Accept: true, Logger: quiet(),
@@ -159,14 +160,14 @@ func TestLeaseEnded(t *testing.T) {
 	}
 }
 
-// TestMergeTellsOthers: keys that were there are no part of the proof, and it says how many they are.
-func TestMergeTellsOthers(t *testing.T) {
-	target := &keys{kvs: []*mvccpb.KeyValue{{Key: []byte("other")}, {Key: []byte("third")}}}
+// TestMergeCountsOtherKeys checks that the proof counts the target's other keys, but does not compare them.
+func TestMergeCountsOtherKeys(t *testing.T) {
+	target := &fakeTarget{kvs: []*mvccpb.KeyValue{{Key: []byte("other")}, {Key: []byte("third")}}}
 	from := fill(t, []kine.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v")}})
-	proof := moved(t, Options{
+	proof := mustRun(t, Options{
 		From: Place{Kind: Kine, Dialect: kine.SQLite, Where: from}, To: Place{Kind: Endpoint, Where: target.start(t)}, Merge: true, Accept: true,
 	})
 	if proof.Others != 2 || proof.Source.Keys != 1 || proof.Source != proof.Target {
-		t.Errorf("%+v", proof)
+		t.Errorf("unexpected result: %+v", proof)
 	}
 }

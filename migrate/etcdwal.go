@@ -8,10 +8,10 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// ErrBehind says that a server's write-ahead log has more than its database, or may have.
+// ErrBehind means that a server's write-ahead log may have newer data than its database.
 var ErrBehind = errors.New("the write-ahead log has, or may have, more than the database")
 
-// checkWAL refuses an etcd's database that lacks what is in the log in a directory, or may.
+// checkWAL returns an error unless etcd's write-ahead log in dir ends at the database's consistent index.
 func checkWAL(dir string, consistent uint64) error {
 	const advice = "start etcd on it again and stop it with SIGTERM, or give the endpoint of a member, or accept the loss with --ignore-wal"
 	wal, err := etcdfile.ReadWAL(dir)

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// TestCheckWAL: without a log nobody knows whether the database is all, and one that is not whole is none. What a real etcd leaves is tested in test/conformance/migrate.
+// TestCheckWAL checks that a missing or incomplete log is refused. test/conformance/migrate tests the logs of a real etcd.
 func TestCheckWAL(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), etcdWAL)
 	if err := checkWAL(dir, 1000); !errors.Is(err, ErrBehind) {
@@ -19,7 +19,7 @@ func TestCheckWAL(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := checkWAL(dir, 1000); !errors.Is(err, ErrBehind) {
-		t.Errorf("with an empty one: %v", err)
+		t.Errorf("with an empty directory: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "0000000000000000-0000000000000000.wal"), nil, 0o600); err != nil {
 		t.Fatal(err)

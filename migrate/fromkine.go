@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// fromKine makes a file of a kine's table.
+// fromKine converts kine's table into an etcd database file at path.
 func (m *migration) fromKine(ctx context.Context, p Place, path string) (err error) {
 	source, err := p.source()
 	if err != nil {
@@ -36,11 +36,11 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	})
 }
 
-// checkKine refuses a damaged table, or finds out what the damage hides.
+// checkKine refuses a damaged table. With allowDamage it records the damage and the hidden rows instead.
 func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 	m.Progress("looking for damage", 0, 0)
 	err := v.Check(ctx)
-	if !m.damagedToo || !errors.Is(err, kine.ErrDamaged) {
+	if !m.allowDamage || !errors.Is(err, kine.ErrDamaged) {
 		return err
 	}
 	m.damage = append(m.damage, err.Error())
@@ -48,7 +48,7 @@ func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 	return err
 }
 
-// copyKine takes what the table shows into a file.
+// copyKine converts the table's rows and writes them to w.
 func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writer) (*etcdfile.Meta, error) {
 	k, n := kineconv.NewConverter(v.State().Compact, w.Add), int64(0)
 	err := v.Kept(ctx, func(c *kine.Change) error {
@@ -68,7 +68,7 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writ
 	return meta, err
 }
 
-// witness reads the table once more, in another way, for what the file must show.
+// witness reads the table again, backward, to get an independent checksum for the copy.
 func (m *migration) witness(ctx context.Context, v *kine.View) error {
 	m.seen = kineconv.NewWitness(v.State().Compact)
 	var n int64

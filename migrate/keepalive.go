@@ -11,23 +11,25 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
 const (
-	// renewals is how often it is looked which leases are due: a third of the shortest TTL, one second, is longer.
-	renewals = 100 * time.Millisecond
-	// renewedAtOnce is how many keep-alives are sent before their answers are read: few enough for neither side to wait for the other.
-	renewedAtOnce = 100
+	// renewTick is the interval of the checks for due leases. It must be below a third of the shortest TTL, one second.
+	renewTick = 100 * time.Millisecond
+	// renewBatch is the number of keep-alives sent before the answers are read. It is small, so that neither side blocks.
+	renewBatch = 100
 )
 
-// keeper keeps leases of a running server alive from their grant to the end of the proof, as a migration may take longer than their TTLs. It has the
-// connection, and a goroutine with one stream, until end.
-type keeper struct {
-	conn   *conn
+// leaseKeeper renews the leases of a running target, because a migration may take longer than their TTLs. It owns the connection
+// and one goroutine until stop is called.
+type leaseKeeper struct {
+	conn   *etcdclient.Conn
 	cancel context.CancelFunc
 	group  errgroup.Group
-	stream pb.Lease_LeaseKeepAliveClient // of the goroutine, as is what follows; nil if there is none
-	ended  error                         // the first lease that was gone
+	stream pb.Lease_LeaseKeepAliveClient // only the goroutine uses stream and ended; nil if no stream is open
+	ended  error                         // names the first lease that ended
 
 	mu     sync.Mutex
 	leases map[int64]keptLease
@@ -38,28 +40,29 @@ type keptLease struct {
 	due time.Time
 }
 
-func keepAlive(ctx context.Context, conn *conn) *keeper {
-	k := &keeper{conn: conn, leases: map[int64]keptLease{}}
+func keepAlive(ctx context.Context, conn *etcdclient.Conn) *leaseKeeper {
+	k := &leaseKeeper{conn: conn, leases: map[int64]keptLease{}}
 	ctx, k.cancel = context.WithCancel(ctx)
 	k.group.Go(func() error { return k.run(ctx) })
 	return k
 }
 
-// end ends the stream and the connection. Its error says which lease was gone, and why leases could not be kept alive in the end: it matters if something is amiss.
-func (k *keeper) end() error {
+// stop closes the stream and the connection. The error names the first lease that ended, and the failure of the last renewal. It
+// matters only if the migration has failed.
+func (k *leaseKeeper) stop() error {
 	k.cancel()
 	return errors.Join(k.group.Wait(), k.conn.Close())
 }
 
 // add keeps a lease alive from now on.
-func (k *keeper) add(id, ttl int64) {
+func (k *leaseKeeper) add(id, ttl int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.leases[id] = keptLease{ttl: ttl} // due at once: of one that was there little may be left
+	k.leases[id] = keptLease{ttl: ttl} // due at once: an existing lease may be about to expire
 }
 
-func (k *keeper) run(ctx context.Context) error {
-	ticker := time.NewTicker(renewals)
+func (k *leaseKeeper) run(ctx context.Context) error {
+	ticker := time.NewTicker(renewTick)
 	defer ticker.Stop()
 	var failed error
 	for {
@@ -69,13 +72,13 @@ func (k *keeper) run(ctx context.Context) error {
 		case <-ticker.C:
 		}
 		if err := k.renew(ctx); ctx.Err() == nil {
-			failed = err // until it is tried again
+			failed = err // only the last attempt counts
 		}
 	}
 }
 
-// due gives the leases that are to be kept alive now.
-func (k *keeper) due() (ids []int64) {
+// due returns the leases that need a renewal now.
+func (k *leaseKeeper) due() (ids []int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
@@ -87,29 +90,29 @@ func (k *keeper) due() (ids []int64) {
 	return ids
 }
 
-func (k *keeper) renew(ctx context.Context) (err error) {
-	for ids := range slices.Chunk(k.due(), renewedAtOnce) {
+func (k *leaseKeeper) renew(ctx context.Context) (err error) {
+	for ids := range slices.Chunk(k.due(), renewBatch) {
 		if k.stream == nil {
-			k.stream, err = pb.NewLeaseClient(k.conn).LeaseKeepAlive(k.conn.with(ctx))
+			k.stream, err = pb.NewLeaseClient(k.conn).LeaseKeepAlive(ctx)
 		}
 		if err == nil {
 			err = k.exchange(ids)
 		}
 		if err != nil {
-			k.stream = nil // which an error ends
+			k.stream = nil // an error ends the stream
 			return fmt.Errorf("keep leases alive: %w", err)
 		}
 	}
 	return nil
 }
 
-// exchange has the server renew leases.
-func (k *keeper) exchange(ids []int64) error {
+// exchange sends a keep-alive for each lease and reads the answers.
+func (k *leaseKeeper) exchange(ids []int64) error {
 	sent := time.Now()
 	for _, id := range ids {
 		err := k.stream.Send(&pb.LeaseKeepAliveRequest{ID: id})
 		if errors.Is(err, io.EOF) {
-			break // the reason is what is received
+			break // Recv returns the real error
 		}
 		if err != nil {
 			return err
@@ -125,7 +128,7 @@ func (k *keeper) exchange(ids []int64) error {
 	return nil
 }
 
-func (k *keeper) renewed(resp *pb.LeaseKeepAliveResponse, at time.Time) {
+func (k *leaseKeeper) renewed(resp *pb.LeaseKeepAliveResponse, at time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if l := k.leases[resp.ID]; resp.TTL > 0 {

@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// table makes the rows that a kine could have: changes of keys, gaps, its own row somewhere, deletes of what is not there, and what a compaction has left.
+// table returns random rows of kine: changes, gaps, compact_rev_key and deletes of missing keys. Most tables are compacted.
 func table(r *rand.Rand, n int) (rows []kine.Change, compact int64) {
 	keys, last := map[string]*kine.Change{}, map[string]int64{}
 	id := int64(1)
@@ -75,7 +75,7 @@ func table(r *rand.Rand, n int) (rows []kine.Change, compact int64) {
 	return slices.DeleteFunc(rows, func(c kine.Change) bool { return freed[c.ID] && c.ID > 1 }), compact
 }
 
-// fill makes a database of rows.
+// fill creates an SQLite database with rows and returns its path.
 func fill(t *testing.T, rows []kine.Change) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "state.db")
@@ -93,10 +93,10 @@ func fill(t *testing.T, rows []kine.Change) string {
 	return path
 }
 
-// view is what clients see at a revision.
+// view holds the keys that clients see at one revision.
 type view map[string]string
 
-// kineViews are those at all revisions from the compact revision on.
+// kineViews returns the view at each revision from the compact revision on.
 func kineViews(rows []kine.Change, compact int64) (views []view, current int64) {
 	now := view{}
 	at := max(compact, 1)
@@ -145,8 +145,7 @@ func fileViews(t *testing.T, f *etcdfile.File) (views []view) {
 
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// moved runs a migration that has to succeed.
-func moved(t *testing.T, o Options) Proof {
+func mustRun(t *testing.T, o Options) Proof {
 	t.Helper()
 	o.Logger = quiet()
 	proof, err := Run(t.Context(), o)
@@ -156,24 +155,25 @@ func moved(t *testing.T, o Options) Proof {
 	return proof
 }
 
-// TestFromKine: a file that is made of a kine's table shows the same as the table at every revision that is kept; a log made of it is sound, and a table made of that is the same.
+// TestFromKine checks that the converted file matches the table at every retained revision. A log restored from the file must be
+// valid. Converting back must yield the same views.
 func TestFromKine(t *testing.T) {
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		rows, compact := table(r, 5+r.IntN(60))
 		from := Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, rows)}
 		path := filepath.Join(t.TempDir(), "snapshot")
-		moved(t, Options{From: from, To: Place{Kind: Snapshot, Where: path}})
+		mustRun(t, Options{From: from, To: Place{Kind: Snapshot, Where: path}})
 		f, err := etcdfile.Open(path, etcdfile.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		want, current := kineViews(rows, compact)
 		if got := fileViews(t, f); fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Fatalf("seed %d: the file shows\n%v\nand not\n%v", seed, got, want)
+			t.Fatalf("seed %d: the file shows\n%v\nwant\n%v", seed, got, want)
 		}
 		if m := f.Meta(); m.Revision != current || max(m.Compact, 0) != compact {
-			t.Errorf("seed %d: revision %d, compacted at %d, and not %d, %d", seed, m.Revision, m.Compact, current, compact)
+			t.Errorf("seed %d: revision %d, compacted at %d, want %d, %d", seed, m.Revision, m.Compact, current, compact)
 		}
 		log := memory.NewStore().Open()
 		if _, err := restore.Write(t.Context(), log, f, restore.Options{}); err != nil {
@@ -184,10 +184,10 @@ func TestFromKine(t *testing.T) {
 			t.Errorf("seed %d: %+v, %v", seed, sum, err)
 		}
 		back := filepath.Join(t.TempDir(), "state.db")
-		moved(t, Options{From: Place{Kind: Snapshot, Where: path}, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: back}, Accept: true})
+		mustRun(t, Options{From: Place{Kind: Snapshot, Where: path}, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: back}, Accept: true})
 		again := read(t, back)
 		if got, at := kineViews(again, compact); fmt.Sprint(got) != fmt.Sprint(want) || at != current || again[0].PrevRevision != compact {
-			t.Errorf("seed %d: the other table shows, at %d,\n%v\nand not, at %d,\n%v", seed, at, got, current, want)
+			t.Errorf("seed %d: converted back: got revision %d,\n%v\nwant revision %d,\n%v", seed, at, got, current, want)
 		}
 		if err := f.Close(); err != nil {
 			t.Error(err)
@@ -213,7 +213,7 @@ func read(t *testing.T, path string) (rows []kine.Change) {
 	return rows
 }
 
-// TestVersions: they are counted, and begin with 2 where the first ones are gone; the API server's own key has its version with it.
+// TestVersions checks that versions are counted, from 2 if earlier changes are compacted. APIRow keeps its stored version.
 func TestVersions(t *testing.T) {
 	path := fill(t, []kine.Change{
 		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 10},
@@ -228,7 +228,7 @@ func TestVersions(t *testing.T) {
 	})
 	to := filepath.Join(t.TempDir(), "snapshot")
 	var notes []string
-	moved(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: to}, Plan: func(p Plan) { notes = p.Notes }})
+	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: to}, Plan: func(p Plan) { notes = p.Notes }})
 	if !strings.Contains(fmt.Sprint(notes), "starting at 2 for 1 keys") {
 		t.Errorf("the notes are %q", notes)
 	}
@@ -247,7 +247,7 @@ func TestVersions(t *testing.T) {
 	}
 	want := []string{"5.0 old=x 2", "6.0 compact_rev_key=900 7", "11.0 old= 3", "12.0 new= 1", "13.0 new= 2", "14.0 new= 0", "15.0 new= 1", "16.0 compact_rev_key= 8"}
 	if !slices.Equal(got, want) {
-		t.Errorf("the rows are\n%q\nand not\n%q", got, want)
+		t.Errorf("the rows are\n%q\nwant\n%q", got, want)
 	}
 }
 
@@ -260,8 +260,8 @@ func TestFirstRevision(t *testing.T) {
 	}
 }
 
-// TestShared: several changes of one revision are refused, or renumbered, and the compact revision moves with them.
-func TestShared(t *testing.T) {
+// TestSharedRevision checks that changes with the same revision need Renumber, which also shifts the compact revision.
+func TestSharedRevision(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "snapshot")
 	row := func(w *etcdfile.Writer, main, sub, create, version int64, key string) {
 		b, err := proto.Marshal(&mvccpb.KeyValue{Key: []byte(key), CreateRevision: create, ModRevision: main, Version: version})
@@ -298,10 +298,10 @@ func TestShared(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := os.Stat(to); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("what was refused has made %v", err)
+		t.Errorf("target of a refused migration: got %v, want ErrNotExist", err)
 	}
 	o.Accept = true
-	moved(t, o)
+	mustRun(t, o)
 	var got []string
 	for _, c := range read(t, to) {
 		got = append(got, fmt.Sprintf("%d %s %v %v create %d prev %d", c.ID, c.Name, c.Created, c.Deleted, c.CreateRevision, c.PrevRevision))
@@ -311,6 +311,6 @@ func TestShared(t *testing.T) {
 		"9 a false false create 4 prev 4", "10 c false true create 4 prev 6", "11 c true false create 0 prev 10",
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("the rows are\n%q\nand not\n%q", got, want)
+		t.Errorf("the rows are\n%q\nwant\n%q", got, want)
 	}
 }

@@ -17,74 +17,75 @@ import (
 	"github.com/keelson-io/keelson/server/restore"
 )
 
-// Options say what to move, and how.
+// Options configures Run and Check.
 type Options struct {
 	From, To Place
-	// Client says how a server at From is spoken to, and TargetClient how one at To.
+	// Client is used to connect to a server at From, and TargetClient to a server at To.
 	Client, TargetClient Client
-	// Member has the flags of the server that a KeelsonDir is for: its name, its cluster and its datastore's password. Its DataDir does not count.
+	// Member holds the flags of the server that will use the target: name, cluster and datastore password. DataDir is ignored.
 	Member config.Options
 
-	// WALDir is the --wal-dir of the server whose data directory From is, a KeelsonDir or an EtcdDir. Empty if it has none.
+	// WALDir is the source server's --wal-dir, if any. It applies if From is a KeelsonDir or an EtcdDir.
 	WALDir string
 
-	// Accept goes on where something is lost.
+	// Accept continues even if some data will be lost.
 	Accept bool
 	// DryRun ends before anything is written.
 	DryRun bool
-	// IgnoreWAL takes what is in the database of a server that was not stopped cleanly.
+	// IgnoreWAL copies only the database of a server that was not stopped cleanly.
 	IgnoreWAL bool
-	// LostQuorum takes what a running server has itself, which may lack what its cluster has acknowledged. Without a leader there is no other way.
+	// LostQuorum copies a running server's local data, which may lack acknowledged writes. A server without a leader needs it.
 	LostQuorum bool
 	// Merge adds to a running server that has keys.
 	Merge bool
-	// History gives a running server every change that is kept, not only what lives.
+	// History writes all retained changes to a running server, not only the current keys.
 	History bool
-	// Renumber gives later revisions to what shares one, where the target has one change to a revision.
+	// Renumber assigns new revisions to changes that share a revision. kine allows only one change per revision.
 	Renumber bool
 
-	// TempDir is where files are made on the way. Default: the system's.
+	// TempDir is the directory for temporary files. The default is os.TempDir.
 	TempDir string
-	// Plan is told what will be done, before it is. Optional.
+	// Plan is called with the plan before anything is written. Optional.
 	Plan func(Plan)
-	// Lost is told what turns out to be lost when the writing begins, before there is a key: which TTLs a running server makes others. It is accepted, as what was planned. Optional.
+	// Lost is called when a running target changes the TTLs of leases, before any key is written. Accept covers this loss too.
+	// Optional.
 	Lost func(text string)
-	// Progress is told how far a step is; total is 0 if it is not known. Optional.
+	// Progress is called repeatedly during each step. total is 0 if it is unknown. Optional.
 	Progress func(step string, done, total int64)
 	Logger   *slog.Logger
 }
 
 var (
-	// ErrLoss says that the target cannot keep all of it, and that nobody has said that it need not.
+	// ErrLoss means that the target cannot keep all data, and the caller has not accepted the loss.
 	ErrLoss = errors.New("some data would be lost")
-	// ErrNotEmpty says that there is something where the target is to be.
+	// ErrNotEmpty means that the target already has data.
 	ErrNotEmpty = errors.New("the target is not empty")
-	// ErrDiffers says that what was written is not what it should be.
+	// ErrDiffers means that the copy does not match the source.
 	ErrDiffers = errors.New("the target differs from the source")
 )
 
-// Plan is what will be done.
+// Plan describes a migration before it starts.
 type Plan struct {
 	Source Content `json:"source"`
-	// Kept and Lost say what comes along and what does not; Notes, what else one should know.
+	// Kept describes the data that are copied, and Lost the data that are not. Notes holds other remarks.
 	Kept  []string `json:"kept"`
 	Lost  []string `json:"lost"`
 	Notes []string `json:"notes"`
 }
 
-// Proof is what was compared in the end.
+// Proof is the result of the final comparison.
 type Proof struct {
-	// Of says what the hashes are made of.
+	// Of describes the data that the hashes cover.
 	Of     string `json:"of"`
 	Source Digest `json:"source"`
 	Target Digest `json:"target"`
-	// HashKV is what the target's HashKV answers at its revision, or 0 if it was not asked.
+	// HashKV is the result of etcd's HashKV for the target's current revision, or 0 if it was not computed.
 	HashKV uint32 `json:"hashkv,omitempty"`
-	// Others counts the keys that a running server has beside, which were not compared.
+	// Others counts the keys of a running target that are not in the source. They are not compared.
 	Others int64 `json:"others,omitempty"`
 }
 
-// Digest is what one side has, of what both can have.
+// Digest summarizes the source or the target. It covers only data that both can hold.
 type Digest struct {
 	Revision int64  `json:"revision"`
 	Rows     int64  `json:"rows"` // changes, or keys
@@ -92,34 +93,34 @@ type Digest struct {
 	Hash     string `json:"hash"`
 }
 
-// migration is one under way.
+// migration is the state of one Run or Check.
 type migration struct {
 	Options
 	dir   string // for temporary files
 	n     int
-	notes []string          // of the source
-	lost  []string          // what the source itself has lost
-	seen  *kineconv.Witness // what a kine that is the source has shown
+	notes []string          // remarks on the source
+	lost  []string          // data already missing from the source
+	seen  *kineconv.Witness // the independent checksum of a kine source
 
-	// damagedToo reads a source in which damage is found, as far as it can be, and adds to damage what it is.
-	damagedToo bool
-	damage     []string
-	hidden     map[int64]bool // the revisions of changes that an older migration has missed
+	// allowDamage reads a damaged source as far as possible. The findings are added to damage.
+	allowDamage bool
+	damage      []string
+	hidden      map[int64]bool // the revisions of changes that an older migration has missed
 }
 
-// target is a place to be written to.
+// target is the destination of a migration. Run calls the methods in this order.
 type target interface {
-	// vacant refuses a place where there is something, before anything else is done.
+	// vacant returns an error if the target already has data.
 	vacant(ctx context.Context) error
-	// plan says what becomes of a content.
+	// plan records in p which parts of c are kept and which are lost.
 	plan(ctx context.Context, c *Content, p *Plan) error
-	// write makes what is at the place, whole or not at all.
+	// write copies f to the target. It is atomic, except for a running server.
 	write(ctx context.Context, f *etcdfile.File, c *Content) error
-	// prove reads it back.
+	// prove reads the target back for the comparison.
 	prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error)
 }
 
-// Run moves a store, and proves that it has.
+// Run copies a store and verifies the copy.
 func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if o.Progress == nil {
 		o.Progress = func(string, int64, int64) {}
@@ -136,19 +137,19 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 		return proof, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(m.dir)) }()
-	f, err := m.take(ctx, o.From)
+	f, err := m.openSource(ctx, o.From)
 	if err != nil {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	c, err := m.survey(ctx, "reading the source", f, 0)
+	c, err := m.summarize(ctx, "reading the source", f, 0)
 	if err != nil {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)
 	}
 	if o.To.Kind != Endpoint {
-		c.live = nil // which nobody else needs, and is large
+		c.live = nil // the map is large, and only endpointTarget needs it
 	}
-	if err := m.agree(ctx, t, c); err != nil || o.DryRun {
+	if err := m.approvePlan(ctx, t, c); err != nil || o.DryRun {
 		return proof, err
 	}
 	if err := t.write(ctx, f, c); err != nil {
@@ -164,8 +165,8 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	return proof, nil
 }
 
-// agree says what will be done, and asks for leave where something is lost.
-func (m *migration) agree(ctx context.Context, t target, c *Content) error {
+// approvePlan reports the plan. It returns ErrLoss if the plan has losses that the caller has not accepted.
+func (m *migration) approvePlan(ctx context.Context, t target, c *Content) error {
 	p := Plan{Source: *c}
 	refused := t.plan(ctx, c, &p)
 	if refused != nil && !errors.Is(refused, ErrLoss) {
@@ -201,14 +202,14 @@ func (m *migration) target() (target, error) {
 	return nil, noPlace("%v cannot be a target: migrate to snapshot:FILE, and make a data directory from it with etcdutl snapshot restore", m.To)
 }
 
-// temp names a file that is not there yet.
+// temp returns the path for a new temporary file.
 func (m *migration) temp() string {
 	m.n++
 	return fmt.Sprintf("%s/%d.db", m.dir, m.n)
 }
 
-// whole is the plan and the proof of targets that have all that a file has.
-func (m *migration) whole(c *Content, p *Plan) {
+// planLossless fills in the plan for a target that keeps all data.
+func (m *migration) planLossless(c *Content, p *Plan) {
 	keys := "every key with its value, version, create and mod revision"
 	if m.From.Kind == Kine {
 		keys = "every key with its value, create and mod revision"
@@ -225,13 +226,13 @@ func (m *migration) whole(c *Content, p *Plan) {
 	}
 }
 
-func (m *migration) proveWhole(ctx context.Context, c *Content) (Proof, error) {
+func (m *migration) proveLossless(ctx context.Context, c *Content) (Proof, error) {
 	proof := Proof{Of: "all revisions, keys and values, leases, alarms, users and roles", Source: c.digest()}
-	f, err := m.take(ctx, m.To)
+	f, err := m.openSource(ctx, m.To)
 	if err != nil {
 		return proof, err
 	}
-	back, err := m.survey(ctx, "reading the target back", f, c.Rows)
+	back, err := m.summarize(ctx, "reading the target back", f, c.Rows)
 	if err = errors.Join(err, f.Close()); err != nil {
 		return proof, err
 	}
@@ -239,10 +240,10 @@ func (m *migration) proveWhole(ctx context.Context, c *Content) (Proof, error) {
 	return proof, nil
 }
 
-// keelsonTarget is a Keelson's data directory, or its log in a database.
+// keelsonTarget is a Keelson data directory, or a Keelson log in a database.
 type keelsonTarget struct {
 	*migration
-	stand restore.Stand
+	restored restore.Stand
 }
 
 func (t *keelsonTarget) vacant(ctx context.Context) error {
@@ -250,7 +251,7 @@ func (t *keelsonTarget) vacant(ctx context.Context) error {
 		log, err := server.OpenDatastore(ctx, t.member(t.To), t.Logger, true)
 		switch {
 		case errors.Is(err, drivers.ErrForeign):
-			return nil // there is none; that there is something else will be told when it is made
+			return nil // no Keelson log exists; write reports any foreign data
 		case err != nil:
 			return err
 		}
@@ -264,7 +265,7 @@ func (t *keelsonTarget) vacant(ctx context.Context) error {
 }
 
 func (t *keelsonTarget) plan(_ context.Context, c *Content, p *Plan) error {
-	t.whole(c, p)
+	t.planLossless(c, p)
 	p.Notes = append(p.Notes, "the cluster's members are not copied: the target has its own")
 	return nil
 }
@@ -275,7 +276,7 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 		write = restore.Database
 	}
 	opts := t.member(t.To)
-	t.stand, err = write(ctx, f, &opts, restore.Options{
+	t.restored, err = write(ctx, f, &opts, restore.Options{
 		Progress: func(rows int64) { t.Progress("writing", rows, c.Rows) },
 		Proved:   func(rows int64) { t.Progress("reading the copy back", rows, c.Rows) },
 	}, t.Logger)
@@ -283,13 +284,13 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 }
 
 func (t *keelsonTarget) prove(ctx context.Context, _ *etcdfile.File, c *Content) (Proof, error) {
-	t.IgnoreWAL = true // nobody has served it yet
-	proof, err := t.proveWhole(ctx, c)
-	proof.HashKV = t.stand.Hash
+	t.IgnoreWAL = true // no server has run on the target yet
+	proof, err := t.proveLossless(ctx, c)
+	proof.HashKV = t.restored.Hash
 	return proof, err
 }
 
-// member gives the options of a server on a Keelson's store.
+// member returns the server options for the Keelson store at p.
 func (m *migration) member(p Place) config.Options {
 	o := m.Member
 	if p.Kind == Datastore {

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// Kind says what is at a place.
+// Kind is the type of a Place.
 type Kind int
 
 const (
@@ -24,46 +24,46 @@ const (
 	Endpoint Kind = iota + 1
 	// EtcdDir is the data directory of an etcd that was stopped.
 	EtcdDir
-	// Snapshot is an etcd database file, as etcdctl snapshot save makes it, or a member's own.
+	// Snapshot is an etcd database file: the output of etcdctl snapshot save, or a member's database.
 	Snapshot
-	// KeelsonDir is the data directory of a Keelson that is stopped, or is yet to be started.
+	// KeelsonDir is the data directory of a Keelson server that is not running.
 	KeelsonDir
 	// Datastore is a Keelson log in Postgres.
 	Datastore
-	// Kine is the table of a kine.
+	// Kine is kine's table.
 	Kine
 )
 
-// Place is where a store is, or is to be.
+// Place is the location of a source or a target.
 type Place struct {
 	Kind Kind
-	// Where is a path, a URL, or for kine what its driver takes. It may have a password: String has none.
+	// Where is a path, a URL or a MySQL DSN. It may contain a password, so use String for output.
 	Where string
 	// Dialect is kine's database.
 	Dialect kine.Dialect
-	// Log is the name of a Datastore's log, empty for the usual one.
+	// Log is the name of a Datastore's log. Empty means the default name.
 	Log string
-	// PasswordFile has the password of a Datastore or of a kine's database and nothing else, but for a final end of line. It goes before one in Where.
+	// PasswordFile names a file with the database's password. A final newline is ignored. The file overrides a password in Where.
 	PasswordFile string
 }
 
-// ErrPlace says that a text names no place.
+// ErrPlace means that a text does not name a store.
 var ErrPlace = errors.New("not a store")
 
 func noPlace(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrPlace, fmt.Sprintf(format, args...))
 }
 
-// ParseSource finds what a text names, looking at the files there are.
+// ParseSource parses the location of an existing store. For a path it detects the kind from the files.
 func ParseSource(text string) (Place, error) {
-	p, path, err := scheme(text)
+	p, path, err := parseScheme(text)
 	switch {
 	case err != nil:
 		return Place{}, err
 	case p.Kind == 0 || p.Kind == KeelsonDir:
 		p, err := detect(path)
 		if errors.Is(err, fs.ErrNotExist) && strings.Contains(text, "@") {
-			// It may be a database's, with a password, and is not shown.
+			// The text may be a DSN with a password, so the error does not show it.
 			return Place{}, noPlace("there is no such file, and the form is unknown: kine's database is kine+postgres://… or kine+mysql://…, Keelson's is postgres://…")
 		}
 		if _, port, split := net.SplitHostPort(text); errors.Is(err, fs.ErrNotExist) && text == path && split == nil && port != "" {
@@ -78,20 +78,20 @@ func ParseSource(text string) (Place, error) {
 	return p, nil
 }
 
-// ParseTarget finds what a text names. What is to be made must be named with its kind.
+// ParseTarget parses the location of a new store. The text must begin with a scheme, such as "dir:".
 func ParseTarget(text string) (Place, error) {
-	p, _, err := scheme(text)
+	p, _, err := parseScheme(text)
 	if err == nil && p.Kind == 0 {
 		if strings.Contains(text, "@") {
-			text = "PATH" // what it is may have a password
+			text = "PATH" // the text may contain a password
 		}
 		err = noPlace("%s does not say what to create: dir:%s is a Keelson data directory, snapshot:%s an etcd snapshot, kine+sqlite:%s a kine database", text, text, text, text)
 	}
 	return p, err
 }
 
-// scheme reads what stands before a path, which it gives too. Without it the kind is 0.
-func scheme(text string) (p Place, path string, err error) {
+// parseScheme parses text by its scheme, and also returns the file path, if any. Without a scheme p.Kind is 0.
+func parseScheme(text string) (p Place, path string, err error) {
 	before, rest, ok := strings.Cut(text, ":")
 	if !ok || text == "" {
 		before = ""
@@ -133,11 +133,11 @@ func nonEmpty(path, text string) error {
 	return nil
 }
 
-// datastore reads a URL of Keelson's --datastore, with the log's name as the parameter datastore-name.
+// datastore parses a --datastore URL. The parameter datastore-name holds the name of the log.
 func datastore(text string) (Place, error) {
 	u, err := url.Parse(text)
 	if err != nil {
-		return Place{}, noPlace("the URL of the database cannot be read") // the error would have its password
+		return Place{}, noPlace("the URL of the database cannot be read") // err would show the password
 	}
 	q := u.Query()
 	p := Place{Kind: Datastore, Log: q.Get("datastore-name")}
@@ -147,7 +147,7 @@ func datastore(text string) (Place, error) {
 	return p, nil
 }
 
-// detect says what is at a path.
+// detect finds out which kind of store is at path.
 func detect(path string) (Place, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -163,7 +163,7 @@ func detect(path string) (Place, error) {
 			return Place{}, noPlace("%s has both Keelson's %s and etcd's %s: move one of them away", path, keelsonFile, etcdDatabase)
 		case err == nil:
 			p.Kind = kind
-		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR): // Keelson has a file where an etcd wants its directory
+		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR): // Keelson has a file where etcd has a directory
 			return Place{}, err
 		}
 	}
@@ -217,12 +217,12 @@ func (p Place) String() string {
 	return "nowhere"
 }
 
-// Database tells whether the place is a server of a database, which may ask for a password.
+// Database reports whether the place is on a database server, which may need a password.
 func (p Place) Database() bool {
 	return p.Kind == Datastore || p.Kind == Kine && p.Dialect != kine.SQLite
 }
 
-// source gives what kine's driver takes, with the password that is in a file.
+// source returns the connection string for kine's database, with the password from PasswordFile.
 func (p Place) source() (string, error) {
 	if p.PasswordFile == "" {
 		return p.Where, nil

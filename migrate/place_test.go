@@ -25,7 +25,7 @@ func TestParseTarget(t *testing.T) {
 		"postgres://h?datastore-name=n": {Kind: Datastore, Where: "postgres://h", Log: "n"},
 	} {
 		if got, err := ParseTarget(text); err != nil || got != want {
-			t.Errorf("%q is %+v, %v, and not %+v", text, got, err, want)
+			t.Errorf("%q is %+v, %v, want %+v", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"", "x", "dir:", "snapshot:", "mysql://u@tcp(h)/d", "sqlite:x", "keelson+postgres://h", "etcd://h:2379"} {
@@ -35,7 +35,7 @@ func TestParseTarget(t *testing.T) {
 	}
 }
 
-// TestParseSource: what is there says what it is.
+// TestParseSource checks that the kind is detected from the files.
 func TestParseSource(t *testing.T) {
 	base := t.TempDir()
 	write := func(name, content string) string {
@@ -64,7 +64,7 @@ func TestParseSource(t *testing.T) {
 		"snapshot:" + file:                   {Kind: Snapshot, Where: file},
 	} {
 		if got, err := ParseSource(text); err != nil || got != want {
-			t.Errorf("%q is %+v, %v, and not %+v", text, got, err, want)
+			t.Errorf("%q is %+v, %v, want %+v", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"dir:" + filepath.Join(base, "else"), filepath.Join(base, "both"), filepath.Join(base, "keelson", "member", "keelson.db"), "127.0.0.1:2379", "etcd://h:2379"} {
@@ -79,7 +79,7 @@ func TestParseSource(t *testing.T) {
 	}
 }
 
-// TestNoPasswords: what is printed has none, neither of a place nor of what is none.
+// TestNoPasswords checks that Place.String and parse errors never show a password.
 func TestNoPasswords(t *testing.T) {
 	for _, text := range []string{
 		"kine+mysql://u:secret@tcp(h:1)/d", "kine+mysql://u:secret@h:1/d", "kine+mysql://u:secret", "kine+mysql:secret", "kine+postgres://u:secret@h/d?password=secret", "kine+postgres://u:1#secret@h/d",
@@ -95,7 +95,6 @@ func TestNoPasswords(t *testing.T) {
 	}
 }
 
-// TestPasswordFile: the password of a kine's database may be in a file.
 func TestPasswordFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "password")
 	if err := os.WriteFile(file, []byte("sec:ret \r\n"), 0o600); err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// snapshotTarget is a file as etcdctl snapshot save makes it.
+// snapshotTarget is a file in the format of etcdctl snapshot save.
 type snapshotTarget struct{ *migration }
 
 func (t *snapshotTarget) vacant(context.Context) error {
@@ -27,12 +27,12 @@ func (t *snapshotTarget) vacant(context.Context) error {
 }
 
 func (t *snapshotTarget) plan(_ context.Context, c *Content, p *Plan) error {
-	t.whole(c, p)
+	t.planLossless(c, p)
 	p.Notes = append(p.Notes, "etcdutl snapshot restore "+t.To.Where+" --data-dir DIR makes an etcd data directory from it")
 	return nil
 }
 
-// unfinished ends the name of a file that is not whole.
+// unfinished is the suffix of an incomplete file.
 const unfinished = ".migrating"
 
 func (t *snapshotTarget) write(ctx context.Context, f *etcdfile.File, c *Content) error {
@@ -45,7 +45,7 @@ func (t *snapshotTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 		err = etcdfile.AppendHash(work)
 	}
 	if err == nil {
-		err = rename(work, t.To.Where)
+		err = renameNoReplace(work, t.To.Where)
 	}
 	if _, stat := os.Lstat(work); stat == nil {
 		err = errors.Join(err, os.Remove(work))
@@ -56,8 +56,8 @@ func (t *snapshotTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 	return syncdir.Sync(filepath.Dir(t.To.Where))
 }
 
-// rename gives a file its name if nothing has it.
-func rename(work, path string) error {
+// renameNoReplace renames work to path. It fails if path exists.
+func renameNoReplace(work, path string) error {
 	err := os.Link(work, path)
 	if err == nil {
 		return os.Remove(work)
@@ -69,7 +69,7 @@ func rename(work, path string) error {
 	return err
 }
 
-// copy writes a file anew, as etcd would have it after its compaction.
+// copy writes the rows of f to a new file, as etcd would have them after its compaction.
 func (t *snapshotTarget) copy(ctx context.Context, path string, f *etcdfile.File, c *Content) error {
 	return writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		var n int64
@@ -93,7 +93,8 @@ func (t *snapshotTarget) copy(ctx context.Context, path string, f *etcdfile.File
 	})
 }
 
-// complete gives a file what a newer etcd expects: a file of 3.4 has no term, members and version, and one that is made of a kine no Raft at all.
+// complete fills in the metadata that newer etcd versions expect. A file of etcd 3.4 has no term, members or version. A file
+// converted from kine has no Raft state at all.
 func complete(m *etcdfile.Meta) {
 	m.Version = etcdfile.StorageVersion
 	m.ClusterVersion = cmp.Or(m.ClusterVersion, etcdfile.StorageVersion)
@@ -104,7 +105,7 @@ func complete(m *etcdfile.Meta) {
 	}
 }
 
-// writeFile makes a file with what fill adds to it and the meta that it gives.
+// writeFile creates an etcd database file. fill adds the rows and returns the metadata.
 func writeFile(path string, fill func(*etcdfile.Writer) (*etcdfile.Meta, error)) (err error) {
 	w, err := etcdfile.Create(path)
 	if err != nil {
@@ -119,5 +120,5 @@ func writeFile(path string, fill func(*etcdfile.Writer) (*etcdfile.Meta, error))
 }
 
 func (t *snapshotTarget) prove(ctx context.Context, _ *etcdfile.File, c *Content) (Proof, error) {
-	return t.proveWhole(ctx, c)
+	return t.proveLossless(ctx, c)
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// small is a file of a member, without a hash.
-func small(t *testing.T, meta etcdfile.Meta) string {
+// smallFile writes a small member database, without a hash.
+func smallFile(t *testing.T, meta etcdfile.Meta) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "db")
 	err := writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
@@ -35,7 +35,7 @@ func small(t *testing.T, meta etcdfile.Meta) string {
 	return path
 }
 
-// targets are places under a directory at which there is nothing.
+// targets returns a snapshot, a data directory and a kine database under dir. It does not create them.
 func targets(dir string) []Place {
 	return []Place{
 		{Kind: Snapshot, Where: filepath.Join(dir, "snapshot")}, {Kind: KeelsonDir, Where: filepath.Join(dir, "data")},
@@ -43,9 +43,9 @@ func targets(dir string) []Place {
 	}
 }
 
-// TestNothingOverwritten: a target that is there is refused and stays as it is; what an attempt before has left beside it does not matter.
+// TestNothingOverwritten checks that an existing target is refused. Leftovers of an earlier attempt must not block a migration.
 func TestNothingOverwritten(t *testing.T) {
-	from := Place{Kind: Snapshot, Where: small(t, etcdfile.Meta{Compact: -1})}
+	from := Place{Kind: Snapshot, Where: smallFile(t, etcdfile.Meta{Compact: -1})}
 	dir := t.TempDir()
 	for _, to := range targets(dir) {
 		o := Options{From: from, To: to, Member: config.Default(), Accept: true, Logger: quiet()}
@@ -60,7 +60,7 @@ func TestNothingOverwritten(t *testing.T) {
 		if err := os.WriteFile(left, []byte("half"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		proof := moved(t, o)
+		proof := mustRun(t, o)
 		if proof.Source != proof.Target || proof.Target.Keys != 1 || proof.Target.Revision != 49 {
 			t.Errorf("%v: %+v", to, proof)
 		}
@@ -70,16 +70,16 @@ func TestNothingOverwritten(t *testing.T) {
 	}
 	got, err := os.ReadDir(dir)
 	if err != nil || len(got) != 3 {
-		t.Errorf("there is %v, %v", got, err)
+		t.Errorf("got files %v, %v; want three", got, err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "data", server.Restoring)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("what was left is there: %v", err)
+		t.Errorf("leftover directory: got %v, want ErrNotExist", err)
 	}
 }
 
-// TestUnreadable: what cannot be read to its end makes nothing.
+// TestUnreadable checks that a truncated source creates no target.
 func TestUnreadable(t *testing.T) {
-	path := small(t, etcdfile.Meta{Compact: -1})
+	path := smallFile(t, etcdfile.Meta{Compact: -1})
 	if err := os.Truncate(path, 8192); err != nil {
 		t.Fatal(err)
 	}
@@ -90,26 +90,25 @@ func TestUnreadable(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadDir(dir); err != nil || len(got) != 0 {
-		t.Errorf("there is %v, %v", got, err)
+		t.Errorf("got files %v, %v; want none", got, err)
 	}
 }
 
-// TestAuthEnabled: a store that asks for passwords goes to whoever can ask for them, and not to kine.
+// TestAuthEnabled checks that a store with authentication can be copied to a snapshot or a directory, but not to kine.
 func TestAuthEnabled(t *testing.T) {
 	meta := etcdfile.Meta{Compact: -1, Auth: etcdfile.Auth{Enabled: true, Revision: 4, Users: []*authpb.User{{Name: []byte("root"), Password: []byte("x"), Options: &authpb.UserAddOptions{}}}}}
-	from := Place{Kind: Snapshot, Where: small(t, meta)}
+	from := Place{Kind: Snapshot, Where: smallFile(t, meta)}
 	for _, to := range targets(t.TempDir()) {
 		o := Options{From: from, To: to, Member: config.Default(), Accept: true, Logger: quiet()}
-		switch _, err := Run(t.Context(), o); {
-		case (to.Kind == Kine) != (err != nil):
+		if _, err := Run(t.Context(), o); (to.Kind == Kine) != (err != nil) {
 			t.Errorf("%v: %v", to, err)
 		}
 	}
 }
 
-// TestDryRun writes nothing, and tells what would be lost.
+// TestDryRun checks that a dry run reports the losses and writes nothing.
 func TestDryRun(t *testing.T) {
-	from := Place{Kind: Snapshot, Where: small(t, etcdfile.Meta{Compact: -1})}
+	from := Place{Kind: Snapshot, Where: smallFile(t, etcdfile.Meta{Compact: -1})}
 	dir := t.TempDir()
 	for _, to := range targets(dir) {
 		var lost []string
@@ -119,6 +118,6 @@ func TestDryRun(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadDir(dir); err != nil || len(got) != 0 {
-		t.Errorf("there is %v, %v", got, err)
+		t.Errorf("got files %v, %v; want none", got, err)
 	}
 }

@@ -17,19 +17,21 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// toKine makes rows of a kine of what an etcd has: the other way round than fromKine.
+// toKine converts etcd's rows into kine's rows. It is the inverse of fromKine.
 //
-// A revision is one row. Where several changes share a revision, the later ones get revisions of their own, and everything after them comes later by as many: renumbering, which has to be asked for.
+// kine has one row per revision. If changes share a revision, each gets its own, and all later revisions shift up. The caller must
+// allow this with Options.Renumber.
 //
-// Revision 1 is nobody's in etcd, and has kine's compact_rev_key. Markers above the compact revision, and a current revision at which nothing changed, become gaps.
+// etcd has no change at revision 1, so that id holds kine's compact_rev_key. Markers above the compact revision become gaps. So
+// does a current revision without a change.
 //
-// A key that has a lease gets the seconds that the lease was granted for.
+// A key with a lease gets the lease's granted TTL.
 type toKine struct {
 	add    func(*kine.Change) error
-	leases map[int64]int64 // the TTL of each
+	leases map[int64]int64 // TTL by lease ID
 
-	compact int64 // the source's
-	shift   int64 // how much later revisions have become
+	compact int64 // the source's compact revision
+	shift   int64 // added to each revision by renumbering
 	last    int64 // the last id
 	keys    map[string]kineRow
 }
@@ -44,7 +46,7 @@ func newToKine(c *Content, add func(*kine.Change) error) *toKine {
 	return &toKine{add: add, leases: c.leases, compact: c.Compact, last: 1, keys: map[string]kineRow{}}
 }
 
-// all adds all changes of a file. The compact revision can be told only when the revisions up to there are known, so its row, the first, is for first to add.
+// all adds all changes of f. The caller must first add the row of the compact revision; see targetCompact.
 func (k *toKine) all(f *etcdfile.File, each func() error) error {
 	for row, err := range f.Rows() {
 		if err == nil {
@@ -74,7 +76,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	}
 	name := string(kv.Key)
 	if row.Tombstone && row.Main <= k.compact {
-		return nil // kine keeps none
+		return nil // kine keeps no compacted tombstones
 	}
 	if id <= k.last {
 		k.shift += k.last + 1 - id
@@ -108,7 +110,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	return k.add(&c)
 }
 
-// gap makes a revision at which nothing changes, if it is not there yet.
+// gap adds a row that changes no key, unless the table has already reached id.
 func (k *toKine) gap(id int64) error {
 	if id <= k.last {
 		return nil
@@ -117,8 +119,8 @@ func (k *toKine) gap(id int64) error {
 	return k.add(&kine.Change{ID: id, Name: kine.GapName(id), Deleted: true})
 }
 
-// bounded gives the compact revision as the target will have it: that of the last row up to it, and what it has become later by.
-func bounded(f *etcdfile.File, compact int64) (int64, error) {
+// targetCompact returns the compact revision after renumbering. It has to convert all rows up to that revision.
+func targetCompact(f *etcdfile.File, compact int64) (int64, error) {
 	if compact <= 0 {
 		return 0, nil
 	}
@@ -137,10 +139,10 @@ func bounded(f *etcdfile.File, compact int64) (int64, error) {
 	return compact + k.shift, nil
 }
 
-// kineTarget is a kine's table.
+// kineTarget is kine's table.
 type kineTarget struct {
 	*migration
-	sum kineSum // what was written
+	sum kineSum // of the written rows
 }
 
 func (t *kineTarget) vacant(ctx context.Context) error {
@@ -153,7 +155,7 @@ func (t *kineTarget) vacant(ctx context.Context) error {
 
 func (t *kineTarget) plan(_ context.Context, c *Content, p *Plan) error {
 	if c.auth {
-		return fmt.Errorf("%w: kine has no users. To show all keys to every client of kine, run 'etcdctl auth disable' on the source first", errOpen)
+		return fmt.Errorf("%w: kine has no users. To show all keys to every client of kine, run 'etcdctl auth disable' on the source first", errUnprotected)
 	}
 	p.Kept = append(p.Kept, "every key with its value", "the history since the last compaction", "the compact revision")
 	if c.shared == 0 {
@@ -180,7 +182,7 @@ func (t *kineTarget) plan(_ context.Context, c *Content, p *Plan) error {
 }
 
 func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) error {
-	bound, err := bounded(f, c.Compact)
+	bound, err := targetCompact(f, c.Compact)
 	if err != nil {
 		return err
 	}
@@ -207,10 +209,10 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 	})
 }
 
-// prove compares the table with the rows that were written, and what it shows with what the source does.
+// prove compares the table's rows with the written rows, and the table's events with the source's events.
 func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error) {
 	proof := Proof{Of: "all rows: revisions, keys, values and seconds to live", Source: t.sum.digest()}
-	t.sum.keys = nil // which are counted, and there will be as many
+	t.sum.keys = nil // already counted; free the memory before a second map is built
 	at, err := t.To.source()
 	if err != nil {
 		return proof, err

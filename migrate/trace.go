@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// fileEvents calls fn with all that a file shows. Nobody sees what is deleted at the compact revision, or before.
+// fileEvents calls fn with each event in f. It skips deletes up to the compact revision, which clients cannot see.
 func fileEvents(f *etcdfile.File, fn func(kineconv.Event)) error {
 	seconds := map[int64]int64{}
 	for _, l := range f.Meta().Leases {
@@ -36,12 +36,13 @@ func fileEvents(f *etcdfile.File, fn func(kineconv.Event)) error {
 	return nil
 }
 
-// trace sums up what a kine's table shows, in the order of its rows, to compare it with the file that the table was made of. It knows nothing of toKine, and so finds what that does wrong.
+// trace hashes the events of kine's table in row order, for comparison with the source file. It is independent of toKine, so it
+// detects errors in the conversion.
 type trace struct {
 	hash  hash.Hash
 	n     int64
-	lives map[string]struct{} // of a kine
-	// renumbered leaves revisions out, which then are not those of the source.
+	lives map[string]struct{} // the live keys of the table
+	// renumbered leaves revisions out of the hash, because they differ from the source's.
 	renumbered bool
 }
 
@@ -57,7 +58,7 @@ func (t *trace) add(e kineconv.Event) {
 	t.n++
 }
 
-// change takes in a row of kine's. To clients a delete of what is not there is nothing.
+// change adds a row of kine's table. It skips the delete of a missing key, which clients do not see.
 func (t *trace) change(c *kine.Change) {
 	if !c.Key() {
 		return
@@ -72,7 +73,7 @@ func (t *trace) change(c *kine.Change) {
 	t.add(e)
 }
 
-// equals refuses a file that does not show what a kine does.
+// equals returns ErrDiffers unless f has the same events as the table.
 func (t *trace) equals(f *etcdfile.File) error {
 	other := newTrace(t.renumbered)
 	if err := fileEvents(f, other.add); err != nil {
@@ -84,7 +85,7 @@ func (t *trace) equals(f *etcdfile.File) error {
 	return nil
 }
 
-// confirm refuses a file that differs from what the witness has seen.
+// confirm returns ErrDiffers unless the events of f match the checksum in w.
 func confirm(w *kineconv.Witness, f *etcdfile.File) error {
 	var copied kineconv.Sum
 	if err := fileEvents(f, copied.Add); err != nil {

@@ -12,18 +12,18 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// TestConversionProved: a table that is not what the source shows is no proof, though it is what was written.
+// TestConversionProved simulates conversion bugs. The proof must fail, although the table holds exactly the written rows.
 func TestConversionProved(t *testing.T) {
 	r := rand.New(rand.NewPCG(7, 7))
 	rows, compact := table(r, 60)
 	path := filepath.Join(t.TempDir(), "snapshot")
-	moved(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, rows)}, To: Place{Kind: Snapshot, Where: path}})
+	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, rows)}, To: Place{Kind: Snapshot, Where: path}})
 	f, err := etcdfile.Open(path, etcdfile.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	at := -1 // of a change that is seen, late enough to be the last of its key
+	at := -1 // index of the last put, which clients can see
 	for i, c := range rows {
 		if c.Key() && !c.Deleted {
 			at = i
@@ -47,14 +47,14 @@ func TestConversionProved(t *testing.T) {
 		if proof.Source != proof.Target || errors.Is(err, ErrDiffers) != (name != "nothing") || err != nil && !errors.Is(err, ErrDiffers) {
 			t.Errorf("with another %s: %+v, %v", name, proof, err)
 		}
-		// And the other way round.
+		// The check for a conversion from kine must find the fault too.
 		if err := confirm(seen, f); errors.Is(err, ErrDiffers) != (name != "nothing") {
 			t.Errorf("from another %s: %v", name, err)
 		}
 	}
 }
 
-// TestWitness: a row that the copy has missed shows in what the other reading has seen, whichever row it is.
+// TestWitness checks that the witness detects any single row that the copy missed.
 func TestWitness(t *testing.T) {
 	rows := []kine.Change{
 		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 4}, {ID: 3, Name: "/a", Created: true}, {ID: 4, Name: "/b", Created: true},
@@ -68,7 +68,7 @@ func TestWitness(t *testing.T) {
 			left = rows
 		}
 		path := filepath.Join(t.TempDir(), "snapshot")
-		moved(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, left)}, To: Place{Kind: Snapshot, Where: path}, Accept: true})
+		mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, left)}, To: Place{Kind: Snapshot, Where: path}, Accept: true})
 		f, err := etcdfile.Open(path, etcdfile.Options{})
 		if err != nil {
 			t.Fatal(err)

@@ -2,7 +2,7 @@ package kine
 
 import "context"
 
-// Read calls begin with the state, and then fn with the rows that the compaction keeps, in the order of their ids and as of one moment.
+// Read calls begin with the state, and then fn with the rows that survive compaction, in id order. It reads a consistent snapshot.
 //
 // Deprecated: use DB.View, which can also look for damage, and read the rows in a second way.
 func (d *DB) Read(ctx context.Context, begin func(State) error, fn func(*Change) error) error {

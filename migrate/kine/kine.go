@@ -1,6 +1,7 @@
 // Package kine reads and fills the table in which kine keeps its keys: in SQLite, Postgres, MySQL and MariaDB.
 //
-// Package internal/kinetable does the work, and describes the table. This package adds MySQL's driver, which an embedded server does not need.
+// Package internal/kinetable does the work, and describes the table. This package adds MySQL's driver, which an embedded server
+// does not need.
 package kine
 
 import (
@@ -34,7 +35,7 @@ type DB struct{ db *kinetable.DB }
 // Close closes the database.
 func (d *DB) Close() error { return d.db.Close() }
 
-// All calls fn with every row, in the order of their ids and as of one moment. A row is valid only during the call.
+// All calls fn with every row of a consistent snapshot, in id order. A row is valid only during the call.
 func (d *DB) All(ctx context.Context, fn func(*Change) error) error { return d.db.All(ctx, adapt(fn)) }
 
 // View calls fn with the table as it is now. kine may go on writing.
@@ -42,13 +43,13 @@ func (d *DB) View(ctx context.Context, fn func(*View) error) error {
 	return d.db.View(ctx, func(v *kinetable.View) error { return fn(&View{v}) })
 }
 
-// View is the table at one moment.
+// View is a consistent snapshot of the table.
 type View struct{ *kinetable.View }
 
 // State returns the state of the table.
 func (v *View) State() State { return State(v.View.State()) }
 
-// Kept calls fn with the rows that the compaction keeps, in the order of their ids.
+// Kept calls fn with the rows that survive compaction, in id order.
 func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
 	return v.View.Kept(ctx, adapt(fn))
 }

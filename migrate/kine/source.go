@@ -10,12 +10,10 @@ import (
 	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
-// Errors of parsers are not given on: what is wrong with a source may be what makes them show a password in it.
-var (
-	errDSN = errors.New("kine: the database's DSN must be user:password@tcp(host:port)/database?parameter=value (it is not shown, because it may have a password)")
-)
+// errDSN replaces the parser's error, which may show a password.
+var errDSN = errors.New("kine: the database's DSN must be user:password@tcp(host:port)/database?parameter=value (it is not shown, because it may have a password)")
 
-// WithPassword puts a password into a source, in the place of one that it may have.
+// WithPassword returns source with its password set or replaced.
 func WithPassword(dialect Dialect, source, password string) (string, error) {
 	switch dialect {
 	case Postgres:
@@ -39,7 +37,7 @@ func WithPassword(dialect Dialect, source, password string) (string, error) {
 	return "", errors.New("kine: an SQLite file has no password")
 }
 
-// Describe names a source without passwords and parameters.
+// Describe returns source without passwords and parameters.
 func Describe(dialect Dialect, source string) string {
 	switch dialect {
 	case SQLite:
@@ -48,14 +46,14 @@ func Describe(dialect Dialect, source string) string {
 		return DescribeURL(source)
 	}
 	config, err := mysql.ParseDSN(source)
-	// A password with characters that end it may be taken for anything.
+	// If the password contains a delimiter, parts of it may end up in other fields.
 	if err != nil || strings.Contains(config.Addr+config.DBName, "@") {
 		return "a database"
 	}
 	return "mysql://" + config.Addr + "/" + config.DBName
 }
 
-// DescribeURL names the database of a URL without passwords and parameters.
+// DescribeURL returns a database URL without passwords and parameters.
 func DescribeURL(source string) string {
 	u, err := url.Parse(source)
 	if err != nil || u.User == nil && strings.Contains(source, "@") || strings.Contains(u.Host+u.Path+u.Fragment, "@") {
@@ -65,7 +63,7 @@ func DescribeURL(source string) string {
 	return u.Redacted()
 }
 
-// mysqlDSN names the database as kine does where the DSN names none.
+// mysqlDSN adds kine's default database to a DSN that names none.
 func mysqlDSN(source string) (string, error) {
 	config, err := mysql.ParseDSN(source)
 	if err != nil {

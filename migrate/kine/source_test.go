@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
-// TestPostgresURL: without a database it is kine's usual one.
+// TestPostgresURL checks that the database name is normalized as in kine.
 func TestPostgresURL(t *testing.T) {
 	for source, want := range map[string]string{
 		"postgres://u:p@h":                    "postgres://u:p@h/kubernetes",
@@ -20,7 +20,7 @@ func TestPostgresURL(t *testing.T) {
 		"postgres://u:p%25@h:1/K3s?user=b%26": "postgres://u:p%25@h:1/k3s?user=b%26",
 	} {
 		if got, err := kinetable.PostgresURL(source); got != want || err != nil {
-			t.Errorf("%s is %s, %v, and not %s", source, got, err, want)
+			t.Errorf("%s is %s, %v, want %s", source, got, err, want)
 		}
 	}
 	if _, err := kinetable.PostgresURL("postgres://u@h/x?sslmode=verify-ca&sslrootcert=/none/at/all"); !errors.Is(err, fs.ErrNotExist) {
@@ -28,7 +28,7 @@ func TestPostgresURL(t *testing.T) {
 	}
 }
 
-// TestSecrets: neither an error nor a description has a password, however it is written.
+// TestSecrets checks that errors and descriptions never show a password, even for malformed input.
 func TestSecrets(t *testing.T) {
 	for _, source := range []string{
 		"u:secret@tcp(h:1)/d", "u:secret@tcp(h:1)", "u:secret@tcp(h:1/d", "u:secret@h:1/d", "u:sec/secret@tcp(h:1)/d?tls=x", "u:s@secret@tcp(h)/d", "u:secret", "secret", "u:x/secret@tcp(h)", "tcp/secret@tcp(h)",
@@ -54,7 +54,7 @@ func TestSecrets(t *testing.T) {
 	}
 }
 
-// TestWithPassword: any password comes through.
+// TestWithPassword checks that passwords with special characters are preserved.
 func TestWithPassword(t *testing.T) {
 	for _, password := range []string{"plain", "a b", `:/@?#%&=()'"\`, ""} {
 		for _, source := range []string{"u@tcp(h:1)/d", "u:old@tcp(h:1)/d?tls=skip-verify"} {

@@ -15,9 +15,10 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestMemberRefused: a store is not taken unasked if the other members or a Raft log in another place may have newer data, whether its members tell of that or its last batch does.
+// TestMemberRefused checks that IgnoreWAL is required if other members or a separate Raft log may have newer data. The member list
+// or the mark of the last batch reveals this.
 func TestMemberRefused(t *testing.T) {
-	f, err := etcdfile.Open(small(t, etcdfile.Meta{Compact: -1}), etcdfile.Options{})
+	f, err := etcdfile.Open(smallFile(t, etcdfile.Meta{Compact: -1}), etcdfile.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,14 +61,14 @@ func TestMemberRefused(t *testing.T) {
 			}
 			o.IgnoreWAL = true
 		}
-		moved(t, o)
+		mustRun(t, o)
 		if all := strings.Join(notes, "\n"); !strings.Contains(all, c.note) || c.note == "" && strings.Contains(all, "newer data") {
 			t.Errorf("%+v: the notes are %q", c, notes)
 		}
 	}
 }
 
-// mark appends a change that came by way of a Raft log.
+// mark appends a change with a mark, as the Raft driver does.
 func mark(t *testing.T, dataDir string) {
 	t.Helper()
 	path, err := server.DatabasePath(dataDir)

@@ -17,8 +17,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// take gives all that is at a place, as an etcd database file. It is the place's own, or made under the temporary directory.
-func (m *migration) take(ctx context.Context, p Place) (*etcdfile.File, error) {
+// openSource returns the store at p as an etcd database file. Stores in other formats are converted to a temporary file.
+func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, error) {
 	switch p.Kind {
 	case Snapshot:
 		return etcdfile.Open(p.Where, etcdfile.Options{})
@@ -71,7 +71,7 @@ func (m *migration) take(ctx context.Context, p Place) (*etcdfile.File, error) {
 	return f, nil
 }
 
-// dump makes a file of a Keelson's log.
+// dump converts a Keelson log into an etcd database file at path.
 func (m *migration) dump(ctx context.Context, p Place, path string) (err error) {
 	o := m.member(p)
 	if p.Kind == KeelsonDir {
@@ -92,25 +92,25 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		return err
 	}
 	if p == m.From && server.OfRaft(log, store.Index()) {
-		if err := m.behind(p, len(store.Index().Members()) > 1, log); err != nil {
+		if err := m.refuseStale(p, len(store.Index().Members()) > 1, log); err != nil {
 			return err
 		}
 	}
 	if p == m.From {
-		if err := m.sound(ctx, log); err != nil {
+		if err := m.verifyLog(ctx, log); err != nil {
 			return err
 		}
 	}
 	maker := snapshot.New(snapshot.Options{
 		Store: store, Dir: m.dir, Logger: m.Logger,
-		// A file must speak for some entry of a Raft log; whoever restores it begins one of its own.
+		// The format requires a Raft term and index. Any values will do, because a restore starts a new Raft log.
 		Raft: func() (term, index uint64) { return 1, uint64(max(store.Index().End.Position, 1)) },
 	})
 	return maker.Write(ctx, path)
 }
 
-// sound refuses a Keelson's log in which keelson check finds something. A snapshot takes values as they are, and the target would be proven to have them.
-func (m *migration) sound(ctx context.Context, log drivers.Log) error {
+// verifyLog refuses a log that fails keelson check. Otherwise damaged values would be copied, and the final comparison would pass.
+func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	var first verify.Finding
 	sum, err := verify.Walk(ctx, log, verify.Options{
 		Report:   func(f verify.Finding) { first = cmp.Or(first, f) },
@@ -120,15 +120,16 @@ func (m *migration) sound(ctx context.Context, log drivers.Log) error {
 		return err
 	}
 	err = fmt.Errorf("%w: %v (findings: %d; keelson check lists them). Use a snapshot or another member as the source", drivers.ErrCorrupt, first, sum.Findings)
-	if m.damagedToo {
+	if m.allowDamage {
 		m.damage = append(m.damage, err.Error())
 		return nil
 	}
 	return err
 }
 
-// behind refuses a store of which the other members, or a Raft log that is in another place, may have newer data. With IgnoreWAL it makes a note of that instead.
-func (m *migration) behind(p Place, several bool, log server.Datastore) error {
+// refuseStale is called when other members or a separate Raft log may have newer data. It returns ErrBehind. With IgnoreWAL it
+// adds a note instead.
+func (m *migration) refuseStale(p Place, several bool, log server.Datastore) error {
 	there := false
 	if l, ok := log.(*raft.Log); ok {
 		_, there = l.Clustered()
