@@ -1,8 +1,8 @@
-// Keelson-kube decodes objects of Kubernetes for `keelson history`: it is a program of its own, since the types of Kubernetes, and what they need,
-// are of no use to a server.
+// Keelson-kube decodes Kubernetes objects for `keelson history`. It is a separate program, so that the server does not link the
+// Kubernetes types and their dependencies.
 //
-// It reads values, as they are in the store, and answers each with YAML, until its input ends. Both ways a value is its length in four bytes, the first of them the
-// highest, and itself; an answer has a byte before that: 0 if it is YAML, 1 if it says why there is none.
+// It reads stored values until its input ends, and answers each with YAML. A request is a 4-byte big-endian length and the value.
+// A response is a status byte, a length and a text. Status 0 means YAML, 1 an error message.
 package main
 
 import (
@@ -25,7 +25,6 @@ func main() {
 	}
 }
 
-// maxValue bounds what is read at once.
 const maxValue = 64 << 20
 
 func serve(in io.Reader, out io.Writer) error {
@@ -39,18 +38,18 @@ func serve(in io.Reader, out io.Writer) error {
 			return err
 		}
 		text, err := d.yaml(value)
-		how := byte(0)
+		status := byte(0)
 		if err != nil {
-			how, text = 1, []byte(err.Error())
+			status, text = 1, []byte(err.Error())
 		}
-		answer := binary.BigEndian.AppendUint32([]byte{how}, uint32(len(text)))
+		answer := binary.BigEndian.AppendUint32([]byte{status}, uint32(len(text)))
 		if _, err := out.Write(append(answer, text...)); err != nil {
 			return err
 		}
 	}
 }
 
-// read gives the next value, io.EOF if there is none.
+// read returns the next value, or io.EOF at the end of the input.
 func read(in io.Reader) ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(in, head[:]); err != nil {
@@ -67,7 +66,7 @@ func read(in io.Reader) ([]byte, error) {
 	return value, nil
 }
 
-// decoder knows the types that client-go has. Others, those of custom resources among them, are stored as JSON.
+// decoder knows the types of client-go. Kubernetes stores other types, such as custom resources, as JSON.
 type decoder struct {
 	scheme *runtime.Scheme
 	decode runtime.Decoder
@@ -77,7 +76,6 @@ func newDecoder() *decoder {
 	return &decoder{scheme.Scheme, scheme.Codecs.UniversalDeserializer()}
 }
 
-// yaml decodes an object and gives its YAML.
 func (d *decoder) yaml(value []byte) ([]byte, error) {
 	object, kind, err := d.decode.Decode(value, nil, nil)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/serializer/protobuf"
 )
 
-// TestServe gives the program an object as kube-apiserver stores it, something else, and an object again.
+// TestServe sends a valid object, an invalid value, and the object again.
 func TestServe(t *testing.T) {
 	d := newDecoder()
 	s := protobuf.NewSerializer(d.scheme, d.scheme)
@@ -35,20 +35,20 @@ func TestServe(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 3 {
-		how, _ := out.ReadByte()
+		status, _ := out.ReadByte()
 		text, err := read(&out)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if i == 1 {
-			if how != 1 || len(text) == 0 {
-				t.Errorf("answered %d %q", how, text)
+			if status != 1 || len(text) == 0 {
+				t.Errorf("got status %d, %q; want status 1 and a message", status, text)
 			}
 			continue
 		}
 		for _, want := range []string{"apiVersion: v1\n", "kind: ConfigMap\n", "  name: \"n\"\n", "  namespace: ns\n", "data:\n  a: b\n"} {
-			if how != 0 || !strings.Contains(string(text), want) {
-				t.Errorf("answered %d %q, want %q in it", how, text, want)
+			if status != 0 || !strings.Contains(string(text), want) {
+				t.Errorf("answered %d %q, want %q in it", status, text, want)
 			}
 		}
 	}

@@ -17,13 +17,13 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// backupCommand makes a backup now, or lists those that there are.
+// backupCommand is keelson backup and keelson backup list.
 type backupCommand struct {
-	list   bool
-	opts   config.Options // of them those that say where backups are, and what is kept
-	client clientOptions
-	lost   bool // take what the server has, though it may lack what its cluster has
-	json   bool
+	list       bool
+	opts       config.Options // only the options for the location and retention of backups are used
+	client     clientOptions
+	lostQuorum bool // accept a server that may lag behind its cluster
+	json       bool
 }
 
 const backupUsage = `Usage:
@@ -46,7 +46,7 @@ func (p *program) backup(ctx context.Context, args []string) error {
 	case c.list:
 		return c.show(ctx, p)
 	}
-	return c.now(ctx, p)
+	return c.create(ctx, p)
 }
 
 func (p *program) parseBackup(args []string) (*backupCommand, error) {
@@ -60,14 +60,14 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	f.server("--backup-s3-bucket NAME", "the bucket for backups. --backup-s3-endpoint, -region,", &o.BackupS3Bucket)
 	f.own("", "-prefix, -credentials-file and -trusted-ca-file are as for the server")
 	f.server("--backup-s3-endpoint --backup-s3-prefix", "", &o.BackupS3Endpoint, &o.BackupS3Prefix)
-	defineStore(f, o)
+	defineS3(f, o)
 	keep := f.server
 	if c.list {
-		keep = f.own // it removes nothing, so a variable of another program may say what it likes
+		keep = f.own // list removes nothing, so it ignores these variables: another program may have set them
 	}
 	keep("--backup-keep N", "keep the newest N backups", &o.BackupKeep)
 	keep("--backup-keep-for DURATION", "keep every backup that is not older than this", &o.BackupKeepFor)
-	f.own("--lost-quorum", lostQuorumHelp, &c.lost)
+	f.own("--lost-quorum", lostQuorumHelp, &c.lostQuorum)
 	f.own("--json", "print a JSON object for each backup", &c.json)
 	c.client.define(f)
 	if err := f.parseAlone(args); err != nil {
@@ -75,9 +75,9 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	}
 	switch dir, bucket := "backup-dir", "backup-s3-bucket"; {
 	case o.BackupDir == "" || o.BackupS3Bucket == "":
-	case f.surer(dir, bucket):
+	case f.overrides(dir, bucket):
 		o.BackupS3Bucket = ""
-	case f.surer(bucket, dir):
+	case f.overrides(bucket, dir):
 		o.BackupDir = ""
 	}
 	if err := o.ValidateBackupTarget(); err != nil {
@@ -86,13 +86,12 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	return c, nil
 }
 
-// defineStore defines the server's flags that say where a store of buckets is and who asks it, but for its endpoint.
-func defineStore(f *flags, o *config.Options) {
+// defineS3 defines the server's flags for the region, credentials and CA of S3.
+func defineS3(f *flags, o *config.Options) {
 	f.server("--backup-s3-region --backup-s3-credentials-file --backup-s3-trusted-ca-file", "", &o.BackupS3Region, &o.BackupS3CredentialsFile, &o.BackupS3CAFile)
 }
 
-// now makes a backup.
-func (c *backupCommand) now(ctx context.Context, p *program) error {
+func (c *backupCommand) create(ctx context.Context, p *program) error {
 	target, err := server.BackupTarget(c.opts, p.getenv)
 	if err != nil {
 		return err
@@ -110,7 +109,7 @@ func (c *backupCommand) now(ctx context.Context, p *program) error {
 	}
 	defer os.RemoveAll(dir)
 	path := filepath.Join(dir, "db")
-	if _, err := save(ctx, conn, saving{path: path, lost: c.lost, bar: bar}); err != nil {
+	if _, err := save(ctx, conn, saveOptions{path: path, lostQuorum: c.lostQuorum, bar: bar}); err != nil {
 		return fmt.Errorf("take a snapshot: %w", err)
 	}
 	s, err := checkedSnapshot(path)
@@ -118,7 +117,7 @@ func (c *backupCommand) now(ctx context.Context, p *program) error {
 		return err
 	}
 	defer s.Close()
-	bar.say("storing the backup")
+	bar.set("storing the backup")
 	m := &backup.Maker{
 		Target: target, Cluster: status.GetHeader().GetClusterId(), Now: time.Now,
 		Keep: backup.Keep{Count: c.opts.BackupKeep, For: c.opts.BackupKeepFor},
@@ -137,7 +136,7 @@ func (c *backupCommand) now(ctx context.Context, p *program) error {
 	return nil
 }
 
-// checkedSnapshot opens a snapshot to store it, after it was found to be whole.
+// checkedSnapshot verifies a snapshot file and opens it for upload.
 func checkedSnapshot(path string) (*backup.Snapshot, error) {
 	whole, err := etcdfile.Open(path, etcdfile.Options{})
 	if err != nil {
@@ -178,8 +177,7 @@ func (c *backupCommand) show(ctx context.Context, p *program) error {
 	return c.print(p.stdout, target, all...)
 }
 
-// listed is a backup in JSON.
-type listed struct {
+type backupJSON struct {
 	Location string    `json:"location"`
 	Cluster  string    `json:"cluster"`
 	Time     time.Time `json:"time"`
@@ -191,7 +189,7 @@ func (c *backupCommand) print(w io.Writer, target backup.Target, all ...backup.B
 	if c.json {
 		out := json.NewEncoder(w)
 		for _, b := range all {
-			if err := out.Encode(listed{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size}); err != nil {
+			if err := out.Encode(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size}); err != nil {
 				return err
 			}
 		}

@@ -20,7 +20,7 @@ func TestBackupUsage(t *testing.T) {
 		}
 	}
 	if o := run(t, []string{"ETCD_BACKUP_DIR=d", "ETCD_BACKUP_KEEP=x"}, "backup"); o.code != 2 || !strings.Contains(o.stderr, "ETCD_BACKUP_KEEP") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	for _, args := range [][]string{{"backup", "--help"}, {"backup", "list", "-h"}} {
 		if o := run(t, nil, args...); o.code != 0 || !strings.HasPrefix(o.stdout, backupUsage) || !strings.Contains(o.stdout, "--backup-keep-for") || !strings.Contains(o.stdout, "--cacert") {
@@ -29,7 +29,7 @@ func TestBackupUsage(t *testing.T) {
 	}
 }
 
-// TestBackupList: all that are there, the oldest first, and nothing is made.
+// TestBackupList checks that list prints all backups, oldest first, and creates nothing.
 func TestBackupList(t *testing.T) {
 	dir := t.TempDir()
 	var names []string
@@ -46,41 +46,40 @@ func TestBackupList(t *testing.T) {
 	o := run(t, []string{"ETCD_BACKUP_DIR=" + dir}, "backup", "list")
 	lines := strings.Split(strings.TrimSpace(o.stdout), "\n")
 	if o.code != 0 || len(lines) != 3 || !strings.HasPrefix(lines[0], filepath.Join(dir, names[0])+"   revision 98   7 bytes  of 2026-11-2") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
-	// What other programs have in their variables is none of its business, if a flag or a variable of Keelson's own says otherwise.
+	// Variables of other programs are ignored if a flag or a KEELSON_ variable overrides them.
 	foreign := []string{"ETCD_BACKUP_KEEP=7d", "ETCD_BACKUP_S3_BUCKET=b"}
 	for _, other := range []output{
 		run(t, foreign, "backup", "list", "--backup-dir", dir),
 		run(t, append(foreign, "KEELSON_BACKUP_DIR="+dir), "backup", "list"),
 	} {
 		if other != o {
-			t.Errorf("%+v", other)
+			t.Errorf("unexpected result: %+v", other)
 		}
 	}
 	o = run(t, nil, "backup", "list", "--backup-dir", dir, "--json")
 	lines = strings.Split(strings.TrimSpace(o.stdout), "\n")
-	var last listed
+	var last backupJSON
 	if o.code != 0 || len(lines) != 3 || json.Unmarshal([]byte(lines[2]), &last) != nil {
-		t.Fatalf("%+v", o)
+		t.Fatalf("unexpected result: %+v", o)
 	}
 	if last.Location != filepath.Join(dir, names[2]) || last.Cluster != "7" || last.Revision != 100 || last.Size != 7 || last.Time.Day() != 26 {
-		t.Errorf("%+v", last)
+		t.Errorf("unexpected result: %+v", last)
 	}
 	if o := run(t, nil, "backup", "list", "--backup-dir", t.TempDir()); o.code != 0 || o.stdout != "" || !strings.HasPrefix(o.stderr, "There are no backups in ") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	none := filepath.Join(dir, "none")
 	if o := run(t, nil, "backup", "list", "--backup-dir", none); o.code != 1 || !strings.Contains(o.stderr, none) {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if _, err := os.Stat(none); err == nil {
-		t.Error("a list has made the directory")
+		t.Error("list created the directory")
 	}
 }
 
-// TestBackupOfNobody: without a server there is no backup, and the exit code says so.
-func TestBackupOfNobody(t *testing.T) {
+func TestBackupFailsWithoutServer(t *testing.T) {
 	dir := t.TempDir()
 	for _, endpoints := range []string{"127.0.0.1:1", "http://127.0.0.1:1,ftp://127.0.0.1:2", "unix:///none", ""} {
 		o := run(t, nil, "backup", "--backup-dir", dir, "--endpoints="+endpoints)
@@ -89,6 +88,6 @@ func TestBackupOfNobody(t *testing.T) {
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("there are %v, %v", left, err)
+		t.Errorf("got files %v, %v; want none", left, err)
 	}
 }

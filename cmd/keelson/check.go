@@ -2,14 +2,11 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/server"
@@ -17,9 +14,9 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// checkCommand examines a store: the file of a stopped server, or a database, as it is at one moment.
+// checkCommand is keelson check. It examines the file of a stopped server, or a consistent view of a database.
 type checkCommand struct {
-	opts config.Options // of them those that say where the store is
+	opts config.Options // only the options for the store's location are used
 	json bool
 }
 
@@ -36,10 +33,10 @@ It reads the database and the Raft log together. The other members of a cluster 
 
 `
 
-// maxShown bounds the findings printed: a store broken from the start has one for every entry.
+// maxShown limits the printed findings. A badly damaged store has a finding for every entry.
 const maxShown = 1000
 
-// errFindings ends a check that has told what it found.
+// errFindings makes the command fail without another message: the findings are already printed.
 var errFindings = errors.New("the store is not sound")
 
 func (p *program) check(ctx context.Context, args []string) error {
@@ -69,7 +66,7 @@ func (p *program) parseCheck(args []string) (*checkCommand, error) {
 		return nil, err
 	}
 	if f.given("data-dir") && !f.given("datastore") {
-		o.Datastore = "" // the environment's
+		o.Datastore = "" // the flag overrides a datastore from the environment
 		if !f.given("datastore-password-file") {
 			o.DatastorePasswordFile = ""
 		}
@@ -80,7 +77,7 @@ func (p *program) parseCheck(args []string) (*checkCommand, error) {
 	return c, nil
 }
 
-// open opens the store for reading. Nothing is made where there is none.
+// open opens the store read-only. It creates no files if the store does not exist.
 func (c *checkCommand) open(ctx context.Context) (server.Datastore, error) {
 	if c.opts.Datastore == "" {
 		if _, err := os.Stat(filepath.Join(c.opts.DataDir, "member")); err != nil {
@@ -98,9 +95,9 @@ func (c *checkCommand) open(ctx context.Context) (server.Datastore, error) {
 }
 
 func (c *checkCommand) run(ctx context.Context, p *program, log drivers.Log) error {
-	out := checkOutput{json: c.json, stdout: p.stdout, bar: newProgressLine(p.stderr)}
-	out.bar.say("checking the database")
-	sum, err := verify.Walk(ctx, log, verify.Options{Report: out.finding, Progress: out.bar.show})
+	out := checkOutput{printer: printer{json: c.json, stdout: p.stdout, bar: newProgressLine(p.stderr)}}
+	out.bar.set("checking the database")
+	sum, err := verify.Walk(ctx, log, verify.Options{Report: out.finding, Progress: out.progress})
 	out.bar.clear()
 	if err != nil {
 		return errors.Join(err, out.err)
@@ -115,25 +112,15 @@ func (c *checkCommand) run(ctx context.Context, p *program, log drivers.Log) err
 	return out.err
 }
 
-// checkOutput prints what is found.
+// checkOutput prints the findings and the summary.
 type checkOutput struct {
-	json   bool
-	stdout io.Writer
-	bar    *progressLine
-	shown  int
-	err    error // the first failure to print
+	printer
+	shown int
 }
 
-func (o *checkOutput) print(v any, line string) {
-	o.bar.clear()
-	var err error
-	if o.json {
-		err = json.NewEncoder(o.stdout).Encode(v)
-	} else {
-		_, err = fmt.Fprintln(o.stdout, line)
-	}
-	if o.err == nil {
-		o.err = err
+func (o *checkOutput) progress(done, total int64) {
+	if total != 0 && o.bar.due() {
+		o.bar.set(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
 	}
 }
 
@@ -153,59 +140,4 @@ func (o *checkOutput) summary(s verify.Summary) {
 	}
 	o.print(s, fmt.Sprintf("%s: %d entries up to position %d (scrubbed up to %d), revision %d with %d revisions kept, %s, %d keys, %d leases, %d users, %d roles, %d members",
 		verdict, s.Entries, s.Position, s.Scrubbed, s.Revision, s.Revisions, compactedAt(s.Compact), s.Keys, s.Leases, s.Users, s.Roles, s.Members))
-}
-
-// progressLine is a line of a terminal that says how far something is. Without a terminal there is none.
-type progressLine struct {
-	w     io.Writer // nil without a terminal
-	next  time.Time // when to show it again
-	shown bool
-}
-
-// progressEvery keeps short walks silent and long ones readable.
-const progressEvery = time.Second
-
-func newProgressLine(w io.Writer) *progressLine {
-	l := &progressLine{next: time.Now().Add(progressEvery)}
-	if f, ok := w.(*os.File); ok {
-		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeCharDevice != 0 {
-			l.w = w
-		}
-	}
-	return l
-}
-
-func (l *progressLine) show(done, total int64) {
-	if l.w == nil || total == 0 || time.Now().Before(l.next) {
-		return
-	}
-	l.next = time.Now().Add(progressEvery)
-	l.say(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
-}
-
-// step shows what text gives, now and then.
-func (l *progressLine) step(text func() string) {
-	if l.w == nil || time.Now().Before(l.next) {
-		return
-	}
-	l.next = time.Now().Add(progressEvery)
-	l.say(text())
-}
-
-// say puts a text on the line.
-func (l *progressLine) say(text string) {
-	if l.w == nil {
-		return
-	}
-	l.clear()
-	l.shown = true
-	fmt.Fprint(l.w, text)
-}
-
-// clear makes room for another line.
-func (l *progressLine) clear() {
-	if l.shown {
-		fmt.Fprint(l.w, "\r\x1b[K")
-		l.shown = false
-	}
 }

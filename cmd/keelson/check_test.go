@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// output is what one run of the program did.
+// output is the result of one run of the program.
 type output struct {
 	code           int
 	stdout, stderr string
@@ -58,7 +58,7 @@ func openStore(t *testing.T, dataDir string) *sqlite.Log {
 	return log
 }
 
-// put is a put of the one-byte value v at a revision, the first of its key.
+// put returns an entry that creates key with the value "v" at revision main.
 func put(key string, main byte) drivers.Entry {
 	return drivers.Entry{Kind: mvcc.KindPut, Meta: append([]byte{main, 0, 0, 1, 0, 1}, key...), Value: []byte("v")}
 }
@@ -72,7 +72,7 @@ func TestCheckSound(t *testing.T) {
 		run(t, []string{"KEELSON_DATASTORE=postgres://127.0.0.1:1/db", "ETCD_DATASTORE_PASSWORD_FILE=none"}, "check", "--data-dir", dir),
 	} {
 		if o.code != 0 || o.stdout != want || o.stderr != "" {
-			t.Errorf("%+v", o)
+			t.Errorf("unexpected result: %+v", o)
 		}
 	}
 }
@@ -83,14 +83,14 @@ func TestCheckFindings(t *testing.T) {
 	want := "I2: position 2: revision 4 follows revision 2\n" +
 		"1 findings: 3 entries up to position 3 (scrubbed up to 0), revision 4 with 2 revisions kept, compact revision 2, 2 keys, 0 leases, 0 users, 0 roles, 0 members\n"
 	if o.code != 1 || o.stdout != want || o.stderr != "" {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	o = run(t, nil, "check", "--data-dir", dir, "--json")
 	lines := strings.Split(strings.TrimSpace(o.stdout), "\n")
 	var f verify.Finding
 	var s verify.Summary
 	if o.code != 1 || len(lines) != 2 || json.Unmarshal([]byte(lines[0]), &f) != nil || json.Unmarshal([]byte(lines[1]), &s) != nil {
-		t.Fatalf("%+v", o)
+		t.Fatalf("unexpected result: %+v", o)
 	}
 	if f != (verify.Finding{Rule: "I2", Position: 2, Text: "revision 4 follows revision 2"}) || s.Findings != 1 || s.Keys != 2 {
 		t.Errorf("%+v, %+v", f, s)
@@ -110,7 +110,7 @@ func TestCheckBounded(t *testing.T) {
 	}
 }
 
-// TestCheckRefuses: what is no stopped server's store, and that nothing is made.
+// TestCheckRefuses checks directories that are empty, foreign or in use. The command must create no files.
 func TestCheckRefuses(t *testing.T) {
 	empty, etcd, foreign, served := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
 	for _, dir := range []string{filepath.Join(etcd, "member", "wal"), filepath.Join(foreign, "member")} {
@@ -143,7 +143,7 @@ func TestCheckUsage(t *testing.T) {
 	}
 	o := run(t, nil, "check", "--help")
 	if o.code != 0 || !strings.HasPrefix(o.stdout, checkUsage) || !strings.Contains(o.stdout, "--json") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 }
 
@@ -157,18 +157,18 @@ func TestHelp(t *testing.T) {
 	}
 }
 
-// TestCheckWithoutRaftLog: what the database has may be sound, and yet not all that the server had.
+// TestCheckWithoutRaftLog checks that a missing Raft log is an error, even if the database is intact.
 func TestCheckWithoutRaftLog(t *testing.T) {
 	dir := t.TempDir()
 	_, stop := serveDir(t, dir)
 	stop()
 	if got := run(t, nil, "check", "--data-dir", dir); got.code != 0 {
-		t.Fatalf("%+v", got)
+		t.Fatalf("got %+v, want exit code 0", got)
 	}
 	if err := os.RemoveAll(filepath.Join(dir, "member", "raft")); err != nil {
 		t.Fatal(err)
 	}
 	if got := run(t, nil, "check", "--data-dir", dir); got.code != 1 || !strings.Contains(got.stderr, "Raft log") {
-		t.Errorf("%+v", got)
+		t.Errorf("unexpected result: %+v", got)
 	}
 }

@@ -3,30 +3,25 @@ package main
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
 	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/term"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/pemfile"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
-// clientOptions say which server a command asks, and how, as etcdctl's flags and variables do.
+// clientOptions holds etcdctl's connection flags.
 type clientOptions struct {
-	one               bool // the command takes one endpoint only
+	singleEndpoint    bool // the command takes one endpoint only
 	endpoints         string
 	caFile            string
 	certFile, keyFile string
@@ -34,15 +29,14 @@ type clientOptions struct {
 	plain             bool // no TLS, unless an endpoint or a file asks for it
 	user, password    string
 	dialTimeout       time.Duration // for one endpoint to answer
-	keepaliveTime     time.Duration // without a word from the server, until it is asked for one
-	keepaliveTimeout  time.Duration // for that word
+	keepaliveTime     time.Duration // idle time before a ping
+	keepaliveTimeout  time.Duration // for the answer to a ping
 }
 
-// define defines the flags.
 func (o *clientOptions) define(f *flags) {
 	o.endpoints, o.plain = "127.0.0.1:2379", true
 	o.dialTimeout, o.keepaliveTime, o.keepaliveTimeout = 5*time.Second, 2*time.Second, 6*time.Second
-	if o.one {
+	if o.singleEndpoint {
 		f.client("--endpoints URL", "the server to ask, a single one; 127.0.0.1:2379 if not given", &o.endpoints)
 	} else {
 		f.client("--endpoints URL[,URL…]", "the servers; the first that answers is used. 127.0.0.1:2379 if not given", &o.endpoints)
@@ -58,7 +52,7 @@ func (o *clientOptions) define(f *flags) {
 	f.client("--keepalive-timeout DURATION", "how long to wait for the answer to a ping; 6s if not given", &o.keepaliveTimeout)
 }
 
-// connect connects to the first server that answers, as the user if there is one, and gives what it says of itself.
+// connect connects to the first server that answers, logs in if a user is set, and returns the server's status.
 func (o *clientOptions) connect(ctx context.Context) (*grpc.ClientConn, *pb.StatusResponse, error) {
 	if err := o.askPassword(os.Stdin, os.Stderr); err != nil {
 		return nil, nil, err
@@ -70,24 +64,23 @@ func (o *clientOptions) connect(ctx context.Context) (*grpc.ClientConn, *pb.Stat
 	if err != nil {
 		return nil, nil, err
 	}
-	var errs []error
-	for endpoint := range strings.SplitSeq(o.endpoints, ",") {
-		conn, status, err := o.try(ctx, strings.TrimSpace(endpoint), config)
-		if err == nil {
-			return conn, status, nil
-		}
-		errs = append(errs, fmt.Errorf("%s: %w", endpoint, err))
+	var resp *pb.StatusResponse
+	conn, err := etcdclient.First(o.endpoints, func(endpoint string) (conn *etcdclient.Conn, err error) {
+		conn, resp, err = o.dial(ctx, endpoint, config)
+		return conn, err
+	})
+	if err != nil {
+		return nil, nil, err
 	}
-	return nil, nil, errors.Join(errs...)
+	return conn.ClientConn, resp, nil
 }
 
-// withoutPassword reports whether a user is given whose password is not.
 func (o *clientOptions) withoutPassword() bool {
 	return o.user != "" && o.password == "" && !strings.Contains(o.user, ":")
 }
 
-// askPassword asks for a password that is missing, if somebody sits at the terminal. A password on the command line can be seen in the list of
-// processes.
+// askPassword prompts for a missing password if the input is a terminal. A password on the command line would be visible in the
+// process list.
 func (o *clientOptions) askPassword(terminal *os.File, prompt io.Writer) error {
 	if !o.withoutPassword() || !term.IsTerminal(int(terminal.Fd())) {
 		return nil
@@ -112,32 +105,29 @@ func (o *clientOptions) validate() error {
 	return nil
 }
 
-// try connects to one server, which is to answer in time.
-func (o *clientOptions) try(ctx context.Context, endpoint string, config *tls.Config) (*grpc.ClientConn, *pb.StatusResponse, error) {
+// dial connects to one server, which must answer within --dial-timeout.
+func (o *clientOptions) dial(ctx context.Context, endpoint string, config *tls.Config) (*etcdclient.Conn, *pb.StatusResponse, error) {
 	target, secure, err := o.target(endpoint)
 	if err != nil {
 		return nil, nil, err
 	}
-	creds := insecure.NewCredentials()
-	if secure {
-		creds = credentials.NewTLS(config)
+	if !secure {
+		config = nil
 	}
-	var token userToken
-	conn, err := grpc.NewClient(target, grpc.WithTransportCredentials(creds), grpc.WithPerRPCCredentials(&token),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: o.keepaliveTime, Timeout: o.keepaliveTimeout}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	conn, err := etcdclient.New(target, config,
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: o.keepaliveTime, Timeout: o.keepaliveTimeout}))
 	if err != nil {
 		return nil, nil, err
 	}
-	resp, err := o.enter(ctx, conn, &token)
+	resp, err := o.handshake(ctx, conn)
 	if err != nil {
 		return nil, nil, errors.Join(err, conn.Close())
 	}
 	return conn, resp, nil
 }
 
-// enter logs in, and asks the server how it is.
-func (o *clientOptions) enter(ctx context.Context, conn *grpc.ClientConn, token *userToken) (*pb.StatusResponse, error) {
+// handshake logs in if a user is set, and returns the server's status.
+func (o *clientOptions) handshake(ctx context.Context, conn *etcdclient.Conn) (*pb.StatusResponse, error) {
 	dctx, cancel := context.WithTimeout(ctx, o.dialTimeout)
 	defer cancel()
 	if o.user != "" {
@@ -145,31 +135,27 @@ func (o *clientOptions) enter(ctx context.Context, conn *grpc.ClientConn, token 
 		if password == "" {
 			name, password, _ = strings.Cut(name, ":")
 		}
-		r, err := pb.NewAuthClient(conn).Authenticate(dctx, &pb.AuthenticateRequest{Name: name, Password: password})
-		switch {
-		case errors.Is(rpctypes.Error(err), rpctypes.ErrAuthNotEnabled): // nobody needs to log in, so a variable of before does no harm
-		case err != nil:
-			return nil, fmt.Errorf("log in as %s: %w", name, o.plainly(ctx, dctx, err))
-		default:
-			token.text = r.Token
+		if err := conn.Login(dctx, name, password); err != nil {
+			return nil, fmt.Errorf("log in as %s: %w", name, o.explain(ctx, dctx, err))
 		}
 	}
 	resp, err := pb.NewMaintenanceClient(conn).Status(dctx, &pb.StatusRequest{})
 	if err != nil {
-		return nil, o.plainly(ctx, dctx, err)
+		return nil, o.explain(ctx, dctx, err)
 	}
 	return resp, nil
 }
 
-// plainly gives an error of gRPC in the words of who asked.
-func (o *clientOptions) plainly(ctx, dctx context.Context, err error) error {
+// explain strips gRPC's prefix from err, and names --dial-timeout if that timeout has expired.
+func (o *clientOptions) explain(ctx, dctx context.Context, err error) error {
 	if dctx.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("no answer within --dial-timeout (%v): %s", o.dialTimeout, status.Convert(err).Message())
 	}
-	return errors.New(status.Convert(err).Message())
+	return plainError(err)
 }
 
-// target gives an endpoint as gRPC has it, and whether TLS is spoken to it: with a scheme as that says, without one as in etcdctl, where certificates say so.
+// target returns the gRPC target of an endpoint, and whether to use TLS. The URL's scheme decides about TLS. Without a scheme the
+// TLS flags decide, as in etcdctl.
 func (o *clientOptions) target(endpoint string) (target string, secure bool, err error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
@@ -192,37 +178,8 @@ func (o *clientOptions) target(endpoint string) (target string, secure bool, err
 }
 
 func (o *clientOptions) tls() (*tls.Config, error) {
-	c := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: o.skipVerify}
-	if o.caFile != "" {
-		c.RootCAs = x509.NewCertPool()
-		if err := pemfile.AddAuthorities(c.RootCAs, o.caFile, x509.ExtKeyUsageServerAuth); err != nil {
-			return nil, fmt.Errorf("--cacert: %w", err)
-		}
-	}
-	if o.certFile != "" {
-		// Read anew for each connection: a long command may outlive the certificate.
-		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			pair, err := pemfile.LoadKeyPair(o.certFile, o.keyFile)
-			if err != nil {
-				return nil, fmt.Errorf("--cert and --key: %w", err)
-			}
-			return &pair, nil
-		}
-		if _, err := c.GetClientCertificate(nil); err != nil {
-			return nil, err
-		}
-	}
-	return c, nil
+	return etcdclient.TLS{
+		CAFile: o.caFile, CertFile: o.certFile, KeyFile: o.keyFile, SkipVerify: o.skipVerify,
+		CALabel: "--cacert: ", PairLabel: "--cert and --key: ",
+	}.Config()
 }
-
-// userToken goes with every request, once there is one. Where there is no TLS, it is as little a secret as in etcdctl.
-type userToken struct{ text string }
-
-func (t *userToken) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	if t.text == "" {
-		return nil, nil
-	}
-	return map[string]string{"token": t.text}, nil
-}
-
-func (t *userToken) RequireTransportSecurity() bool { return false }

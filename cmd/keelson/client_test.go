@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// client gives the options that the arguments and the environment say.
+// client parses client options from arguments and environment variables.
 func client(t *testing.T, environ []string, args ...string) *clientOptions {
 	t.Helper()
 	o := &clientOptions{}
@@ -28,11 +28,11 @@ func client(t *testing.T, environ []string, args ...string) *clientOptions {
 	return o
 }
 
-// TestClientOptions: a flag comes before its variable, and that before what is usual.
+// TestClientOptions checks that a flag overrides its variable, and a variable overrides the default.
 func TestClientOptions(t *testing.T) {
 	o := client(t, nil)
 	if want := (clientOptions{endpoints: "127.0.0.1:2379", plain: true, dialTimeout: 5 * time.Second, keepaliveTime: 2 * time.Second, keepaliveTimeout: 6 * time.Second}); *o != want {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	o = client(t, []string{
 		"ETCDCTL_ENDPOINTS=a:1,b:2", "ETCDCTL_CACERT=ca", "ETCDCTL_CERT=cert", "ETCDCTL_KEY=key", "ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true", "ETCDCTL_INSECURE_TRANSPORT=false",
@@ -42,11 +42,10 @@ func TestClientOptions(t *testing.T) {
 		endpoints: "a:1,b:2", caFile: "ca", certFile: "cert", keyFile: "other", skipVerify: true, user: "ann", password: "secret",
 		dialTimeout: 3 * time.Second, keepaliveTime: 11 * time.Second, keepaliveTimeout: 12 * time.Second,
 	}); *o != want {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 }
 
-// TestClientTarget: where an endpoint is, and whether TLS is spoken to it.
 func TestClientTarget(t *testing.T) {
 	for _, c := range []struct {
 		endpoint, args, target string
@@ -72,7 +71,7 @@ func TestClientTarget(t *testing.T) {
 	}
 }
 
-// TestClientConnect: the first that answers is asked, a socket in the file system too, and if there is none, it is said of each what is wrong.
+// TestClientConnect checks that the first working endpoint is used, TCP or Unix. If all fail, the error names each.
 func TestClientConnect(t *testing.T) {
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
 	if err != nil {
@@ -91,7 +90,7 @@ func TestClientConnect(t *testing.T) {
 		socket + "," + tcp:              "over the socket",
 		"ftp://x," + socket + "," + tcp: "over the socket",
 	} {
-		conn, resp, err := client(t, []string{patient}, "--endpoints", endpoints).connect(t.Context())
+		conn, resp, err := client(t, []string{longDial}, "--endpoints", endpoints).connect(t.Context())
 		if err != nil {
 			t.Errorf("%s: %v", endpoints, err)
 			continue
@@ -103,13 +102,13 @@ func TestClientConnect(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	_, _, err = client(t, []string{patient}, "--endpoints", "127.0.0.1:1,ftp://x").connect(t.Context())
+	_, _, err = client(t, []string{longDial}, "--endpoints", "127.0.0.1:1,ftp://x").connect(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "127.0.0.1:1: ") || !strings.Contains(err.Error(), "ftp://x: ") {
 		t.Error(err)
 	}
 }
 
-// TestClientUsage: what contradicts itself is wrong usage, and nobody is asked.
+// TestClientUsage checks that invalid client flags are usage errors.
 func TestClientUsage(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "saved.db")
 	for text, c := range map[string]struct{ env, args []string }{
@@ -126,7 +125,7 @@ func TestClientUsage(t *testing.T) {
 	}
 }
 
-// TestClientTLSFiles: commands take certificates in the forms in which the server does, and name the flag of one that is of no use.
+// TestClientTLSFiles checks that commands accept the same PEM forms as the server. An error must name the flag.
 func TestClientTLSFiles(t *testing.T) {
 	pair, err := listen.SelfSigned(t.TempDir(), []url.URL{{Host: "127.0.0.1"}}, 1)
 	if err != nil {

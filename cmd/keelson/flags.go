@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// flags are those of one command. Each is defined together with its line of the help, in the order of the help.
+// flags holds the flags of one command. The help lists them in the order of their definition.
 type flags struct {
 	program *program
 	set     *flag.FlagSet
@@ -21,13 +21,13 @@ type flags struct {
 	environ map[string]fromEnviron // by flag
 }
 
-// fromEnviron is what the environment has for a flag.
+// fromEnviron describes the environment variable that set a flag.
 type fromEnviron struct {
-	rank int   // the higher, the surer it is that it is meant for this program
-	err  error // what is wrong with it
+	rank int   // higher for names more specific to Keelson: KEELSON_X ranks above ETCD_X
+	err  error // set if the value is invalid
 }
 
-// flags begins the flags of a command whose help begins with a text.
+// flags returns an empty set of flags whose help begins with usage.
 func (p *program) flags(usage string) *flags {
 	f := &flags{program: p, set: flag.NewFlagSet("", flag.ContinueOnError), environ: map[string]fromEnviron{}}
 	f.set.SetOutput(io.Discard)
@@ -35,21 +35,20 @@ func (p *program) flags(usage string) *flags {
 	return f
 }
 
-// own defines the flags that a syntax such as "-n, --name VALUE" names, and writes their line of the help; without a text there is none.
-// The variables that they set come in the order of the names, the last for all names that are left. Until then they have what is usual.
+// own defines the flags named in syntax, such as "-n, --name VALUE". It adds a line to the help unless text is empty. to has a
+// destination for each name; the last one also serves all remaining names. Their current values are the defaults.
 func (f *flags) own(syntax, text string, to ...any) { f.define(nil, syntax, text, to) }
 
-// client defines flags of etcdctl's, for which the environment may have a value.
+// client is like own, but also reads etcdctl's environment variables.
 func (f *flags) client(syntax, text string, to ...any) {
 	f.define(func(name string) []string {
 		return []string{"ETCDCTL_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))}
 	}, syntax, text, to)
 }
 
-// server defines flags of the server's, for which the environment may have a value.
+// server is like own, but also reads the server's environment variables.
 func (f *flags) server(syntax, text string, to ...any) { f.define(config.Variables, syntax, text, to) }
 
-// define defines flags. The first variable of each that has a value counts.
 func (f *flags) define(variables func(flag string) []string, syntax, text string, to []any) {
 	if text != "" {
 		fmt.Fprintf(&f.help, "  %-31s %s\n", syntax, text)
@@ -67,7 +66,6 @@ func (f *flags) define(variables func(flag string) []string, syntax, text string
 	}
 }
 
-// bind has a flag set a variable.
 func (f *flags) bind(name string, to any) {
 	switch to := to.(type) {
 	case *string:
@@ -89,7 +87,7 @@ func (f *flags) bind(name string, to any) {
 	}
 }
 
-// read gives a flag the value that the environment has for it.
+// read sets a flag from the first of the environment variables that is not empty.
 func (f *flags) read(name string, variables []string) {
 	for i, v := range variables {
 		text := f.program.getenv(v)
@@ -105,7 +103,7 @@ func (f *flags) read(name string, variables []string) {
 	}
 }
 
-// environError returns what is wrong with the environment, but for flags that the arguments have.
+// environError reports invalid environment variables, except those that an argument overrides.
 func (f *flags) environError() error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(f.environ)) {
@@ -116,15 +114,14 @@ func (f *flags) environError() error {
 	return errors.Join(errs...)
 }
 
-// surer reports whether a flag's value is more surely meant for this program than another one's: arguments come before variables.
-func (f *flags) surer(name, other string) bool {
+// overrides reports whether one flag takes precedence over the other. Arguments win, then variables by rank.
+func (f *flags) overrides(name, other string) bool {
 	if f.given(name) || f.given(other) {
 		return !f.given(other)
 	}
 	return f.environ[name].rank > f.environ[other].rank
 }
 
-// getenv gives a variable of the environment that the program was given.
 func (p *program) getenv(name string) (value string) {
 	for _, e := range p.environ {
 		if v, ok := strings.CutPrefix(e, name+"="); ok {
@@ -134,7 +131,7 @@ func (p *program) getenv(name string) (value string) {
 	return value
 }
 
-// parse parses flags that may come before, between and behind other arguments, as etcdctl's do, and gives those. It prints the help that is asked for.
+// parse parses the flags and returns the positional arguments. The two may be mixed, as in etcdctl. For --help it prints the help.
 func (f *flags) parse(args []string) (rest []string, err error) {
 	for {
 		switch err := f.set.Parse(args); {
@@ -175,13 +172,13 @@ func (f *flags) parseFile(args []string) (file string, err error) {
 	return rest[0], nil
 }
 
-// given tells whether the arguments have a flag.
+// given reports whether a flag was set on the command line.
 func (f *flags) given(name string) (yes bool) {
 	f.set.Visit(func(g *flag.Flag) { yes = yes || g.Name == name })
 	return yes
 }
 
-// errUsage says that a command was given in a wrong way.
+// errUsage marks an error in the command line. The exit code is then 2.
 type errUsage struct{ error }
 
 func (e errUsage) Unwrap() error { return e.error }

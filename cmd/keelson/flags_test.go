@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestFlags: what a line defines, what comes first of the arguments and the environment, and what is left of the arguments.
+// TestFlags checks flag definitions, the precedence of arguments over variables, and positional arguments.
 func TestFlags(t *testing.T) {
 	for _, c := range []struct {
 		environ, args, rest    string
@@ -40,7 +40,7 @@ func TestFlags(t *testing.T) {
 	}
 }
 
-// TestFlagsHelp: the lines are in the order in which they were defined, also if something else is wrong.
+// TestFlagsHelp checks that the help lists flags in definition order, even if a variable is invalid.
 func TestFlagsHelp(t *testing.T) {
 	var out strings.Builder
 	f := (&program{stdout: &out, environ: []string{"ETCD_N=x"}}).flags("Usage\n\n")

@@ -10,7 +10,8 @@ import (
 	"google.golang.org/grpc/grpclog"
 )
 
-// logGRPC has gRPC and its gateway write to the server's log. Without it they write plain lines to stderr, between those of JSON.
+// logGRPC sends the messages of gRPC and its gateway to logger. By default they would appear on stderr as plain text, between the
+// JSON lines.
 func logGRPC(logger *slog.Logger) { grpclog.SetLoggerV2(grpcLog{logger}) }
 
 // grpcLog lowers the levels: gRPC warns of each client that disconnects, and the gateway calls a client's mistakes errors.

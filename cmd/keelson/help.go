@@ -32,7 +32,7 @@ Commands:
 
 `
 
-// help prints what there is, or the help of a command that is named.
+// help prints the general help, or the help of the named command.
 func (p *program) help(ctx context.Context, args []string) error {
 	name, command := p.command(args)
 	switch {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -43,14 +42,8 @@ type historyCommand struct {
 	diff     bool
 	out      io.Writer
 	values   *decoder
-	last     map[string]shown // what keys were, as far as that has been seen
-	withheld []string         // what --diff --limit holds back
-}
-
-// shown is what a key was.
-type shown struct {
-	text string
-	is   bool // there was something
+	last     map[string]string // the last value seen of each key, as text
+	buffered []string          // the output of --diff --limit, until flush prints it
 }
 
 func (p *program) history(ctx context.Context, args []string) error {
@@ -67,7 +60,7 @@ func (p *program) history(ctx context.Context, args []string) error {
 	defer c.values.close()
 	extent, err := c.run(ctx, conn)
 	if err != nil {
-		return explain(err)
+		return explainHistory(err)
 	}
 	fmt.Fprintf(p.stderr, "The log has all changes from revision %d on; the current revision is %d, %s.\n",
 		extent.GetCompleteRevision(), extent.GetRevision(), compactedAt(extent.GetCompactRevision()))
@@ -77,8 +70,8 @@ func (p *program) history(ctx context.Context, args []string) error {
 	return nil
 }
 
-// explain says what an error of the service means.
-func explain(err error) error {
+// explainHistory turns an error of the History service into a message for the user.
+func explainHistory(err error) error {
 	switch s := status.Convert(err); s.Code() {
 	case codes.Unimplemented:
 		return errors.New("the server has no history: it is not Keelson, or an older version")
@@ -89,7 +82,7 @@ func explain(err error) error {
 }
 
 func (p *program) parseHistory(args []string) (*historyCommand, error) {
-	c := &historyCommand{format: "simple", last: map[string]shown{}}
+	c := &historyCommand{format: "simple", last: map[string]string{}}
 	f := p.flags(historyUsage)
 	f.own("--exact", "only the key PREFIX itself", &c.exact)
 	f.own("--exclude PREFIX", "leave out the keys under this prefix. May be repeated", &c.except)
@@ -125,16 +118,16 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 	if c.exact {
 		r.Keys = &historypb.Range{Key: []byte(c.key)}
 	}
-	// The last ones are found from the end.
+	// To get the last N changes, read backward from the end.
 	last := c.limit > 0 && c.since == nil && !c.newest
 	if r.NewestFirst = c.newest || last; c.diff {
-		// What a key was before is seen on the way, so everything is read.
+		// A diff needs each key's previous value, so read the whole history.
 		r.NewestFirst, r.Since, r.Limit = false, nil, 0
 	}
 	var from int64
 	if c.diff && c.since != nil {
 		var err error
-		if from, err = c.revision(ctx, conn); err != nil {
+		if from, err = c.sinceRevision(ctx, conn); err != nil {
 			return nil, err
 		}
 	}
@@ -167,8 +160,8 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 			if err := c.show(ctx, change); err != nil {
 				return nil, err
 			}
-			if c.diff && c.since != nil && c.limit > 0 && int64(len(c.withheld)) == c.limit {
-				return extent, c.release()
+			if c.diff && c.since != nil && c.limit > 0 && int64(len(c.buffered)) == c.limit {
+				return extent, c.flush()
 			}
 		}
 	}
@@ -177,18 +170,18 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 			return nil, err
 		}
 	}
-	return extent, c.release()
+	return extent, c.flush()
 }
 
-// maxMessage is the largest message that is taken: a value may be as large as --max-request-bytes of the server allows, beside others.
+// maxMessage limits a received message. One message may hold several values, each up to the server's --max-request-bytes.
 const maxMessage = 1 << 30
 
-// revision gives that of --since.
-func (c *historyCommand) revision(ctx context.Context, conn *grpc.ClientConn) (int64, error) {
+// sinceRevision converts --since to a revision.
+func (c *historyCommand) sinceRevision(ctx context.Context, conn *grpc.ClientConn) (int64, error) {
 	if at, ok := c.since.At.(*historypb.Moment_Revision); ok {
 		return at.Revision, nil
 	}
-	// No key is named so, and what is asked for is the moment alone.
+	// Ask for the first change after that time. Only its revision is needed.
 	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
 		Keys: &historypb.Range{Key: []byte(c.key), RangeEnd: prefixRange(c.key).RangeEnd}, Since: c.since, Limit: 1, KeysOnly: true,
 	})
@@ -208,7 +201,6 @@ func (c *historyCommand) revision(ctx context.Context, conn *grpc.ClientConn) (i
 	}
 }
 
-// op is what a change did.
 func op(change *historypb.Change) string {
 	switch change.Version {
 	case 0:
@@ -230,12 +222,12 @@ func (c *historyCommand) text(ctx context.Context, change *historypb.Change) str
 }
 
 func (c *historyCommand) remember(change *historypb.Change, text string) {
-	c.last[string(change.Key)] = shown{text, change.Version > 0}
+	c.last[string(change.Key)] = text
 }
 
-// show prints a change, or keeps it until it is known to be one of the last.
+// show prints a change in the selected format.
 func (c *historyCommand) show(ctx context.Context, change *historypb.Change) error {
-	line := fmt.Sprintf("%d  %s  %s  %s", change.ModRevision, stamp(change.UnixMs), op(change), printable(string(change.Key)))
+	line := fmt.Sprintf("%d  %s  %s  %s", change.ModRevision, formatTime(change.UnixMs), op(change), printable(string(change.Key)))
 	if change.Lease != 0 {
 		line += fmt.Sprintf("  lease %x", change.Lease)
 	}
@@ -249,11 +241,11 @@ func (c *historyCommand) show(ctx context.Context, change *historypb.Change) err
 		text := c.text(ctx, change)
 		before, seen := c.last[string(change.Key)]
 		c.remember(change, text)
-		difference := lineDiff(before.text, text)
+		difference := lineDiff(before, text)
 		if !seen && change.Version > 1 {
 			difference = "# What it was before is not in the log any more.\n" + text
 		}
-		return c.keep(line + "\n" + difference)
+		return c.buffer(line + "\n" + difference)
 	case c.format == "yaml":
 		return c.print("# " + line + "\n" + c.text(ctx, change) + "---\n")
 	}
@@ -265,29 +257,29 @@ func (c *historyCommand) print(text string) error {
 	return err
 }
 
-// keep holds back what may turn out not to be one of the last.
-func (c *historyCommand) keep(text string) error {
+// buffer retains the last --limit texts for flush. Without a limit it prints text at once.
+func (c *historyCommand) buffer(text string) error {
 	if c.limit == 0 {
 		return c.print(text)
 	}
-	if c.withheld = append(c.withheld, text); int64(len(c.withheld)) > c.limit {
-		c.withheld = c.withheld[1:]
+	if c.buffered = append(c.buffered, text); int64(len(c.buffered)) > c.limit {
+		c.buffered = c.buffered[1:]
 	}
 	return nil
 }
 
-func (c *historyCommand) release() error {
-	return c.print(strings.Join(c.withheld, ""))
+func (c *historyCommand) flush() error {
+	return c.print(strings.Join(c.buffered, ""))
 }
 
-// changeJSON is a change as -w json has it.
+// changeJSON is the format of -w json.
 type changeJSON struct {
 	Revision       int64           `json:"revision"`
 	Sub            int32           `json:"sub"`
 	Time           string          `json:"time"`
 	Op             string          `json:"op"`
 	Key            string          `json:"key"`
-	KeyBytes       []byte          `json:"key_base64,omitempty"` // if the key is no text
+	KeyBytes       []byte          `json:"key_base64,omitempty"` // set if the key is not printable
 	Version        int64           `json:"version,omitempty"`
 	CreateRevision int64           `json:"create_revision,omitempty"`
 	Lease          int64           `json:"lease,omitempty"`
@@ -299,11 +291,11 @@ type changeJSON struct {
 
 func (c *historyCommand) asJSON(ctx context.Context, change *historypb.Change) *changeJSON {
 	j := &changeJSON{
-		Revision: change.ModRevision, Sub: change.Sub, Time: stamp(change.UnixMs), Op: op(change), Key: string(change.Key),
-		KeyBytes: bytesOf(change.Key), Version: change.Version, CreateRevision: change.CreateRevision, Lease: change.Lease, ValueGone: change.ValueGone, User: change.User,
+		Revision: change.ModRevision, Sub: change.Sub, Time: formatTime(change.UnixMs), Op: op(change), Key: string(change.Key),
+		KeyBytes: binaryKey(change.Key), Version: change.Version, CreateRevision: change.CreateRevision, Lease: change.Lease, ValueGone: change.ValueGone, User: change.User,
 	}
 	if isObject(change.Value) {
-		j.Object = change.Value // as it is: numbers of any size, and fields in whatever order and number
+		j.Object = change.Value // unparsed, to preserve large numbers, field order and duplicate fields
 		return j
 	}
 	if text, ok := c.values.object(ctx, change.Value); ok {
@@ -314,24 +306,4 @@ func (c *historyCommand) asJSON(ctx context.Context, change *historypb.Change) *
 	}
 	j.Value = change.Value
 	return j
-}
-
-// bytesOf gives a key that is no text, for it cannot be read off a string of JSON.
-func bytesOf(key []byte) []byte {
-	if printableText(string(key)) {
-		return nil
-	}
-	return key
-}
-
-// writeJSON writes something as a line of JSON that does a terminal no harm.
-func writeJSON(w io.Writer, v any) error {
-	var line bytes.Buffer
-	e := json.NewEncoder(&line)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(v); err != nil {
-		return err
-	}
-	_, err := io.WriteString(w, harmless(line.String()))
-	return err
 }

@@ -20,12 +20,10 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// TestLineDiff holds hunks against patch, which must make the one text of the other.
+// TestLineDiff checks that applying the diff to the old text yields the new text. It also uses patch, if installed.
 func TestLineDiff(t *testing.T) {
 	patch, err := exec.LookPath("patch")
-	if err != nil {
-		patch = ""
-	}
+	hasPatch := err == nil
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 60 {
 		text := func(lines []string) string { return strings.Join(append(lines, ""), "\n") }
@@ -44,10 +42,10 @@ func TestLineDiff(t *testing.T) {
 		if (difference == "") != (before == after) {
 			t.Errorf("%q and %q differ by %q", before, after, difference)
 		}
-		if got := applied(t, before, difference); got != after {
+		if got := applyDiff(t, before, difference); got != after {
 			t.Errorf("%q with\n%s\nis %q, want %q", before, difference, got, after)
 		}
-		if patch == "" || difference == "" || before == "\n" || after == "\n" {
+		if !hasPatch || difference == "" || before == "\n" || after == "\n" {
 			continue
 		}
 		file := filepath.Join(t.TempDir(), "file")
@@ -63,13 +61,20 @@ func TestLineDiff(t *testing.T) {
 			t.Errorf("patch makes %q, want %q: %v", got, after, err)
 		}
 	}
-	if got := lineDiff("", "a\n"); got != "@@ -0,0 +1 @@\n+a\n" {
-		t.Errorf("%q", got)
+	if got := lineDiff("", "a\n"); got != "@@ -0,0 +1,1 @@\n+a\n" {
+		t.Errorf("diff of a new text: got %q", got)
 	}
 }
 
-// applied does what a difference says.
-func applied(t *testing.T, before, difference string) string {
+func lines(text string) []string {
+	if text == "" {
+		return nil
+	}
+	return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+}
+
+// applyDiff applies a unified diff to before.
+func applyDiff(t *testing.T, before, difference string) string {
 	t.Helper()
 	var out []string
 	rest, at := lines(before), 1
@@ -89,7 +94,7 @@ func applied(t *testing.T, before, difference string) string {
 		}
 		if l[0] != '+' {
 			if len(rest) == 0 || rest[0] != l[1:] {
-				t.Errorf("%q is not %q", l, rest)
+				t.Errorf("diff line %q does not match the remaining text %q", l, rest)
 				return ""
 			}
 			rest, at = rest[1:], at+1
@@ -118,7 +123,7 @@ func TestMoment(t *testing.T) {
 	}
 	for _, text := range []string{"", "0", "-5", "-2h", "yesterday", "2026-13-01"} {
 		if got, err := parseMoment(text, now); err == nil {
-			t.Errorf("%q is %v", text, got)
+			t.Errorf("%q: got %v, want an error", text, got)
 		}
 	}
 }
@@ -145,7 +150,7 @@ func TestInNamespace(t *testing.T) {
 	}
 }
 
-// TestShow: values that are no objects do a terminal no harm, and objects in protobuf are named without their types being known.
+// TestShow checks that binary values are safe to print, and that protobuf objects show their names without the helper.
 func TestShow(t *testing.T) {
 	bytes := func(number protowire.Number, value []byte) []byte {
 		return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), value)
@@ -168,82 +173,82 @@ func TestShow(t *testing.T) {
 		"k8s\x00\xff\xff":                     "# 6 bytes: 6b387300ffff\n",
 		string(object):                        "apiVersion: v1\nkind: Secret\nmetadata:\n  name: \"n\"\n  namespace: ns\n# The rest is not shown: 9 bytes of protobuf, which keelson-kube decodes if it is beside keelson or in PATH.\n",
 	} {
-		d := new(decoder) // without a program
+		d := new(decoder) // without a helper
 		if got := d.show(t.Context(), []byte(value)); got != want {
 			t.Errorf("%q is shown as %q, want %q", value, got, want)
 		}
 	}
 }
 
-// TestDecoderFails: a program that is none of ours is not asked again, and its values are shown without it.
+// TestDecoderFails checks that a helper that always fails is disabled. Values are still shown.
 func TestDecoderFails(t *testing.T) {
 	path := filepath.Join(t.TempDir(), decoderName)
 	if err := os.WriteFile(path, []byte("#!/bin/sh\nexit 3\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	d := &decoder{path: path, patience: time.Minute}
+	d := &decoder{path: path, timeout: time.Minute}
 	defer d.close()
-	for range mostDeaths {
+	for range maxCrashes {
 		if got := d.show(t.Context(), []byte("k8s\x00\x00")); got != "# 5 bytes: 6b38730000\n" {
-			t.Errorf("%q", got)
+			t.Errorf("got %q, want the value in hex", got)
 		}
 	}
 	if d.path != "" {
-		t.Error("it would be asked again")
+		t.Error("the helper is still enabled")
 	}
 }
 
-// TestDecoderDies: a program that ends with one value is started again for the next.
+// TestDecoderDies checks that the helper is restarted after it crashes on one value.
 func TestDecoderDies(t *testing.T) {
 	path := filepath.Join(t.TempDir(), decoderName)
-	// Of each value of 5 bytes it says "a", but it does not get over an x.
+	// The script answers "a" to each 5-byte value that ends in a dot. It exits on other values.
 	script := "#!/bin/sh\nwhile read=$(head -c 9 | tail -c 1) && [ \"$read\" = . ]; do printf '\\0\\0\\0\\0\\2a\\n'; done\nexit 3\n"
 	if err := os.WriteFile(path, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	d := &decoder{path: path, patience: time.Minute}
+	d := &decoder{path: path, timeout: time.Minute}
 	defer d.close()
-	for range 2 * mostDeaths {
+	for range 2 * maxCrashes {
 		if got := d.show(t.Context(), []byte("k8s\x00.")); got != "a\n" {
-			t.Fatalf("it says %q", got)
+			t.Fatalf("got %q, want the helper's answer", got)
 		}
-		for range mostDeaths - 1 {
+		for range maxCrashes - 1 {
 			if got := d.show(t.Context(), []byte("k8s\x00x")); got != "# 5 bytes: 6b38730078\n" {
-				t.Fatalf("of the one it says %q", got)
+				t.Fatalf("after a crash: got %q, want the value in hex", got)
 			}
 		}
 	}
 }
 
-// TestDecoderHangs: nobody waits for ever for a program that neither answers nor ends.
+// TestDecoderHangs checks that a hanging helper is killed.
 func TestDecoderHangs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), decoderName)
 	if err := os.WriteFile(path, []byte("#!/bin/sh\nexec sleep 100000\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	d := &decoder{path: path, patience: 20 * time.Millisecond}
+	d := &decoder{path: path, timeout: 20 * time.Millisecond}
 	if got := d.show(t.Context(), []byte("k8s\x00\x00")); got != "# 5 bytes: 6b38730000\n" || d.cmd != nil {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want the value in hex and a stopped helper", got)
 	}
 	if err := d.start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	d.close()
 	if d.cmd != nil {
-		t.Error("it is there still")
+		t.Error("the helper still runs after close")
 	}
 }
 
-// TestHarmless: nothing that is printed turns the direction of what stands after it, nor does anything else to a terminal; and JSON stays the same.
-func TestHarmless(t *testing.T) {
+// TestControlsEscaped checks that the output has no control characters or direction marks. JSON must keep its meaning.
+func TestControlsEscaped(t *testing.T) {
 	bad := "a\u202eb\u007f\u009b\u2066\u200f\u2028c"
-	if printableText(bad) || strings.ContainsFunc(printable(bad), harms) {
+	if printableText(bad) || strings.ContainsFunc(printable(bad), isControl) {
 		t.Errorf("%q is printed as it is", bad)
 	}
 	d := new(decoder)
 	object := `{"s":"` + bad + `"}`
-	for _, value := range []string{object, bad, "{\"s\":\"a\u202eb\"}"} { // YAML has no DEL, so the first is shown by its bytes
-		if got := d.show(t.Context(), []byte(value)); got == "" || strings.ContainsFunc(got, harms) {
+	for _, value := range []string{object, bad, "{\"s\":\"a\u202eb\"}"} { // YAML forbids DEL, so the first value is shown in hex
+		if got := d.show(t.Context(), []byte(value)); got == "" || strings.ContainsFunc(got, isControl) {
 			t.Errorf("%q is shown as %q", value, got)
 		}
 	}
@@ -257,12 +262,12 @@ func TestHarmless(t *testing.T) {
 		Bytes  []byte `json:"key_base64"`
 		Object struct{ S string }
 	}
-	if err := json.Unmarshal(out.Bytes(), &back); err != nil || strings.ContainsFunc(out.String(), harms) || back.Key != bad || string(back.Bytes) != bad || back.Object.S != bad {
+	if err := json.Unmarshal(out.Bytes(), &back); err != nil || strings.ContainsFunc(out.String(), isControl) || back.Key != bad || string(back.Bytes) != bad || back.Object.S != bad {
 		t.Errorf("%q is %+v: %v", out.String(), back, err)
 	}
 }
 
-// TestJSONObject: an object is given as it is, with numbers of any size and every field; and a value that is gone is not one that was empty.
+// TestJSONObject checks that large numbers and duplicate fields are preserved. A removed value must differ from an empty value.
 func TestJSONObject(t *testing.T) {
 	c := &historyCommand{values: new(decoder)}
 	for value, want := range map[string]string{
@@ -299,11 +304,11 @@ func TestUndoUsage(t *testing.T) {
 		}
 	}
 	if got := run(t, []string{"ETCDCTL_ENDPOINTS=unix:" + filepath.Join(t.TempDir(), "nobody")}, "history", "a"); got.code != 1 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want exit code 1", got)
 	}
 }
 
-// TestHistoryOfUser: a user who may not read all keys that were asked for is told that some may be missing. A user without any right is refused.
+// TestHistoryOfUser checks that a user with partial read access gets a warning. A user without access is refused.
 func TestHistoryOfUser(t *testing.T) {
 	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
 	conn, _, err := client(t, environ).connect(t.Context())
@@ -313,7 +318,7 @@ func TestHistoryOfUser(t *testing.T) {
 	defer conn.Close()
 	auth := pb.NewAuthClient(conn)
 	const leftOut = "Keys that the user may not read are left out."
-	told := func(user, keys string, want bool) {
+	checkWarning := func(user, keys string, want bool) {
 		t.Helper()
 		got := run(t, environ, "history", keys, "--user", user+":pw")
 		if got.code != 0 || strings.Contains(got.stderr, leftOut) != want {
@@ -330,14 +335,14 @@ func TestHistoryOfUser(t *testing.T) {
 	_, granted := auth.RoleGrantPermission(t.Context(), &pb.AuthRoleGrantPermissionRequest{Name: "a", Perm: &authpb.Permission{Key: []byte("/a/"), RangeEnd: []byte("/a0")}})
 	_, joined := auth.UserGrantRole(t.Context(), &pb.AuthUserGrantRoleRequest{User: "ann", Role: "a"})
 	failed = errors.Join(failed, added, granted, joined)
-	told("ann", "/", false)
+	checkWarning("ann", "/", false)
 	_, enabled := auth.AuthEnable(t.Context(), &pb.AuthEnableRequest{})
 	if err := errors.Join(err, failed, enabled); err != nil {
 		t.Fatal(err)
 	}
-	told("ann", "/", true)
-	told("ann", "/a/", false)
-	told("root", "/", false)
+	checkWarning("ann", "/", true)
+	checkWarning("ann", "/a/", false)
+	checkWarning("root", "/", false)
 	if got := run(t, environ, "history", "/", "--user", "bob:pw"); got.code != 1 || !strings.Contains(got.stderr, "permission denied") {
 		t.Errorf("a user without rights: %+v", got)
 	}

@@ -12,11 +12,11 @@ import (
 // journalSocket is where systemd's journal listens.
 const journalSocket = "/run/systemd/journal/socket"
 
-// journal is a connection to systemd's journal, by its native protocol: a datagram
-// for each line, with a field for its priority.
+// journal is a connection to systemd's journal. It uses the native protocol: one datagram per line, with a priority field.
+// go-systemd's package journal is not used, because its socket path is fixed and tests cannot redirect it.
 type journal struct {
 	conn   *net.UnixConn
-	stderr io.Writer // gets what the journal does not take
+	stderr io.Writer // receives the lines that cannot be sent
 }
 
 func openJournal(socket string, stderr io.Writer) (*journal, error) {
@@ -27,7 +27,7 @@ func openJournal(socket string, stderr io.Writer) (*journal, error) {
 	return &journal{conn: conn, stderr: stderr}, nil
 }
 
-// handler gives a handler whose lines go to the journal under the priority of their level.
+// handler returns a handler that sends each line to the journal, with the priority of its level.
 func (j *journal) handler(format func(io.Writer) slog.Handler) slog.Handler {
 	const debug, info, warning, failure = 7, 6, 4, 3 // syslog's
 	h := make(byLevel, 0, 4)
@@ -44,7 +44,7 @@ type journalWriter struct {
 }
 
 func (w journalWriter) Write(line []byte) (int, error) {
-	// Fields are lines; handlers quote line breaks within one.
+	// A newline would end the field. slog's handlers already escape newlines inside a message.
 	text := bytes.ReplaceAll(bytes.TrimRight(line, "\n"), []byte("\n"), []byte(" "))
 	message := fmt.Appendf(nil, "PRIORITY=%d\nSYSLOG_IDENTIFIER=keelson\nMESSAGE=%s\n", w.priority, text)
 	if _, err := w.conn.Write(message); err != nil {

@@ -46,12 +46,12 @@ Print each change of a key, until the command is interrupted.
 type keysCommand struct {
 	client clientOptions
 	prefix bool
-	// key and end are what a request takes for the key, or for the prefix.
+	// key and end are the key range of the request.
 	key, end []byte
 	rest     []string // arguments after the key
 }
 
-// parse parses the arguments of a command that takes a key and at most more other ones.
+// parse parses the flags and the key. more is the number of arguments that may follow the key.
 func (c *keysCommand) parse(f *flags, args []string, more int) error {
 	c.client.define(f)
 	rest, err := f.parse(args)
@@ -180,7 +180,7 @@ func (p *program) watch(ctx context.Context, args []string) error {
 		resp, err := stream.Recv()
 		switch {
 		case ctx.Err() != nil:
-			return nil // interrupted: that is how it ends
+			return nil // an interrupt is the normal end of a watch
 		case err != nil:
 			return plainError(err)
 		case resp.CompactRevision > 0:
@@ -201,5 +201,5 @@ func (p *program) printEvent(e *mvccpb.Event) error {
 	return err
 }
 
-// plainError returns the message of an error of gRPC.
+// plainError strips gRPC's prefix and status code from err.
 func plainError(err error) error { return errors.New(status.Convert(err).Message()) }

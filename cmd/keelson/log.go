@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// logSinks is where log lines can go beside files.
+// logSinks holds the log destinations other than files.
 type logSinks struct {
 	stdout, stderr io.Writer
 	journal        string // the socket of systemd's journal
@@ -73,7 +73,7 @@ func etcdKeys(groups []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// logOutputs opens what --log-outputs names.
+// logOutputs opens the destinations in --log-outputs.
 func logOutputs(opts config.Options, sinks logSinks) (io.Writer, func() error, error) {
 	var outs []io.Writer
 	var files []io.Closer
@@ -100,14 +100,14 @@ func logOutputs(opts config.Options, sinks logSinks) (io.Writer, func() error, e
 	return io.MultiWriter(outs...), closeAll, nil
 }
 
-// logFile opens a file to append to, which is rotated if the options say so. Its name may be a URL, as for etcd.
+// logFile opens a log file for appending, with rotation if that is enabled. As in etcd, name may be a file:// URL.
 func logFile(name string, opts config.Options) (io.WriteCloser, error) {
 	path := strings.TrimPrefix(name, "file://")
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil || !opts.EnableLogRotation {
 		return f, err
 	}
-	// Rotation opens the file itself, at the first line: this was to see that it can.
+	// lumberjack opens the file itself, at the first write. The open above only detects errors early.
 	if err := f.Close(); err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// logger makes a logger of these options, on top of the defaults, which the test closes.
+// logger returns a logger with the default options, modified by set. The caller must close it.
 func logger(t *testing.T, sinks logSinks, set func(*config.Options)) (*slog.Logger, func() error) {
 	t.Helper()
 	opts := config.Default()
@@ -30,7 +30,7 @@ func logger(t *testing.T, sinks logSinks, set func(*config.Options)) (*slog.Logg
 func TestLogOutputs(t *testing.T) {
 	var stdout, stderr bytes.Buffer
 	path := filepath.Join(t.TempDir(), "log")
-	for _, name := range []string{path, "file://" + path} { // it is appended to
+	for _, name := range []string{path, "file://" + path} { // the second logger appends
 		l, closeLog := logger(t, logSinks{stdout: &stdout, stderr: &stderr}, func(o *config.Options) {
 			o.LogOutputs = []string{config.LogOutputStderr, config.LogOutputStdout, name}
 		})
@@ -56,7 +56,6 @@ func TestLogOutputs(t *testing.T) {
 	}
 }
 
-// TestLogRotation: a full file is put aside, and a new one begun.
 func TestLogRotation(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
@@ -76,7 +75,7 @@ func TestLogRotation(t *testing.T) {
 	}
 	last, err := os.ReadFile(path)
 	if err != nil || !bytes.Contains(last, []byte("bbb")) || bytes.Contains(last, []byte("aaa")) {
-		t.Errorf("the current file has %d bytes (%v), and is to have the last line alone", len(last), err)
+		t.Errorf("the current file has %d bytes (%v), want only the last line", len(last), err)
 	}
 }
 
@@ -142,9 +141,9 @@ func TestJournalMissing(t *testing.T) {
 	}
 }
 
-// TestSettingsLogged: one line says what is in force, and what a configuration file makes void is named.
+// TestSettingsLogged checks that the log shows the effective settings, and the flags that a configuration file overrides.
 func TestSettingsLogged(t *testing.T) {
-	// A directory that holds an etcd's data ends the server right after it has said what it was told.
+	// An incomplete etcd directory makes the server exit right after it logs its settings.
 	dir := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(dir, "member", "wal"), 0o700); err != nil {
 		t.Fatal(err)
@@ -161,18 +160,18 @@ func TestSettingsLogged(t *testing.T) {
 	}
 }
 
-// TestNoFsync: the option is heard and not followed.
+// TestNoFsync checks the warning that --unsafe-no-fsync has no effect.
 func TestNoFsync(t *testing.T) {
 	dir := t.TempDir()
-	// A directory that holds an etcd's data ends the server right after it has said what it ignores.
+	// An incomplete etcd directory makes the server exit right after its warnings.
 	if err := os.MkdirAll(filepath.Join(dir, "member", "wal"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	o := run(t, nil, "--data-dir", dir, "--unsafe-no-fsync")
 	if o.code != 1 || !strings.Contains(o.stderr, `"flag":"unsafe-no-fsync"`) {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if o = run(t, nil, "--data-dir", dir); strings.Contains(o.stderr, `"flag":"unsafe-no-fsync"`) {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 }

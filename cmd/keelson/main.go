@@ -19,7 +19,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	// A second signal ends a stop that a disk keeps from ending, as such a signal does by itself.
+	// After the first signal, restore the default handling. A second signal then kills a shutdown that hangs on the disk.
 	context.AfterFunc(ctx, stop)
 	args := os.Args[1:]
 	if filepath.Base(os.Args[0]) == "kine" {
@@ -32,7 +32,7 @@ func main() {
 	os.Exit(code)
 }
 
-// program is one run of the command, with what it may touch of the outside.
+// program holds the inputs and outputs of one run, so that tests can replace them.
 type program struct {
 	args           []string
 	environ        []string
@@ -40,7 +40,7 @@ type program struct {
 	stdout, stderr io.Writer
 }
 
-// run does what the arguments say and gives the exit code: 0, 1 for a failure, 2 for wrong usage.
+// run runs the command and returns the exit code: 0, 1 for a failure, 2 for wrong usage.
 func (p *program) run(ctx context.Context) int {
 	name, command := p.command(p.args)
 	if command == nil {
@@ -49,7 +49,7 @@ func (p *program) run(ctx context.Context) int {
 	return p.end(name, command(ctx, p.args[len(strings.Fields(name)):]))
 }
 
-// command gives the command that the first arguments name, if they do.
+// command returns the subcommand that args begins with, or nil.
 func (p *program) command(args []string) (name string, command func(context.Context, []string) error) {
 	commands := map[string]func(context.Context, []string) error{
 		"version":          p.version,
@@ -79,7 +79,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 	return "", nil
 }
 
-// end tells the error of a command, if it has not printed its help or its findings, and gives the exit code.
+// end prints a command's error and returns the exit code. It prints nothing after a help text or findings.
 func (p *program) end(name string, err error) int {
 	usage := errors.As(err, new(errUsage))
 	if err != nil && !errors.Is(err, flag.ErrHelp) && !errors.Is(err, errFindings) {

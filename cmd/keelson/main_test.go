@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// TestEnd: how commands end, whichever they are.
-func TestEnd(t *testing.T) {
+func TestHelpAndUsageOfEachCommand(t *testing.T) {
 	for _, name := range []string{"get", "put", "del", "watch", "check", "snapshot save", "snapshot status", "snapshot restore", "history", "rewind", "migrate", "backup"} {
 		words := strings.Fields(name)
 		if o := run(t, nil, append(words, "--help")...); o.code != 0 || !strings.HasPrefix(o.stdout, "Usage:\n\n  keelson "+name) || o.stderr != "" {
@@ -26,12 +25,11 @@ func TestEnd(t *testing.T) {
 	}
 }
 
-// TestHelpOfNothing asks for help with a command that does not exist.
-func TestHelpOfNothing(t *testing.T) {
+func TestHelpOfUnknownCommand(t *testing.T) {
 	if o := run(t, nil, "help", "foo"); o.code != 2 || !strings.Contains(o.stderr, `there is no command "foo"`) || o.stdout != "" {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if o := run(t, nil, "help", "get"); o.code != 0 || !strings.Contains(o.stdout+o.stderr, "keelson get") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 }

@@ -2,10 +2,8 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"strings"
@@ -15,17 +13,17 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// migrateCommand moves a store from one place to another.
+// migrateCommand is keelson migrate.
 type migrateCommand struct {
 	from, to string
-	// fromPassword and toPassword are files.
+	// fromPassword and toPassword are the paths of password files.
 	fromPassword, toPassword string
-	// exported says that the user is that of the environment, and password is the one there.
-	exported bool
-	password string
-	opts     migrate.Options
-	json     bool
-	check    bool
+	// userFromEnv is true if --user was not given. password is ETCDCTL_PASSWORD.
+	userFromEnv bool
+	password    string
+	opts        migrate.Options
+	json        bool
+	check       bool
 }
 
 const migrateUsage = `Usage:
@@ -112,22 +110,22 @@ func (p *program) parseMigrate(args []string) (*migrateCommand, error) {
 	case c.from == "" || c.to == "":
 		return nil, usageError("--from and --to are required")
 	}
-	c.exported = !f.given("user")
-	if err := c.places(); err != nil {
+	c.userFromEnv = !f.given("user")
+	if err := c.parsePlaces(); err != nil {
 		return nil, errUsage{err}
 	}
 	return c, nil
 }
 
-// places reads what flags name.
-func (c *migrateCommand) places() (err error) {
+// parsePlaces parses --from and --to, and resolves their credentials.
+func (c *migrateCommand) parsePlaces() (err error) {
 	o := &c.opts
 	if o.From, err = migrate.ParseSource(c.from); err != nil {
 		return fmt.Errorf("--from: %w", err)
 	}
 	parse := migrate.ParseTarget
 	if c.check {
-		parse = migrate.ParseSource // it is there, and is read
+		parse = migrate.ParseSource // with --check the target exists and is only read
 	}
 	if o.To, err = parse(c.to); err != nil {
 		return fmt.Errorf("--to: %w", err)
@@ -135,30 +133,30 @@ func (c *migrateCommand) places() (err error) {
 	if o.WALDir != "" && o.From.Kind != migrate.KeelsonDir && o.From.Kind != migrate.EtcdDir {
 		return fmt.Errorf("--wal-dir can only be used with a data directory, but the source is %v", o.From)
 	}
-	if err := c.secrets(); err != nil {
+	if err := c.resolveCredentials(); err != nil {
 		return err
 	}
 	o.Member.EnsureDefaults()
 	return nil
 }
 
-// secrets gives the places and users their passwords, and the target what is the source's if it is given nothing of its own: not who is in the environment,
-// which may be meant for any other server.
-func (c *migrateCommand) secrets() (err error) {
+// resolveCredentials assigns passwords to the databases and users. A target without client flags inherits those of the source. It
+// does not inherit ETCDCTL_USER, which may be meant for another server.
+func (c *migrateCommand) resolveCredentials() (err error) {
 	o := &c.opts
 	insecure := o.Client.InsecureSkipTLSVerify
 	password := "" // for the target's user
 	if o.TargetClient == (migrate.Client{}) {
 		o.TargetClient, password = o.Client, c.password
 		switch {
-		case c.exported:
+		case c.userFromEnv:
 			o.TargetClient.User = ""
 		case o.From.Kind == migrate.Endpoint && o.To.Kind == migrate.Endpoint && c.toPassword == "":
 			c.toPassword = c.fromPassword
 		}
 	}
 	o.TargetClient.InsecureSkipTLSVerify = insecure
-	for _, one := range []struct {
+	for _, side := range []struct {
 		place              *migrate.Place
 		user               *string
 		userFlag, fileFlag string
@@ -168,31 +166,31 @@ func (c *migrateCommand) secrets() (err error) {
 		{&o.To, &o.TargetClient.User, "--to-user", "--to-password-file", c.toPassword, password},
 	} {
 		switch {
-		case one.place.Kind == migrate.Endpoint:
-			if *one.user, err = withPassword(*one.user, one.file, one.password); err != nil {
-				return fmt.Errorf("%s and %s: %w", one.userFlag, one.fileFlag, err)
+		case side.place.Kind == migrate.Endpoint:
+			if *side.user, err = withPassword(*side.user, side.file, side.password); err != nil {
+				return fmt.Errorf("%s and %s: %w", side.userFlag, side.fileFlag, err)
 			}
-		case one.file != "" && !one.place.Database():
-			return fmt.Errorf("%s can only be used for a database or a server's user, not for %v", one.fileFlag, one.place)
+		case side.file != "" && !side.place.Database():
+			return fmt.Errorf("%s can only be used for a database or a server's user, not for %v", side.fileFlag, side.place)
 		default:
-			one.place.PasswordFile = one.file
+			side.place.PasswordFile = side.file
 		}
 	}
 	return nil
 }
 
-// withPassword gives a user NAME the password that is in a file, or otherwise another one.
+// withPassword returns NAME:PASSWORD. The password comes from user or from file; the argument password is the fallback.
 func withPassword(user, file, password string) (string, error) {
-	name, told, isTold := strings.Cut(user, ":")
+	name, inline, hasInline := strings.Cut(user, ":")
 	switch {
 	case user == "" && file == "":
 		return "", nil
 	case name == "":
 		return "", errors.New("there is a password but no user name")
-	case isTold && file != "":
+	case hasInline && file != "":
 		return "", fmt.Errorf("user %s has two passwords: give only one", name)
-	case isTold:
-		password = told
+	case hasInline:
+		password = inline
 	case file != "":
 		text, err := os.ReadFile(file)
 		if err != nil {
@@ -207,8 +205,8 @@ func withPassword(user, file, password string) (string, error) {
 }
 
 func (c *migrateCommand) run(ctx context.Context, p *program) error {
-	out := &migrateOutput{json: c.json, stdout: p.stdout, bar: newProgressLine(p.stderr)}
-	c.opts.Plan, c.opts.Lost, c.opts.Progress = func(plan migrate.Plan) { out.plan(c, plan) }, out.lost, out.progress
+	out := &migrateOutput{printer{json: c.json, stdout: p.stdout, bar: newProgressLine(p.stderr)}}
+	c.opts.Plan, c.opts.Lost, c.opts.Progress = func(plan migrate.Plan) { out.plan(c, plan) }, out.lost, out.bar.meter(formatCount)
 	c.opts.Logger = slog.New(slog.DiscardHandler)
 	if c.check {
 		found, err := migrate.Check(ctx, c.opts)
@@ -230,29 +228,8 @@ func (c *migrateCommand) run(ctx context.Context, p *program) error {
 	return errors.Join(err, out.err)
 }
 
-// migrateOutput prints what is done.
-type migrateOutput struct {
-	json   bool
-	stdout io.Writer
-	bar    *progressLine
-	err    error // the first failure to print
-
-	step  string // that is under way
-	since time.Time
-}
-
-func (o *migrateOutput) print(v any, lines ...string) {
-	o.bar.clear()
-	var err error
-	if o.json {
-		err = json.NewEncoder(o.stdout).Encode(v)
-	} else {
-		_, err = fmt.Fprintln(o.stdout, strings.Join(lines, "\n"))
-	}
-	if o.err == nil {
-		o.err = err
-	}
-}
+// migrateOutput prints the plan and the result of a migration.
+type migrateOutput struct{ printer }
 
 func (o *migrateOutput) plan(c *migrateCommand, p migrate.Plan) {
 	s := p.Source
@@ -272,7 +249,7 @@ func (o *migrateOutput) plan(c *migrateCommand, p migrate.Plan) {
 	o.print(map[string]migrate.Plan{"plan": p}, lines...)
 }
 
-// lost prints what turns out to be lost after the plan.
+// lost prints a loss that was discovered after the plan was printed.
 func (o *migrateOutput) lost(text string) {
 	o.print(map[string]string{"lost": text}, "LOST  "+text)
 }
@@ -301,7 +278,7 @@ func (o *migrateOutput) proof(p migrate.Proof, took time.Duration) {
 		line("source", p.Source), line("target", p.Target)+hashkv, fmt.Sprintf("%s: %s%s (%v)", verdict, p.Of, others, took.Round(time.Millisecond)))
 }
 
-// comparison prints what a check has found: a line for each key that is not as it was.
+// comparison prints the result of --check, with a line for each key that does not match.
 func (o *migrateOutput) comparison(c *migrateCommand, found *migrate.Comparison) {
 	lines := []string{
 		fmt.Sprintf("source   %v: revision %d, %d keys", c.opts.From, found.Revision, found.Keys),
@@ -339,27 +316,4 @@ func (o *migrateOutput) comparison(c *migrateCommand, found *migrate.Comparison)
 		lines = append(lines, "complete: every key of the source arrived in the store, or was created there later")
 	}
 	o.print(map[string]*migrate.Comparison{"check": found}, lines...)
-}
-
-// progress shows how far a step is, how fast it is, and when it will end.
-func (o *migrateOutput) progress(step string, done, total int64) {
-	now := time.Now()
-	if step != o.step {
-		o.step, o.since = step, now
-	}
-	o.bar.step(func() string {
-		took := now.Sub(o.since)
-		text := fmt.Sprintf("%s: %d", step, done)
-		if total > 0 {
-			text += fmt.Sprintf(" of %d (%d %%)", total, 100*done/total)
-		}
-		if done > 0 && took > 0 {
-			rate := float64(done) / took.Seconds()
-			text += fmt.Sprintf(", %.0f/s", rate)
-			if total > done {
-				text += fmt.Sprintf(", %v left", time.Duration(float64(total-done)/rate*float64(time.Second)).Round(time.Second))
-			}
-		}
-		return text
-	})
 }

@@ -17,14 +17,14 @@ func TestMigrate(t *testing.T) {
 	snapshot, state := filepath.Join(base, "snapshot"), filepath.Join(base, "state.db")
 	o := run(t, nil, "migrate", "--from", dir, "--to", "snapshot:"+snapshot)
 	if o.code != 0 || o.stderr != "" || !strings.Contains(o.stdout, "revision 3, never compacted, 2 keys, 2 changes") || !strings.Contains(o.stdout, "\nequal: all revisions") || strings.Contains(o.stdout, "LOST") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	o = run(t, nil, "migrate", "--from", snapshot, "--to", "kine+sqlite:"+state, "--json")
 	lines := strings.Split(strings.TrimSpace(o.stdout), "\n")
 	var plan struct{ Plan migrate.Plan }
 	var proof struct{ Proof migrate.Proof }
 	if len(lines) != 2 {
-		t.Fatalf("%+v", o)
+		t.Fatalf("unexpected result: %+v", o)
 	}
 	if err := json.Unmarshal([]byte(lines[0]), &plan); err != nil || plan.Plan.Source.Keys != 2 || len(plan.Plan.Kept) == 0 {
 		t.Errorf("%v: %s", err, lines[0])
@@ -38,7 +38,7 @@ func TestMigrate(t *testing.T) {
 	}
 }
 
-// TestMigrateLoss: what loses something is told, and not done without --yes.
+// TestMigrateLoss checks that a loss is printed, and that the migration then needs --yes.
 func TestMigrateLoss(t *testing.T) {
 	second := put("a", 3)
 	second.Meta = append([]byte{3, 0, 1, 2, 0, 1}, "a"...) // created at revision 2, version 2
@@ -46,29 +46,29 @@ func TestMigrateLoss(t *testing.T) {
 	state := filepath.Join(t.TempDir(), "state.db")
 	args := []string{"migrate", "--from", dir, "--to", "kine+sqlite:" + state}
 	if o := run(t, nil, args...); o.code != 1 || !strings.Contains(o.stdout, "LOST  versions") || !strings.Contains(o.stderr, "nothing was written") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if o := run(t, nil, append(args, "--dry-run")...); o.code != 0 || !strings.Contains(o.stdout, "LOST  versions") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if _, err := os.Stat(state); err == nil {
-		t.Error("it was written")
+		t.Error("the target was written without --yes")
 	}
 	if o := run(t, nil, append(args, "--yes")...); o.code != 0 || !strings.Contains(o.stdout, "\nequal: ") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 }
 
-// TestMigrateCheck: a store that has moved on is compared with its source, and one that lacks a key is told apart.
+// TestMigrateCheck checks that --check accepts later writes and reports a missing key.
 func TestMigrateCheck(t *testing.T) {
 	source, other := store(t, put("a", 2), put("b", 3)), store(t, put("a", 2), put("c", 3))
 	o := run(t, nil, "migrate", "--check", "--from", source, "--to", "dir:"+store(t, put("a", 2), put("b", 3), put("c", 4)))
 	if o.code != 0 || o.stderr != "" || !strings.Contains(o.stdout, "\n2 keys are equal; ") || !strings.Contains(o.stdout, "\ncomplete: ") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	o = run(t, nil, "migrate", "--check", "--from", source, "--to", other)
 	if o.code != 1 || !strings.Contains(o.stdout, `MISSING  "b"`) || !strings.Contains(o.stdout, `EXTRA  "c"`) || strings.Contains(o.stdout, "complete") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	o = run(t, nil, "migrate", "--check", "--json", "--from", source, "--to", other)
 	var found struct{ Check migrate.Comparison }
@@ -76,11 +76,11 @@ func TestMigrateCheck(t *testing.T) {
 		t.Errorf("%v: %+v", err, o)
 	}
 	if o := run(t, nil, "migrate", "--check", "--from", source, "--to", "dir:"+filepath.Join(t.TempDir(), "none")); o.code != 2 {
-		t.Errorf("%+v", o)
+		t.Errorf("got %+v, want exit code 2", o)
 	}
 }
 
-// TestMigrateSecrets: what must not be on the command line may be in files and in the environment.
+// TestMigrateSecrets checks that passwords can come from files and environment variables.
 func TestMigrateSecrets(t *testing.T) {
 	p := &program{environ: []string{"ETCDCTL_USER=ann", "ETCDCTL_PASSWORD=secret", "ETCDCTL_CACERT=ca", "ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true"}}
 	c, err := p.parseMigrate([]string{"--from", "https://h:1", "--to", "kine+mysql://u@tcp(h)/d", "--cert", "c", "--to-password-file", "f"})
@@ -88,18 +88,18 @@ func TestMigrateSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := (migrate.Client{CACert: "ca", Cert: "c", User: "ann:secret", InsecureSkipTLSVerify: true}); c.opts.Client != want || c.opts.To.PasswordFile != "f" || c.opts.From.PasswordFile != "" {
-		t.Errorf("%+v", c.opts)
+		t.Errorf("unexpected result: %+v", c.opts)
 	}
 	c, err = p.parseMigrate([]string{"--from", "https://h:1", "--to", "https://h:2", "--user", "bob:x", "--to-user", "carl:y"})
 	if err != nil || c.opts.Client.User != "bob:x" || c.opts.TargetClient.User != "carl:y" || c.opts.TargetClient.CACert != "" {
 		t.Errorf("%+v, %v", c.opts, err)
 	}
 	if _, err := p.parseMigrate([]string{"--from", "https://h:1", "--to", "dir:x", "--from-password-file", "f"}); err == nil {
-		t.Error("a server was given the password of a database")
+		t.Error("got no error for a missing password file")
 	}
 }
 
-// TestMigrateUsers: each server is told the user that is meant for it, who has a password.
+// TestMigrateUsers checks which user and password each server gets.
 func TestMigrateUsers(t *testing.T) {
 	dir := store(t, put("a", 2))
 	secret := func(password string) (path string) {
@@ -118,7 +118,7 @@ func TestMigrateUsers(t *testing.T) {
 		refused             string
 	}{
 		{environ: exported, args: both, from: "ann:secret"},
-		{environ: exported, args: in, from: "ann"}, // whom nobody is told
+		{environ: exported, args: in, from: "ann"}, // unused: the source is a directory
 		{environ: []string{"ETCDCTL_USER=ann:secret"}, args: both, from: "ann:secret"},
 		{environ: []string{"ETCDCTL_USER=ann"}, args: both, refused: "user ann has no password"},
 		{environ: []string{"ETCDCTL_USER=ann"}, args: both, more: []string{"--from-password-file", x}, from: "ann:x:1"},
@@ -165,6 +165,6 @@ func TestMigrateUsage(t *testing.T) {
 		}
 	}
 	if o := run(t, nil, "migrate", "--help"); o.code != 0 || !strings.Contains(o.stdout, "--renumber") || o.stderr != "" {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 }

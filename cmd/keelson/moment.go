@@ -8,10 +8,9 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// momentUsage says how a moment is written.
 const momentUsage = "a revision, a time (2026-11-26T18:00:00Z, or 2026-11-26 18:00:00 in this machine's time zone), or how long ago (2h)"
 
-// parseMoment reads a revision, a time or a duration back from now.
+// parseMoment parses a revision, a time, or a duration before now.
 func parseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	if rev, err := strconv.ParseInt(text, 10, 64); err == nil && rev > 0 {
 		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}, nil
@@ -34,13 +33,13 @@ func at(t time.Time) *historypb.Moment {
 	return &historypb.Moment{At: &historypb.Moment_UnixMs{UnixMs: t.UnixMilli()}}
 }
 
-// momentFlag is a flag that is a moment.
+// momentFlag is a flag.Value that calls parseMoment.
 type momentFlag struct {
 	to  **historypb.Moment
 	now func() time.Time
 }
 
-// isAgo tells whether a moment is given by how long ago it was: it is another one whenever it is asked for.
+// isAgo reports whether text is a duration. A duration selects a different moment at each run.
 func isAgo(text string) bool {
 	_, err := time.ParseDuration(text)
 	return err == nil
@@ -73,7 +72,7 @@ func (p prefixes) ranges() (all []*historypb.Range) {
 	return all
 }
 
-// prefixRange gives the range of all keys that begin so.
+// prefixRange returns the range of all keys with the prefix.
 func prefixRange(prefix string) *historypb.Range {
 	end := []byte(prefix)
 	for i := len(end) - 1; i >= 0; i-- {
@@ -82,22 +81,21 @@ func prefixRange(prefix string) *historypb.Range {
 			return &historypb.Range{Key: []byte(prefix), RangeEnd: end[:i+1]}
 		}
 	}
-	// There is no key behind them.
+	// The prefix is empty or all 0xff, so the range has no upper bound.
 	if prefix == "" {
 		prefix = "\x00"
 	}
 	return &historypb.Range{Key: []byte(prefix), RangeEnd: []byte{0}}
 }
 
-// stamp writes a time of the log down.
-func stamp(ms int64) string {
+// formatTime formats a log timestamp, given in Unix milliseconds.
+func formatTime(ms int64) string {
 	if ms == 0 {
 		return "time unknown"
 	}
 	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// compactedAt writes a compact revision down.
 func compactedAt(rev int64) string {
 	if rev <= 0 {
 		return "never compacted"

@@ -43,7 +43,7 @@ type rewindCommand struct {
 	client clientOptions
 	prefix string
 	exact  bool
-	// namespace is one of Kubernetes', whose keys are meant.
+	// namespace limits the keys to one Kubernetes namespace.
 	namespace string
 	except    prefixes
 	to        *historypb.Moment
@@ -53,17 +53,17 @@ type rewindCommand struct {
 	json      bool
 
 	leases map[int64]bool // whether a lease exists
-	listed bool           // leases has all that exist
+	listed bool           // the map leases is complete
 	plan   rewindPlan
 }
 
-// rewindPlan is what is to be done.
+// rewindPlan lists the changes to write.
 type rewindPlan struct {
 	steps []*rewindStep
-	count map[string]int // by what
+	count map[string]int // keys per action
 }
 
-// What a rewind does to a key.
+// The actions of a rewind on a key.
 const (
 	createdAgain = "created again"
 	changedBack  = "changed back"
@@ -72,11 +72,11 @@ const (
 	asItWas      = "as it was"
 )
 
-// rewindStep is one key. A dry run does not keep the value.
+// rewindStep is the action for one key. A dry run does not keep the value.
 type rewindStep struct {
-	what string
-	key  *historypb.Rewound
-	size int // of the value
+	action string
+	key    *historypb.Rewound
+	size   int // of the value
 }
 
 func (p *program) rewind(ctx context.Context, args []string) error {
@@ -89,7 +89,7 @@ func (p *program) rewind(ctx context.Context, args []string) error {
 		return err
 	}
 	defer conn.Close()
-	return explain(c.run(ctx, p, conn))
+	return explainHistory(c.run(ctx, p, conn))
 }
 
 func (p *program) parseRewind(args []string) (*rewindCommand, error) {
@@ -136,7 +136,7 @@ func (p *program) parseRewind(args []string) (*rewindCommand, error) {
 }
 
 func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientConn) error {
-	// The list is to have everything acknowledged before, whichever member it comes from.
+	// Do a linearizable read first, so that the member has applied every acknowledged write.
 	keys := prefixRange(c.prefix)
 	if c.exact {
 		keys = &historypb.Range{Key: []byte(c.prefix)}
@@ -176,13 +176,13 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 			if c.namespace != "" && !inNamespace(c.prefix, string(k.Key), c.namespace) {
 				continue
 			}
-			step := &rewindStep{c.judge(k), k, len(k.Then.GetValue())}
-			c.plan.count[step.what]++
+			step := &rewindStep{c.actionFor(k), k, len(k.Then.GetValue())}
+			c.plan.count[step.action]++
 			out.step(step)
 			if !c.apply && k.Then != nil {
 				k.Then.Value = nil
 			}
-			if step.what != leftAlone && step.what != asItWas {
+			if step.action != leftAlone && step.action != asItWas {
 				c.plan.steps = append(c.plan.steps, step)
 			}
 		}
@@ -197,7 +197,7 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 	return err
 }
 
-// hint says so if the revision to go back to deleted some of the keys itself: they stay deleted, and whoever wants them back needs the revision before.
+// hint warns if the target revision itself deleted a selected key. To restore that key, the user needs the previous revision.
 func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.ClientConn, revision int64) {
 	if revision < 2 {
 		return
@@ -216,7 +216,7 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	})
 	for err == nil {
 		var resp *historypb.ChangesResponse
-		resp, err = stream.Recv() // a failure is the end too: the plan is printed
+		resp, err = stream.Recv() // errors are ignored: the plan is already printed
 		for _, change := range resp.GetChanges() {
 			if change.Version == 0 && (c.namespace == "" || inNamespace(c.prefix, string(change.Key), c.namespace)) {
 				fmt.Fprintf(out, "Revision %d deleted %s. To bring that back too, use --to %d.\n", revision, printable(string(change.Key)), revision-1)
@@ -226,8 +226,8 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	}
 }
 
-// request asks for what was there. What is in a namespace contains its name between slashes, and its own key has it in the end: whatever else does is left out when it comes, but the keys
-// of other namespaces, of which there may be very many, do not come at all.
+// request builds the request for the earlier state. With --namespace the server filters keys by substring, because other
+// namespaces may have very many keys. run drops the false matches.
 func (c *rewindCommand) request(keys *historypb.Range) *historypb.RewoundRequest {
 	r := &historypb.RewoundRequest{Keys: keys, Except: c.except.ranges(), To: c.to}
 	if c.namespace != "" {
@@ -236,7 +236,7 @@ func (c *rewindCommand) request(keys *historypb.Range) *historypb.RewoundRequest
 	return r
 }
 
-// listLeases asks which leases there are. Not every user may see all of them: then findLeases asks for each one.
+// listLeases loads all leases. If the user may not list them, findLeases looks up each lease later.
 func (c *rewindCommand) listLeases(ctx context.Context, conn *grpc.ClientConn) error {
 	c.leases = map[int64]bool{}
 	resp, err := pb.NewLeaseClient(conn).LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
@@ -253,7 +253,7 @@ func (c *rewindCommand) listLeases(ctx context.Context, conn *grpc.ClientConn) e
 	return nil
 }
 
-// findLeases asks which leases of some keys there are, unless all are listed.
+// findLeases looks up whether the leases of keys exist, unless listLeases has loaded all leases.
 func (c *rewindCommand) findLeases(ctx context.Context, conn *grpc.ClientConn, keys []*historypb.Rewound) error {
 	if c.listed {
 		return nil
@@ -267,13 +267,16 @@ func (c *rewindCommand) findLeases(ctx context.Context, conn *grpc.ClientConn, k
 		if err != nil {
 			return err
 		}
-		c.leases[id] = resp.TTL >= 0 // -1: there is none
+		c.leases[id] = resp.TTL >= 0 // TTL is -1 for a missing lease
 	}
 	return nil
 }
 
-// inNamespace tells whether a key of kube-apiserver is of an object in a namespace, or that namespace: PREFIX/RESOURCE/NAMESPACE/NAME,
-// PREFIX/GROUP/RESOURCE/NAMESPACE/NAME (of custom resources, and also of services), PREFIX/namespaces/NAMESPACE.
+// inNamespace reports whether a kube-apiserver key belongs to the namespace. Such keys have three forms:
+//
+//	PREFIX/namespaces/NAMESPACE
+//	PREFIX/RESOURCE/NAMESPACE/NAME
+//	PREFIX/GROUP/RESOURCE/NAMESPACE/NAME (custom resources and services)
 func inNamespace(prefix, key, namespace string) bool {
 	rest, ok := strings.CutPrefix(key, prefix)
 	parts := strings.Split(strings.TrimPrefix(rest, "/"), "/")
@@ -283,18 +286,18 @@ func inNamespace(prefix, key, namespace string) bool {
 	case len(parts) == 2:
 		return parts[0] == "namespaces" && parts[1] == namespace
 	case len(parts) == 3:
-		return parts[1] == namespace && !strings.Contains(parts[0], ".") // or it is a group's, and in no namespace
+		return parts[1] == namespace && !strings.Contains(parts[0], ".") // a dot means GROUP/RESOURCE/NAME, without namespace
 	}
 	return len(parts) == 4 && parts[2] == namespace
 }
 
-// order puts first what others belong to, so that no controller of Kubernetes takes those for orphans in between: namespaces come first, and then what
-// is made for others comes last. Within each the keys are in order.
+// order sorts owners before their dependents, so that Kubernetes controllers see no orphans during the rewind. Namespaces come
+// first, generated objects and deletions last. Keys of the same rank stay in order.
 func (p *rewindPlan) order(prefix string) {
 	rank := func(s *rewindStep) int {
 		resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(string(s.key.Key), prefix), "/"), "/")
 		switch {
-		case s.what == deleted:
+		case s.action == deleted:
 			return 4
 		case resource == "namespaces":
 			return 0
@@ -308,13 +311,12 @@ func (p *rewindPlan) order(prefix string) {
 	slices.SortStableFunc(p.steps, func(a, b *rewindStep) int { return rank(a) - rank(b) })
 }
 
-// judge says what is to be done to a key.
-func (c *rewindCommand) judge(k *historypb.Rewound) string {
+func (c *rewindCommand) actionFor(k *historypb.Rewound) string {
 	switch {
 	case k.Same:
 		return asItWas
 	case k.Then != nil && k.Then.Lease != 0 && (k.LeaseEnded || !c.leases[k.Then.Lease]):
-		return leftAlone // it would stay for ever, or for as long as another lease that got the id
+		return leftAlone // the key would never expire, or would join another lease with the same ID
 	case k.Then == nil:
 		return deleted
 	case k.Now == nil:
@@ -323,7 +325,7 @@ func (c *rewindCommand) judge(k *historypb.Rewound) string {
 	return changedBack
 }
 
-// finish does what is to be done, if it is, and tells of it.
+// finish writes the plan if --apply is set, and prints the summary.
 func (c *rewindCommand) finish(ctx context.Context, conn *grpc.ClientConn, out *rewindOutput, revision int64) error {
 	sum := rewindSummary{
 		Revision: revision, Created: c.plan.count[createdAgain], Changed: c.plan.count[changedBack], Deleted: c.plan.count[deleted],
@@ -342,11 +344,11 @@ func (c *rewindCommand) finish(ctx context.Context, conn *grpc.ClientConn, out *
 		n := c.chunk(from)
 		resp, err := kv.Txn(ctx, c.txn(c.plan.steps[from:from+n]))
 		switch {
-		case tooMuch(err) && n > 1:
+		case isTooLarge(err) && n > 1:
 			c.ops = n / 2
 			continue
 		case err != nil:
-			err = outcome(err)
+			err = explainTxn(err)
 		case !resp.Succeeded:
 			err = c.conflict(out, c.plan.steps[from:from+n], resp)
 		}
@@ -363,19 +365,19 @@ func (c *rewindCommand) finish(ctx context.Context, conn *grpc.ClientConn, out *
 	return nil
 }
 
-// tooMuch tells whether a server refuses a transaction since it is too large for it.
-func tooMuch(err error) bool {
+// isTooLarge reports whether the server refused a transaction because of its size.
+func isTooLarge(err error) bool {
 	switch rpctypes.Error(err) {
 	case rpctypes.ErrTooManyOps, rpctypes.ErrRequestTooLarge:
 		return true
 	case rpctypes.ErrNoSpace, rpctypes.ErrTooManyRequests:
 		return false
 	}
-	return status.Code(err) == codes.ResourceExhausted // gRPC has not even read it
+	return status.Code(err) == codes.ResourceExhausted // over gRPC's message limit
 }
 
-// outcome says what a transaction that has failed has done.
-func outcome(err error) error {
+// explainTxn returns the message of err, with a warning if the transaction may have been committed.
+func explainTxn(err error) error {
 	s := status.Convert(err)
 	switch s.Code() {
 	case codes.InvalidArgument, codes.NotFound, codes.ResourceExhausted, codes.FailedPrecondition, codes.PermissionDenied, codes.Unauthenticated, codes.OutOfRange, codes.Unimplemented:
@@ -384,10 +386,10 @@ func outcome(err error) error {
 	return fmt.Errorf("%s (this transaction may or may not have been committed)", s.Message())
 }
 
-// txnBytes bounds a transaction, below the server's usual --max-request-bytes.
+// txnBytes limits the size of a transaction. It is below the default of --max-request-bytes.
 const txnBytes = 1 << 20
 
-// chunk is how many steps, from one on, make a transaction.
+// chunk returns how many steps fit into one transaction, starting at index from.
 func (c *rewindCommand) chunk(from int) (n int) {
 	bytes := 0
 	for from+n < len(c.plan.steps) && n < c.ops {
@@ -400,7 +402,8 @@ func (c *rewindCommand) chunk(from int) (n int) {
 	return n
 }
 
-// txn makes the transaction of some steps. If a key is not what it was when the list was made it changes nothing, and tells what they are.
+// txn builds the transaction for steps. If a key has changed since the plan was made, the transaction only reads the keys. --force
+// skips that check.
 func (c *rewindCommand) txn(steps []*rewindStep) *pb.TxnRequest {
 	txn := new(pb.TxnRequest)
 	for _, s := range steps {
@@ -420,7 +423,6 @@ func (c *rewindCommand) txn(steps []*rewindStep) *pb.TxnRequest {
 	return txn
 }
 
-// errConflict says that somebody else has changed something.
 var errConflict = errors.New("some keys have changed since the list was made, so this transaction was refused")
 
 func (c *rewindCommand) conflict(out *rewindOutput, steps []*rewindStep, resp *pb.TxnResponse) error {
@@ -436,7 +438,7 @@ func (c *rewindCommand) conflict(out *rewindOutput, steps []*rewindStep, resp *p
 	return errConflict
 }
 
-// rewindOutput prints.
+// rewindOutput prints the plan and the result, as text or JSON.
 type rewindOutput struct {
 	json bool
 	w    io.Writer
@@ -458,18 +460,18 @@ func (o *rewindOutput) print(v any, line string) {
 func (o *rewindOutput) begin(c *rewindCommand, first *historypb.RewoundResponse) {
 	when := ""
 	if first.UnixMs != 0 {
-		when = ", of " + stamp(first.UnixMs)
+		when = ", of " + formatTime(first.UnixMs)
 	}
 	o.print(nil, fmt.Sprintf("%s as of revision %d%s; the current revision is %d", printable(c.prefix), first.Revision, when, first.Extent.GetRevision()))
 }
 
-// rewindJSON is a key as --json has it.
+// rewindJSON is the format of a key with --json.
 type rewindJSON struct {
 	What string `json:"what"`
 	Key  string `json:"key"`
-	// KeyBytes is the key if it is no text.
+	// KeyBytes is set if the key is not printable.
 	KeyBytes []byte `json:"key_base64,omitempty"`
-	// Then and Now are the mod revisions of then and now, 0 if there was or is nothing.
+	// Then and Now are the key's earlier and current mod revisions. 0 means that the key is absent.
 	Then  int64  `json:"then"`
 	Now   int64  `json:"now"`
 	Time  string `json:"time,omitempty"`
@@ -478,13 +480,13 @@ type rewindJSON struct {
 
 func (o *rewindOutput) step(s *rewindStep) {
 	k := s.key
-	j := &rewindJSON{What: s.what, Key: string(k.Key), KeyBytes: bytesOf(k.Key), Then: k.Then.GetModRevision(), Now: k.Now.GetModRevision(), Bytes: s.size}
-	line := fmt.Sprintf("%-13s  %s", s.what, printable(string(k.Key)))
+	j := &rewindJSON{What: s.action, Key: string(k.Key), KeyBytes: binaryKey(k.Key), Then: k.Then.GetModRevision(), Now: k.Now.GetModRevision(), Bytes: s.size}
+	line := fmt.Sprintf("%-13s  %s", s.action, printable(string(k.Key)))
 	if k.Then != nil {
-		j.Time = stamp(k.Then.UnixMs)
+		j.Time = formatTime(k.Then.UnixMs)
 		line += fmt.Sprintf("  (%d bytes of revision %d, %s)", j.Bytes, j.Then, j.Time)
 	}
-	switch s.what {
+	switch s.action {
 	case asItWas:
 		line = ""
 	case leftAlone:
@@ -494,11 +496,10 @@ func (o *rewindOutput) step(s *rewindStep) {
 }
 
 func (o *rewindOutput) conflict(s *rewindStep, now int64) {
-	j := &rewindJSON{What: "conflict", Key: string(s.key.Key), KeyBytes: bytesOf(s.key.Key), Then: s.key.Now.GetModRevision(), Now: now}
+	j := &rewindJSON{What: "conflict", Key: string(s.key.Key), KeyBytes: binaryKey(s.key.Key), Then: s.key.Now.GetModRevision(), Now: now}
 	o.print(j, fmt.Sprintf("%-13s  %s  (now at revision %d, expected %d)", j.What, printable(j.Key), now, j.Then))
 }
 
-// rewindSummary is what came of it.
 type rewindSummary struct {
 	Revision     int64 `json:"revision"`
 	Created      int   `json:"created"`

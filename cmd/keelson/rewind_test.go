@@ -17,8 +17,8 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// past is a server at revision 400 that has some keys to put back, to what they were at revision 309.
-type past struct {
+// rewindServer is a fake server at revision 400. It offers keys to rewind to revision 309.
+type rewindServer struct {
 	pb.UnimplementedMaintenanceServer
 	pb.UnimplementedKVServer
 	pb.UnimplementedLeaseServer
@@ -30,32 +30,32 @@ type past struct {
 	mu      sync.Mutex
 	asked   *historypb.RewoundRequest
 	txns    int
-	refused int // the transaction that is refused, 0 if none is
+	refused int // the number of the transaction to refuse, or 0
 }
 
-func (s *past) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
+func (s *rewindServer) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
 	return &pb.StatusResponse{Version: "3.7.0"}, nil
 }
 
-func (s *past) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (s *rewindServer) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: 400}}, nil
 }
 
-func (s *past) LeaseLeases(context.Context, *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
+func (s *rewindServer) LeaseLeases(context.Context, *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
 	if s.tenant {
 		return nil, status.Error(codes.PermissionDenied, "etcdserver: permission denied")
 	}
 	return &pb.LeaseLeasesResponse{Leases: []*pb.LeaseStatus{{ID: 7}}}, nil
 }
 
-func (s *past) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
+func (s *rewindServer) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
 	if r.ID == 7 {
 		return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: 5, GrantedTTL: 10}, nil
 	}
 	return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil
 }
 
-func (s *past) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (s *rewindServer) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.txns++; s.txns != s.refused {
@@ -69,7 +69,7 @@ func (s *past) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error)
 	return resp, nil
 }
 
-func (s *past) Rewound(r *historypb.RewoundRequest, stream historypb.History_RewoundServer) error {
+func (s *rewindServer) Rewound(r *historypb.RewoundRequest, stream historypb.History_RewoundServer) error {
 	s.mu.Lock()
 	s.asked = r
 	s.mu.Unlock()
@@ -83,8 +83,8 @@ func (s *past) Rewound(r *historypb.RewoundRequest, stream historypb.History_Rew
 	return stream.Send(&historypb.RewoundResponse{Keys: s.keys})
 }
 
-// serve serves it, and gives the flag that names it.
-func (s *past) serve(t *testing.T) string {
+// serve starts the server and returns its --endpoints flag.
+func (s *rewindServer) serve(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -100,7 +100,7 @@ func (s *past) serve(t *testing.T) string {
 	return "--endpoints=" + l.Addr().String()
 }
 
-func was(key string, lease int64) *historypb.Rewound {
+func changedKey(key string, lease int64) *historypb.Rewound {
 	return &historypb.Rewound{
 		Key:  []byte(key),
 		Then: &historypb.Change{Key: []byte(key), Value: []byte("then"), ModRevision: 300, Version: 1, Lease: lease},
@@ -108,11 +108,11 @@ func was(key string, lease int64) *historypb.Rewound {
 	}
 }
 
-// TestRewindNamesItsRevision: a dry run says with which revision to go on, however the moment was given, and so does a rewind that has stopped.
+// TestRewindNamesItsRevision checks that a dry run and a failed rewind both print the revision for the next run.
 func TestRewindNamesItsRevision(t *testing.T) {
-	s := &past{refused: 2}
+	s := &rewindServer{refused: 2}
 	for i := range 5 {
-		s.keys = append(s.keys, was(fmt.Sprint("/a/", i), 0))
+		s.keys = append(s.keys, changedKey(fmt.Sprint("/a/", i), 0))
 	}
 	endpoint := s.serve(t)
 	for _, to := range []string{"5m", "309", "2026-11-26T21:50:08Z"} {
@@ -123,7 +123,7 @@ func TestRewindNamesItsRevision(t *testing.T) {
 	}
 	got := run(t, nil, "rewind", "--prefix=/a/", "--to=2026-11-26T21:50:08Z", "--apply", "--max-txn-ops=2", endpoint)
 	if got.code != 1 || !strings.Contains(got.stderr, "stopped after 2 of 5 keys: ") || !strings.Contains(got.stderr, "--to 309 and without --apply. That list also has keys that others have changed or created meanwhile") {
-		t.Errorf("%+v", got)
+		t.Errorf("unexpected result: %+v", got)
 	}
 	s.mu.Lock()
 	s.txns = 0
@@ -133,9 +133,9 @@ func TestRewindNamesItsRevision(t *testing.T) {
 	}
 }
 
-// TestRewindConflictOfBytes: a key that is no text is told whole also where it was in the way.
+// TestRewindConflictOfBytes checks that a conflict reports the exact bytes of a binary key.
 func TestRewindConflictOfBytes(t *testing.T) {
-	s := &past{refused: 1, keys: []*historypb.Rewound{was("/a/\xff\x01", 0)}}
+	s := &rewindServer{refused: 1, keys: []*historypb.Rewound{changedKey("/a/\xff\x01", 0)}}
 	got := run(t, nil, "rewind", "--prefix=/a/", "--to=309", "--apply", "--json", s.serve(t))
 	conflicts := 0
 	for line := range strings.Lines(got.stdout) {
@@ -153,16 +153,17 @@ func TestRewindConflictOfBytes(t *testing.T) {
 		}
 	}
 	if got.code != 1 || conflicts != 1 {
-		t.Errorf("%+v", got)
+		t.Errorf("unexpected result: %+v", got)
 	}
 }
 
-// TestRewindLeases: a key whose lease has ended is left alone, also if another lease has got its id, and if the user may not see all leases.
+// TestRewindLeases checks that a key is skipped if its lease has ended, even if the ID was reused. This must also work for a user
+// who may not list leases.
 func TestRewindLeases(t *testing.T) {
-	again := was("/a/again", 7)
+	again := changedKey("/a/again", 7)
 	again.LeaseEnded = true
 	for _, tenant := range []bool{false, true} {
-		s := &past{keys: []*historypb.Rewound{was("/a/there", 7), again, was("/a/gone", 8)}, tenant: tenant}
+		s := &rewindServer{keys: []*historypb.Rewound{changedKey("/a/there", 7), again, changedKey("/a/gone", 8)}, tenant: tenant}
 		got := run(t, nil, "rewind", "--prefix=/a/", "--to=309", s.serve(t))
 		if got.code != 0 || !strings.Contains(got.stdout, "\n0 created again, 1 changed back, 0 deleted, 2 left alone") || !strings.Contains(got.stdout, "changed back   /a/there") {
 			t.Errorf("tenant %t: %+v", tenant, got)
@@ -170,16 +171,16 @@ func TestRewindLeases(t *testing.T) {
 	}
 }
 
-// TestRewindOfANamespace: the server is asked for what may be in the namespace, and of what comes that is taken which is.
+// TestRewindOfANamespace checks that the request filters by namespace, and that the command drops false matches.
 func TestRewindOfANamespace(t *testing.T) {
-	s := &past{}
+	s := &rewindServer{}
 	inside := []string{"/registry/namespaces/shop", "/registry/pods/shop/a", "/registry/services/specs/shop/a"}
 	for _, key := range append([]string{"/registry/configmaps/other/shop", "/registry/namespaces/shop2"}, inside...) {
-		s.keys = append(s.keys, was(key, 0))
+		s.keys = append(s.keys, changedKey(key, 0))
 	}
 	got := run(t, nil, "rewind", "--namespace=shop", "--to=309", s.serve(t))
 	if got.code != 0 || strings.Count(got.stdout, "changed back ") != len(inside) || !strings.Contains(got.stdout, fmt.Sprintf(" %d changed back,", len(inside))) {
-		t.Errorf("%+v", got)
+		t.Errorf("unexpected result: %+v", got)
 	}
 	for _, key := range inside {
 		asked := false
@@ -196,11 +197,11 @@ func TestRewindOfANamespace(t *testing.T) {
 		}
 	}
 	if len(s.asked.Containing) == 0 {
-		t.Error("everything was asked for")
+		t.Error("the request has no filter")
 	}
 }
 
-// TestRewindToDeletion: whoever names the revision that deleted a key is told which one has it.
+// TestRewindToDeletion checks the hint that is printed when the target revision itself deleted a key.
 func TestRewindToDeletion(t *testing.T) {
 	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
 	run(t, environ, "put", "/a/b", "1")

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/restore"
 )
 
-// serve is the server itself: what etcd does with the same arguments.
+// serve runs the server with etcd's command line.
 func (p *program) serve(ctx context.Context) int {
 	opts, warnings, err := config.Load(config.Input{Args: p.args, Environ: p.environ})
 	switch {
@@ -29,7 +29,7 @@ func (p *program) serve(ctx context.Context) int {
 		return 2
 	case err != nil:
 		code := p.fail(err)
-		if len(p.args) > 0 && !strings.HasPrefix(p.args[0], "-") { // perhaps a command that is spelled wrong
+		if len(p.args) > 0 && !strings.HasPrefix(p.args[0], "-") { // perhaps a misspelled command
 			fmt.Fprintln(p.stderr, config.UsageLine)
 		}
 		return code
@@ -50,7 +50,7 @@ func (p *program) serve(ctx context.Context) int {
 	logSettings(logger, &opts)
 	spareProcessor(p.environ)
 	if !opts.Pprof() {
-		runtime.MemProfileRate = 0 // samples of allocations would be kept for nobody
+		runtime.MemProfileRate = 0 // without pprof, nothing reads the allocation samples
 	}
 	node, err := open(ctx, opts, logger)
 	switch {
@@ -70,7 +70,7 @@ func (p *program) serve(ctx context.Context) int {
 	return 0
 }
 
-// open opens the server on its data, after it has taken over what an etcd has left there.
+// open opens the server. It first converts the data directory if etcd wrote it.
 func open(ctx context.Context, opts config.Options, logger *slog.Logger) (*server.Node, error) {
 	err := server.AwaitUnused(ctx, logger, "the data directory "+opts.DataDir, func() error {
 		err := restore.Adopt(ctx, &opts, logger)
@@ -85,7 +85,7 @@ func open(ctx context.Context, opts config.Options, logger *slog.Logger) (*serve
 	return server.Open(ctx, opts, logger)
 }
 
-// logSettings logs what is in force, in one line, as etcd does.
+// logSettings logs the effective settings in one line, as etcd does.
 func logSettings(logger *slog.Logger, opts *config.Options) {
 	if opts.ConfigFile != "" {
 		logger.Info("loaded server configuration, other configuration command line flags and environment variables will be ignored if provided", "path", opts.ConfigFile)
@@ -102,9 +102,9 @@ func (p *program) fail(err error) int {
 	return 1
 }
 
-// spareProcessor allows one more thread than there are processors, unless GOMAXPROCS is set. A thread that waits for
-// the disk keeps its processor until the scheduler notices. On two processors, that is half of them.
-// The spare one serves 4 % more creates of 100 clients, and 7 % more writes under 1,000 watchers.
+// spareProcessor raises GOMAXPROCS by one, unless the environment sets it. A thread that waits for the disk keeps its processor
+// until the scheduler notices. With two processors, half of the capacity is then idle. The spare processor adds 4 % to the creates
+// of 100 clients, and 7 % to the writes under 1,000 watchers.
 func spareProcessor(environ []string) {
 	for _, e := range environ {
 		if strings.HasPrefix(e, "GOMAXPROCS=") {
@@ -118,7 +118,7 @@ func (p *program) version(context.Context, []string) error {
 	return config.Version(p.stdout, config.Build{Version: version(), Commit: commit()})
 }
 
-// version is the module's version as the Go tool recorded it.
+// version returns the module version that the Go tool recorded.
 func version() string {
 	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
 		return info.Main.Version
@@ -126,7 +126,7 @@ func version() string {
 	return "(devel)"
 }
 
-// commit is the commit that the binary was built from, if the Go tool recorded it.
+// commit returns the commit that the binary was built from, if the Go tool recorded it.
 func commit() string {
 	info, _ := debug.ReadBuildInfo()
 	if info == nil {

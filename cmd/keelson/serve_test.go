@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/server"
 )
 
-// stopAt is an output that stops a program when it has written a text.
+// stopAt is a writer that calls stop when text is written to it.
 type stopAt struct {
 	bytes.Buffer
 	text string
@@ -23,7 +23,7 @@ func (w *stopAt) Write(p []byte) (int, error) {
 	return w.Buffer.Write(p)
 }
 
-// TestStoppedWhileItWaits: a server that waits for its data directory obeys a signal at once, and that is no failure.
+// TestStoppedWhileItWaits checks that a signal stops a server that waits for its data directory, with exit code 0.
 func TestStoppedWhileItWaits(t *testing.T) {
 	dir := t.TempDir()
 	log := openStore(t, dir)

@@ -30,21 +30,21 @@ The command reads the whole store in small parts, which takes about 20 seconds f
 
 `
 
-// maxGroups bounds the memory of keelson size. With more prefixes than that, shorter ones are printed.
+// maxGroups limits the memory of keelson size. Above this number, groups are merged under shorter prefixes.
 const maxGroups = 100_000
 
 // sizeCommand is keelson size.
 type sizeCommand struct {
-	client clientOptions
-	prefix string
-	depth  int
-	single bool // each key is a group of its own
-	limit  int
-	groups map[string]*groupSize
-	most   int // of groups
+	client    clientOptions
+	prefix    string
+	depth     int
+	single    bool // each key is a group of its own
+	limit     int
+	groups    map[string]*groupSize
+	maxGroups int
 }
 
-// groupSize counts the keys of a group, and their earlier versions. Sizes are those of keys and values.
+// groupSize counts the current keys of a group and their earlier versions. Sizes include keys and values.
 type groupSize struct{ keys, size, old, oldSize int64 }
 
 func (g *groupSize) add(o *groupSize) {
@@ -52,7 +52,7 @@ func (g *groupSize) add(o *groupSize) {
 }
 
 func (p *program) size(ctx context.Context, args []string) error {
-	c := &sizeCommand{depth: 2, limit: 20, groups: map[string]*groupSize{}, most: maxGroups}
+	c := &sizeCommand{depth: 2, limit: 20, groups: map[string]*groupSize{}, maxGroups: maxGroups}
 	f := p.flags(sizeUsage)
 	f.own("--depth N", "group keys by N parts of their path after PREFIX; 2 if not given", &c.depth)
 	f.own("--keys", "print single keys instead of prefixes; at most 100,000 may begin with PREFIX", &c.single)
@@ -83,14 +83,14 @@ func (p *program) size(ctx context.Context, args []string) error {
 	old := true
 	switch err := c.readOld(ctx, conn, revision); {
 	case status.Code(err) == codes.Unimplemented:
-		old = false // it is etcd
+		old = false // the server is etcd, which has no History service
 	case err != nil:
 		return plainError(err)
 	}
 	return c.print(p.stdout, old)
 }
 
-// readKeys counts the keys that there are, and returns the revision at which that was so.
+// readKeys counts the current keys, and returns the revision of the read.
 func (c *sizeCommand) readKeys(ctx context.Context, conn *grpc.ClientConn) (revision int64, err error) {
 	r := prefixRange(c.prefix)
 	stream, err := pb.NewKVClient(conn).RangeStream(ctx, &pb.RangeRequest{Key: r.GetKey(), RangeEnd: r.GetRangeEnd()})
@@ -116,7 +116,7 @@ func (c *sizeCommand) readKeys(ctx context.Context, conn *grpc.ClientConn) (revi
 	}
 }
 
-// readOld counts all versions up to a revision, of which the last one of each key that there is has been counted as such.
+// readOld counts all versions up to revision, and subtracts the current versions that readKeys counted.
 func (c *sizeCommand) readOld(ctx context.Context, conn *grpc.ClientConn, revision int64) error {
 	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
 		Keys: prefixRange(c.prefix), Until: &historypb.Moment{At: &historypb.Moment_Revision{Revision: revision}},
@@ -144,19 +144,19 @@ func (c *sizeCommand) readOld(ctx context.Context, conn *grpc.ClientConn, revisi
 	return nil
 }
 
-// count adds something to the group of a key.
-func (c *sizeCommand) count(key []byte, what *groupSize) error {
+// count adds delta to the group of key.
+func (c *sizeCommand) count(key []byte, delta *groupSize) error {
 	name := c.group(string(key))
 	g := c.groups[name]
 	if g == nil {
 		g = &groupSize{}
 		c.groups[name] = g
 	}
-	g.add(what)
-	if c.single && len(c.groups) > c.most {
-		return fmt.Errorf("more than %d keys begin with %q: give --keys a longer PREFIX", c.most, c.prefix)
+	g.add(delta)
+	if c.single && len(c.groups) > c.maxGroups {
+		return fmt.Errorf("more than %d keys begin with %q: give --keys a longer PREFIX", c.maxGroups, c.prefix)
 	}
-	for len(c.groups) > c.most && c.depth > 0 {
+	for len(c.groups) > c.maxGroups && c.depth > 0 {
 		c.depth--
 		groups := map[string]*groupSize{}
 		for name, g := range c.groups {
@@ -171,8 +171,8 @@ func (c *sizeCommand) count(key []byte, what *groupSize) error {
 	return nil
 }
 
-// group returns the part of a key by which it is counted: the prefix asked for, and as many parts of the path after it as
-// wanted, each with its slash. The last part is the key's own name.
+// group returns the name of a key's group: c.prefix and up to c.depth path segments, each with its slash. The key's last segment
+// is never included.
 func (c *sizeCommand) group(key string) string {
 	if c.single {
 		return key

@@ -61,9 +61,9 @@ func TestSize(t *testing.T) {
 	}
 }
 
-// TestSizeGroups: with too many groups there are fewer and larger ones.
+// TestSizeGroups checks that groups are merged when there are too many.
 func TestSizeGroups(t *testing.T) {
-	c := &sizeCommand{depth: 3, groups: map[string]*groupSize{}, most: 10}
+	c := &sizeCommand{depth: 3, groups: map[string]*groupSize{}, maxGroups: 10}
 	for i := range 100 {
 		if err := c.count(fmt.Appendf(nil, "/a/%d/%d/x", i%5, i), &groupSize{keys: 1, size: 2}); err != nil {
 			t.Fatal(err)
@@ -72,7 +72,7 @@ func TestSizeGroups(t *testing.T) {
 	if len(c.groups) != 5 || *c.groups["/a/3/"] != (groupSize{keys: 20, size: 40}) {
 		t.Errorf("%d groups, %+v", len(c.groups), c.groups["/a/3/"])
 	}
-	c = &sizeCommand{single: true, prefix: "/a", groups: map[string]*groupSize{}, most: 1}
+	c = &sizeCommand{single: true, prefix: "/a", groups: map[string]*groupSize{}, maxGroups: 1}
 	if err := c.count([]byte("/a/1"), &groupSize{keys: 1}); err != nil {
 		t.Error(err)
 	}

@@ -10,7 +10,6 @@ import (
 	"math"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/keelson-io/keelson/etcdfile"
 )
@@ -25,7 +24,7 @@ Snapshots have etcd's format: etcdctl and etcdutl read and write the same files.
 its own. The exit code is 0, 1 for a failure, and 2 for wrong usage.
 `
 
-// snapshot says what commands there are about snapshots, of which none was named.
+// snapshot is called when no valid subcommand follows "keelson snapshot".
 func (p *program) snapshot(_ context.Context, args []string) error {
 	switch name := strings.Join(args[:min(1, len(args))], ""); name {
 	case "help", "-h", "-help", "--help":
@@ -62,7 +61,7 @@ func (p *program) snapshotStatus(_ context.Context, args []string) error {
 	if !known {
 		return usageError("unknown format %q: use simple, table, json or fields", format)
 	}
-	db, err := openSnapshot(file, taking{bare: true})
+	db, err := openSnapshot(file, etcdfile.Options{})
 	if err != nil {
 		return err
 	}
@@ -73,14 +72,8 @@ func (p *program) snapshotStatus(_ context.Context, args []string) error {
 	return print(p.stdout, s)
 }
 
-// taking says what a file may be.
-type taking struct {
-	bare     bool // one without a sha256
-	skipHash bool // believe a sha256
-}
-
-// openSnapshot opens a file, and says what may be wrong with it in the words of who has it.
-func openSnapshot(path string, t taking) (*etcdfile.File, error) {
+// openSnapshot opens a snapshot file, and adds advice for the user to errors.
+func openSnapshot(path string, o etcdfile.Options) (*etcdfile.File, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
@@ -88,7 +81,7 @@ func openSnapshot(path string, t taking) (*etcdfile.File, error) {
 	if !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("%s is not a file", path)
 	}
-	f, err := etcdfile.Open(path, etcdfile.Options{SkipHash: t.skipHash, NeedHash: !t.bare})
+	f, err := etcdfile.Open(path, o)
 	switch {
 	case errors.Is(err, etcdfile.ErrNoHash):
 		return nil, fmt.Errorf("snapshot missing hash but --skip-hash-check=false: %s is a member's database (member/snap/db), which needs --skip-hash-check, or a snapshot that was cut off", path)
@@ -142,7 +135,7 @@ func statusFields(w io.Writer, s etcdfile.Status) error {
 	return err
 }
 
-// formatBytes writes a size as etcdutl does: 10 B, 1.5 kB, 23 MB.
+// formatBytes formats a size as etcdutl does: 10 B, 1.5 kB, 23 MB.
 func formatBytes(n int64) string {
 	if n < 10 {
 		return fmt.Sprintf("%d B", n)
@@ -155,41 +148,3 @@ func formatBytes(n int64) string {
 	}
 	return fmt.Sprintf("%.*f %s", digits, v, [...]string{"B", "kB", "MB", "GB", "TB", "PB", "EB"}[int(e)])
 }
-
-// meter tells on a line of a terminal how far something is, how fast it goes and how long it will take.
-type meter struct {
-	line  *progressLine
-	what  string
-	total int64                // 0 if it is not known
-	unit  func(n int64) string // writes an amount
-	begun time.Time
-}
-
-func (l *progressLine) meter(what string, total int64, unit func(int64) string) *meter {
-	return &meter{line: l, what: what, total: total, unit: unit, begun: time.Now()}
-}
-
-// terminal tells whether anybody sees the line.
-func (l *progressLine) terminal() bool { return l.w != nil }
-
-func (m *meter) show(done int64) {
-	if m.line.w == nil || time.Now().Before(m.line.next) {
-		return
-	}
-	m.line.next = time.Now().Add(progressEvery)
-	m.line.say(m.text(done, time.Since(m.begun)))
-}
-
-func (m *meter) text(done int64, took time.Duration) string {
-	rate := int64(float64(done) / max(took.Seconds(), 0.001))
-	if m.total <= 0 {
-		return fmt.Sprintf("%s: %s, %s/s", m.what, m.unit(done), m.unit(rate))
-	}
-	text := fmt.Sprintf("%s: %3d %%, %s of %s, %s/s", m.what, 100*done/m.total, m.unit(done), m.unit(m.total), m.unit(rate))
-	if left := m.total - done; left > 0 && rate > 0 {
-		text += fmt.Sprintf(", %v left", time.Duration(left/rate+1)*time.Second)
-	}
-	return text
-}
-
-func formatRows(n int64) string { return fmt.Sprintf("%d rows", n) }

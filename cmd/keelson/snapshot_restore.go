@@ -39,7 +39,7 @@ For a new cluster, restore the same file for each member, with its own --name an
 
 // restoreCommand is keelson snapshot restore.
 type restoreCommand struct {
-	opts          config.Options // of them those that say where the data are to be, and whose
+	opts          config.Options // only the options for the data's location and the member's identity are used
 	file          string
 	skipHash      bool
 	bump          uint64
@@ -57,28 +57,28 @@ func (p *program) snapshotRestore(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	stand, err := c.run(ctx, f, bar)
+	restored, err := c.run(ctx, f, bar)
 	meta := f.Meta()
 	err = errors.Join(err, f.Close())
 	bar.clear()
 	if err != nil {
 		return explainRestore(err)
 	}
-	return c.report(p.stdout, stand, meta)
+	return c.report(p.stdout, restored, meta)
 }
 
-// open opens the file, wherever it is.
+// open opens the snapshot. It first downloads a snapshot that is in a bucket.
 func (c *restoreCommand) open(ctx context.Context, p *program, bar *progressLine) (*etcdfile.File, error) {
 	if strings.HasPrefix(c.file, backup.Scheme) {
-		bar.say("fetching the snapshot")
+		bar.set("fetching the snapshot")
 	}
 	path, cleanup, err := backup.Fetch(ctx, c.file, "", server.BackupS3(c.opts, p.getenv))
 	if err != nil {
 		return nil, err
 	}
-	defer cleanup() // its name: it is there as long as it is open
-	bar.say("reading the snapshot")
-	f, err := openSnapshot(path, taking{bare: c.skipHash, skipHash: c.skipHash})
+	defer cleanup() // an open file stays readable after its removal
+	bar.set("reading the snapshot")
+	f, err := openSnapshot(path, etcdfile.Options{NeedHash: !c.skipHash, SkipHash: c.skipHash})
 	switch {
 	case err != nil && path != c.file && errors.Is(err, etcdfile.ErrPacked):
 		err = fmt.Errorf("%s: download the file and unpack it yourself; the fetched copy was removed: %w", c.file, err)
@@ -107,8 +107,8 @@ func (p *program) parseRestore(args []string) (*restoreCommand, error) {
 	f.own("--skip-hash-check", "do not check the sha256. Needed for files without one, such as member/snap/db", &c.skipHash)
 	f.server("--backup-s3-endpoint URL", "the store of s3://. --backup-s3-region, -credentials-file", &o.BackupS3Endpoint)
 	f.own("", "and -trusted-ca-file are as for the server")
-	defineStore(f, o)
-	f.own("--initial-memory-map-size", "", new(uint64)) // etcdutl's, without meaning here
+	defineS3(f, o)
+	f.own("--initial-memory-map-size", "", new(uint64)) // ignored; accepted for compatibility with etcdutl
 	var err error
 	c.file, err = f.parseFile(args)
 	if err != nil {
@@ -147,8 +147,10 @@ func (c *restoreCommand) run(ctx context.Context, f *etcdfile.File, bar *progres
 			}
 			total++
 		}
-		o.Progress = bar.meter("restoring", total, formatRows).show
-		o.Proved = bar.proving(total)
+		show := bar.meter(formatRows)
+		show("restoring", 0, total)
+		o.Progress = func(done int64) { show("restoring", done, total) }
+		o.Proved = func(done int64) { show("reading back", done, total) }
 	}
 	logger := slog.New(slog.DiscardHandler)
 	if c.opts.Datastore != "" {
@@ -157,18 +159,7 @@ func (c *restoreCommand) run(ctx context.Context, f *etcdfile.File, bar *progres
 	return restore.Dir(ctx, f, &c.opts, o, logger)
 }
 
-// proving is a meter that begins with the first word of it.
-func (l *progressLine) proving(total int64) func(int64) {
-	var m *meter
-	return func(done int64) {
-		if m == nil {
-			m = l.meter("reading back", total, formatRows)
-		}
-		m.show(done)
-	}
-}
-
-// explainRestore says of an error what there is to do.
+// explainRestore adds advice to the error for a full disk.
 func explainRestore(err error) error {
 	if errors.Is(err, drivers.ErrNoSpace) {
 		return fmt.Errorf("the disk is full and nothing was restored: free twice the size of the snapshot, and restore again (%w)", err)
@@ -176,7 +167,7 @@ func explainRestore(err error) error {
 	return err
 }
 
-// report says what was restored, and what comes next.
+// report prints a summary of the restore and the user's next steps.
 func (c *restoreCommand) report(w io.Writer, s restore.Stand, m *etcdfile.Meta) error {
 	o := &c.opts
 	var b strings.Builder
@@ -196,7 +187,7 @@ func (c *restoreCommand) report(w io.Writer, s restore.Stand, m *etcdfile.Meta) 
 	if o.Datastore == "" && len(others) > 0 {
 		fmt.Fprintf(&b, "\nBefore you start any member, restore the same file on %s too. Use the same Keelson version and the same flags, but each member's own --name and --initial-advertise-peer-urls.\n", strings.Join(others, ", "))
 	}
-	fmt.Fprintf(&b, "\nThen start the server with its usual flags. These flags match the restore:\n  %s\n", strings.Join(c.next(), " \\\n    "))
+	fmt.Fprintf(&b, "\nThen start the server with its usual flags. These flags match the restore:\n  %s\n", strings.Join(c.serverCommand(), " \\\n    "))
 	if c.bump == 0 {
 		fmt.Fprintf(&b, `
 If anything was written after the snapshot, clients have seen revisions above %d, and their caches are wrong. Then restore again with
@@ -210,8 +201,8 @@ In both cases, keep every kube-apiserver stopped until the server answers.
 	return err
 }
 
-// next gives the flags that a server on the data needs.
-func (c *restoreCommand) next() []string {
+// serverCommand returns the command line that starts a server on the restored data.
+func (c *restoreCommand) serverCommand() []string {
 	o, d := &c.opts, config.Default()
 	flags := []string{"keelson"}
 	add := func(name, value, usual string) {

@@ -1,13 +1,9 @@
 package main
 
 import (
-	"bufio"
-	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,11 +11,10 @@ import (
 	"syscall"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/migrate"
 )
@@ -39,10 +34,10 @@ The other flags are etcdctl's, and so are their variables: ETCDCTL_ENDPOINTS, ET
 
 // saveCommand is keelson snapshot save.
 type saveCommand struct {
-	file    string
-	client  clientOptions
-	timeout time.Duration // for the whole, 0 for ever
-	lost    bool          // take what the server has, though it may lack what its cluster has
+	file       string
+	client     clientOptions
+	timeout    time.Duration // for the whole command; 0 means no limit
+	lostQuorum bool          // accept a server that may lag behind its cluster
 }
 
 func (p *program) snapshotSave(ctx context.Context, args []string) error {
@@ -57,35 +52,35 @@ func (p *program) snapshotSave(ctx context.Context, args []string) error {
 	}
 	s, err := c.run(ctx, p)
 	if err != nil {
-		// The server ends the stream at the same moment, and may be the first.
+		// Check the clock, not ctx.Err: the server has the same deadline and may end the stream first.
 		if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
 			err = fmt.Errorf("--command-timeout has passed: %w", err)
 		}
 		return err
 	}
 	fmt.Fprintf(p.stdout, "Snapshot saved at %s\n", c.file)
-	if s.version != "" {
-		fmt.Fprintf(p.stdout, "Server version %s\n", s.version)
+	if s.Version != "" {
+		fmt.Fprintf(p.stdout, "Server version %s\n", s.Version)
 	}
 	return nil
 }
 
-func (c *saveCommand) run(ctx context.Context, p *program) (saved, error) {
+func (c *saveCommand) run(ctx context.Context, p *program) (etcdclient.Snapshot, error) {
 	conn, _, err := c.client.connect(ctx)
 	if err != nil {
-		return saved{}, err
+		return etcdclient.Snapshot{}, err
 	}
 	defer conn.Close()
 	bar := newProgressLine(p.stderr)
 	defer bar.clear()
-	return save(ctx, conn, saving{path: c.file, lost: c.lost, bar: bar})
+	return save(ctx, conn, saveOptions{path: c.file, lostQuorum: c.lostQuorum, bar: bar})
 }
 
 func (p *program) parseSave(args []string) (*saveCommand, error) {
-	c := &saveCommand{client: clientOptions{one: true}}
+	c := &saveCommand{client: clientOptions{singleEndpoint: true}}
 	f := p.flags(saveUsage)
 	f.client("--command-timeout DURATION", "how long the command may take; no limit if not given", &c.timeout)
-	f.own("--lost-quorum", lostQuorumHelp, &c.lost)
+	f.own("--lost-quorum", lostQuorumHelp, &c.lostQuorum)
 	c.client.define(f)
 	var err error
 	c.file, err = f.parseFile(args)
@@ -100,46 +95,37 @@ func (p *program) parseSave(args []string) (*saveCommand, error) {
 
 const lostQuorumHelp = "save what the server has, although it lags or has no leader"
 
-// saving says what is saved where.
-type saving struct {
-	path string
-	lost bool // whatever the server has, also if its cluster has more
-	bar  *progressLine
+type saveOptions struct {
+	path       string
+	lostQuorum bool // accept a server that may lag behind its cluster
+	bar        *progressLine
 }
 
-// saved is what came of a snapshot.
-type saved struct {
-	size    int64
-	version string // the storage version that the server tells
-}
+// partSuffix marks a file that is still being downloaded.
+const partSuffix = ".part"
 
-// part is behind the name of a file that is not whole.
-const part = ".part"
-
-// save writes a snapshot to a file, which has its name when all of it is durable and was found whole, and to have what the server's cluster had acknowledged before.
-func save(ctx context.Context, conn *grpc.ClientConn, to saving) (s saved, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+// save downloads a snapshot. The file gets its final name only after it is verified and synced. The snapshot must contain every
+// write that the cluster acknowledged before the call.
+func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdclient.Snapshot, err error) {
 	var acknowledged int64
-	if !to.lost {
+	if !to.lostQuorum {
 		if acknowledged, err = migrate.Acknowledged(ctx, conn); err != nil {
 			return s, err
 		}
 	}
-	stream, err := pb.NewMaintenanceClient(conn).Snapshot(ctx, &pb.SnapshotRequest{})
-	if err != nil {
-		return s, err
-	}
-	unfinished := to.path + part
+	unfinished := to.path + partSuffix
 	file, err := createPart(unfinished)
 	if err != nil {
 		return s, err
 	}
-	// It is this process's alone until it is closed, and by then its name is another one, or none.
-	to.bar.say("waiting for the server to make the snapshot")
-	s, err = receive(stream, file, to.bar)
-	if err == nil && !to.lost {
-		err = reaches(file, acknowledged)
+	// Close releases the lock, so the file must be renamed or removed first.
+	to.bar.set("waiting for the server to make the snapshot")
+	show := to.bar.meter(formatBytes)
+	s, err = etcdclient.Download(ctx, conn, file, func(done, total int64) { show("saving", done, total) })
+	if err != nil {
+		err = plainError(err)
+	} else if !to.lostQuorum {
+		err = checkRevision(file, acknowledged)
 	}
 	if err == nil {
 		err = file.Sync()
@@ -148,16 +134,16 @@ func save(ctx context.Context, conn *grpc.ClientConn, to saving) (s saved, err e
 		err = os.Rename(unfinished, to.path)
 	}
 	if err != nil {
-		return saved{}, errors.Join(err, os.Remove(unfinished), file.Close())
+		return etcdclient.Snapshot{}, errors.Join(err, os.Remove(unfinished), file.Close())
 	}
 	if err := file.Close(); err != nil {
-		return saved{}, err
+		return etcdclient.Snapshot{}, err
 	}
 	return s, syncdir.Sync(filepath.Dir(to.path))
 }
 
-// reaches refuses a snapshot that has less than was acknowledged. Its sha256 was seen to be right as it came.
-func reaches(file *os.File, acknowledged int64) error {
+// checkRevision refuses a snapshot older than the acknowledged revision. The download has already verified the sha256.
+func checkRevision(file *os.File, acknowledged int64) error {
 	f, err := etcdfile.Of(file, etcdfile.Options{SkipHash: true})
 	if err != nil {
 		return err
@@ -165,21 +151,20 @@ func reaches(file *os.File, acknowledged int64) error {
 	return migrate.Reaches(f.Meta().Revision, acknowledged)
 }
 
-// errSaving says that another process has the unfinished file.
 var errSaving = errors.New("another snapshot is being saved to the same file")
 
-// createPart makes a file that is not whole, or takes over what a killed process has left, and locks it.
+// createPart creates and locks the temporary file. It reuses a file that a killed process left behind.
 func createPart(path string) (*os.File, error) {
 	for {
 		file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 		if err != nil {
 			return nil, err
 		}
-		there, err := own(file)
-		if err == nil && there {
+		hasName, err := lockPart(file)
+		if err == nil && hasName {
 			err = file.Truncate(0)
 		}
-		if err == nil && there {
+		if err == nil && hasName {
 			return file, nil
 		}
 		if err = errors.Join(err, file.Close()); err != nil {
@@ -188,8 +173,8 @@ func createPart(path string) (*os.File, error) {
 	}
 }
 
-// own locks a file, and tells whether it still has its name then: whoever had the lock before may have ended.
-func own(file *os.File) (there bool, err error) {
+// lockPart locks file and reports whether it still has its name. The previous lock holder may have renamed or removed it.
+func lockPart(file *os.File) (hasName bool, err error) {
 	switch err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
 	case errors.Is(err, syscall.EWOULDBLOCK):
 		return false, fmt.Errorf("%s: %w", file.Name(), errSaving)
@@ -205,45 +190,4 @@ func own(file *os.File) (there bool, err error) {
 		return false, nil
 	}
 	return err == nil && os.SameFile(mine, named), err
-}
-
-// receive writes what a server sends, and holds it against the sha256 that comes last.
-func receive(stream pb.Maintenance_SnapshotClient, w io.Writer, bar *progressLine) (s saved, err error) {
-	out := bufio.NewWriterSize(w, 1<<20)
-	sum := sha256.New()
-	var tail []byte // what may be the sha256
-	var m *meter
-	for {
-		r, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return s, errors.New(status.Convert(err).Message())
-		}
-		if m == nil {
-			m = bar.meter("saving", int64(len(r.Blob))+int64(r.RemainingBytes), formatBytes)
-		}
-		s.version = cmp.Or(r.Version, s.version)
-		s.size += int64(len(r.Blob))
-		if _, err := out.Write(r.Blob); err != nil {
-			return s, err
-		}
-		tail = append(tail, r.Blob...)
-		if n := len(tail) - etcdfile.HashSize; n > 0 {
-			sum.Write(tail[:n])
-			tail = append(tail[:0], tail[n:]...)
-		}
-		m.show(s.size)
-	}
-	if err := out.Flush(); err != nil {
-		return s, err
-	}
-	if s.size%512 != etcdfile.HashSize {
-		return s, fmt.Errorf("sha256 checksum not found [bytes: %d]: the snapshot is incomplete", s.size)
-	}
-	if string(sum.Sum(nil)) != string(tail) {
-		return s, errors.New("the snapshot was altered on its way: its sha256 does not match")
-	}
-	return s, nil
 }

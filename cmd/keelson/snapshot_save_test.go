@@ -26,18 +26,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// source is a server that sends a snapshot in chunks, and then an error if there is one.
+// source is a fake server. It sends blob as a snapshot, in chunks, and then returns err.
 type source struct {
 	pb.UnimplementedMaintenanceServer
 	pb.UnimplementedAuthServer
 	pb.UnimplementedKVServer
-	revision int64  // that it tells of its cluster
-	lost     bool   // it has no leader
+	revision int64 // returned by linearizable reads
+	noLeader bool
 	version  string // of the server
 	blob     []byte
 	err      error
 	hang     bool
-	half     chan struct{} // if there is one: a token is put in when half is out, and the rest comes after a second one
+	half     chan struct{} // if set, Snapshot pauses halfway until the test has received from it twice
 }
 
 func (s *source) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
@@ -45,7 +45,7 @@ func (s *source) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse,
 }
 
 func (s *source) Range(_ context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	if s.lost || r.Serializable {
+	if s.noLeader || r.Serializable {
 		return nil, status.Error(codes.Unavailable, "etcdserver: no leader")
 	}
 	return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: s.revision}}, nil
@@ -83,7 +83,7 @@ func (s *source) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotS
 	return s.err
 }
 
-// serveSource serves it, and gives its address.
+// serveSource starts s and returns its address.
 func serveSource(t *testing.T, s *source, opts ...grpc.ServerOption) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -99,15 +99,15 @@ func serveSource(t *testing.T, s *source, opts ...grpc.ServerOption) string {
 	return l.Addr().String()
 }
 
-// patient has a command wait for servers on a busy machine.
-const patient = "ETCDCTL_DIAL_TIMEOUT=1m"
+// longDial raises the dial timeout for busy machines.
+const longDial = "ETCDCTL_DIAL_TIMEOUT=1m"
 
-// TestSnapshotSave: what came is in the file, whose name was there for something else before.
+// TestSnapshotSave checks that the snapshot is saved exactly, and replaces an existing file.
 func TestSnapshotSave(t *testing.T) {
 	blob := contents(t, snapshotFile(t, 100, plain()))
 	address := serveSource(t, &source{blob: blob})
 	path := filepath.Join(t.TempDir(), "saved.db")
-	if err := os.WriteFile(path+part, []byte("half of another one"), 0o600); err != nil {
+	if err := os.WriteFile(path+partSuffix, []byte("half of another one"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -120,12 +120,12 @@ func TestSnapshotSave(t *testing.T) {
 		{nil, []string{path, "--endpoints", address, "--user", "ann:secret"}, "the token"},
 		{nil, []string{path, "--endpoints", address, "--user", "ann", "--password", "secret"}, "the token"},
 	} {
-		o := run(t, append(c.env, patient), append([]string{"snapshot", "save"}, c.args...)...)
+		o := run(t, append(c.env, longDial), append([]string{"snapshot", "save"}, c.args...)...)
 		if want := "Snapshot saved at " + path + "\nServer version " + c.version + "\n"; o.code != 0 || o.stdout != want || o.stderr != "" {
 			t.Errorf("%v: %+v", c.args, o)
 		}
 		if !bytes.Equal(contents(t, path), blob) {
-			t.Errorf("%v: the file is another one", c.args)
+			t.Errorf("%v: the file differs from the snapshot", c.args)
 		}
 		if left, err := os.ReadDir(filepath.Dir(path)); err != nil || len(left) != 1 {
 			t.Errorf("%v, %v", left, err)
@@ -136,7 +136,7 @@ func TestSnapshotSave(t *testing.T) {
 	}
 }
 
-// TestSnapshotSaveFails: what is not whole, or not what was sent, does not get the name, and what had it stays.
+// TestSnapshotSaveFails checks that a failed save keeps the existing file and leaves no other file.
 func TestSnapshotSaveFails(t *testing.T) {
 	blob := contents(t, snapshotFile(t, 100, plain()))
 	altered := bytes.Clone(blob)
@@ -164,7 +164,7 @@ func TestSnapshotSaveFails(t *testing.T) {
 		"--cacert":                     {"--endpoints", none, "--cacert", path},
 		"--cert and --key":             {"--endpoints", none, "--cert", path, "--key", path},
 	} {
-		o := run(t, []string{patient}, append([]string{"snapshot", "save", path}, args...)...)
+		o := run(t, []string{longDial}, append([]string{"snapshot", "save", path}, args...)...)
 		if o.code != 1 || o.stdout != "" || !strings.Contains(o.stderr, text) {
 			t.Errorf("want %q: %+v", text, o)
 		}
@@ -173,32 +173,32 @@ func TestSnapshotSaveFails(t *testing.T) {
 		}
 	}
 	if o := run(t, nil, "snapshot", "save", filepath.Join(path, "under a file"), "--endpoints", none); o.code != 1 {
-		t.Errorf("%+v", o)
+		t.Errorf("got %+v, want exit code 1", o)
 	}
 }
 
-// TestSnapshotSaveLags: what a server has that lags behind its cluster, or has none, is not taken for everything.
+// TestSnapshotSaveLags checks that a lagging or leaderless server is refused without --lost-quorum.
 func TestSnapshotSaveLags(t *testing.T) {
 	blob := contents(t, snapshotFile(t, 100, plain())) // of revision 101
 	path := filepath.Join(t.TempDir(), "saved.db")
 	level := serveSource(t, &source{blob: blob, revision: 101})
-	if o := run(t, []string{patient}, "snapshot", "save", path, "--endpoints", level); o.code != 0 {
-		t.Errorf("%+v", o)
+	if o := run(t, []string{longDial}, "snapshot", "save", path, "--endpoints", level); o.code != 0 {
+		t.Errorf("got %+v, want exit code 0", o)
 	}
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
 	for text, s := range map[string]*source{
 		"its snapshot has revision 101, but 102 was acknowledged": {blob: blob, revision: 102},
-		"no leader": {blob: blob, lost: true},
+		"no leader": {blob: blob, noLeader: true},
 	} {
 		address := serveSource(t, s)
-		o := run(t, []string{patient}, "snapshot", "save", path, "--endpoints", address)
+		o := run(t, []string{longDial}, "snapshot", "save", path, "--endpoints", address)
 		if o.code != 1 || !strings.Contains(o.stderr, text) || !strings.Contains(o.stderr, "--lost-quorum") {
 			t.Errorf("want %q: %+v", text, o)
 		}
 		dir := t.TempDir()
-		o = run(t, []string{patient}, "backup", "--backup-dir", dir, "--endpoints", address)
+		o = run(t, []string{longDial}, "backup", "--backup-dir", dir, "--endpoints", address)
 		if o.code != 1 || !strings.Contains(o.stderr, text) {
 			t.Errorf("want %q: %+v", text, o)
 		}
@@ -212,14 +212,14 @@ func TestSnapshotSaveLags(t *testing.T) {
 				t.Errorf("%s: %v, %v", text, left, err)
 			}
 		}
-		if o := run(t, []string{patient}, "snapshot", "save", path, "--lost-quorum", "--endpoints", address); o.code != 0 || !bytes.Equal(contents(t, path), blob) {
-			t.Errorf("%+v", o)
+		if o := run(t, []string{longDial}, "snapshot", "save", path, "--lost-quorum", "--endpoints", address); o.code != 0 || !bytes.Equal(contents(t, path), blob) {
+			t.Errorf("unexpected result: %+v", o)
 		}
-		if o := run(t, []string{patient}, "backup", "--backup-dir", dir, "--lost-quorum", "--endpoints", address); o.code != 0 {
-			t.Errorf("%+v", o)
+		if o := run(t, []string{longDial}, "backup", "--backup-dir", dir, "--lost-quorum", "--endpoints", address); o.code != 0 {
+			t.Errorf("got %+v, want exit code 0", o)
 		}
 		if o := run(t, nil, "migrate", "--from", "http://"+address, "--to", "snapshot:"+to, "--lost-quorum"); o.code != 0 {
-			t.Errorf("%+v", o)
+			t.Errorf("got %+v, want exit code 0", o)
 		}
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
@@ -227,30 +227,30 @@ func TestSnapshotSaveLags(t *testing.T) {
 	}
 }
 
-// TestSnapshotSaveTwice: of two saves to one file at once the second is refused, and the first is whole; what fails gives the file free.
+// TestSnapshotSaveTwice checks that a concurrent save to the same file is refused. The first save and a later save succeed.
 func TestSnapshotSaveTwice(t *testing.T) {
 	first, second := contents(t, snapshotFile(t, 2000, plain())), contents(t, snapshotFile(t, 100, plain()))
 	path := filepath.Join(t.TempDir(), "saved.db")
 	half := make(chan struct{})
 	slow, quick := serveSource(t, &source{blob: first, half: half}), serveSource(t, &source{blob: second})
 	done := make(chan output)
-	go func() { done <- run(t, []string{patient}, "snapshot", "save", path, "--endpoints", slow) }()
+	go func() { done <- run(t, []string{longDial}, "snapshot", "save", path, "--endpoints", slow) }()
 	<-half
-	if o := run(t, []string{patient}, "snapshot", "save", path, "--endpoints", quick); o.code != 1 || !strings.Contains(o.stderr, errSaving.Error()) {
+	if o := run(t, []string{longDial}, "snapshot", "save", path, "--endpoints", quick); o.code != 1 || !strings.Contains(o.stderr, errSaving.Error()) {
 		t.Errorf("the second: %+v", o)
 	}
 	<-half
 	if o := <-done; o.code != 0 || !bytes.Equal(contents(t, path), first) {
 		t.Errorf("the first: %+v, a file of %d bytes", o, len(contents(t, path)))
 	}
-	if o := run(t, []string{patient}, "snapshot", "save", path, "--endpoints", quick); o.code != 0 || !bytes.Equal(contents(t, path), second) {
+	if o := run(t, []string{longDial}, "snapshot", "save", path, "--endpoints", quick); o.code != 0 || !bytes.Equal(contents(t, path), second) {
 		t.Errorf("the next: %+v, a file of %d bytes", o, len(contents(t, path)))
 	}
 }
 
-// TestCreatePart: a file that has got its name between its opening and its lock is not written to.
+// TestCreatePart checks that lockPart detects a file that was renamed between open and lock.
 func TestCreatePart(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "saved.db"+part)
+	path := filepath.Join(t.TempDir(), "saved.db"+partSuffix)
 	file, err := createPart(path)
 	if err != nil {
 		t.Fatal(err)
@@ -261,18 +261,18 @@ func TestCreatePart(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer late.Close()
-	if _, err := own(late); !errors.Is(err, errSaving) {
-		t.Errorf("beside another one: %v", err)
+	if _, err := lockPart(late); !errors.Is(err, errSaving) {
+		t.Errorf("locked file: got %v, want errSaving", err)
 	}
 	if err := errors.Join(os.Rename(path, path+"whole"), file.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if there, err := own(late); there || err != nil {
-		t.Errorf("a whole one: %v, %v", there, err)
+	if hasName, err := lockPart(late); hasName || err != nil {
+		t.Errorf("renamed file: got %v, %v; want false, nil", hasName, err)
 	}
 }
 
-// certificate makes one that signs itself, for 127.0.0.1 and for clients.
+// certificate writes a self-signed certificate, valid for clients and for a server at 127.0.0.1.
 func certificate(t *testing.T) (cert, key string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -302,7 +302,7 @@ func certificate(t *testing.T) (cert, key string) {
 	return cert, key
 }
 
-// TestSnapshotSaveTLS: with certificates on both sides, and not without.
+// TestSnapshotSaveTLS checks mutual TLS. The save must fail without the CA or the client certificate.
 func TestSnapshotSaveTLS(t *testing.T) {
 	cert, key := certificate(t)
 	pair, err := tls.LoadX509KeyPair(cert, key)
@@ -319,21 +319,21 @@ func TestSnapshotSaveTLS(t *testing.T) {
 		{"--endpoints", address, "--cacert", cert, "--cert", cert, "--key", key},
 		{"--endpoints", "https://" + address, "--insecure-skip-tls-verify", "--cert", cert, "--key", key},
 	} {
-		if o := run(t, []string{patient}, append([]string{"snapshot", "save", path}, args...)...); o.code != 0 {
+		if o := run(t, []string{longDial}, append([]string{"snapshot", "save", path}, args...)...); o.code != 0 {
 			t.Errorf("%v: %+v", args, o)
 		}
 	}
 	for text, args := range map[string][]string{
 		"certificate signed by unknown authority": {"--endpoints", "https://" + address, "--cert", cert, "--key", key},
-		address + ": ": {"--endpoints", address, "--cacert", cert}, // in words that depend on who is first to see it
+		address + ": ": {"--endpoints", address, "--cacert", cert}, // the message depends on which side fails first
 	} {
-		if o := run(t, []string{patient}, append([]string{"snapshot", "save", path}, args...)...); o.code != 1 || !strings.Contains(o.stderr, text) {
+		if o := run(t, []string{longDial}, append([]string{"snapshot", "save", path}, args...)...); o.code != 1 || !strings.Contains(o.stderr, text) {
 			t.Errorf("%v: %+v", args, o)
 		}
 	}
 }
 
-// TestClientCertificate: a certificate that was renewed while a command runs is the one that its next connection shows.
+// TestClientCertificate checks that a running command uses a renewed certificate for its next connection.
 func TestClientCertificate(t *testing.T) {
 	cert, key := certificate(t)
 	c, err := (&clientOptions{certFile: cert, keyFile: key}).tls()
@@ -350,9 +350,9 @@ func TestClientCertificate(t *testing.T) {
 	}
 	want, err := tls.LoadX509KeyPair(cert, key)
 	if err != nil || !bytes.Equal(got.Certificate[0], want.Certificate[0]) {
-		t.Errorf("it shows another one, %v", err)
+		t.Errorf("got the old certificate, want the renewed one (%v)", err)
 	}
 	if _, err := (&clientOptions{certFile: cert + "x", keyFile: key}).tls(); err == nil {
-		t.Error("a file that is not there is no error")
+		t.Error("got no error for a missing file")
 	}
 }

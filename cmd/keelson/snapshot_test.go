@@ -42,11 +42,11 @@ func snapshotFile(t *testing.T, n int, meta *etcdfile.Meta) (path string) {
 
 func plain() *etcdfile.Meta { return &etcdfile.Meta{Compact: -1} }
 
-// bare gives a copy of a snapshot without its sha256, as a member's database is.
-func bare(t *testing.T, path string) string {
+// withoutHash returns a copy of a snapshot without its sha256, like a member's database.
+func withoutHash(t *testing.T, path string) string {
 	t.Helper()
 	b := contents(t, path)
-	return written(t, b[:len(b)-etcdfile.HashSize])
+	return tempFile(t, b[:len(b)-etcdfile.HashSize])
 }
 
 func contents(t *testing.T, path string) []byte {
@@ -58,7 +58,7 @@ func contents(t *testing.T, path string) []byte {
 	return b
 }
 
-func written(t *testing.T, b []byte) (path string) {
+func tempFile(t *testing.T, b []byte) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, b, 0o600); err != nil {
@@ -85,12 +85,12 @@ func TestSnapshotStatus(t *testing.T) {
 			t.Errorf("%v: %+v", args, o)
 		}
 	}
-	if o := run(t, nil, "snapshot", "status", bare(t, path)); o.stdout != line {
+	if o := run(t, nil, "snapshot", "status", withoutHash(t, path)); o.stdout != line {
 		t.Errorf("without its sha256: %+v", o)
 	}
 	o := run(t, nil, "snapshot", "status", path, "-w", "fields")
 	if o.stdout != fmt.Sprintf("\"Hash\" : %d\n\"Revision\" : 31\n\"Keys\" : 30\n\"Size\" : %d\n\"Version\" : 3.6.0\n", want.Hash, want.TotalSize) {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	o = run(t, nil, "snapshot", "status", path, "-w", "json")
 	var got etcdfile.Status
@@ -104,14 +104,14 @@ func TestSnapshotStatus(t *testing.T) {
 	}
 	altered := contents(t, path)
 	altered[len(altered)/2] ^= 4
-	for text, args := range map[string][]string{"altered": {written(t, altered)}, "no such file": {path + "x"}, "not a file": {t.TempDir()}} {
+	for text, args := range map[string][]string{"altered": {tempFile(t, altered)}, "no such file": {path + "x"}, "not a file": {t.TempDir()}} {
 		if o := run(t, nil, append([]string{"snapshot", "status"}, args...)...); o.code != 1 || o.stdout != "" || !strings.Contains(o.stderr, text) {
 			t.Errorf("want %q: %+v", text, o)
 		}
 	}
 }
 
-// TestSnapshotGzip: a snapshot that was packed by gzip is taken like any other, whatever its name is; a cut one is told as that.
+// TestSnapshotGzip checks that gzip files are accepted under any name, and that truncation is reported.
 func TestSnapshotGzip(t *testing.T) {
 	path := snapshotFile(t, 30, plain())
 	var b bytes.Buffer
@@ -122,17 +122,17 @@ func TestSnapshotGzip(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
-	packed := written(t, b.Bytes())
+	packed := tempFile(t, b.Bytes())
 	want := run(t, nil, "snapshot", "status", path)
 	if o := run(t, nil, "snapshot", "status", packed); o.code != 0 || o.stdout != want.stdout {
-		t.Errorf("%+v, and not %+v", o, want)
+		t.Errorf("%+v, want %+v", o, want)
 	}
 	dir := filepath.Join(t.TempDir(), "data")
 	if o := run(t, nil, "snapshot", "restore", packed, "--data-dir", dir); o.code != 0 || !strings.Contains(o.stdout, "revision 31, never compacted, 30 keys") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if o := run(t, nil, "migrate", "--from", packed, "--to", "dir:"+dir+"2"); o.code != 0 {
-		t.Errorf("%+v", o)
+		t.Errorf("got %+v, want exit code 0", o)
 	}
 	for _, c := range []struct {
 		content []byte
@@ -141,7 +141,7 @@ func TestSnapshotGzip(t *testing.T) {
 		{b.Bytes()[:b.Len()/2], "a gzip file that was cut off"},
 		{[]byte("\x28\xb5\x2f\xfd…"), "zstd -dc <"},
 	} {
-		file := written(t, c.content)
+		file := tempFile(t, c.content)
 		for _, args := range [][]string{{"snapshot", "status", file}, {"snapshot", "restore", file, "--data-dir", dir + "3"}, {"migrate", "--from", file, "--to", "dir:" + dir + "3"}} {
 			if o := run(t, nil, args...); o.code != 1 || !strings.Contains(o.stderr, c.words) {
 				t.Errorf("%v: want %q: %+v", args, c.words, o)
@@ -153,13 +153,13 @@ func TestSnapshotGzip(t *testing.T) {
 func TestFormatBytes(t *testing.T) {
 	for n, want := range map[int64]string{0: "0 B", 9: "9 B", 10: "10 B", 999: "999 B", 1000: "1.0 kB", 1540: "1.5 kB", 20480: "20 kB", 20971520: "21 MB", 9_950_000_000: "10 GB"} {
 		if got := formatBytes(n); got != want {
-			t.Errorf("%d: %q, and not %q", n, got, want)
+			t.Errorf("%d: %q, want %q", n, got, want)
 		}
 	}
 }
 
 func TestMeter(t *testing.T) {
-	l := newProgressLine(&strings.Builder{})
+	m := meter{step: "restoring", unit: formatRows}
 	for _, c := range []struct {
 		total, done int64
 		want        string
@@ -169,19 +169,19 @@ func TestMeter(t *testing.T) {
 		{0, 50, "restoring: 50 rows, 5 rows/s"},
 		{10, 0, "restoring:   0 %, 0 rows of 10 rows, 0 rows/s"},
 	} {
-		if got := l.meter("restoring", c.total, formatRows).text(c.done, 10*time.Second); got != c.want {
-			t.Errorf("%q, and not %q", got, c.want)
+		if got := m.text(c.done, c.total, 10*time.Second); got != c.want {
+			t.Errorf("%q, want %q", got, c.want)
 		}
 	}
 }
 
 func TestSnapshotUsage(t *testing.T) {
 	if o := run(t, nil, "snapshot", "--help"); o.code != 0 || o.stdout != snapshotUsage {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	for _, c := range []struct{ name, usage, flag string }{{"save", saveUsage, "--cacert"}, {"status", statusUsage, "--write-out"}, {"restore", restoreUsage, "--bump-revision"}} {
 		if o := run(t, nil, "snapshot", c.name, "--help"); o.code != 0 || !strings.HasPrefix(o.stdout, c.usage) || !strings.Contains(o.stdout, c.flag) || o.stderr != "" {
-			t.Errorf("%+v", o)
+			t.Errorf("unexpected result: %+v", o)
 		}
 		for _, args := range [][]string{{}, {"a", "b"}, {"--nonsense", "a"}} {
 			if o := run(t, nil, append([]string{"snapshot", c.name}, args...)...); o.code != 2 || o.stdout != "" || !strings.Contains(o.stderr, "keelson snapshot "+c.name+" --help") {
@@ -207,14 +207,14 @@ func TestSnapshotUsage(t *testing.T) {
 		}
 	}
 	if o := run(t, nil, "snapshot"); o.code != 2 || o.stdout != snapshotUsage {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if o := run(t, nil, "help"); !strings.Contains(o.stdout, "keelson snapshot") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 }
 
-// TestSnapshotRestore: the data are there, sound, and it is said what they are and what comes next.
+// TestSnapshotRestore checks the printed report, and that the restored data pass keelson check.
 func TestSnapshotRestore(t *testing.T) {
 	meta := plain()
 	meta.Leases = []etcdfile.Lease{{ID: 5, TTL: 600}}
@@ -227,7 +227,7 @@ func TestSnapshotRestore(t *testing.T) {
 	}{
 		{[]string{path}, []string{"revision 31, never compacted, 30 keys, 1 leases.", "All 30 changes were read back", "kube-apiserver", "--data-dir=" + filepath.Join(base, "0")}, "revision 31 with 30 revisions kept, never compacted, 30 keys, 1 leases, 0 users, 0 roles, 1 members"},
 		{[]string{"--bump-revision", "1000", path, "--mark-compacted"}, []string{"revision 1031, compact revision 1031, 30 keys", "was 31", "list again"}, "compact revision 1031, 30 keys"},
-		{[]string{"--skip-hash-check", bare(t, path)}, []string{"revision 31"}, "30 keys"},
+		{[]string{"--skip-hash-check", withoutHash(t, path)}, []string{"revision 31"}, "30 keys"},
 		{
 			[]string{path, "--name", "b", "--initial-cluster", "a=http://a:1,b=http://b:1", "--initial-advertise-peer-urls", "http://b:1", "--wal-dir", filepath.Join(base, "wal")},
 			[]string{"restore the same file on a too", "--name=b", "--wal-dir=", "--initial-cluster=a=http://a:1,b=http://b:1"}, "2 members",
@@ -236,7 +236,7 @@ func TestSnapshotRestore(t *testing.T) {
 		dir := filepath.Join(base, fmt.Sprint(i))
 		o := run(t, nil, append([]string{"snapshot", "restore", "--data-dir", dir}, c.args...)...)
 		if o.code != 0 || o.stderr != "" {
-			t.Fatalf("%+v", o)
+			t.Fatalf("unexpected result: %+v", o)
 		}
 		for _, w := range c.words {
 			if !strings.Contains(o.stdout, w) {
@@ -244,20 +244,20 @@ func TestSnapshotRestore(t *testing.T) {
 			}
 		}
 		if o := run(t, nil, "check", "--data-dir", dir); o.code != 0 || !strings.Contains(o.stdout, c.check) {
-			t.Errorf("%+v", o)
+			t.Errorf("unexpected result: %+v", o)
 		}
 	}
-	// The place that etcdutl takes if none is given.
+	// The default directory is the same as etcdutl's.
 	t.Chdir(t.TempDir())
 	if o := run(t, nil, "snapshot", "restore", path, "--name", "here"); o.code != 0 {
-		t.Errorf("%+v", o)
+		t.Errorf("got %+v, want exit code 0", o)
 	}
 	if _, err := os.Stat(filepath.Join("here.etcd", "member", "keelson.db")); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestSnapshotRestoreRefuses: what cannot be restored, in words that help, with nothing left of it.
+// TestSnapshotRestoreRefuses checks that a refused restore explains the cause and leaves no files.
 func TestSnapshotRestoreRefuses(t *testing.T) {
 	path := snapshotFile(t, 300, plain())
 	whole := contents(t, path)
@@ -266,7 +266,7 @@ func TestSnapshotRestoreRefuses(t *testing.T) {
 		b[at] ^= 1
 		return b
 	}
-	used := bare(t, path)
+	used := withoutHash(t, path)
 	holder, err := os.Open(used)
 	if err != nil {
 		t.Fatal(err)
@@ -278,11 +278,11 @@ func TestSnapshotRestoreRefuses(t *testing.T) {
 	base := t.TempDir()
 	dir := filepath.Join(base, "data")
 	for text, args := range map[string][]string{
-		"cut off or altered":                {written(t, whole[:1000])},
-		"snapshot missing hash but":         {bare(t, path)},
-		"altered, or is an incomplete copy": {written(t, flip(len(whole)/2))},
-		"is an incomplete copy":             {written(t, flip(len(whole)-1))},
-		"is not etcd's":                     {written(t, make([]byte, 8192)), "--skip-hash-check"},
+		"cut off or altered":                {tempFile(t, whole[:1000])},
+		"snapshot missing hash but":         {withoutHash(t, path)},
+		"altered, or is an incomplete copy": {tempFile(t, flip(len(whole)/2))},
+		"is an incomplete copy":             {tempFile(t, flip(len(whole)-1))},
+		"is not etcd's":                     {tempFile(t, make([]byte, 8192)), "--skip-hash-check"},
 		"stop it, or save":                  {used, "--skip-hash-check"},
 		"no such file":                      {path + "x"},
 		"couldn't find local name":          {path, "--name", "c", "--initial-cluster", "a=http://a:1"},
@@ -293,33 +293,33 @@ func TestSnapshotRestoreRefuses(t *testing.T) {
 			t.Errorf("want %q: %+v", text, o)
 		}
 		if left, err := os.ReadDir(base); err != nil || len(left) > 0 {
-			t.Fatalf("%s: it leaves %v, %v", text, left, err)
+			t.Fatalf("%s: got files %v, %v; want none", text, left, err)
 		}
 	}
 	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "mine"), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	if o := run(t, nil, "snapshot", "restore", path, "--data-dir", dir); o.code != 1 || !strings.Contains(o.stderr, "not empty") {
-		t.Errorf("%+v", o)
+		t.Errorf("unexpected result: %+v", o)
 	}
 	if left, err := os.ReadDir(base); err != nil || len(left) != 1 {
-		t.Errorf("it leaves %v, %v", left, err)
+		t.Errorf("got files %v, %v; want one", left, err)
 	}
 }
 
-// TestSnapshotRestoreDamaged: every snapshot that was cut at a page, and any whose bits were flipped, is refused and leaves nothing.
+// TestSnapshotRestoreDamaged truncates a snapshot at every page and flips random bits. Each restore must fail and leave no files.
 func TestSnapshotRestoreDamaged(t *testing.T) {
 	path := snapshotFile(t, 2000, plain())
 	whole := contents(t, path)
 	base := t.TempDir()
 	refused := func(what string, b []byte, args ...string) {
 		t.Helper()
-		o := run(t, nil, append([]string{"snapshot", "restore", "--data-dir", filepath.Join(base, "data"), written(t, b)}, args...)...)
+		o := run(t, nil, append([]string{"snapshot", "restore", "--data-dir", filepath.Join(base, "data"), tempFile(t, b)}, args...)...)
 		if o.code != 1 || o.stdout != "" || o.stderr == "" {
 			t.Fatalf("%s: %+v", what, o)
 		}
 		if left, err := os.ReadDir(base); err != nil || len(left) > 0 {
-			t.Fatalf("%s: it leaves %v, %v", what, left, err)
+			t.Fatalf("%s: got files %v, %v; want none", what, left, err)
 		}
 	}
 	page := os.Getpagesize()
@@ -339,6 +339,6 @@ func TestSnapshotRestoreDamaged(t *testing.T) {
 		refused(fmt.Sprint("a bit at ", at), b)
 	}
 	if o := run(t, nil, "snapshot", "restore", "--data-dir", filepath.Join(base, "data"), path); o.code != 0 {
-		t.Errorf("%+v", o)
+		t.Errorf("got %+v, want exit code 0", o)
 	}
 }

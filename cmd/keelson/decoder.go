@@ -1,0 +1,146 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+)
+
+// decoderName is the helper program that knows the Kubernetes types. See cmd/keelson-kube.
+const decoderName = "keelson-kube"
+
+// decoder formats values. It sends Kubernetes protobuf values to the helper, if that is installed. One helper process decodes all
+// values.
+type decoder struct {
+	path    string        // of the helper; empty if it is missing or keeps failing
+	timeout time.Duration // for one answer
+	crashes int           // since the last answer
+	cmd     *exec.Cmd
+	in      io.WriteCloser
+	out     *bufio.Reader
+}
+
+const (
+	// decodeTimeout limits the time for one value. The largest values take less than a second.
+	decodeTimeout = 30 * time.Second
+	exitTimeout   = 2 * time.Second
+	// maxCrashes is the number of crashes in a row that disables the helper. A single crash may be due to one bad value.
+	maxCrashes = 3
+)
+
+// newDecoder looks for the helper in this executable's directory, and then in PATH.
+func newDecoder() *decoder {
+	if self, err := os.Executable(); err == nil {
+		if path := filepath.Join(filepath.Dir(self), decoderName); isProgram(path) {
+			return &decoder{path: path, timeout: decodeTimeout}
+		}
+	}
+	path, err := exec.LookPath(decoderName)
+	if err != nil {
+		path = "" // includes exec.ErrDot: a program in the current directory is not trusted
+	}
+	return &decoder{path: path, timeout: decodeTimeout}
+}
+
+func isProgram(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
+}
+
+func (d *decoder) close() {
+	if d.cmd == nil {
+		return
+	}
+	d.in.Close()
+	defer d.killAfter(min(d.timeout, exitTimeout))()
+	_ = d.cmd.Wait() // the exit status no longer matters
+	d.cmd = nil
+}
+
+// killAfter kills the helper after timeout, unless stop is called first.
+func (d *decoder) killAfter(timeout time.Duration) (stop func() bool) {
+	process := d.cmd.Process
+	return time.AfterFunc(timeout, func() { _ = process.Kill() }).Stop
+}
+
+var errNoDecoder = errors.New(decoderName + " is neither beside keelson nor in PATH")
+
+// decode returns the helper's YAML for value. It starts the helper if necessary. cmd/keelson-kube describes the protocol.
+func (d *decoder) decode(ctx context.Context, value []byte) (string, error) {
+	if d.path == "" {
+		return "", errNoDecoder
+	}
+	if d.cmd == nil {
+		if err := d.start(ctx); err != nil {
+			d.path = ""
+			return "", err
+		}
+	}
+	text, err := d.exchange(value)
+	if err == nil || errors.Is(err, errNotDecoded) {
+		d.crashes = 0
+		return text, err
+	}
+	// The next call restarts the helper.
+	d.close()
+	if d.crashes++; d.crashes == maxCrashes {
+		d.path = ""
+	}
+	return "", err
+}
+
+func (d *decoder) start(ctx context.Context) error {
+	cmd := exec.CommandContext(ctx, d.path)
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return err
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	d.cmd, d.in, d.out = cmd, in, bufio.NewReader(out)
+	return nil
+}
+
+// errNotDecoded means that the helper does not know the type.
+var errNotDecoded = errors.New("not decoded")
+
+// maxAnswer limits the size of the helper's answer.
+const maxAnswer = 256 << 20
+
+func (d *decoder) exchange(value []byte) (string, error) {
+	defer d.killAfter(d.timeout)()
+	if _, err := d.in.Write(binary.BigEndian.AppendUint32(nil, uint32(len(value)))); err != nil {
+		return "", err
+	}
+	if _, err := d.in.Write(value); err != nil {
+		return "", err
+	}
+	var head [5]byte
+	if _, err := io.ReadFull(d.out, head[:]); err != nil {
+		return "", err
+	}
+	n := binary.BigEndian.Uint32(head[1:])
+	if n > maxAnswer {
+		return "", fmt.Errorf("%s answers with %d bytes", decoderName, n)
+	}
+	text := make([]byte, n)
+	if _, err := io.ReadFull(d.out, text); err != nil {
+		return "", err
+	}
+	if head[0] != 0 {
+		return "", fmt.Errorf("%w: %s", errNotDecoded, text)
+	}
+	return string(text), nil
+}

@@ -1,0 +1,93 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"time"
+)
+
+// progressLine is a status line on a terminal. It prints nothing if the output is not a terminal.
+type progressLine struct {
+	w     io.Writer // nil without a terminal
+	next  time.Time // the earliest time of the next update
+	shown bool
+}
+
+// progressEvery is the time between updates. A shorter operation shows no progress.
+const progressEvery = time.Second
+
+func newProgressLine(w io.Writer) *progressLine {
+	l := &progressLine{next: time.Now().Add(progressEvery)}
+	if f, ok := w.(*os.File); ok {
+		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeCharDevice != 0 {
+			l.w = w
+		}
+	}
+	return l
+}
+
+func (l *progressLine) terminal() bool { return l.w != nil }
+
+// due reports whether the line needs an update. If so, it starts the next interval.
+func (l *progressLine) due() bool {
+	if l.w == nil || time.Now().Before(l.next) {
+		return false
+	}
+	l.next = time.Now().Add(progressEvery)
+	return true
+}
+
+// set replaces the text of the line.
+func (l *progressLine) set(text string) {
+	if l.w == nil {
+		return
+	}
+	l.clear()
+	l.shown = true
+	fmt.Fprint(l.w, text)
+}
+
+// clear erases the line, so that other output can be printed.
+func (l *progressLine) clear() {
+	if l.shown {
+		fmt.Fprint(l.w, "\r\x1b[K")
+		l.shown = false
+	}
+}
+
+// meter returns a function that shows the progress, rate and remaining time of a step. unit formats an amount.
+// The clock restarts when the step's name changes. total is 0 if it is unknown.
+func (l *progressLine) meter(unit func(int64) string) func(step string, done, total int64) {
+	m := meter{unit: unit}
+	return func(step string, done, total int64) {
+		if step != m.step {
+			m.step, m.start = step, time.Now()
+		}
+		if l.due() {
+			l.set(m.text(done, total, time.Since(m.start)))
+		}
+	}
+}
+
+type meter struct {
+	step  string
+	start time.Time
+	unit  func(int64) string
+}
+
+func (m *meter) text(done, total int64, took time.Duration) string {
+	rate := int64(float64(done) / max(took.Seconds(), 0.001))
+	if total <= 0 {
+		return fmt.Sprintf("%s: %s, %s/s", m.step, m.unit(done), m.unit(rate))
+	}
+	text := fmt.Sprintf("%s: %3d %%, %s of %s, %s/s", m.step, 100*done/total, m.unit(done), m.unit(total), m.unit(rate))
+	if left := total - done; left > 0 && rate > 0 {
+		text += fmt.Sprintf(", %v left", time.Duration(left/rate+1)*time.Second)
+	}
+	return text
+}
+
+func formatRows(n int64) string { return fmt.Sprintf("%d rows", n) }
+
+func formatCount(n int64) string { return fmt.Sprint(n) }
