@@ -74,7 +74,7 @@ func (x *Range) GetRangeEnd() []byte {
 	return nil
 }
 
-// Moment is a revision, or the last one that was written at a time or before it, by the clocks of the servers that wrote.
+// Moment is a revision or a time. A time means the last revision written up to then, by the writing server's clock.
 type Moment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to At:
@@ -157,16 +157,16 @@ func (*Moment_Revision) isMoment_At() {}
 
 func (*Moment_UnixMs) isMoment_At() {}
 
-// Extent says what the log has.
+// Extent says which revisions the log holds.
 type Extent struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId       uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	MemberId        uint64                 `protobuf:"varint,2,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	Revision        int64                  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	CompactRevision int64                  `protobuf:"varint,4,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
-	// complete_revision is the first revision from which on the log has every change.
+	// The log has every change from complete_revision on.
 	CompleteRevision int64 `protobuf:"varint,5,opt,name=complete_revision,json=completeRevision,proto3" json:"complete_revision,omitempty"`
-	// partial is set if the caller may not read all keys that were asked for. Those are left out.
+	// partial is set if the range includes keys that the caller may not read. These keys are omitted.
 	Partial       bool `protobuf:"varint,6,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -248,12 +248,12 @@ type ChangesRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Keys   *Range                 `protobuf:"bytes,1,opt,name=keys,proto3" json:"keys,omitempty"`
 	Except []*Range               `protobuf:"bytes,2,rep,name=except,proto3" json:"except,omitempty"`
-	// since is the moment after which changes are wanted, until the moment of the last ones. Not set: no bound.
+	// since (exclusive) and until (inclusive) bound the changes. Both are optional.
 	Since *Moment `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	Until *Moment `protobuf:"bytes,4,opt,name=until,proto3" json:"until,omitempty"`
-	// newest_first gives the newest change first, otherwise the oldest.
+	// newest_first reverses the default order, which is oldest first.
 	NewestFirst bool `protobuf:"varint,5,opt,name=newest_first,json=newestFirst,proto3" json:"newest_first,omitempty"`
-	// limit is the most changes to give; 0: no limit.
+	// limit is the maximum number of changes; 0: no limit.
 	Limit         int64 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	KeysOnly      bool  `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -402,9 +402,9 @@ type Change struct {
 	// version is 0 if the key was deleted.
 	Version int64 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
 	Lease   int64 `protobuf:"varint,7,opt,name=lease,proto3" json:"lease,omitempty"`
-	// unix_ms is when it was written, by the clock of the server that wrote it.
+	// unix_ms is the time of the change, by the clock of the server that wrote it.
 	UnixMs int64 `protobuf:"varint,8,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
-	// value_gone is set if the value was removed from the log just now.
+	// value_gone is set if the value was scrubbed during the call.
 	ValueGone bool `protobuf:"varint,9,opt,name=value_gone,json=valueGone,proto3" json:"value_gone,omitempty"`
 	// user is the name of the user who made the change. It is empty if authentication was off, or if the server made it.
 	User          string `protobuf:"bytes,10,opt,name=user,proto3" json:"user,omitempty"`
@@ -517,7 +517,7 @@ type RewoundRequest struct {
 	Keys   *Range                 `protobuf:"bytes,1,opt,name=keys,proto3" json:"keys,omitempty"`
 	Except []*Range               `protobuf:"bytes,2,rep,name=except,proto3" json:"except,omitempty"`
 	To     *Moment                `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	// containing, if there is any, leaves only the keys that contain one of these.
+	// containing, if not empty, selects only the keys that contain one of these strings.
 	Containing    [][]byte `protobuf:"bytes,4,rep,name=containing,proto3" json:"containing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -584,7 +584,7 @@ func (x *RewoundRequest) GetContaining() [][]byte {
 type RewoundResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Extent *Extent                `protobuf:"bytes,1,opt,name=extent,proto3" json:"extent,omitempty"`
-	// revision is the one of the moment asked for, and unix_ms when it was written, if a time was asked for. In the first response.
+	// The first response has the revision of the requested moment. For a time, unix_ms is when that revision was written.
 	Revision      int64      `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	UnixMs        int64      `protobuf:"varint,3,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	Keys          []*Rewound `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
@@ -650,16 +650,16 @@ func (x *RewoundResponse) GetKeys() []*Rewound {
 	return nil
 }
 
-// Rewound is a key that has changed since.
+// Rewound is a key that changed after the requested moment.
 type Rewound struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// then is what there was, now what there is. Not set: nothing. now has no value.
+	// then is the past version, and now the current one without its value. Each is unset if the key did not exist.
 	Then *Change `protobuf:"bytes,2,opt,name=then,proto3" json:"then,omitempty"`
 	Now  *Change `protobuf:"bytes,3,opt,name=now,proto3" json:"now,omitempty"`
-	// same is set if value and lease are what they were.
+	// same is set if both versions have the same value and lease.
 	Same bool `protobuf:"varint,4,opt,name=same,proto3" json:"same,omitempty"`
-	// lease_ended is set if the lease that the key had then is known to have ended since. There may be another one of the same id.
+	// lease_ended is set if the past version's lease is known to have ended. A new lease may have the same ID.
 	LeaseEnded    bool `protobuf:"varint,5,opt,name=lease_ended,json=leaseEnded,proto3" json:"lease_ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

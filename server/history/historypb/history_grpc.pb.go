@@ -27,14 +27,15 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// History tells what the log has of the past, also of what is compacted. A server answers by itself, without a leader.
+// History reads past changes from the log, including compacted ones. A server answers by itself, without a leader.
+// Both calls fail with RESOURCE_EXHAUSTED if the server stays busy for some seconds, or if the client stops reading while other
+// calls wait.
 type HistoryClient interface {
-	// Changes gives the changes of keys. The first response has the extent and no changes. Errors: UNAVAILABLE, INVALID_ARGUMENT, as etcd's.
-	// The last response has the extent as it is in the end, for the same revision, since some may have been removed meanwhile.
+	// Changes streams the changes of keys. The first response has only the extent. The last has the extent again, for the same
+	// revision, since changes may have been scrubbed meanwhile. Errors: UNAVAILABLE and INVALID_ARGUMENT, as in etcd.
 	Changes(ctx context.Context, in *ChangesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangesResponse], error)
-	// Rewound gives what keys were at some moment, for those which have changed since, in the order of the keys. The first response has the extent alone.
-	// OUT_OF_RANGE if the log does not have all of it any more, RESOURCE_EXHAUSTED if it is too much at once.
-	// Either is RESOURCE_EXHAUSTED also if the server has been busy with others for some seconds, and may be ended so when others wait and its client does not read.
+	// Rewound streams the past state of the keys that changed after a moment, in key order. The first response has the extent and no
+	// keys. Errors: OUT_OF_RANGE if part of that history is gone, RESOURCE_EXHAUSTED if too many keys changed.
 	Rewound(ctx context.Context, in *RewoundRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RewoundResponse], error)
 }
 
@@ -88,14 +89,15 @@ type History_RewoundClient = grpc.ServerStreamingClient[RewoundResponse]
 // All implementations must embed UnimplementedHistoryServer
 // for forward compatibility.
 //
-// History tells what the log has of the past, also of what is compacted. A server answers by itself, without a leader.
+// History reads past changes from the log, including compacted ones. A server answers by itself, without a leader.
+// Both calls fail with RESOURCE_EXHAUSTED if the server stays busy for some seconds, or if the client stops reading while other
+// calls wait.
 type HistoryServer interface {
-	// Changes gives the changes of keys. The first response has the extent and no changes. Errors: UNAVAILABLE, INVALID_ARGUMENT, as etcd's.
-	// The last response has the extent as it is in the end, for the same revision, since some may have been removed meanwhile.
+	// Changes streams the changes of keys. The first response has only the extent. The last has the extent again, for the same
+	// revision, since changes may have been scrubbed meanwhile. Errors: UNAVAILABLE and INVALID_ARGUMENT, as in etcd.
 	Changes(*ChangesRequest, grpc.ServerStreamingServer[ChangesResponse]) error
-	// Rewound gives what keys were at some moment, for those which have changed since, in the order of the keys. The first response has the extent alone.
-	// OUT_OF_RANGE if the log does not have all of it any more, RESOURCE_EXHAUSTED if it is too much at once.
-	// Either is RESOURCE_EXHAUSTED also if the server has been busy with others for some seconds, and may be ended so when others wait and its client does not read.
+	// Rewound streams the past state of the keys that changed after a moment, in key order. The first response has the extent and no
+	// keys. Errors: OUT_OF_RANGE if part of that history is gone, RESOURCE_EXHAUSTED if too many keys changed.
 	Rewound(*RewoundRequest, grpc.ServerStreamingServer[RewoundResponse]) error
 	mustEmbedUnimplementedHistoryServer()
 }
