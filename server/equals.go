@@ -98,6 +98,9 @@ func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 		return nil, err
 	}
 	info = append(info, abilities()...)
+	if err := e.node.completeAuth(ctx); err != nil {
+		return nil, err
+	}
 	return &mvcc.Member{ClusterID: cluster, Member: self}, e.roster.Join(ctx, self.ID, info)
 }
 

@@ -70,9 +70,6 @@ func (n *Node) serve(ctx context.Context, spawn func(func(context.Context) error
 	}
 	snapshots := snapshot.New(n.snapshotOptions(member.ClusterID))
 	api := n.apiOptions(member, snapshots)
-	if err := n.completeAuth(ctx); err != nil {
-		return err
-	}
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return n.hub.Run(gctx) })
 	g.Go(func() error { return n.lessor.Run(gctx) })

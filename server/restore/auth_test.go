@@ -1,0 +1,64 @@
+package restore
+
+import (
+	"errors"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/authpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/crypto/bcrypt"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/ports"
+)
+
+// A snapshot has no key for tokens. Only the leader can create one, so the start must not need it.
+func TestClusterRestoredWithAuthentication(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
+	kt.OK(t, err)
+	w, err := etcdfile.Create(path)
+	kt.OK(t, err)
+	kt.OK(t, w.Finish(&etcdfile.Meta{Compact: -1, Auth: etcdfile.Auth{
+		Enabled: true, Revision: 4, Users: []*authpb.User{{Name: []byte("root"), Password: hash, Roles: []string{"root"}}},
+	}}))
+	kt.OK(t, w.Close())
+	f, err := etcdfile.Open(path, etcdfile.Options{})
+	kt.OK(t, err)
+	defer f.Close()
+
+	peers := map[string]string{"a": "http://" + ports.Address(t), "b": "http://" + ports.Address(t)}
+	var endpoints []string
+	for name, peer := range peers {
+		client := "http://" + ports.Address(t)
+		endpoints = append(endpoints, client)
+		o, _, err := config.Load(config.Input{Args: []string{
+			"--name=" + name, "--data-dir=" + t.TempDir(), "--listen-client-urls=" + client, "--advertise-client-urls=" + client,
+			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=a=" + peers["a"] + ",b=" + peers["b"],
+		}})
+		kt.OK(t, err)
+		_, err = Dir(t.Context(), f, &o, Options{}, discard())
+		kt.OK(t, err)
+		n, err := server.Open(t.Context(), o, discard())
+		kt.OK(t, err)
+		ended := make(chan error, 1)
+		go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()
+		t.Cleanup(func() { kt.OK(t, <-ended) })
+	}
+	for _, endpoint := range endpoints {
+		kt.Await(t, func() error {
+			c, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Username: "root", Password: "secret", DialTimeout: 10 * time.Second})
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			_, err = c.Put(kt.Context(t), "a", "v")
+			return err
+		})
+	}
+}
