@@ -8,12 +8,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/conformance/history"
-	"github.com/keelson-io/keelson/test/conformance/launch"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/keelson-io/keelson/test/conformance/history"
+	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
 var (
@@ -96,21 +97,27 @@ func (h *recording) round(ctx context.Context, load *history.Load, kill bool) er
 	defer stop()
 	var watchers errgroup.Group
 	for i, v := range h.views {
-		watchers.Go(func() error { return v.Watch(watching, conns[i%len(conns)]) })
+		watchers.Go(func() error {
+			if err := v.Watch(watching, conns[i%len(conns)]); watching.Err() == nil {
+				return err
+			}
+			return nil
+		})
 	}
 	var killed error
 	end := func() {}
 	if kill {
 		end = func() { killed = h.process.Kill() }
 	}
+	began := h.recorder.Now()
 	load.Run(ctx, conns, int64(load.Clients*load.Requests/2), end)
 	if !kill {
 		stop()
-		if err := watchers.Wait(); watching.Err() == nil {
+		if err := watchers.Wait(); err != nil {
 			return err
 		}
 		for _, op := range h.recorder.Ops() {
-			if op.Unknown && op.End == 0 {
+			if op.Unknown && op.Begin >= began {
 				return fmt.Errorf("no answer, and nobody killed the server: %v", op)
 			}
 		}
