@@ -23,8 +23,8 @@ type Dir struct {
 	puts bool // create the directory if it is missing
 }
 
-// AtDir returns a Dir for reading existing backups.
-func AtDir(path string) *Dir { return &Dir{path: path} }
+// NewReadDir returns a Dir for reading existing backups.
+func NewReadDir(path string) *Dir { return &Dir{path: path} }
 
 const (
 	// partSuffix marks an incomplete file.
@@ -35,16 +35,16 @@ const (
 	probeMaxAge = time.Hour
 )
 
-// DirToBe returns a Dir for writing. It does no I/O, because the directory may hang. List and Put create and check it.
-func DirToBe(path string) *Dir { return &Dir{path: path, puts: true} }
+// NewWriteDir returns a Dir for writing. It does no I/O, because the directory may hang. List and Put create and check it.
+func NewWriteDir(path string) *Dir { return &Dir{path: path, puts: true} }
 
 // OpenDir creates the directory and checks that it is writable. It does not create parents, which may be missing mounts.
 func OpenDir(path string) (*Dir, error) {
-	d := DirToBe(path)
+	d := NewWriteDir(path)
 	return d, d.ready()
 }
 
-// ready creates the directory and checks that it is writable. It does nothing for a Dir from AtDir.
+// ready creates the directory and checks that it is writable. It does nothing for a Dir from NewReadDir.
 func (d *Dir) ready() error {
 	if !d.puts {
 		return nil

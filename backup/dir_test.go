@@ -132,7 +132,7 @@ func TestDirSweep(t *testing.T) {
 	if err := syscall.Flock(int(held.Fd()), syscall.LOCK_EX); err != nil {
 		t.Fatal(err)
 	}
-	d := AtDir(dir)
+	d := NewReadDir(dir)
 	if err := d.Sweep(t.Context(), 7); err != nil {
 		t.Error(err)
 	}
@@ -158,7 +158,7 @@ func TestDirSweepProbes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := AtDir(dir).Sweep(t.Context(), 7); err != nil {
+	if err := NewReadDir(dir).Sweep(t.Context(), 7); err != nil {
 		t.Error(err)
 	}
 	if got := fileNames(t, dir); !slices.Equal(got, []string{".keelson-2.part", ".keelson-3.part", ".other-4.part"}) {
@@ -173,19 +173,19 @@ func TestOpenDirRefused(t *testing.T) {
 		if _, err := OpenDir(path); err == nil {
 			t.Errorf("%s was taken for a directory that can be written", path)
 		}
-		if _, err := DirToBe(path).List(t.Context()); err == nil {
+		if _, err := NewWriteDir(path).List(t.Context()); err == nil {
 			t.Errorf("%s was taken for a directory that can be written, when it was listed", path)
 		}
-		if err := DirToBe(path).Put(t.Context(), Backup{}, strings.NewReader("")); err == nil {
+		if err := NewWriteDir(path).Put(t.Context(), Backup{}, strings.NewReader("")); err == nil {
 			t.Errorf("Put to %s succeeded, want an error", path)
 		}
 	}
 }
 
-// TestDirToBe checks that the directory is created on first use.
-func TestDirToBe(t *testing.T) {
+// TestNewWriteDir checks that the directory is created on first use.
+func TestNewWriteDir(t *testing.T) {
 	above := t.TempDir()
-	d := DirToBe(filepath.Join(above, "backups"))
+	d := NewWriteDir(filepath.Join(above, "backups"))
 	if got := fileNames(t, above); len(got) > 0 {
 		t.Errorf("got files %q, want none", got)
 	}
@@ -195,8 +195,8 @@ func TestDirToBe(t *testing.T) {
 	if got := fileNames(t, d.path); len(got) > 0 {
 		t.Errorf("got files %q, want none", got)
 	}
-	// AtDir must not create the directory.
-	if _, err := AtDir(filepath.Join(above, "other")).List(t.Context()); !errors.Is(err, os.ErrNotExist) {
+	// NewReadDir must not create the directory.
+	if _, err := NewReadDir(filepath.Join(above, "other")).List(t.Context()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("%v", err)
 	}
 	if got := fileNames(t, above); !slices.Equal(got, []string{"backups"}) {

@@ -145,7 +145,7 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	case first != nil:
 		return first
 	case strange > 0:
-		return fmt.Errorf("%w (backups: %d)", ErrStrange, strange)
+		return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, strange)
 	}
 	return nil
 }

@@ -112,7 +112,7 @@ func TestKeep(t *testing.T) {
 		m := &Maker{Target: f, Cluster: 7, Keep: c.keep, Now: fixed("2026-11-26T02:00:00Z")}
 		made, err := m.Make(t.Context(), snapshotOf("content", 42))
 		strange := slices.ContainsFunc(c.olds, func(at string) bool { return at > "2026-11-26T02:00:00Z" })
-		if err != nil || errors.Is(made.Left, ErrStrange) != strange || made.Left != nil && !strange {
+		if err != nil || errors.Is(made.Left, ErrFutureBackups) != strange || made.Left != nil && !strange {
 			t.Fatal(err, made.Left)
 		}
 		var removed []string
@@ -169,7 +169,7 @@ func TestOfAnotherStore(t *testing.T) {
 	before := f.has()
 	m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1, For: time.Hour}, Now: fixed("2026-11-26T02:00:00Z")}
 	made, err := m.Make(t.Context(), snapshotOf("nothing", 0))
-	if err != nil || !errors.Is(made.Left, ErrStrange) || len(f.has()) != len(before)+1 {
+	if err != nil || !errors.Is(made.Left, ErrFutureBackups) || len(f.has()) != len(before)+1 {
 		t.Errorf("%+v, %v: %q", made, err, f.has())
 	}
 }

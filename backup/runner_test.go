@@ -268,7 +268,7 @@ func TestSweptFirst(t *testing.T) {
 		left := filepath.Join(path, Backup{Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 1}.Name()+".1"+partSuffix)
 		write(t, left)
 		b := run(t, &fake{}, func(o *Options) {
-			o.Target = DirToBe(path)
+			o.Target = NewWriteDir(path)
 			o.Ready = func(context.Context) error {
 				if _, err := os.Stat(left); err == nil {
 					return ErrNoRoom
@@ -546,7 +546,7 @@ func TestClockJumps(t *testing.T) {
 func TestMissingDir(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		above := filepath.Join(t.TempDir(), "mounted")
-		dir := DirToBe(filepath.Join(above, "backups"))
+		dir := NewWriteDir(filepath.Join(above, "backups"))
 		b := run(t, &fake{}, func(o *Options) { o.Target = dir })
 		after(time.Second)
 		if s := b.Stats(); s.Failures != 1 || !s.Failed {

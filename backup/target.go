@@ -28,9 +28,9 @@ var (
 	ErrAltered = errors.New("backup: the stored backup differs from the snapshot that was sent")
 	// ErrShort means that a snapshot was shorter than its Size.
 	ErrShort = errors.New("backup: the snapshot ended early")
-	// ErrStrange means that some backups have a higher revision or a future time. They are retained.
+	// ErrFutureBackups means that some backups have a higher revision or a future time. They are retained.
 	// A higher revision occurs after a restore, or if two clusters with the same ID share a target.
-	ErrStrange = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this place too, or the clock was wrong")
+	ErrFutureBackups = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this place too, or the clock was wrong")
 	// ErrLocked means that a lock, a retention period or a legal hold prevents the removal of a backup.
 	ErrLocked = errors.New("backup: the backup is locked in the store")
 	// ErrStalled means that an operation was aborted because the target hung or was too slow.

@@ -54,8 +54,9 @@ func Open(path string, opts Options) (*File, error) {
 	return f, nil
 }
 
-// Of is like Open, for a database that the caller has opened and locked. Close closes the file. If Of fails, the file stays open.
-func Of(file *os.File, opts Options) (*File, error) {
+// FromFile is like Open, for a database that the caller has opened and locked. Close closes the file. If FromFile fails, the file
+// stays open.
+func FromFile(file *os.File, opts Options) (*File, error) {
 	f, err := load(file, opts)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file.Name(), err)

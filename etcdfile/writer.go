@@ -32,10 +32,10 @@ const (
 	emptyBytes = 64 << 10
 )
 
-// Needs estimates a file's size from the number of rows and the bytes of their keys and values. It overestimates, up to three times
-// for tiny rows. A row that does not fit starts a new page, which wastes at most the row's size or half a page, whichever is less.
-// Batches of few rows waste more, because each batch rewrites the last page of the previous one.
-func Needs(rows, bytes int64) int64 {
+// EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. It overestimates, up to
+// three times for tiny rows. A row that does not fit starts a new page, which wastes at most the row's size or half a page,
+// whichever is less. Batches of few rows waste more, because each batch rewrites the last page of the previous one.
+func EstimateSize(rows, bytes int64) int64 {
 	wasted := min(bytes, rows*pageSize/2)
 	if bytes > rows*(batchBytes/64) {
 		wasted = bytes / 2

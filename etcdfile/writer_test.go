@@ -264,8 +264,8 @@ func TestVerifyHash(t *testing.T) {
 	}
 }
 
-// Needs never underestimates, and overestimates at most about three times.
-func TestNeeds(t *testing.T) {
+// EstimateSize never underestimates, and overestimates at most about three times.
+func TestEstimateSize(t *testing.T) {
 	always := func(size int) func(int, *rand.Rand) int { return func(int, *rand.Rand) int { return size } }
 	for _, c := range []struct {
 		name string
@@ -309,7 +309,7 @@ func TestNeeds(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			needs := Needs(int64(c.rows), bytes)
+			needs := EstimateSize(int64(c.rows), bytes)
 			t.Logf("%d rows with %d bytes: file size %d, estimate %d", c.rows, bytes, info.Size(), needs)
 			if info.Size() > needs || needs > 3*info.Size()+emptyBytes {
 				t.Errorf("%d rows with %d bytes: file size %d, estimate %d", c.rows, bytes, info.Size(), needs)

@@ -15,15 +15,15 @@ import (
 var (
 	// ErrLagging means that a snapshot lacks writes that the cluster acknowledged before the snapshot was requested.
 	ErrLagging = errors.New("the server lags behind its cluster")
-	// ErrAlone means that a server cannot find out its cluster's current revision.
-	ErrAlone = errors.New("the server may lack writes that its cluster has acknowledged")
+	// ErrNoQuorum means that a server cannot find out its cluster's current revision.
+	ErrNoQuorum = errors.New("the server may lack writes that its cluster has acknowledged")
 )
 
 // acknowledgedTimeout limits the read in Acknowledged. An etcd without a leader fails sooner.
 const acknowledgedTimeout = 30 * time.Second
 
 // Acknowledged returns the cluster's current revision, by a linearizable read. An auth token in ctx is sent along. A snapshot
-// holds only the server's local data. So take the snapshot afterwards on the same connection, and check it with [Reaches].
+// holds only the server's local data. So take the snapshot afterwards on the same connection, and check it with [CheckRevision].
 func Acknowledged(ctx context.Context, cc grpc.ClientConnInterface) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, acknowledgedTimeout)
 	defer cancel()
@@ -32,13 +32,13 @@ func Acknowledged(ctx context.Context, cc grpc.ClientConnInterface) (int64, erro
 		return 0, fmt.Errorf("%s: only users with the role root may take snapshots", status.Convert(err).Message())
 	}
 	if err != nil {
-		return 0, fmt.Errorf("%w (%s): give the endpoint of another member, or accept what this one has with --lost-quorum", ErrAlone, status.Convert(err).Message())
+		return 0, fmt.Errorf("%w (%s): give the endpoint of another member, or accept what this one has with --lost-quorum", ErrNoQuorum, status.Convert(err).Message())
 	}
 	return resp.GetHeader().GetRevision(), nil
 }
 
-// Reaches returns ErrLagging if a snapshot's revision is below the acknowledged revision.
-func Reaches(revision, acknowledged int64) error {
+// CheckRevision returns ErrLagging if a snapshot's revision is below the acknowledged revision.
+func CheckRevision(revision, acknowledged int64) error {
 	if revision >= acknowledged {
 		return nil
 	}

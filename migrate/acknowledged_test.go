@@ -18,13 +18,13 @@ type refusing struct {
 
 func (r refusing) Invoke(context.Context, string, any, any, ...grpc.CallOption) error { return r.err }
 
-// TestAcknowledgedRefused checks that a missing leader causes ErrAlone, but a missing permission does not.
+// TestAcknowledgedRefused checks that a missing leader causes ErrNoQuorum, but a missing permission does not.
 func TestAcknowledgedRefused(t *testing.T) {
 	_, err := Acknowledged(t.Context(), refusing{err: rpctypes.ErrGRPCPermissionDenied})
-	if err == nil || errors.Is(err, ErrAlone) || !strings.Contains(err.Error(), "permission denied: only users with the role root") {
+	if err == nil || errors.Is(err, ErrNoQuorum) || !strings.Contains(err.Error(), "permission denied: only users with the role root") {
 		t.Errorf("without the right to read: %v", err)
 	}
-	if _, err := Acknowledged(t.Context(), refusing{err: rpctypes.ErrGRPCNoLeader}); !errors.Is(err, ErrAlone) {
+	if _, err := Acknowledged(t.Context(), refusing{err: rpctypes.ErrGRPCNoLeader}); !errors.Is(err, ErrNoQuorum) {
 		t.Errorf("without a leader: %v", err)
 	}
 }

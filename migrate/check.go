@@ -14,8 +14,8 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// ErrUnsettled means that the store's remaining history is too short to prove that every key of the source arrived.
-var ErrUnsettled = errors.New("not every key could be compared")
+// ErrInconclusive means that the store's remaining history is too short to prove that every key of the source arrived.
+var ErrInconclusive = errors.New("not every key could be compared")
 
 // Comparison is the result of Check. It counts each key that exists at the source's last revision exactly once.
 type Comparison struct {
@@ -49,7 +49,7 @@ type Comparison struct {
 }
 
 // Check compares o.From, the source of an earlier migration, with o.To, the resulting store. The store may have changed since.
-// Check writes to neither, and reads a damaged source as far as possible. It returns ErrDiffers or ErrUnsettled unless every key
+// Check writes to neither, and reads a damaged source as far as possible. It returns ErrDiffers or ErrInconclusive unless every key
 // provably arrived.
 func Check(ctx context.Context, o Options) (c Comparison, err error) {
 	if o.Progress == nil {
@@ -85,7 +85,7 @@ func (c *Comparison) verdict() error {
 		return fmt.Errorf("%w in %d keys", ErrDiffers, n)
 	}
 	if n := len(c.Unknown) + len(c.Hidden); n > 0 {
-		return fmt.Errorf("%w: %d keys of the source are missing in the store", ErrUnsettled, n)
+		return fmt.Errorf("%w: %d keys of the source are missing in the store", ErrInconclusive, n)
 	}
 	return nil
 }

@@ -73,16 +73,16 @@ func TestCheck(t *testing.T) {
 		"an old value":             {5, 5, []put{{2, 2, "/a", "old"}, b, c}, ErrDiffers, "2 0 0 [] [/a] [] [] []"},
 		"another key":              {5, 5, []put{{2, 2, "/x", "x"}, a, b, c}, ErrDiffers, "3 0 0 [] [] [] [] [/x]"},
 		"compacted, and changed":   {8, 9, []put{a, b, {6, 5, "/c", "x"}}, nil, "2 1 0 [] [] [] [] []"},
-		"compacted, and deleted":   {8, 9, []put{a, b}, ErrUnsettled, "2 0 0 [] [] [] [/c] []"},
-		"compacted, and one deleted that was not hidden": {8, 9, []put{b, c}, ErrUnsettled, "2 0 0 [] [] [/a] [] []"},
-		"compacted, and created anew":                    {8, 9, []put{a, b, {6, 6, "/c", "x"}}, ErrUnsettled, "2 0 0 [] [] [] [/c] []"},
+		"compacted, and deleted":   {8, 9, []put{a, b}, ErrInconclusive, "2 0 0 [] [] [] [/c] []"},
+		"compacted, and one deleted that was not hidden": {8, 9, []put{b, c}, ErrInconclusive, "2 0 0 [] [] [/a] [] []"},
+		"compacted, and created anew":                    {8, 9, []put{a, b, {6, 6, "/c", "x"}}, ErrInconclusive, "2 0 0 [] [] [] [/c] []"},
 		"compacted, and restored":                        {8, 9, []put{a, b, {6, 6, "/c", "c"}}, nil, "2 0 1 [] [] [] [] []"},
 		"compacted, and another value":                   {8, 9, []put{a, b, {5, 5, "/c", "x"}}, ErrDiffers, "2 0 0 [] [/c] [] [] []"},
 		"compacted, and another key":                     {8, 9, []put{a, b, c, {6, 2, "/x", "x"}, {7, 7, "/y", "y"}}, ErrDiffers, "3 0 0 [] [] [] [] [/x]"},
 		"given the keys":                                 {-1, 12, []put{{10, 10, "/a", "a"}, {11, 11, "/b", "b"}, {12, 12, "/c", "c"}}, nil, "3 0 0 [] [] [] [] []"},
 		"given the keys at early ones":                   {-1, 4, []put{{2, 2, "/a", "a"}, {3, 3, "/b", "b"}, {4, 4, "/c", "c"}}, nil, "3 0 0 [] [] [] [] []"},
 		"given some of the keys":                         {-1, 4, []put{{2, 2, "/a", "a"}, {3, 3, "/b", "b"}, {4, 3, "/b", "x"}}, ErrDiffers, "2 0 0 [/c] [] [] [] []"},
-		"given the keys, and compacted":                  {4, 4, []put{{2, 2, "/a", "a"}, {4, 3, "/b", "x"}}, ErrUnsettled, "1 1 0 [] [] [] [/c] []"},
+		"given the keys, and compacted":                  {4, 4, []put{{2, 2, "/a", "a"}, {4, 3, "/b", "x"}}, ErrInconclusive, "1 1 0 [] [] [] [/c] []"},
 	} {
 		o := Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: source}, To: Place{Kind: Snapshot, Where: storeFile(t, s.compact, s.current, s.puts...)}, Logger: quiet()}
 		got, err := Check(t.Context(), o)

@@ -243,7 +243,7 @@ func (m *migration) proveLossless(ctx context.Context, c *Content) (Proof, error
 // keelsonTarget is a Keelson data directory, or a Keelson log in a database.
 type keelsonTarget struct {
 	*migration
-	restored restore.Stand
+	restored restore.Summary
 }
 
 func (t *keelsonTarget) vacant(ctx context.Context) error {

@@ -45,7 +45,7 @@ func (t *snapshotTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 		err = etcdfile.AppendHash(work)
 	}
 	if err == nil {
-		err = renameNoReplace(work, t.To.Where)
+		err = syncdir.RenameNoReplace(work, t.To.Where)
 	}
 	if _, stat := os.Lstat(work); stat == nil {
 		err = errors.Join(err, os.Remove(work))
@@ -54,19 +54,6 @@ func (t *snapshotTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 		return err
 	}
 	return syncdir.Sync(filepath.Dir(t.To.Where))
-}
-
-// renameNoReplace renames work to path. It fails if path exists.
-func renameNoReplace(work, path string) error {
-	err := os.Link(work, path)
-	if err == nil {
-		return os.Remove(work)
-	}
-	// Not every file system has links.
-	if _, there := os.Lstat(path); errors.Is(there, fs.ErrNotExist) {
-		return os.Rename(work, path)
-	}
-	return err
 }
 
 // copy writes the rows of f to a new file, as etcd would have them after its compaction.

@@ -61,7 +61,7 @@ func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, er
 	if err != nil {
 		return nil, err
 	}
-	err = Reaches(f.Meta().Revision, acknowledged)
+	err = CheckRevision(f.Meta().Revision, acknowledged)
 	if err == nil && p.Kind == Kine {
 		err = confirm(m.seen, f)
 	}
@@ -91,7 +91,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	if err != nil {
 		return err
 	}
-	if p == m.From && server.OfRaft(log, store.Index()) {
+	if p == m.From && server.MayBeStale(log, store.Index()) {
 		if err := m.refuseStale(p, len(store.Index().Members()) > 1, log); err != nil {
 			return err
 		}

@@ -211,7 +211,7 @@ func (c *cluster) network(id raft.Identity) (raft.Network, error) {
 		Count:   c.peerCounter,
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin, TLS: c.dialing.TLS, LocalAddr: c.dialing.LocalAddr, Logger: c.logger,
 		Unreachable: c.log.Unreachable, SnapshotLost: c.log.SnapshotLost, Removed: c.removedBy,
-		Unbegun: c.log.Unbegun, Begun: c.reportedDataLoss,
+		Unbegun: c.log.AwaitsFirstEntry, Begun: c.reportedDataLoss,
 	})
 	c.mu.Lock()
 	old := c.net

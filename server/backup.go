@@ -46,7 +46,7 @@ func (n *Node) openBackups() (err error) {
 	}
 	if n.opts.BackupDir != "" {
 		// The directory may hang or be unmounted. The start must not wait for it.
-		b.target = backup.DirToBe(n.opts.BackupDir)
+		b.target = backup.NewWriteDir(n.opts.BackupDir)
 	} else if n.host.OpenBucket == nil {
 		return errors.New("an embedded server cannot make backups to S3: use --backup-dir")
 	} else if b.target, err = n.host.OpenBucket(n.opts, nil); err != nil {
@@ -105,7 +105,7 @@ func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 // snapshotSize estimates the size of a snapshot, which omits retained history and free or dead space. If the log knows exactly how
 // many bytes it uses, that number caps the estimate.
 func (n *Node) snapshotSize(ctx context.Context) (int64, error) {
-	needs := etcdfile.Needs(n.store.Index().Versions())
+	needs := etcdfile.EstimateSize(n.store.Index().Versions())
 	if _, estimated := n.log.(drivers.Estimator); estimated {
 		return needs, nil
 	}

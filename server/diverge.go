@@ -228,7 +228,7 @@ func (c *cluster) initialCheck(ctx context.Context) error {
 		return nil
 	}
 	self := fmt.Sprintf("%x", c.memberID())
-	own, err := store.HashHere(ctx, 0)
+	own, err := store.LocalHashKV(ctx, 0)
 	if err != nil {
 		return fmt.Errorf("%s failed to fetch hash (%w)", self, err)
 	}

@@ -115,7 +115,7 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()
-	unbegun, delay := c.log.Unbegun(), leaveTime
+	unbegun, delay := c.log.AwaitsFirstEntry(), leaveTime
 	if unbegun {
 		delay = 0
 	}

@@ -75,7 +75,7 @@ func founder(o *config.Options) (raft.Identity, error) {
 		return raft.Identity{}, err
 	}
 	id := raft.Identity{Cluster: uint64(cluster), Member: uint64(founders[0].ID)}
-	if o.Indistinct() {
+	if o.HasDefaultClusterID() {
 		id.Cluster = rand.Uint64()
 	}
 	return id, nil
@@ -210,7 +210,7 @@ func describe(members []*pb.Member) string {
 }
 
 // fetchMembers fetches the member list from the other servers in --initial-cluster.
-func (c *cluster) fetchMembers(ctx context.Context) (*peer.Known, error) {
+func (c *cluster) fetchMembers(ctx context.Context) (*peer.ClusterView, error) {
 	urls, err := c.node.opts.Founders()
 	if err != nil {
 		return nil, err

@@ -78,7 +78,7 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 		why = "a CORRUPT alarm is raised for it"
 	case err != nil && c.handoverBackoff.over(time.Now()):
 		// The state of the other disks is unknown. So leadership rotates until it reaches a member that can write.
-		why, hand = err.Error(), c.log.HandOn
+		why, hand = err.Error(), c.log.RotateLeadership
 	default:
 		return false
 	}

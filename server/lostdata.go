@@ -68,8 +68,8 @@ func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	return fmt.Errorf("%w (looked for in %s)", err, RaftDir(c.node.opts))
 }
 
-// OfRaft reports whether newer data than log may exist: on other members, or in a Raft log in another directory.
-func OfRaft(log Datastore, ix *mvcc.Index) bool {
+// MayBeStale reports whether newer data than log may exist: on other members, or in a Raft log in another directory.
+func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	switch l := log.(type) {
 	case *raft.Log:
 		return len(ix.Members()) > 1 || l.LostRaftLog()
@@ -91,14 +91,14 @@ func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why e
 	if err := c.refuseIfOthersRun(ctx, self, ix); err != nil {
 		return err
 	}
-	return c.log.ForceAnew(self)
+	return c.log.ForceNewFromDatabase(self)
 }
 
 func (c *cluster) hasOwnName(m *mvcc.Member) bool { return m.Name == c.node.opts.Name }
 
 // checkEmptyRaftLog runs checkFounder if the Raft log has no entry, as after a restore.
 func (c *cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
-	if !c.log.Unbegun() {
+	if !c.log.AwaitsFirstEntry() {
 		return nil
 	}
 	founders := c.addresses.urls // from the flags, for a new founder without data
@@ -143,7 +143,7 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 // lostData returns an error if a running cluster knows a founder that has no data. It also compares peer URLs, because an added or
 // replaced member does not have its founder ID. It does so even if the cluster IDs differ, as they do when the cluster grew from a
 // single server. Only a restored founder may ignore a cluster with another ID.
-func lostData(founder raft.Identity, urls []string, known *peer.Known) error {
+func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })
 	if i >= 0 {
 		return checkUnpublished(known.Members[i])

@@ -85,7 +85,7 @@ func (c *cluster) configure(ctx context.Context) error {
 	}
 	// Another goroutine may have made the change. Then do not wait for a quorum: after a second member is added, there is none until
 	// that member starts, and its start waits for this answer.
-	if c.log.Follows(wanted(c.node.store.Index())) {
+	if c.log.ConfigMatches(wanted(c.node.store.Index())) {
 		return nil
 	}
 	_, term, leading, _ := c.log.Leader()
@@ -131,7 +131,7 @@ func (c *cluster) publish(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return nil
 		case err != nil: // this member is stalled
-		case c.log.Unbegun():
+		case c.log.AwaitsFirstEntry():
 			// Wait for the first Raft entry: other members take published URLs as proof that this member has entries.
 		case conn == nil:
 			if _, err = c.node.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.node.opts.Name, ClientURLs: urls}, 0); err == nil {

@@ -53,7 +53,7 @@ func (n *Node) appended(requests, entries int, took time.Duration) {
 func (n *Node) registerMetrics(member uint64) error {
 	cluster := versions{}.ClusterVersion()
 	s := metrics.Sources{
-		Index: n.store.Index, Hub: n.hub.Stats, Pending: n.hub.Pending, Size: n.log.Size, Kept: n.store.Kept,
+		Index: n.store.Index, Hub: n.hub.Stats, Pending: n.hub.Pending, Size: n.log.Size, Kept: n.store.RetentionStats,
 		HasLeader: n.HasLeader, IsLearner: n.IsLearner, Members: n.memberIDs,
 		Guest: !n.host.OwnsProcess, Member: member, Quota: max(n.opts.QuotaBackendBytes, 0),
 		ServerVersion: config.EtcdVersion(), ClusterVersion: cluster[:strings.LastIndexByte(cluster, '.')],

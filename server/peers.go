@@ -106,7 +106,7 @@ func (s service) Renew(ctx context.Context, lease int64) (ttl, position int64, e
 	switch {
 	case errors.Is(err, mvcc.ErrLeaseNotFound):
 		ttl = 0
-	case errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum), errors.Is(err, sqllog.ErrHalted):
+	case errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum), errors.Is(err, sqllog.ErrStalled):
 		return 0, 0, errNotLeading // a renewal is safe to repeat
 	case err != nil:
 		return 0, 0, status.FromContextError(err).Err()
@@ -192,7 +192,7 @@ var errCopy = errors.New("a copy of the database comes in a form that is not kno
 func partOf(chunk *peerpb.CopyChunk) (raft.Part, error) {
 	switch c := chunk.GetChunk().(type) {
 	case *peerpb.CopyChunk_Header:
-		s := &raft.Stand{End: drivers.End{Position: c.Header.GetEndPosition()}, Scrubbed: c.Header.GetScrubbed()}
+		s := &raft.CopyHeader{End: drivers.End{Position: c.Header.GetEndPosition()}, Scrubbed: c.Header.GetScrubbed()}
 		if copy(s.End.Batch[:], c.Header.GetEndBatch()) < len(s.End.Batch) || copy(s.Mark[:], c.Header.GetMark()) < len(s.Mark) {
 			return raft.Part{}, errCopy
 		}

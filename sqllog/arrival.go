@@ -29,7 +29,7 @@ func (a *arrivals) arrived(position int64) {
 	})
 }
 
-// Await waits until the index reaches a log position. It asks no other server. It returns ErrHalted if this server is stalled.
+// Await waits until the index reaches a log position. It asks no other server. It returns ErrStalled if this server is stalled.
 func (s *Store) Await(ctx context.Context, position int64) error {
 	a := &s.arrivals
 	a.mu.Lock()
@@ -47,7 +47,7 @@ func (s *Store) Await(ctx context.Context, position int64) error {
 	case <-s.stopped:
 		return ErrStopped
 	case <-s.stalled():
-		err = ErrHalted
+		err = ErrStalled
 	case <-ctx.Done():
 		err = ctx.Err()
 	}

@@ -307,7 +307,7 @@ func TestChangesOfARestoredLog(t *testing.T) {
 		})
 		state, err := k.Snapshot(t.Context(), func() (func(*mvcc.Row) error, error) { return r.Add, nil })
 		if err == nil {
-			err = r.Finish(state.Beside())
+			err = r.Finish(state.Metadata())
 		}
 		if err == nil {
 			err = log.Append(t.Context(), drivers.End{}, batch)

@@ -33,9 +33,9 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	return s.hash(ctx, ix, rev)
 }
 
-// HashHere is like HashKV, but hashes this server's copy of the log and needs no leader. Members use it to compare their data.
-// Their stored hashes may be of different compactions, so HashHere uses one only if it can no longer compute the hash.
-func (s *Store) HashHere(ctx context.Context, rev int64) (Hash, error) {
+// LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use it to compare their data.
+// Their stored hashes may be of different compactions, so LocalHashKV uses one only if it can no longer compute the hash.
+func (s *Store) LocalHashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, true)
 	if err != nil {
 		return Hash{}, err

@@ -64,12 +64,12 @@ func TestHashOfCompaction(t *testing.T) {
 	if _, err := s.HashKV(t.Context(), 9); !errors.Is(err, mvcc.ErrCompacted) {
 		t.Errorf("HashKV between two compactions: got %v, want ErrCompacted", err)
 	}
-	// HashHere prefers a computed hash to a stored one.
-	here, err := s.HashHere(t.Context(), 10)
+	// LocalHashKV prefers a computed hash to a stored one.
+	here, err := s.LocalHashKV(t.Context(), 10)
 	if err != nil || here.Compact != 10 {
 		t.Errorf("for another member: %+v, %v", here, err)
 	}
-	if here, err = s.HashHere(t.Context(), 8); err != nil || here.Sum != want[8].Sum {
+	if here, err = s.LocalHashKV(t.Context(), 8); err != nil || here.Sum != want[8].Sum {
 		t.Errorf("for another member that is behind: %+v, %v", here, err)
 	}
 }

@@ -52,7 +52,7 @@ type edit struct {
 // Do commits a request, and returns the response with its values once the write is durable. mvcc.Evaluate lists the request
 // types. size is the request's approximate size in the log. The caller must not modify the request afterwards.
 //
-// After drivers.ErrUncertain, ErrTimeout, ErrHalted or the context's error, the request may or may not take effect. After
+// After drivers.ErrUncertain, ErrTimeout, ErrStalled or the context's error, the request may or may not take effect. After
 // drivers.ErrNotLeader it certainly does not. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
 func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	if err := s.divergedErr(); err != nil {
@@ -84,7 +84,7 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 		return nil, ErrTimeout
 	case <-stalled:
 		s.abandon(c)
-		return nil, ErrHalted
+		return nil, ErrStalled
 	case <-s.stopped:
 		select {
 		case <-c.done:

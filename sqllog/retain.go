@@ -265,8 +265,8 @@ func (k *Kept) add(other Kept) {
 
 func (k Kept) weight() int64 { return k.Bytes + entryWeight*k.Entries }
 
-// Kept returns the totals of the retained entries at the end of the last Prune.
-func (s *Store) Kept() Kept {
+// RetentionStats returns the totals of the retained entries at the end of the last Prune.
+func (s *Store) RetentionStats() Kept {
 	if k := s.kept.Load(); k != nil {
 		return *k
 	}

@@ -248,8 +248,8 @@ func TestRetainNearQuota(t *testing.T) {
 			t.Errorf("%d entries were scrubbed at once", n)
 		}
 		// The bytes are 100 times the key k, and the values 0 to 99.
-		if got := k.Kept(); got != (Kept{Entries: 100, Bytes: 100 + 10 + 2*90}) {
-			t.Errorf("unexpected Kept() = %+v", got)
+		if got := k.RetentionStats(); got != (Kept{Entries: 100, Bytes: 100 + 10 + 2*90}) {
+			t.Errorf("unexpected RetentionStats() = %+v", got)
 		}
 		pressed = true
 		if n := k.prune(); n != 26 {
@@ -270,8 +270,8 @@ func TestRetainNearQuota(t *testing.T) {
 		if n := k.prune(); n != 74 {
 			t.Errorf("%d entries were scrubbed, want the 74 left", n)
 		}
-		if got := k.Kept(); got != (Kept{}) {
-			t.Errorf("unexpected Kept() = %+v", got)
+		if got := k.RetentionStats(); got != (Kept{}) {
+			t.Errorf("unexpected RetentionStats() = %+v", got)
 		}
 		if k.Due(t.Context()) {
 			t.Error("Due() = true with an empty queue")
@@ -289,7 +289,7 @@ func TestRetainNearQuotaEvicted(t *testing.T) {
 		}
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 		k.prune()
-		left := k.Kept().Entries
+		left := k.RetentionStats().Entries
 		for rounds := 0; left > 0; rounds++ {
 			k.backlog.queue.shrink(0) // evict all entries
 			if !k.Due(t.Context()) || rounds == 400 {
@@ -298,7 +298,7 @@ func TestRetainNearQuotaEvicted(t *testing.T) {
 			if k.prune() == 0 {
 				t.Fatalf("nothing was scrubbed in round %d", rounds)
 			}
-			now := k.Kept().Entries
+			now := k.RetentionStats().Entries
 			if now >= left {
 				t.Fatalf("%d entries are kept after %d", now, left)
 			}
@@ -319,7 +319,7 @@ func TestRetainSurveyed(t *testing.T) {
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 		k.backlog.complete = false
 		k.prune()
-		if got := k.Kept().Entries; got != 99 || !k.backlog.complete {
+		if got := k.RetentionStats().Entries; got != 99 || !k.backlog.complete {
 			t.Errorf("%d entries are kept of 99", got)
 		}
 		k.stop()
@@ -337,8 +337,8 @@ func TestRetainCountsOthers(t *testing.T) {
 		k.must(put("k", "b"))
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 		k.prune()
-		if got := k.Kept(); got != (Kept{Entries: 4, Bytes: 2, Others: 3}) {
-			t.Errorf("unexpected Kept() = %+v", got)
+		if got := k.RetentionStats(); got != (Kept{Entries: 4, Bytes: 2, Others: 3}) {
+			t.Errorf("unexpected RetentionStats() = %+v", got)
 		}
 		k.stop()
 	})

@@ -24,11 +24,11 @@ type Rewound struct {
 	Written int64
 }
 
-// MostRewound is the maximum number of changed keys that Store.Rewound handles.
-const MostRewound = 1 << 20
+// MaxRewoundKeys is the maximum number of changed keys that Store.Rewound handles.
+const MaxRewoundKeys = 1 << 20
 
-// ErrTooMany means that more than MostRewound keys have changed.
-var ErrTooMany = fmt.Errorf("more than %d keys have changed since then", MostRewound)
+// ErrTooMany means that more than MaxRewoundKeys keys have changed.
+var ErrTooMany = fmt.Errorf("more than %d keys have changed since then", MaxRewoundKeys)
 
 // Rewound calls fn with the state at rev of each key that has changed since, in key order. fn may keep the slices. Only keys that
 // match w and that the caller may read are included. Keys that were created and deleted after rev are left out. Rewound returns
@@ -125,7 +125,7 @@ func (s *Store) changedIn(ctx context.Context, w *Wanted, after, upTo int64) (ke
 			}
 			c := keys[ev.Key]
 			if c == nil {
-				if len(keys) == MostRewound {
+				if len(keys) == MaxRewoundKeys {
 					return ErrTooMany
 				}
 				// The first put of a generation says that there was nothing.

@@ -28,8 +28,8 @@ func (h *stallingLog) Halted() <-chan struct{} { return *h.stalled.Load() }
 
 func (h *stallingLog) resume() { h.stalled.Store(new(make(chan struct{}))) }
 
-// TestStalledReplica: when a server stalls, accepted requests fail at once with ErrHalted, and the others with ErrNotLeader. The server
-// commits the accepted requests when it resumes.
+// TestStalledReplica: when a server stalls, accepted requests fail at once with ErrStalled, and the others with ErrNotLeader. The
+// server commits the accepted requests when it resumes.
 func TestStalledReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h *stallingLog
@@ -58,8 +58,8 @@ func TestStalledReplica(t *testing.T) {
 			answer <-chan error
 			want   error
 		}{
-			"in hand": {taken, ErrHalted}, "taken": {waits, ErrHalted}, "not taken": {refused, drivers.ErrNotLeader}, "new": {ask("new"), drivers.ErrNotLeader},
-			"waits for the index": {arrives, ErrHalted},
+			"in hand": {taken, ErrStalled}, "taken": {waits, ErrStalled}, "not taken": {refused, drivers.ErrNotLeader}, "new": {ask("new"), drivers.ErrNotLeader},
+			"waits for the index": {arrives, ErrStalled},
 		} {
 			if err := <-test.answer; !errors.Is(err, test.want) {
 				t.Errorf("%s: %v", name, err)

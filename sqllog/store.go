@@ -18,8 +18,8 @@ var (
 	ErrStopped = errors.New("sqllog: the store has stopped")
 	// ErrTimeout: the log took too long; the request may or may not take effect.
 	ErrTimeout = errors.New("sqllog: the log took too long")
-	// ErrHalted: this server is stalled (drivers.Replica) and may have lost leadership; the request may or may not take effect.
-	ErrHalted = errors.New("sqllog: this server is blocked")
+	// ErrStalled: this server is stalled (drivers.Replica) and may have lost leadership; the request may or may not take effect.
+	ErrStalled = errors.New("sqllog: this server is blocked")
 	// ErrStorage: the log could not be written or read; nothing was changed.
 	ErrStorage = errors.New("sqllog: storage failed")
 )

@@ -159,7 +159,7 @@ func checkedSnapshot(path string) (*backup.Snapshot, error) {
 
 // show lists the backups, the oldest first.
 func (c *backupCommand) show(ctx context.Context, p *program) error {
-	var target backup.Target = backup.AtDir(c.opts.BackupDir)
+	var target backup.Target = backup.NewReadDir(c.opts.BackupDir)
 	if c.opts.BackupDir == "" {
 		var err error
 		if target, err = server.BackupTarget(c.opts, p.getenv); err != nil {

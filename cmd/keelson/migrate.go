@@ -211,7 +211,7 @@ func (c *migrateCommand) run(ctx context.Context, p *program) error {
 	if c.check {
 		found, err := migrate.Check(ctx, c.opts)
 		out.bar.clear()
-		if err == nil || errors.Is(err, migrate.ErrDiffers) || errors.Is(err, migrate.ErrUnsettled) {
+		if err == nil || errors.Is(err, migrate.ErrDiffers) || errors.Is(err, migrate.ErrInconclusive) {
 			out.comparison(c, &found)
 		}
 		return errors.Join(err, out.err)

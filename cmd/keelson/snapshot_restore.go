@@ -133,17 +133,17 @@ func (p *program) parseRestore(args []string) (*restoreCommand, error) {
 	return c, nil
 }
 
-func (c *restoreCommand) run(ctx context.Context, f *etcdfile.File, bar *progressLine) (restore.Stand, error) {
+func (c *restoreCommand) run(ctx context.Context, f *etcdfile.File, bar *progressLine) (restore.Summary, error) {
 	rev := f.Meta().Revision
 	if c.bump > 0 && rev > math.MaxInt64/2 {
-		return restore.Stand{}, fmt.Errorf("revision %d is too large to be raised by %d", rev, c.bump)
+		return restore.Summary{}, fmt.Errorf("revision %d is too large to be raised by %d", rev, c.bump)
 	}
 	o := restore.Options{Bump: int64(c.bump)}
 	if bar.terminal() {
 		var total int64
 		for _, err := range f.Rows() {
 			if err != nil {
-				return restore.Stand{}, err
+				return restore.Summary{}, err
 			}
 			total++
 		}
@@ -168,7 +168,7 @@ func explainRestore(err error) error {
 }
 
 // report prints a summary of the restore and the user's next steps.
-func (c *restoreCommand) report(w io.Writer, s restore.Stand, m *etcdfile.Meta) error {
+func (c *restoreCommand) report(w io.Writer, s restore.Summary, m *etcdfile.Meta) error {
 	o := &c.opts
 	var b strings.Builder
 	place := o.DataDir

@@ -144,11 +144,11 @@ func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdcli
 
 // checkRevision refuses a snapshot older than the acknowledged revision. The download has already verified the sha256.
 func checkRevision(file *os.File, acknowledged int64) error {
-	f, err := etcdfile.Of(file, etcdfile.Options{SkipHash: true})
+	f, err := etcdfile.FromFile(file, etcdfile.Options{SkipHash: true})
 	if err != nil {
 		return err
 	}
-	return migrate.Reaches(f.Meta().Revision, acknowledged)
+	return migrate.CheckRevision(f.Meta().Revision, acknowledged)
 }
 
 var errSaving = errors.New("another snapshot is being saved to the same file")

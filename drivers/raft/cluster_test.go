@@ -251,8 +251,8 @@ func TestForceNewWhileOthersRun(t *testing.T) {
 	c.same(1, 3, c.putWithout(2, 10))
 }
 
-// A lost Raft log is detected. ForceAnew then creates a cluster of one member, which can grow again.
-func TestForceAnew(t *testing.T) {
+// A lost Raft log is detected. ForceNewFromDatabase then creates a cluster of one member, which can grow again.
+func TestForceNewFromDatabase(t *testing.T) {
 	c := newCluster(t)
 	if c.open(2).HadRaftLog() {
 		t.Error("a new database had a Raft log")
@@ -275,7 +275,7 @@ func TestForceAnew(t *testing.T) {
 	if !l.HadRaftLog() {
 		t.Error("HadRaftLog = false, want true")
 	}
-	if err := errors.Join(l.ForceAnew(Identity{Cluster: 7, Member: 1}), l.EndForcing(), l.Close()); err != nil {
+	if err := errors.Join(l.ForceNewFromDatabase(Identity{Cluster: 7, Member: 1}), l.EndForcing(), l.Close()); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
@@ -299,7 +299,7 @@ func TestForceAnew(t *testing.T) {
 	c.same(1, 4, c.put(10))
 }
 
-// After an interrupted ForceNew or ForceAnew, Start fails until the forcing is completed.
+// After an interrupted ForceNew or ForceNewFromDatabase, Start fails until the forcing is completed.
 func TestForceNewInterrupted(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -320,7 +320,7 @@ func TestForceNewInterrupted(t *testing.T) {
 		(*Log).createForcingFile,
 		func(l *Log) error { return l.ForceNew(t.Context(), allowForce) },
 		func(l *Log) error {
-			return errors.Join(os.RemoveAll(o.Dir), l.ForceAnew(Identity{Cluster: 7, Member: 1}))
+			return errors.Join(os.RemoveAll(o.Dir), l.ForceNewFromDatabase(Identity{Cluster: 7, Member: 1}))
 		},
 	} {
 		forced(begun)
@@ -373,15 +373,15 @@ func TestTransfer(t *testing.T) {
 	}
 }
 
-// HandOn visits all fit voters in turn, and skips a voter that is down.
-func TestHandOn(t *testing.T) {
+// RotateLeadership visits all fit voters in turn, and skips a voter that is down.
+func TestRotateLeadership(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	all := func(uint64) bool { return true }
 	first, l := c.leader(0)
 	id := first
 	for range 3 {
-		if err := l.HandOn(t.Context(), all); err != nil {
+		if err := l.RotateLeadership(t.Context(), all); err != nil {
 			t.Fatal(err)
 		}
 		next := id%3 + 1
@@ -393,7 +393,7 @@ func TestHandOn(t *testing.T) {
 		t.Errorf("%d leads, want %d", id, first)
 	}
 	after, before := id%3+1, (id+1)%3+1
-	if err := l.HandOn(t.Context(), func(id uint64) bool { return id != after }); err != nil {
+	if err := l.RotateLeadership(t.Context(), func(id uint64) bool { return id != after }); err != nil {
 		t.Fatal(err)
 	}
 	if id, l = c.leader(id); id != before {
@@ -401,7 +401,7 @@ func TestHandOn(t *testing.T) {
 	}
 	gone, left := id%3+1, (id+1)%3+1
 	c.close(gone)
-	if err := l.HandOn(t.Context(), all); err != nil {
+	if err := l.RotateLeadership(t.Context(), all); err != nil {
 		t.Fatal(err)
 	}
 	if id, _ = c.leader(id); id != left {

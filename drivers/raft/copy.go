@@ -18,13 +18,13 @@ import (
 
 // Part is one message of a database copy. The first part has only Stand, the next parts have Rows, and the last has Last.
 type Part struct {
-	Stand *Stand
+	Stand *CopyHeader
 	Rows  []sqlite.Row
 	Last  bool
 }
 
-// Stand is the header of a copy: the state of the source database.
-type Stand struct {
+// CopyHeader is the header of a copy: the state of the source database.
+type CopyHeader struct {
 	End      drivers.End
 	Scrubbed int64
 	Mark     sqlite.Mark
@@ -103,7 +103,7 @@ func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) err
 }
 
 func (l *Log) serveCopy(ctx context.Context, fn func(Part) error) error {
-	var s Stand
+	var s CopyHeader
 	var epoch uint64
 	err := l.withFile(ctx, func(_ context.Context, f *sqlite.Log) error {
 		epoch, s.Scrubbed = l.Epoch(), f.Bounds().Scrubbed
@@ -157,7 +157,7 @@ const copySuffix = ".copy"
 // only committed data, so it stays valid when the leader or the term changes.
 type fetched struct {
 	// header is nil until the copy is complete.
-	header *Stand
+	header *CopyHeader
 	// snap is the marker to install with the copy: the one that caused the fetch, or a later one that the copy covers.
 	snap *raftpb.Snapshot
 	// later is the newest marker that a leader offered during the fetch.
@@ -183,7 +183,7 @@ func (f *fetched) offer(snap *raftpb.Snapshot) {
 }
 
 // arrived records that the copy is complete.
-func (f *fetched) arrived(header *Stand) {
+func (f *fetched) arrived(header *CopyHeader) {
 	f.header = header
 	if f.later != nil {
 		f.offer(f.later)
@@ -192,7 +192,7 @@ func (f *fetched) arrived(header *Stand) {
 
 // covers reports whether the copy has all batches up to the marker snap. If both end at the same batch, their hashes must match. The
 // marker may then be later than the copy's mark, because some Raft entries append nothing.
-func (s *Stand) covers(snap *raftpb.Snapshot) bool {
+func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {
 		return false
@@ -299,7 +299,7 @@ func (l *Log) removeCopy() {
 
 // checkNotBehind rejects a copy that ends before this member's log. That can happen after a crash during install, which leaves the
 // database ahead of the Raft log. The source's database lags behind its commit index, and may be older.
-func (l *Log) checkNotBehind(header *Stand) error {
+func (l *Log) checkNotBehind(header *CopyHeader) error {
 	if end, _ := l.tail.ends(); header.End.Position < end.Position {
 		return fmt.Errorf("the copy ends at %d, but this member has the log up to %d", header.End.Position, end.Position)
 	}
@@ -307,13 +307,13 @@ func (l *Log) checkNotBehind(header *Stand) error {
 }
 
 // fetchCopy fetches a copy that covers snap, and stores it durably next to the database.
-func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raftpb.Snapshot) (*Stand, error) {
+func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raftpb.Snapshot) (*CopyHeader, error) {
 	start := time.Now()
 	c, err := sqlite.NewCopy(l.opts.Database.Path+copySuffix, l.opts.Database)
 	if err != nil {
 		return nil, err
 	}
-	var header *Stand
+	var header *CopyHeader
 	whole := false
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -92,7 +92,7 @@ func TestCopyOfAnEarlierState(t *testing.T) {
 	if err := n.do(t.Context(), func() {
 		n.log.tail.reset(ahead, 0)
 		_, mark := c.log(1).fileEnd()
-		n.fetched = &fetched{snap: snap, header: &Stand{End: end, Mark: mark}}
+		n.fetched = &fetched{snap: snap, header: &CopyHeader{End: end, Mark: mark}}
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestCopyIsRemoved(t *testing.T) {
 	if err := n.do(t.Context(), func() {
 		// Put the member ahead of the copy.
 		n.log.tail.reset(drivers.End{Position: c.log(1).Known().End.Position + 1}, 0)
-		n.fetched = &fetched{snap: snap, header: &Stand{End: c.log(1).Known().End, Mark: mark}}
+		n.fetched = &fetched{snap: snap, header: &CopyHeader{End: c.log(1).Known().End, Mark: mark}}
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -519,7 +519,7 @@ func TestCovers(t *testing.T) {
 	at := func(position int64) drivers.End {
 		return drivers.End{Position: position, Batch: drivers.BatchID{byte(position)}}
 	}
-	header := Stand{End: at(20), Mark: encodeMark(entryID{7, 3}, 99)}
+	header := CopyHeader{End: at(20), Mark: encodeMark(entryID{7, 3}, 99)}
 	for name, test := range map[string]struct {
 		marker *raftpb.Snapshot
 		covers bool

@@ -96,3 +96,30 @@ func (l *Log) stopAndRemove(ctx context.Context) error {
 	}
 	return l.removeRaftLog()
 }
+
+// Stand is the former name of CopyHeader.
+//
+// Deprecated: use CopyHeader.
+type Stand = CopyHeader
+
+// ForceAnew is the former name of ForceNewFromDatabase.
+//
+// Deprecated: use ForceNewFromDatabase.
+func (l *Log) ForceAnew(id Identity) error { return l.ForceNewFromDatabase(id) }
+
+// HandOn is the former name of RotateLeadership.
+//
+// Deprecated: use RotateLeadership.
+func (l *Log) HandOn(ctx context.Context, fit func(id uint64) bool) error {
+	return l.RotateLeadership(ctx, fit)
+}
+
+// Follows is the former name of ConfigMatches.
+//
+// Deprecated: use ConfigMatches.
+func (l *Log) Follows(want []Member) bool { return l.ConfigMatches(want) }
+
+// Unbegun is the former name of AwaitsFirstEntry.
+//
+// Deprecated: use AwaitsFirstEntry.
+func (l *Log) Unbegun() bool { return l.AwaitsFirstEntry() }

@@ -50,6 +50,6 @@
 // replaced after the caller read it (Epoch).
 //
 // R8. All members of a cluster start from the same log, and so have the same Identity.Origin. A founding member that has received no
-// entry (Unbegun) has never published client URLs. If the cluster knows such URLs, that member has lost its data and must not take
-// part. This package only reports Origin and Unbegun. The network (server/peer) must enforce both rules.
+// entry (AwaitsFirstEntry) has never published client URLs. If the cluster knows such URLs, that member has lost its data and must
+// not take part. This package only reports Origin and AwaitsFirstEntry. The network (server/peer) must enforce both rules.
 package raft

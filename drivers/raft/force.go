@@ -57,7 +57,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	return l.openRaftLog(ctx)
 }
 
-// EndForcing completes ForceNew or ForceAnew. Call it once the log lists no other members.
+// EndForcing completes ForceNew or ForceNewFromDatabase. Call it once the log lists no other members.
 func (l *Log) EndForcing() error {
 	if err := os.Remove(l.forcing()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -77,8 +77,8 @@ func (l *Log) LostRaftLog() bool {
 	return !there && l.HadRaftLog()
 }
 
-// ForceAnew is like ForceNew for a member that has lost its Raft log. It keeps the data of the database.
-func (l *Log) ForceAnew(id Identity) error {
+// ForceNewFromDatabase is like ForceNew for a member that has lost its Raft log. It keeps the data of the database.
+func (l *Log) ForceNewFromDatabase(id Identity) error {
 	end, _ := l.fileEnd()
 	l.logger.Warn("this member has lost its Raft log; it becomes the only member of its cluster, with the data of its database", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
 	if err := l.createForcingFile(); err != nil {
@@ -88,7 +88,7 @@ func (l *Log) ForceAnew(id Identity) error {
 	return l.Found(l.ctx, id, "")
 }
 
-// forcing returns the path of the file that exists from ForceNew or ForceAnew until EndForcing.
+// forcing returns the path of the file that exists from ForceNew or ForceNewFromDatabase until EndForcing.
 func (l *Log) forcing() string { return l.opts.Dir + ".forcing" }
 
 func (l *Log) createForcingFile() error {

@@ -85,9 +85,10 @@ func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	return l.Transfer(ctx, to)
 }
 
-// HandOn transfers the leadership to the next voter that fit accepts, in cyclic order of IDs. If that fails, it tries the voter
-// after it. Use HandOn for a problem that other members may share: every fit voter gets a turn. On a follower it does nothing.
-func (l *Log) HandOn(ctx context.Context, fit func(id uint64) bool) error {
+// RotateLeadership transfers the leadership to the next voter that fit accepts, in cyclic order of IDs. If that fails, it tries
+// the voter after it. Use RotateLeadership for a problem that other members may share: every fit voter gets a turn. On a follower
+// it does nothing.
+func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {
 		return err

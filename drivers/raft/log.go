@@ -61,7 +61,7 @@ type Log struct {
 	// unresolved is set while the outcome of an append is not known.
 	unresolved atomic.Bool
 	copies     copies
-	forced     bool        // ForceNew or ForceAnew was called; not used after Start
+	forced     bool        // ForceNew or ForceNewFromDatabase was called; not used after Start
 	unbegun    atomic.Bool // set by Start before it creates the network
 
 	// outsiders are programs that copy the data directory, and holding is the last answer of held.

@@ -144,8 +144,8 @@ func (l *Log) Configured(id uint64) bool {
 	return n != nil && isMember(n.conf.Load(), id)
 }
 
-// Follows reports whether the applied configuration already matches want. It asks no other member.
-func (l *Log) Follows(want []Member) bool {
+// ConfigMatches reports whether the applied configuration already matches want. It asks no other member.
+func (l *Log) ConfigMatches(want []Member) bool {
 	n := l.node.Load()
 	return n != nil && nextChange(n.conf.Load(), n.id, want) == nil
 }

@@ -152,9 +152,9 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 	return nil
 }
 
-// Unbegun reports whether this member is one of several founders and has received no entry since Bootstrap. The result is valid once
-// Start calls net. After it turns false, it stays false across restarts.
-func (l *Log) Unbegun() bool { return l.unbegun.Load() && l.Applied() <= 1 }
+// AwaitsFirstEntry reports whether this member is one of several founders and has received no entry since Bootstrap. The result is
+// valid once Start calls net. After it turns false, it stays false across restarts.
+func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
 // isUnbegun reports whether w has no entries since Bootstrap; votes do not count. Found also starts at entry 1, but with one voter.
 func isUnbegun(w *wal.WAL) (bool, error) {

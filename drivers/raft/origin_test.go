@@ -30,7 +30,7 @@ func (c *cluster) restored(n int) (end drivers.End) {
 	return end
 }
 
-// unbegun returns the result of Unbegun at the moment when Start creates the network.
+// unbegun returns the result of AwaitsFirstEntry at the moment when Start creates the network.
 func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	c.t.Helper()
 	l, err := Open(c.t.Context(), c.options(id))
@@ -39,7 +39,7 @@ func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	}
 	defer l.Close()
 	err = l.Start(func(Identity) (Network, error) {
-		unbegun = l.Unbegun()
+		unbegun = l.AwaitsFirstEntry()
 		return nil, errSeen
 	})
 	if !errors.Is(err, errSeen) {
@@ -49,12 +49,12 @@ func (c *cluster) unbegun(id uint64) (unbegun bool) {
 }
 
 // A founder is unbegun until it persists an entry, despite restarts and votes. Joining members and single servers never are.
-func TestUnbegun(t *testing.T) {
+func TestAwaitsFirstEntry(t *testing.T) {
 	c := newCluster(t)
 	c.restored(3)
 	for range 2 {
 		if !c.unbegun(1) {
-			t.Fatal("before the first start: Unbegun = false, want true")
+			t.Fatal("before the first start: AwaitsFirstEntry = false, want true")
 		}
 	}
 	// The member starts an election while the others are down.
@@ -74,44 +74,44 @@ func TestUnbegun(t *testing.T) {
 			<-changed
 		}
 	}
-	if !l.Unbegun() {
-		t.Error("running without the others: Unbegun = false, want true")
+	if !l.AwaitsFirstEntry() {
+		t.Error("running without the others: AwaitsFirstEntry = false, want true")
 	}
 	stop()
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if !c.unbegun(1) {
-		t.Error("after voting: Unbegun = false, want true")
+		t.Error("after voting: AwaitsFirstEntry = false, want true")
 	}
 	for id := range uint64(3) {
 		c.open(id + 1)
 	}
 	c.put(10)
 	for id := range uint64(3) {
-		if l := c.log(id + 1); l.Applied() > 1 && l.Unbegun() {
-			t.Errorf("member %d has an entry: Unbegun = true, want false", id+1)
+		if l := c.log(id + 1); l.Applied() > 1 && l.AwaitsFirstEntry() {
+			t.Errorf("member %d has an entry: AwaitsFirstEntry = true, want false", id+1)
 		}
 	}
 	_, leader := c.leader(0)
-	if leader.Unbegun() {
-		t.Error("leader: Unbegun = true, want false")
+	if leader.AwaitsFirstEntry() {
+		t.Error("leader: AwaitsFirstEntry = true, want false")
 	}
 	who, _ := c.leader(0)
 	c.close(who)
 	if c.unbegun(who) {
-		t.Error("restarted leader: Unbegun = true, want false")
+		t.Error("restarted leader: AwaitsFirstEntry = true, want false")
 	}
 	if err := Join(c.options(4), Identity{Cluster: 7, Member: 4}); err != nil {
 		t.Fatal(err)
 	}
 	if c.unbegun(4) {
-		t.Error("joining member: Unbegun = true, want false")
+		t.Error("joining member: AwaitsFirstEntry = true, want false")
 	}
 	alone := newCluster(t)
 	alone.found(1)
-	if alone.log(1).Unbegun() {
-		t.Error("single server: Unbegun = true, want false")
+	if alone.log(1).AwaitsFirstEntry() {
+		t.Error("single server: AwaitsFirstEntry = true, want false")
 	}
 }
 
@@ -155,7 +155,7 @@ func TestOrigin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c.unbegun(away) {
-		t.Error("after ForceNew: Unbegun = true, want false")
+		t.Error("after ForceNew: AwaitsFirstEntry = true, want false")
 	}
 	is("forced", c.open(away))
 }

@@ -160,23 +160,10 @@ func install(work, path string) error {
 	if err := syncdir.Strict(work); err != nil {
 		return err
 	}
-	if err := renameNoReplace(work, path); err != nil {
+	if err := syncdir.RenameNoReplace(work, path); err != nil {
 		return err
 	}
 	return syncdir.Strict(filepath.Dir(path))
-}
-
-// renameNoReplace renames work to path. It fails if path exists.
-func renameNoReplace(work, path string) error {
-	err := os.Link(work, path)
-	if err == nil {
-		return os.Remove(work)
-	}
-	// Not every file system has links.
-	if _, statErr := os.Lstat(path); errors.Is(statErr, fs.ErrNotExist) {
-		return os.Rename(work, path)
-	}
-	return err
 }
 
 func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error) (err error) {

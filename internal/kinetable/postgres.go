@@ -67,8 +67,8 @@ func NoDatabase(err error) bool {
 	return ok && e.Code == "3D000"
 }
 
-// Away reports whether an error says that Postgres does not listen, or is still starting.
-func Away(err error) bool {
+// IsUnavailable reports whether an error says that Postgres does not listen, or is still starting.
+func IsUnavailable(err error) bool {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code == "57P03"
 	}

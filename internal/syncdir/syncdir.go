@@ -1,8 +1,9 @@
-// Package syncdir makes the names of files durable. It knows nothing of the project.
+// Package syncdir makes the names of files durable, and renames files without replacing others. It knows nothing of the project.
 package syncdir
 
 import (
 	"errors"
+	"io/fs"
 	"os"
 	"syscall"
 )
@@ -23,4 +24,17 @@ func Sync(dir string) error {
 		return err
 	}
 	return nil
+}
+
+// RenameNoReplace renames work to path. It fails if path exists. The caller must sync the directory.
+func RenameNoReplace(work, path string) error {
+	err := os.Link(work, path)
+	if err == nil {
+		return os.Remove(work)
+	}
+	// Not every file system has links.
+	if _, statErr := os.Lstat(path); errors.Is(statErr, fs.ErrNotExist) {
+		return os.Rename(work, path)
+	}
+	return err
 }

@@ -118,7 +118,7 @@ func (c *copier) convert(ctx context.Context, v *kinetable.View, batches chan<- 
 	for _, text := range converter.Lost() {
 		c.Logger.Warn(text) // kine did not show them either
 	}
-	rest := &mvcc.Beside{AuthRev: 1}
+	rest := &mvcc.Metadata{AuthRev: 1}
 	for _, l := range meta.Leases {
 		rest.Leases = append(rest.Leases, mvcc.Lease{ID: l.ID, TTL: l.TTL})
 	}

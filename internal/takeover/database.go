@@ -26,7 +26,7 @@ func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
 		s.table, err = kinetable.Connect(ctx, config)
 		switch {
 		case s.IfThere:
-		case kinetable.Away(err) && time.Since(start) < databasePatience:
+		case kinetable.IsUnavailable(err) && time.Since(start) < databasePatience:
 			return false, nil
 		case kinetable.NoDatabase(err):
 			creating := kinetable.CreateDatabase(ctx, config) // another server may be first

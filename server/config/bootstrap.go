@@ -141,8 +141,8 @@ func without(list, other []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return slices.Contains(other, s) })
 }
 
-// Indistinct reports whether the peer URL and the token are the defaults. All such single servers have the same cluster ID.
-func (o *Options) Indistinct() bool {
+// HasDefaultClusterID reports whether the peer URL and the token are the defaults. All such single servers have the same cluster ID.
+func (o *Options) HasDefaultClusterID() bool {
 	d := Default()
 	return slices.Equal(o.AdvertisePeerURLs.Strings(), d.AdvertisePeerURLs.Strings()) && o.InitialClusterToken == d.InitialClusterToken
 }

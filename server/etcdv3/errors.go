@@ -58,7 +58,7 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrPermissionNotGranted, rpctypes.ErrGRPCPermissionNotGranted},
 		{mvcc.ErrInvalidAuthMgmt, rpctypes.ErrGRPCInvalidAuthMgmt},
 		{sqllog.ErrStopped, rpctypes.ErrGRPCStopped},
-		{sqllog.ErrHalted, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
+		{sqllog.ErrStalled, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
 		{drivers.ErrUncertain, rpctypes.ErrGRPCTimeout},
 		{drivers.ErrNotLeader, errNotLeading},
 		{drivers.ErrNoLeader, rpctypes.ErrGRPCNoLeader},

@@ -73,7 +73,7 @@ func TestForwardTwice(t *testing.T) {
 // A stalled server reports an unknown outcome only for requests that it had accepted.
 func TestStalledServerErrors(t *testing.T) {
 	for _, test := range []struct{ err, want error }{
-		{sqllog.ErrHalted, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
+		{sqllog.ErrStalled, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
 		{drivers.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
 		{errors.Join(drivers.ErrUncertain, drivers.ErrNoLeader), rpctypes.ErrGRPCTimeout},
 	} {

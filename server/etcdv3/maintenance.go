@@ -139,7 +139,7 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
 	hash := s.opts.Store.HashKV
 	if s.opts.ForMembers { // another member wants the hash of the local data
-		hash = s.opts.Store.HashHere
+		hash = s.opts.Store.LocalHashKV
 	}
 	h, err := hash(ctx, r.Revision)
 	if err != nil {

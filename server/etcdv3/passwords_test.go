@@ -94,7 +94,7 @@ func TestLoginWithoutRoot(t *testing.T) {
 	log := memory.NewStore().Open()
 	var entries []drivers.Entry
 	r := mvcc.NewRestorer(-1, func(e drivers.Entry) error { entries = append(entries, e); return nil })
-	if err := r.Finish(&mvcc.Beside{AuthRev: 2, AuthEnabled: true}); err != nil {
+	if err := r.Finish(&mvcc.Metadata{AuthRev: 2, AuthEnabled: true}); err != nil {
 		t.Fatal(err)
 	}
 	if err := log.Append(t.Context(), drivers.End{}, &drivers.Batch{ID: drivers.BatchID{1}, Entries: entries}); err != nil {

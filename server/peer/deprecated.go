@@ -10,7 +10,7 @@ import (
 // Members is Dialing.Members.
 //
 // Deprecated: use Dialing, which can also say where to connect from.
-func Members(ctx context.Context, urls []string, config func() *tls.Config) (*Known, error) {
+func Members(ctx context.Context, urls []string, config func() *tls.Config) (*ClusterView, error) {
 	return Dialing{TLS: config}.Members(ctx, urls)
 }
 
@@ -20,3 +20,8 @@ func Members(ctx context.Context, urls []string, config func() *tls.Config) (*Kn
 func MembersAt(ctx context.Context, text string, config func() *tls.Config) (*pb.MemberListResponse, error) {
 	return Dialing{TLS: config}.MembersAt(ctx, text)
 }
+
+// Known is the former name of ClusterView.
+//
+// Deprecated: use ClusterView.
+type Known = ClusterView

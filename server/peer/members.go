@@ -18,8 +18,8 @@ import (
 // membersTimeout limits the request to one URL.
 const membersTimeout = 3 * time.Second
 
-// Known is one member's view of its cluster.
-type Known struct {
+// ClusterView is one member's view of its cluster.
+type ClusterView struct {
 	// Cluster is the cluster's ID. Origin identifies its initial log, and is 0 for an empty log.
 	Cluster, Origin uint64
 	Members         []*pb.Member
@@ -34,13 +34,13 @@ type Dialing struct {
 }
 
 // Members returns the ID and members of an existing cluster, from the first URL that answers. The answer may be out of date.
-func (d Dialing) Members(ctx context.Context, urls []string) (*Known, error) {
+func (d Dialing) Members(ctx context.Context, urls []string) (*ClusterView, error) {
 	errs := []error{errors.New("no peer URL of the cluster has answered")}
 	for _, text := range urls {
 		var header metadata.MD
 		resp, err := d.membersAt(ctx, text, grpc.Header(&header))
 		if err == nil {
-			k := &Known{Cluster: resp.GetHeader().GetClusterId(), Members: resp.GetMembers()}
+			k := &ClusterView{Cluster: resp.GetHeader().GetClusterId(), Members: resp.GetMembers()}
 			if k.Origin, err = readOrigin(header.Get(keyOrigin)); err == nil {
 				return k, nil
 			}

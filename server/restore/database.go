@@ -15,21 +15,21 @@ import (
 // The servers started on the log found its cluster.
 //
 // A kill may leave a schema with the suffix ".restoring". The next call removes it.
-func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (summary Stand, err error) {
+func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (summary Summary, err error) {
 	if opts.InMemory() {
-		return Stand{}, server.ErrInMemory
+		return Summary{}, server.ErrInMemory
 	}
 	o.Members = nil
 	draft, err := postgres.NewDraft(ctx, postgres.Options{
 		URL: opts.Datastore, Name: opts.DatastoreName, PasswordFile: opts.DatastorePasswordFile, Logger: logger,
 	})
 	if err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	defer func() { err = errors.Join(err, draft.Discard()) }()
 	open := func(readOnly bool) (datastore, error) { return draft.Open(ctx, readOnly) }
 	if _, summary, err = writeAndProve(ctx, open, f, o); err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	return summary, draft.Publish(ctx)
 }

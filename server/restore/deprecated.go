@@ -6,3 +6,8 @@ import "errors"
 //
 // Deprecated: no function returns it. Such snapshots are restored, and ask for passwords.
 var ErrAuth = errors.New("the snapshot has authentication enabled")
+
+// Stand is the former name of Summary.
+//
+// Deprecated: use Summary.
+type Stand = Summary

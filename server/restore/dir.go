@@ -22,22 +22,22 @@ import (
 // synced and verified. Existing files are never touched.
 //
 // Dir works in a subdirectory "restoring" of each. If a kill leaves it behind, no server starts until the next call removes it.
-func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Stand, error) {
+func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Summary, error) {
 	if err := opts.VerifyBootstrap(ctx); err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	founders, self, err := server.Founding(opts)
 	if err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	// The restored store gets a new ID, so that its backups are not confused with those of the original.
-	if len(founders.Members) == 1 && opts.Indistinct() {
+	if len(founders.Members) == 1 && opts.HasDefaultClusterID() {
 		founders.ClusterID = rand.Uint64()
 	}
 	o.Members = founders
 	s, err := lockDestination(opts)
 	if err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	defer s.release()
 	summary, err := writeMember(ctx, f, s.work(opts), o, raft.Identity{Cluster: founders.ClusterID, Member: self}, logger)
@@ -45,15 +45,15 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 		err = s.place()
 	}
 	if err = s.finish(err); err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	return summary, nil
 }
 
-func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, id raft.Identity, logger *slog.Logger) (Stand, error) {
+func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, id raft.Identity, logger *slog.Logger) (Summary, error) {
 	path, err := server.DatabasePath(opts.DataDir)
 	if err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	// Lazy is safe, because Close saves the database.
 	open := func(readOnly bool) (datastore, error) {
@@ -61,16 +61,16 @@ func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o 
 	}
 	end, summary, err := writeAndProve(ctx, open, f, o)
 	if err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	if len(o.Members.Members) > 1 {
 		if err := createRaftLog(opts, o, id, end, logger); err != nil {
-			return Stand{}, err
+			return Summary{}, err
 		}
 	}
 	for _, dir := range []string{filepath.Dir(path), opts.DataDir} {
 		if err := syncdir.Strict(dir); err != nil {
-			return Stand{}, err
+			return Summary{}, err
 		}
 	}
 	return summary, nil
@@ -82,17 +82,17 @@ type datastore interface {
 }
 
 // writeAndProve writes a log, reopens its database, and compares it with f.
-func writeAndProve(ctx context.Context, open func(readOnly bool) (datastore, error), f *etcdfile.File, o Options) (drivers.End, Stand, error) {
+func writeAndProve(ctx context.Context, open func(readOnly bool) (datastore, error), f *etcdfile.File, o Options) (drivers.End, Summary, error) {
 	log, err := open(false)
 	if err != nil {
-		return drivers.End{}, Stand{}, err
+		return drivers.End{}, Summary{}, err
 	}
 	end, err := Write(ctx, log, f, o)
 	if err = errors.Join(err, log.Close()); err != nil {
-		return drivers.End{}, Stand{}, err
+		return drivers.End{}, Summary{}, err
 	}
 	if log, err = open(true); err != nil {
-		return drivers.End{}, Stand{}, err
+		return drivers.End{}, Summary{}, err
 	}
 	summary, err := Prove(ctx, log, f, o)
 	return end, summary, errors.Join(err, log.Close())

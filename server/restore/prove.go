@@ -17,8 +17,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Stand summarizes a restored log.
-type Stand struct {
+// Summary summarizes a restored log.
+type Summary struct {
 	Revision int64 // the current revision
 	Compact  int64 // the compact revision, -1 if there was no compaction
 	Keys     int64 // the number of keys at Revision
@@ -33,7 +33,7 @@ var ErrDiffers = errors.New("what was restored differs from the file")
 // Prove verifies a log that Write made from f with the same options. It reads the log as a server would, and compares it with f row
 // by row. It also recomputes the batch IDs, to detect any changed bit. It reads the log twice, and keeps the index in memory. The
 // log must not be written meanwhile.
-func Prove(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (Stand, error) {
+func Prove(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (Summary, error) {
 	p := prover{ctx: ctx, log: log, file: f, o: o}
 	if o.Bump > 0 {
 		r := mvcc.NewRestorer(0, func(e drivers.Entry) error {
@@ -41,17 +41,17 @@ func Prove(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (S
 			return nil
 		})
 		if err := r.Bump(f.Meta().Revision + o.Bump); err != nil {
-			return Stand{}, err
+			return Summary{}, err
 		}
 	}
 	if err := p.load(); err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	if err := p.rows(); err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	if err := p.compareMetadata(); err != nil {
-		return Stand{}, err
+		return Summary{}, err
 	}
 	p.summary.Revision, p.summary.Compact, p.summary.Keys = p.last.Rev, p.last.Compact, p.last.Keys()
 	return p.summary, nil
@@ -68,7 +68,7 @@ type prover struct {
 	raised   int64           // the position of bump[0], once it is known
 	unbumped *mvcc.Index     // index of the log without bump
 	last     *mvcc.Index     // index of the whole log
-	summary  Stand
+	summary  Summary
 }
 
 func differs(format string, args ...any) error {
@@ -206,7 +206,7 @@ func (p *prover) rows() error {
 
 // compareMetadata compares leases, alarms and authentication with the file, and the members with the options.
 func (p *prover) compareMetadata() error {
-	want, got := metadata(p.file.Meta()), p.last.Beside()
+	want, got := metadata(p.file.Meta()), p.last.Metadata()
 	p.summary.Leases = int64(len(got.Leases))
 	for _, what := range []struct {
 		name string

@@ -70,7 +70,7 @@ func TestProveAcceptsWrittenLog(t *testing.T) {
 		if proved != count {
 			t.Errorf("%d rows were proven, of %d", proved, count)
 		}
-		summary := Stand{Revision: rev + o.Bump, Compact: 200, Keys: keys, Rows: count, Leases: 1, Hash: want.Sum}
+		summary := Summary{Revision: rev + o.Bump, Compact: 200, Keys: keys, Rows: count, Leases: 1, Hash: want.Sum}
 		if o.Bump > 0 {
 			summary.Compact = summary.Revision
 			restored := serve(t, made(t, f, o))

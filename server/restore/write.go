@@ -144,8 +144,8 @@ func (w *writer) members() error {
 }
 
 // metadata returns the contents of a file other than rows and members.
-func metadata(m *etcdfile.Meta) *mvcc.Beside {
-	s := &mvcc.Beside{Users: m.Auth.Users, Roles: m.Auth.Roles, AuthRev: max(int64(m.Auth.Revision), 1), AuthEnabled: m.Auth.Enabled}
+func metadata(m *etcdfile.Meta) *mvcc.Metadata {
+	s := &mvcc.Metadata{Users: m.Auth.Users, Roles: m.Auth.Roles, AuthRev: max(int64(m.Auth.Revision), 1), AuthEnabled: m.Auth.Enabled}
 	for _, l := range m.Leases {
 		s.Leases = append(s.Leases, mvcc.Lease{ID: l.ID, TTL: l.TTL, Remaining: l.Remaining})
 	}

@@ -81,8 +81,8 @@ func (r *Restorer) compacted() error {
 // restoredMeta is the meta of the barrier that marks a log as restored from a snapshot.
 const restoredMeta = 1
 
-// Beside is the state of a log other than keys and members.
-type Beside struct {
+// Metadata is the state of a log other than keys and members.
+type Metadata struct {
 	Leases  []Lease
 	Alarms  []Alarm
 	Users   []*authpb.User
@@ -93,7 +93,7 @@ type Beside struct {
 }
 
 // Finish emits the leases, alarms, users and roles. Call it after the last row.
-func (r *Restorer) Finish(s *Beside) error {
+func (r *Restorer) Finish(s *Metadata) error {
 	if err := r.compacted(); err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (r *Restorer) Finish(s *Beside) error {
 	return r.auth(s)
 }
 
-func (r *Restorer) auth(s *Beside) error {
+func (r *Restorer) auth(s *Metadata) error {
 	if s.AuthRev < 2 && len(s.Users)+len(s.Roles) > 0 {
 		return fmt.Errorf("%w: there are users or roles at auth revision %d", ErrBadEntry, s.AuthRev)
 	}
@@ -145,9 +145,9 @@ func (r *Restorer) change(kind uint8, c AuthChange, m proto.Message) error {
 	return r.emit(drivers.Entry{Kind: kind, Meta: meta})
 }
 
-// Beside returns the index's state other than keys and members.
-func (ix *Index) Beside() *Beside {
-	s := &Beside{Alarms: slices.Clone(ix.alarms), AuthRev: ix.AuthRev, AuthEnabled: ix.AuthEnabled()}
+// Metadata returns the index's state other than keys and members.
+func (ix *Index) Metadata() *Metadata {
+	s := &Metadata{Alarms: slices.Clone(ix.alarms), AuthRev: ix.AuthRev, AuthEnabled: ix.AuthEnabled()}
 	for l := range ix.Leases() {
 		s.Leases = append(s.Leases, *l)
 	}

@@ -31,7 +31,7 @@ func restored(t *testing.T, index *Index, entries []drivers.Entry) *testLog {
 	if !ok {
 		t.Fatal("the dump is incomplete")
 	}
-	if err := r.Finish(state.Beside()); err != nil {
+	if err := r.Finish(state.Metadata()); err != nil {
 		t.Fatal(err)
 	}
 	return l

@@ -57,7 +57,7 @@ type place struct {
 
 func directory(t *testing.T) place {
 	dir := filepath.Join(t.TempDir(), "backups")
-	return place{target: backup.AtDir(dir), flags: []string{"--backup-dir=" + dir}}
+	return place{target: backup.NewReadDir(dir), flags: []string{"--backup-dir=" + dir}}
 }
 
 func bucket(t *testing.T) place {
@@ -566,7 +566,7 @@ func TestS3Down(t *testing.T) {
 // TestDirectoryMissing checks that a server runs without its backup directory, reports the failures, and later resumes backups.
 func TestDirectoryMissing(t *testing.T) {
 	above := filepath.Join(t.TempDir(), "mounted")
-	p := place{target: backup.AtDir(filepath.Join(above, "backups")), flags: []string{"--backup-dir=" + filepath.Join(above, "backups")}}
+	p := place{target: backup.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-dir=" + filepath.Join(above, "backups")}}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})[0]
 	until(t, "a backup fails", func() bool { return n.metric(t, failed) >= 1 })
 	if err := os.Mkdir(above, 0o700); err != nil {

@@ -1,0 +1,11 @@
+package mvcc
+
+// Beside is the former name of Metadata.
+//
+// Deprecated: use Metadata.
+type Beside = Metadata
+
+// Beside is the former name of Metadata.
+//
+// Deprecated: use Metadata.
+func (ix *Index) Beside() *Metadata { return ix.Metadata() }
