@@ -1,4 +1,4 @@
-# make is the one door to this project: build, run, lint, test, bench. See README.md.
+# Use make for every task: build, run, lint, test, bench. See README.md.
 
 BIN  := $(CURDIR)/.build/bin
 GO   ?= go
@@ -15,7 +15,7 @@ help: ## Show this list.
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: tools
-tools: ## Check that a Go toolchain and a C compiler are there.
+tools: ## Check that a Go toolchain and a C compiler are installed.
 	@command -v $(GO) >/dev/null || { echo "Go is missing: install Go $(GO_WANTED) or later, from https://go.dev/dl/" >&2; exit 1; }
 	@$(GO) version >/dev/null 2>&1 && $(GO) list -m >/dev/null || { echo "Go $(GO_WANTED) or later is needed, this is: $$(GOTOOLCHAIN=local $(GO) env GOVERSION); get one from https://go.dev/dl/, or allow Go to fetch it (go env -u GOTOOLCHAIN)" >&2; exit 1; }
 	@cc=$$($(GO) env CC); command -v $${cc%% *} >/dev/null || { echo "A C compiler ($$cc) is missing, and SQLite is C: install gcc and the C library's headers (Debian and Ubuntu: apt-get install gcc libc6-dev; Fedora: dnf install gcc; Alpine: apk add gcc musl-dev), or set CC" >&2; exit 1; }
@@ -25,7 +25,7 @@ build: tools ## Build keelson into .build/bin.
 	GO=$(GO) deploy/tools/build $(BIN)/keelson
 
 .PHONY: keelson-kube
-keelson-kube: ## Build keelson-kube, which decodes objects of Kubernetes for keelson history, into .build/bin.
+keelson-kube: ## Build keelson-kube into .build/bin. It decodes Kubernetes objects for keelson history.
 	cd cmd/keelson-kube && CGO_ENABLED=0 $(GO) build -ldflags '-s -w' -o $(BIN)/keelson-kube .
 
 .PHONY: run
@@ -38,7 +38,7 @@ lint: tools $(BIN)/staticcheck ## Check the main module: formats, vet, staticche
 	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint .
 
 .PHONY: lint-all
-lint-all: tools $(BIN)/staticcheck ## The same for every module, those of the tests too.
+lint-all: tools $(BIN)/staticcheck ## Lint every module, including the test modules.
 	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint
 
 $(BIN)/staticcheck: test/tools/go.mod
@@ -49,7 +49,7 @@ PROTOC_GEN_GO      := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 
 .PHONY: proto
-proto: tools ## Generate the code of the .proto files anew. Needs protoc (Debian and Ubuntu: apt-get install protobuf-compiler).
+proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian and Ubuntu: apt-get install protobuf-compiler).
 	@command -v protoc >/dev/null || { echo "protoc is missing: install it (Debian and Ubuntu: apt-get install protobuf-compiler)" >&2; exit 1; }
 	GOBIN=$(BIN) $(GO) install $(PROTOC_GEN_GO)
 	GOBIN=$(BIN) $(GO) install $(PROTOC_GEN_GO_GRPC)
@@ -61,13 +61,13 @@ proto: tools ## Generate the code of the .proto files anew. Needs protoc (Debian
 		--go-grpc_out=server/history/historypb --go-grpc_opt=paths=source_relative history.proto
 
 .PHONY: docs
-docs: tools ## Write docs/flags.md anew, from the flags.
+docs: tools ## Regenerate docs/flags.md from the flags.
 	$(GO) test -count=1 -run '^TestFlagsPage$$' ./server/config -write
 
 ARCHES ?= amd64 arm64
 IMAGE  ?= keelson/etcd:latest
 
-# -count=1: the tests run programs that were built before, which the cache of go test does not know.
+# -count=1: the tests run prebuilt programs, and the cache of go test does not notice when these change.
 TIMEOUT    ?= 20m
 TEST_FLAGS  = -count=1 -timeout $(TIMEOUT)
 
@@ -75,11 +75,11 @@ TEST_FLAGS  = -count=1 -timeout $(TIMEOUT)
 test: export TMPDIR = $(shell test/tools/tmpdir)
 test-%: export TMPDIR = $(shell test/tools/tmpdir)
 
-# The packages of the product. Those of the tests are under test/.
+# All packages outside test/.
 PRODUCT = $$($(GO) list ./... | grep -v /test/)
 
 .PHONY: test
-test: lint build postgres ## Check the code, test every package of the product, and ask the server what etcd was asked. At most ten minutes on two cores.
+test: lint build postgres ## Lint, test every product package, and compare the server's answers with etcd's recorded ones. At most ten minutes on two cores.
 	$(GO) test $(TEST_FLAGS) $(PRODUCT) ./test/architecture
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 
@@ -87,32 +87,32 @@ test: lint build postgres ## Check the code, test every package of the product, 
 test-all: test lint-all test-race test-conformance test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run all tests: an hour and a half on two cores, as root.
 
 .PHONY: test-race
-test-race: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Test every package of the product with the race detector, also beside etcd and an S3 server.
+test-race: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Test every product package with the race detector, including the tests that need etcd or an S3 server.
 	$(GO) test -race -tags peers $(TEST_FLAGS) $(PRODUCT)
 
 .PHONY: test-conformance
 test-conformance: build peers postgres mariadb node ## Compare the server and its commands with etcd, its tools and kine; test the benchmark and keelson-kube.
 	$(GO) test $(TEST_FLAGS) ./test/...
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
-	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # it counts what reaches a disk
+	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # these tests count the bytes written to a real disk
 	cd cmd/keelson-kube && $(GO) test $(TEST_FLAGS) ./...
 
 .PHONY: test-crash
 test-crash: build ## Kill the server under load for a minute, and break its disk. CRASH takes flags, as in CRASH="-seed 7".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v . $(CRASH)
 
-# The oldest version whose stores every later one opens.
+# The oldest released version. Every later version must open its stores.
 RELEASED := 20a2900
 
 $(BIN)/keelson-$(RELEASED):
 	test/tools/released $(RELEASED) $@
 
 .PHONY: test-versions
-test-versions: build $(BIN)/keelson-$(RELEASED) ## Have the oldest released version and this one serve the same store in turn, killed under load each time.
+test-versions: build $(BIN)/keelson-$(RELEASED) ## Run the oldest released version and this version in turn on one store, and kill each under load.
 	cd test/crash && $(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$(RELEASED)
 
 .PHONY: test-shared
-test-shared: build peers postgres ## Break servers on one Postgres database, and the database, and judge what clients saw. SHARED takes flags.
+test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway)$$' ./shared $(SHARED)
 
@@ -130,27 +130,27 @@ clock-etcd: tools ## Build etcd with a clock that tests can set, for test-cluste
 	cd test/peers/etcd && $(GO) build -overlay $(CLOCK)/overlay.json -o $(BIN)/etcd-clock go.etcd.io/etcd/server/v3
 
 .PHONY: test-cluster
-test-cluster: build clock-server ## Break clusters of three and five members under load for some four minutes, as root or where users may have namespaces. CLUSTER takes flags, as in CLUSTER="-seed 7".
+test-cluster: build clock-server ## Inject faults into clusters of three and five members for about four minutes. Needs root or user namespaces. CLUSTER takes flags, as in CLUSTER="-seed 7".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./cluster $(CLUSTER)
 
 .PHONY: test-cluster-long
-test-cluster-long: build clock-server ## The same for a quarter of an hour. CLUSTER takes flags, as in CLUSTER="-server etcd" after make peers clock-etcd.
+test-cluster-long: build clock-server ## Run test-cluster for 15 minutes. CLUSTER takes flags, as in CLUSTER="-server etcd" after make peers clock-etcd.
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./cluster -long $(CLUSTER)
 
 .PHONY: test-kube
-test-kube: build ## Test with the storage tests of k8s.io/apiserver.
+test-kube: build ## Run the storage tests of k8s.io/apiserver.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
 
 .PHONY: test-etcd
-test-etcd: build peers ## Test with those of etcd's own tests that concern one member.
+test-etcd: build peers ## Run etcd's own single-member tests.
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -skip '^Test(Cluster|E2E)$$' ./...
 
 .PHONY: test-etcd-cluster
-test-etcd-cluster: build peers ## Test with etcd's own tests as they are, most of them on three members: a quarter of an hour at most on two cores.
+test-etcd-cluster: build peers ## Run etcd's own tests unchanged, most of them on three members. At most 15 minutes on two cores.
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestCluster$$' ./...
 
 .PHONY: test-etcd-e2e
-test-etcd-e2e: build peers ## Test with etcd's own end-to-end tests: ten minutes on two cores.
+test-etcd-e2e: build peers ## Run etcd's own end-to-end tests. Ten minutes on two cores.
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestE2E$$' ./...
 
 .PHONY: test-postgres
@@ -159,7 +159,7 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(TEST_FLAGS) -p 1 ./store ./upstream
 
 .PHONY: test-control-plane
-test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a whole Kubernetes control plane, with kill -9 of keelson in between: one server, two on Postgres, three by Raft; kubeadm joining members; from kine to Keelson and back; two clusters on one server; and envtest. Nine minutes.
+test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a Kubernetes control plane with kill -9: one server, two on Postgres, three with Raft. Also tests kubeadm joins, migration from and to kine, two clusters on one server, and envtest. Nine minutes.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v ./cluster ./envtest
 
 .PHONY: test-differential
@@ -167,7 +167,7 @@ test-differential: build peers ## Compare keelson with etcd on many random reque
 	$(GO) test $(TEST_FLAGS) -v -run '^TestDifferential$$' ./test/conformance -seed 0 -rounds 200 $(DIFFER)
 
 .PHONY: test-history
-test-history: build ## Check what concurrent clients saw, with kill -9 too. HISTORY takes flags, as in HISTORY="-seed 7".
+test-history: build ## Check the histories of concurrent clients, also with kill -9. HISTORY takes flags, as in HISTORY="-seed 7".
 	$(GO) test $(TEST_FLAGS) -v -run '^TestHistory(Killed)?$$' ./test/conformance -seed 0 -histories 12 -requests 500 -kills 6 $(HISTORY)
 
 .PHONY: test-etcdctl-checks
@@ -175,7 +175,7 @@ test-etcdctl-checks: build peers ## Run the checks of etcdctl, which take a minu
 	$(GO) test $(TEST_FLAGS) -v -run '^TestEtcdctlChecks$$' ./test/conformance -checks perf,datascale
 
 .PHONY: test-snapshot-many
-test-snapshot-many: build peers ## Save and restore a snapshot of 1,000,000 keys, and print what memory it takes.
+test-snapshot-many: build peers ## Save and restore a snapshot of 1,000,000 keys, and print the memory used.
 	$(GO) test $(TEST_FLAGS) -v -run '^TestMany$$' ./test/conformance/snapshot -keys 1000000
 
 .PHONY: test-crash-long
@@ -183,7 +183,7 @@ test-crash-long: build ## Kill the server under load for ten minutes. CRASH take
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestKill$$' . -rounds 200 $(CRASH)
 
 .PHONY: test-shared-long
-test-shared-long: build peers postgres ## The same for a quarter of an hour. SHARED takes flags, as in SHARED="-seed 7 -histories 1".
+test-shared-long: build peers postgres ## Run test-shared for 15 minutes. SHARED takes flags, as in SHARED="-seed 7 -histories 1".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./shared -rounds 14 -histories 6 $(SHARED)
 
 $(BIN)/pg: $(wildcard test/pg/*.go test/pg/cmd/pg/*.go)
@@ -198,7 +198,7 @@ $(BIN)/etcdctl: test/peers/etcd/go.mod
 	cd test/peers/etcd && $(GO) build -o $@ go.etcd.io/etcd/etcdctl/v3
 $(BIN)/etcdutl: test/peers/etcd/go.mod
 	cd test/peers/etcd && $(GO) build -o $@ go.etcd.io/etcd/etcdutl/v3
-# Older tools, with their etcdutl beside them.
+# Older versions of etcdctl. The rule also builds the matching etcdutl.
 $(BIN)/etcd3%/etcdctl: test/peers/etcd3%/go.mod
 	mkdir -p $(@D)
 	cd $(<D) && $(GO) build -o $(@D)/ go.etcd.io/etcd/etcdutl/v3 go.etcd.io/etcd/etcdctl/v3
@@ -210,24 +210,24 @@ $(BIN)/versitygw: test/peers/versitygw/go.mod
 	cd test/peers/versitygw && $(GO) build -o $@ github.com/versity/versitygw/cmd/versitygw
 
 .PHONY: postgres
-postgres: ## Check that PostgreSQL and pgbouncer are there for the tests, or install them where that can be done.
+postgres: ## Install PostgreSQL and pgbouncer for the tests, if they are missing.
 	@test/tools/postgres
 
 .PHONY: mariadb
-mariadb: ## Check that MariaDB's server is there for the tests of keelson migrate, or install it where that can be done.
+mariadb: ## Install MariaDB's server for the tests of keelson migrate, if it is missing.
 	@test/tools/mariadb
 
 .PHONY: node
-node: ## Check that node and npm are there for the test of a client in JavaScript, or install them where that can be done.
+node: ## Install node and npm for the test of a JavaScript client, if they are missing.
 	@test/tools/node $(BIN)/../node
 
 .PHONY: bench
-bench: build peers postgres kube-components $(BIN)/keelson-$(RELEASED) ## Measure keelson beside etcd, kine and the released version; some three hours. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components $(BIN)/keelson-$(RELEASED) ## Benchmark keelson against etcd, kine and the released version. About three hours. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)
 
-# The components of Kubernetes, from k8s.io/kubernetes as a module: minutes once, the caches' speed after that.
+# The Kubernetes components are built from the module k8s.io/kubernetes. The first build takes minutes; later builds are cached.
 KUBE_VERSION  := v1.37.3
 KUBE_LDFLAGS  := -s -w -X k8s.io/component-base/version.gitVersion=$(KUBE_VERSION) \
 	-X k8s.io/component-base/version.gitMajor=1 -X k8s.io/component-base/version.gitMinor=37 \
@@ -246,19 +246,19 @@ kube: build $(BIN)/kube-apiserver $(BIN)/kubectl ## Start keelson and a kube-api
 	@cd test/kube && $(GO) run ./cmd/kube up
 
 .PHONY: kube-down
-kube-down: ## Stop what `make kube` has started.
+kube-down: ## Stop the processes that `make kube` started.
 	@cd test/kube && $(GO) run ./cmd/kube down
 
 .PHONY: kube-idle
-kube-idle: build peers $(BIN)/kube-apiserver ## Measure resident memory, etcd and keelson idle under kube-apiserver.
+kube-idle: build peers $(BIN)/kube-apiserver ## Measure the resident memory of etcd and keelson under an idle kube-apiserver.
 	cd test/kube && $(GO) run ./cmd/kube-idle etcd keelson
 
 .PHONY: release
-release: tools ## Build static binaries for linux amd64 and arm64, archives of them, and SHA256SUMS, in .build/release. ARCHES names others.
+release: tools ## Build static Linux binaries, archives and SHA256SUMS into .build/release. ARCHES selects the architectures (default: amd64 arm64).
 	GO=$(GO) deploy/tools/release $(ARCHES)
 
 .PHONY: image
-image: tools ## Build the image that takes the place of etcd's, by docker, podman or buildah. IMAGE is its name, ARCH its processor.
+image: tools ## Build the image that replaces etcd's, with docker, podman or buildah. IMAGE is its name, ARCH its architecture.
 	GO=$(GO) IMAGE="$(IMAGE)" deploy/tools/image $(ARCH)
 
 .PHONY: test-release
@@ -266,5 +266,5 @@ test-release: tools ## Build the static binary and the image's root, and run etc
 	$(GO) test $(TEST_FLAGS) -v -tags image -run '^TestImageRoot$$' ./test/deploy
 
 .PHONY: clean
-clean: ## Remove what was built. Data under default.etcd stays.
+clean: ## Remove .build. Data under default.etcd stays.
 	rm -rf $(CURDIR)/.build
