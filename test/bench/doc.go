@@ -1,32 +1,30 @@
-// The benchmark behind `make bench`.
+// Command bench is the benchmark behind `make bench`.
 //
-// Each load runs on each server in turn, each time as a process of its own on a fresh data directory, for several
-// rounds; the server that comes first changes from round to round. At the beginning the servers' executables are read
-// from disk, as after a boot. The table has medians, Keelson's ratio to etcd taken round by round, and for each floor of
-// the project whether it is met. It is printed, kept as JSON in .build/bench, and, when everything was measured at full
-// length, written into the page between two markers.
+// Each load runs on each server for several rounds, with a new process and data directory each time. The order of the
+// servers changes every round. The executables are first evicted from the page cache, as after a boot.
 //
-// There are seven tables, each with servers, loads and floors of its own: single servers, servers on Postgres, clusters of
-// three members, a store of 4 GB, a Kubernetes control plane, a single server's way to disk, and the start on an empty store.
+// A table shows medians, Keelson's ratio to etcd, and whether each floor (a performance target) is met. Tables are printed
+// and saved as JSON in .build/bench. A complete run also writes each table into its page under docs/.
 //
-// Each run on Postgres has one of its own,
-// real and durable, on a fresh data directory, and where two servers share it the clients are spread over both. The members
-// of a cluster are three processes on this machine with etcd's default timeouts; which one leads is asked before each load
-// and again after it.
+// There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
+// the cost of durable writes, and the start on an empty store. Each has its own servers, loads and floors.
+//
+// Each run on Postgres starts a new, durable Postgres. If two servers share it, the clients are spread over both.
+// A cluster is three local processes with etcd's default timeouts. Its leader is checked before and after each load.
 //
 //	bench -root ../..                                    everything
-//	bench -root ../.. -table postgres                    one of the tables, whole
+//	bench -root ../.. -table postgres                    one complete table
 //	bench -root ../.. -table raft -only failover -rounds 1
 //	bench -root ../.. -only envtest -rounds 1            20 control planes of envtest on each server
 //	bench -root ../.. -keelson /tmp/other -only list     with another build of keelson
 //	bench -root ../.. -scale 0.1 -rounds 1               a quick look
-//	bench -root ../.. -table disk -servers before,keelson   beside the released version
+//	bench -root ../.. -table disk -servers before,keelson   against the released version
 //	bench -root ../.. -only create-100 -servers etcd,keelson
 //	bench -root ../.. -only list -servers keelson,keelson-postgres -profile /tmp/profiles
 //
-// What a kube-apiserver does to a server's memory is measured where there is one, in test/kube, which leaves its figures
-// in .build/bench/memory-kube.json for the table (see report.Results.AddElsewhere).
+// test/kube measures a server's memory under kube-apiserver. It writes the figures to .build/bench/memory-kube.json,
+// where report.Results.AddElsewhere reads them.
 //
-// The packages: load has the loads, server the processes, nullserver the ceiling, stats the arithmetic, report tables
-// and floors; this one puts them together. Imports run report → load → server, stats.
+// Package load runs the loads, server manages processes, and nullserver shows the upper limit of any server's speed.
+// Package stats does the arithmetic, and report has the tables and floors. Imports run report → load → server, stats.
 package main

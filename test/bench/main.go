@@ -35,11 +35,11 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	// The client is not what is measured: it may use memory to save its own time.
+	// The client's memory is not measured, so trade it for CPU time.
 	debug.SetGCPercent(400)
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	var sessions []*session
-	for _, t := range opts.tables { // what is missing is found before half an hour is spent
+	for _, t := range opts.tables { // check the prerequisites of all tables before the long runs start
 		s, err := newSession(ctx, opts, t, log)
 		if err != nil {
 			return err
@@ -58,7 +58,7 @@ func run(ctx context.Context, args []string) error {
 	return errors.Join(failed...)
 }
 
-// serveNull is the server that stores nothing, in a process of its own like the others.
+// serveNull runs the null server. Like the other servers, it gets its own process.
 func serveNull(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("bench null", flag.ContinueOnError)
 	listen := flags.String("listen", "127.0.0.1:0", "address to serve on")

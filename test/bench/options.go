@@ -16,12 +16,12 @@ import (
 
 var errUsage = errors.New("wrong usage")
 
-// fullRounds is how many rounds a table for the page needs.
+// fullRounds is the number of rounds that a published table needs.
 const fullRounds = 3
 
 // options are the command line.
 type options struct {
-	// root is the repository: binaries are in .build/bin below it, results go to .build/bench, each table to its page.
+	// root is the repository's root. The paths of binaries (.build/bin), results (.build/bench) and pages are relative to it.
 	root string
 	// rounds is how often each load runs on each server.
 	rounds int
@@ -29,12 +29,12 @@ type options struct {
 	scale float64
 	// connections is how many connections the clients of a load share.
 	connections int
-	// profile is a directory for CPU profiles of servers that have them; empty for none.
+	// profile is the directory for the servers' CPU profiles. Empty: no profiles.
 	profile string
-	// tables are what was asked for of each table: those that have no load or no server left are left out.
+	// tables are the selected tables, reduced to the selected loads and servers. Empty tables are dropped.
 	tables []report.Table
-	// whole says that nothing was left out of them, so that they may go into the page.
-	whole bool
+	// complete is set if the tables run in full with the default settings. Only then are their pages updated.
+	complete bool
 }
 
 // page returns the path of the table's page.
@@ -81,12 +81,12 @@ func parse(args []string) (options, error) {
 	if err := o.replaceKeelson(*keelson); err != nil {
 		return o, err
 	}
-	o.whole = *only == "" && *servers == "" && o.scale == 1 && o.rounds >= fullRounds && o.profile == "" &&
+	o.complete = *only == "" && *servers == "" && o.scale == 1 && o.rounds >= fullRounds && o.profile == "" &&
 		o.connections == load.Connections && *keelson == ""
 	return o, nil
 }
 
-// replaceKeelson has the servers that are Keelson run another executable; an empty path leaves them as they are.
+// replaceKeelson makes all Keelson servers use the executable at path. An empty path changes nothing.
 func (o *options) replaceKeelson(path string) error {
 	if path == "" {
 		return nil
@@ -105,7 +105,7 @@ func (o *options) replaceKeelson(path string) error {
 	return nil
 }
 
-// narrow keeps the loads and servers that are listed, in each table those that it has. Every name must be in some table.
+// narrow reduces each table to the listed loads and servers. Every name must occur in at least one table.
 func (o *options) narrow(loads, servers string) error {
 	loadName := func(l load.Load) string { return l.Name }
 	specName := func(s server.Spec) string { return s.Name }
@@ -134,7 +134,7 @@ func (o *options) narrow(loads, servers string) error {
 	return nil
 }
 
-// choose keeps those of all whose names are listed, in the order of all; an empty list keeps all. What is listed must be there.
+// choose is like listed, but returns an error for an unknown name.
 func choose[T any](all []T, list string, name func(T) string) ([]T, error) {
 	var names []string
 	for _, item := range all {
@@ -150,7 +150,7 @@ func choose[T any](all []T, list string, name func(T) string) ([]T, error) {
 	return listed(all, list, name), nil
 }
 
-// listed keeps those of all whose names are listed, in the order of all; an empty list keeps all.
+// listed returns the items that the comma-separated list names, in their original order. An empty list selects all items.
 func listed[T any](all []T, list string, name func(T) string) []T {
 	if list == "" {
 		return all

@@ -10,7 +10,7 @@ import (
 
 func TestParse(t *testing.T) {
 	o, err := parse(nil)
-	if err != nil || !o.whole || len(o.tables) != 7 ||
+	if err != nil || !o.complete || len(o.tables) != 7 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
 		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 3 ||
@@ -21,8 +21,8 @@ func TestParse(t *testing.T) {
 		t.Errorf("without flags: %+v, %v, want everything", o, err)
 	}
 	for _, args := range [][]string{{"-scale=0.1"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}} {
-		if o, err := parse(args); err != nil || o.whole {
-			t.Errorf("%v: whole %v, %v, want a part", args, o.whole, err)
+		if o, err := parse(args); err != nil || o.complete {
+			t.Errorf("%v: whole %v, %v, want a part", args, o.complete, err)
 		}
 	}
 	for _, c := range []struct {
@@ -41,7 +41,7 @@ func TestParse(t *testing.T) {
 			t.Errorf("%v: %q, %v, want %q", c.args, got, err, c.want)
 		}
 	}
-	if o, err := parse([]string{"-table=postgres"}); err != nil || !o.whole || len(o.tables) != 1 {
+	if o, err := parse([]string{"-table=postgres"}); err != nil || !o.complete || len(o.tables) != 1 {
 		t.Errorf("one table: %+v, %v, want all of it", o, err)
 	}
 	for _, args := range [][]string{{"-only=none"}, {"-servers=etcd,"}, {"-rounds=0"}, {"-scale=0"}, {"-connections=0"}, {"more"},

@@ -27,7 +27,7 @@ type session struct {
 	table   report.Table
 	log     *slog.Logger
 	out     string // .build/bench
-	data    string // a directory of this session alone, deleted at the end
+	data    string // the session's data directory, deleted at the end
 	logs    string // the servers' output
 	values  *load.Values
 	results *report.Results
@@ -39,7 +39,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 			return nil, fmt.Errorf("%w: %s: %w", errNotBuilt, spec.Name, err)
 		}
 	}
-	if opts.whole {
+	if opts.complete {
 		if err := table.CheckPage(opts.page(table)); err != nil {
 			return nil, err
 		}
@@ -58,7 +58,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 	return s, s.describe(ctx)
 }
 
-// describe says what the figures are measured on: the machine, with the disk that has the data, and the database.
+// describe records the machine, the data's disk and the database in the results.
 func (s *session) describe(ctx context.Context) error {
 	dir := s.out
 	var err error
@@ -81,7 +81,7 @@ func (s *session) run(ctx context.Context) error {
 	if s.logs, err = os.MkdirTemp(s.out, "logs-"); err != nil {
 		return fmt.Errorf("make a directory for logs: %w", err)
 	}
-	// All are read from disk once, whenever they were built.
+	// Every executable starts uncached, however recently it was built.
 	for _, spec := range s.table.Servers {
 		if err := spec.Uncache(); err != nil {
 			return err
@@ -92,7 +92,7 @@ func (s *session) run(ctx context.Context) error {
 			if l.Elsewhere() {
 				continue
 			}
-			if err := s.turn(ctx, round, l); err != nil {
+			if err := s.runLoad(ctx, round, l); err != nil {
 				return err
 			}
 		}
@@ -100,15 +100,15 @@ func (s *session) run(ctx context.Context) error {
 	return s.finish()
 }
 
-// turn runs one load on all servers, beginning with another one in each round and in each of its runs.
-func (s *session) turn(ctx context.Context, round int, l load.Load) error {
+// runLoad runs one load on all servers. The order of the servers rotates with each round and run.
+func (s *session) runLoad(ctx context.Context, round int, l load.Load) error {
 	specs := slices.DeleteFunc(slices.Clone(s.table.Servers), func(spec server.Spec) bool { return l.Without[spec.Name] != "" })
 	runs := map[string][]load.Figures{}
 	for run := range l.Runs(s.opts.scale) {
 		for i := range specs {
 			spec := specs[(i+round+run)%len(specs)]
 			if run > 0 && l.Combine(runs[spec.Name]) == nil {
-				continue // its round has failed, and another run would overwrite the log
+				continue // the server has failed this round, and another run would overwrite its log
 			}
 			figures, err := s.once(ctx, round, spec, l)
 			if ctx.Err() != nil {
@@ -146,13 +146,13 @@ func (s *session) once(ctx context.Context, round int, spec server.Spec, l load.
 	begin := time.Now()
 	figures, err := l.Do(ctx, r)
 	if err == nil {
-		s.log.Info("measured", append([]any{"round", round + 1, "server", spec.Name}, shown(l, figures, time.Since(begin))...)...)
+		s.log.Info("measured", append([]any{"round", round + 1, "server", spec.Name}, logAttrs(l, figures, time.Since(begin))...)...)
 	}
 	return figures, err
 }
 
-// shown lists figures for the log.
-func shown(l load.Load, figures load.Figures, took time.Duration) []any {
+// logAttrs returns the figures as log attributes.
+func logAttrs(l load.Load, figures load.Figures, took time.Duration) []any {
 	ids := make([]string, 0, len(figures))
 	for _, m := range l.Measures {
 		if _, ok := figures[m.ID]; ok {
@@ -167,8 +167,7 @@ func shown(l load.Load, figures load.Figures, took time.Duration) []any {
 	return append(out, "took", took.Round(100*time.Millisecond))
 }
 
-// finish writes the results. Floors that are not met are for the reader to see; a failed run of keelson or
-// etcd is an error.
+// finish writes the results. A missed floor is only reported, but a failed run of Keelson or its reference is an error.
 func (s *session) finish() error {
 	for _, l := range s.table.Loads {
 		if l.Elsewhere() {
@@ -187,7 +186,7 @@ func (s *session) finish() error {
 	if !s.results.Judgeable() {
 		return fmt.Errorf("%w, see above; the page keeps its table", errFailed)
 	}
-	if !s.opts.whole {
+	if !s.opts.complete {
 		s.log.Info("the page keeps its table: this was not a whole run")
 		return nil
 	}
