@@ -35,7 +35,7 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-func TestValuesDifferAndComeBack(t *testing.T) {
+func TestValuesAreDistinctAndRepeatable(t *testing.T) {
 	v, again := NewValues(), NewValues()
 	seen := map[string]bool{}
 	for i := range 1000 {
@@ -61,12 +61,12 @@ func TestRevisionsMustRise(t *testing.T) {
 	}
 	for _, rev := range []int64{9, 8, 0} {
 		if err := w.wrote(0, rev); !errors.Is(err, ErrWrong) {
-			t.Errorf("revision %d after 9 gives %v, want ErrWrong", rev, err)
+			t.Errorf("revision %d after 9 returned %v, want ErrWrong", rev, err)
 		}
 	}
 }
 
-// event is an update of key i at revision rev, whose last revision was prev (0: no prev_kv).
+// event returns an update of key i at revision rev. prev is the key's previous revision, or 0 for no prev_kv.
 func event(i int, rev, prev int64) *clientv3.Event {
 	kv := &mvccpb.KeyValue{Key: []byte(pods.key(i)), ModRevision: rev, Value: make([]byte, valueSize)}
 	ev := &clientv3.Event{Kv: kv}
@@ -76,10 +76,10 @@ func event(i int, rev, prev int64) *clientv3.Event {
 	return ev
 }
 
-func TestWatcherTakesWhatIsRight(t *testing.T) {
+func TestWatcherAcceptsValidEvents(t *testing.T) {
 	w := &watcher{prefix: pods.prefix(), prevKV: true, byKey: make([]int64, 10)}
 	for _, ev := range []*clientv3.Event{event(1, 5, 2), event(2, 6, 3), event(1, 9, 5)} {
-		if err := w.take(ev); err != nil {
+		if err := w.record(ev); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -88,7 +88,7 @@ func TestWatcherTakesWhatIsRight(t *testing.T) {
 	}
 }
 
-func TestWatcherRefusesWhatIsWrong(t *testing.T) {
+func TestWatcherRejectsInvalidEvents(t *testing.T) {
 	shortValue := event(1, 7, 5)
 	shortValue.Kv.Value = nil
 	otherPrev := event(1, 7, 5)
@@ -105,33 +105,33 @@ func TestWatcherRefusesWhatIsWrong(t *testing.T) {
 		"not watched":            elsewhere,
 	} {
 		w := &watcher{prefix: pods.prefix(), prevKV: true, byKey: make([]int64, 10)}
-		if err := w.take(event(1, 5, 2)); err != nil {
+		if err := w.record(event(1, 5, 2)); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.take(ev); !errors.Is(err, ErrWrong) {
-			t.Errorf("%s: take gives %v, want ErrWrong", name, err)
+		if err := w.record(ev); !errors.Is(err, ErrWrong) {
+			t.Errorf("%s: record returned %v, want ErrWrong", name, err)
 		}
 	}
 }
 
-func TestWatchersTogetherMustKnowAllWrites(t *testing.T) {
+func TestCheckDelivered(t *testing.T) {
 	stopped := time.Now()
-	told := func(sums ...uint64) (ws []*watcher) {
+	watchersWith := func(sums ...uint64) (ws []*watcher) {
 		for _, s := range sums {
-			ws = append(ws, &watcher{count: 1, sum: s, ending: stopped.Add(time.Second)})
+			ws = append(ws, &watcher{count: 1, sum: s, finishedAt: stopped.Add(time.Second)})
 		}
 		return ws
 	}
 	out := &outcome{done: 2, sum: mix(1, 2) + mix(2, 3)}
-	if lag, err := allTold(told(mix(2, 3), mix(1, 2)), out, stopped); err != nil || lag != time.Second {
-		t.Errorf("all were told: lag %v, %v, want 1s", lag, err)
+	if lag, err := checkDelivered(watchersWith(mix(2, 3), mix(1, 2)), out, stopped); err != nil || lag != time.Second {
+		t.Errorf("all events delivered: lag %v, %v, want 1s", lag, err)
 	}
 	for name, ws := range map[string][]*watcher{
-		"one is missing":             told(mix(1, 2)),
-		"one twice, another missing": told(mix(1, 2), mix(1, 2)),
-		"one at another revision":    told(mix(1, 2), mix(2, 4)),
+		"one is missing":             watchersWith(mix(1, 2)),
+		"one twice, another missing": watchersWith(mix(1, 2), mix(1, 2)),
+		"one at another revision":    watchersWith(mix(1, 2), mix(2, 4)),
 	} {
-		if _, err := allTold(ws, out, stopped); !errors.Is(err, ErrWrong) {
+		if _, err := checkDelivered(ws, out, stopped); !errors.Is(err, ErrWrong) {
 			t.Errorf("%s: %v, want ErrWrong", name, err)
 		}
 	}

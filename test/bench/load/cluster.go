@@ -13,23 +13,23 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// errMoved says that the cluster had another leader after the load than before.
-var errMoved = errors.New("load: the leader did not stay the same")
+// errLeaderChanged means that the cluster's leader changed during the load.
+var errLeaderChanged = errors.New("load: the leader did not stay the same")
 
-// where says to which servers clients connect.
-type where int
+// target selects the servers that clients connect to.
+type target int
 
 const (
-	everywhere where = iota
-	atLeader         // or at the first server where they are no cluster
-	atFollower       // or at the last server
+	everywhere target = iota
+	atLeader          // without a cluster: the first server
+	atFollower        // without a cluster: the last server
 )
 
-// at gives the servers' indexes.
-func (n *node) at(w where) []int {
+// at returns the indexes of the selected servers.
+func (n *node) at(w target) []int {
 	switch w {
 	case atLeader:
-		return []int{n.reign.leader}
+		return []int{n.leadership.leader}
 	case atFollower:
 		return []int{n.follower()}
 	default:
@@ -45,21 +45,21 @@ func (n *node) all() []int {
 	return all
 }
 
-// follower is a server beside the leader, if there is one.
-func (n *node) follower() int { return (n.reign.leader + len(n.procs) - 1) % len(n.procs) }
+// follower returns the index of a follower, or 0 if there is only one server.
+func (n *node) follower() int { return (n.leadership.leader + len(n.procs) - 1) % len(n.procs) }
 
-// first is the first connection to a server.
+// first returns the first connection to a server.
 func (n *node) first(at int) conn {
 	return n.conns[slices.IndexFunc(n.conns, func(c conn) bool { return c.at == at })]
 }
 
-// reign is a time with one leader, which a term of Raft is: the server's index and the term; 0, 0 where there is no cluster.
-type reign struct {
+// leadership is the leader's index and its Raft term. Both are 0 without a cluster.
+type leadership struct {
 	leader int
 	term   uint64
 }
 
-// statusTimeout bounds one question for a member's status, which it answers from what it knows.
+// statusTimeout limits one Status request. A member answers it without asking its peers.
 const statusTimeout = time.Second
 
 func (n *node) status(ctx context.Context, at int) (*pb.StatusResponse, error) {
@@ -72,8 +72,8 @@ func (n *node) status(ctx context.Context, at int) (*pb.StatusResponse, error) {
 	return resp, nil
 }
 
-// agreement asks these servers until they name one leader, which is one of them. They have no signal to give.
-func (n *node) agreement(ctx context.Context, among []int) (reign, error) {
+// awaitLeader polls the given servers until they agree that one of them is the leader.
+func (n *node) awaitLeader(ctx context.Context, among []int) (leadership, error) {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	var lastErr error
@@ -87,20 +87,20 @@ func (n *node) agreement(ctx context.Context, among []int) (reign, error) {
 			}
 		}
 		if lastErr == nil {
-			if i := agreed(statuses); i >= 0 {
-				return reign{leader: among[i], term: statuses[i].RaftTerm}, nil
+			if i := agreedLeader(statuses); i >= 0 {
+				return leadership{leader: among[i], term: statuses[i].RaftTerm}, nil
 			}
 		}
 		select {
 		case <-ctx.Done():
-			return reign{}, fmt.Errorf("wait until the members agree on a leader: %w, at last %v", ctx.Err(), lastErr)
+			return leadership{}, fmt.Errorf("wait until the members agree on a leader: %w, at last %v", ctx.Err(), lastErr)
 		case <-tick.C:
 		}
 	}
 }
 
-// agreed gives the index of the one member that all of them say leads in the same term, and -1 if there is none.
-func agreed(statuses []*pb.StatusResponse) int {
+// agreedLeader returns the index of the member that all statuses name as the leader of the same term, or -1.
+func agreedLeader(statuses []*pb.StatusResponse) int {
 	leader := -1
 	for i, s := range statuses {
 		first := statuses[0]
@@ -111,41 +111,39 @@ func agreed(statuses []*pb.StatusResponse) int {
 			continue
 		}
 		if leader >= 0 {
-			return -1 // one member cannot be there twice
+			return -1 // two statuses come from the same member
 		}
 		leader = i
 	}
 	return leader
 }
 
-// stayed gives err, which a load has ended with, and errMoved when the cluster's leader is not, or not without a break, the
-// one that it was when the clients were connected.
-func (n *node) stayed(ctx context.Context, err error) error {
-	if n.reign.term == 0 || ctx.Err() != nil {
+// checkLeader returns errLeaderChanged if the leader or the term has changed since the start. Otherwise it returns err.
+func (n *node) checkLeader(ctx context.Context, err error) error {
+	if n.leadership.term == 0 || ctx.Err() != nil {
 		return err
 	}
-	s, statusErr := n.status(ctx, n.reign.leader)
+	s, statusErr := n.status(ctx, n.leadership.leader)
 	switch {
 	case statusErr != nil:
 		return firstError(err, statusErr)
-	case s.Leader != s.Header.GetMemberId() || s.RaftTerm != n.reign.term:
-		return fmt.Errorf("%w (%v)", errMoved, err)
+	case s.Leader != s.Header.GetMemberId() || s.RaftTerm != n.leadership.term:
+		return fmt.Errorf("%w (%v)", errLeaderChanged, err)
 	}
 	return err
 }
 
-// reignTries is how often a load is run until the leader stays the same.
-const reignTries = 3
+const maxLeaderAttempts = 3
 
-// untilOneLeads runs the load, each time on data of its own, until the leader has stayed the same.
-func (l Load) untilOneLeads(ctx context.Context, r *Run) (Figures, error) {
+// runWithStableLeader runs the load. If the leader changes, it runs the load again in a new directory.
+func (l Load) runWithStableLeader(ctx context.Context, r *Run) (Figures, error) {
 	for try := 1; ; try++ {
 		again := *r
 		if try > 1 {
 			again.Dir = filepath.Join(r.Dir, "try-"+strconv.Itoa(try))
 		}
 		figures, err := l.once(ctx, &again)
-		if !errors.Is(err, errMoved) || try == reignTries {
+		if !errors.Is(err, errLeaderChanged) || try == maxLeaderAttempts {
 			return figures, err
 		}
 		r.Log.Warn("the leader did not stay the same: once more", "load", l.Name, "server", r.Spec.Name, "error", err)

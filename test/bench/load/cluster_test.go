@@ -17,30 +17,29 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// says is a member's status: who it is, who leads and in which term.
-func says(member, leader, term uint64) *pb.StatusResponse {
+func statusOf(member, leader, term uint64) *pb.StatusResponse {
 	return &pb.StatusResponse{Header: &pb.ResponseHeader{ClusterId: 7, MemberId: member}, Leader: leader, RaftTerm: term}
 }
 
 func TestMembersAgreeOnALeader(t *testing.T) {
-	elsewhere := says(3, 2, 5)
+	elsewhere := statusOf(3, 2, 5)
 	elsewhere.Header.ClusterId = 8
 	for _, c := range []struct {
 		name     string
 		statuses []*pb.StatusResponse
 		want     int
 	}{
-		{"all name one of them", []*pb.StatusResponse{says(1, 2, 5), says(2, 2, 5), says(3, 2, 5)}, 1},
-		{"one knows of none", []*pb.StatusResponse{says(1, 2, 5), says(2, 2, 5), says(3, 0, 5)}, -1},
-		{"none knows of any", []*pb.StatusResponse{says(1, 0, 5), says(2, 0, 5)}, -1},
-		{"one names another", []*pb.StatusResponse{says(1, 2, 5), says(2, 2, 5), says(3, 1, 5)}, -1},
-		{"one is in an older term", []*pb.StatusResponse{says(1, 2, 5), says(2, 2, 5), says(3, 2, 4)}, -1},
-		{"they name one that is dead", []*pb.StatusResponse{says(1, 2, 5), says(3, 2, 5)}, -1},
-		{"one belongs to another cluster", []*pb.StatusResponse{says(1, 2, 5), says(2, 2, 5), elsewhere}, -1},
-		{"each leads itself", []*pb.StatusResponse{says(1, 1, 5), says(2, 2, 5), says(3, 3, 5)}, -1},
-		{"one is there twice", []*pb.StatusResponse{says(1, 1, 5), says(1, 1, 5)}, -1},
+		{"all name one of them", []*pb.StatusResponse{statusOf(1, 2, 5), statusOf(2, 2, 5), statusOf(3, 2, 5)}, 1},
+		{"one knows of none", []*pb.StatusResponse{statusOf(1, 2, 5), statusOf(2, 2, 5), statusOf(3, 0, 5)}, -1},
+		{"none knows of any", []*pb.StatusResponse{statusOf(1, 0, 5), statusOf(2, 0, 5)}, -1},
+		{"one names another", []*pb.StatusResponse{statusOf(1, 2, 5), statusOf(2, 2, 5), statusOf(3, 1, 5)}, -1},
+		{"one is in an older term", []*pb.StatusResponse{statusOf(1, 2, 5), statusOf(2, 2, 5), statusOf(3, 2, 4)}, -1},
+		{"they name one that is dead", []*pb.StatusResponse{statusOf(1, 2, 5), statusOf(3, 2, 5)}, -1},
+		{"one belongs to another cluster", []*pb.StatusResponse{statusOf(1, 2, 5), statusOf(2, 2, 5), elsewhere}, -1},
+		{"each leads itself", []*pb.StatusResponse{statusOf(1, 1, 5), statusOf(2, 2, 5), statusOf(3, 3, 5)}, -1},
+		{"one is there twice", []*pb.StatusResponse{statusOf(1, 1, 5), statusOf(1, 1, 5)}, -1},
 	} {
-		if got := agreed(c.statuses); got != c.want {
+		if got := agreedLeader(c.statuses); got != c.want {
 			t.Errorf("%s: %d, want %d", c.name, got, c.want)
 		}
 	}
@@ -61,11 +60,11 @@ func TestGapIsTheLongestSinceItBegan(t *testing.T) {
 			t.Errorf("a gap of %v with no success since it began", got)
 		}
 		next := g.next()
-		succeed(20 * time.Millisecond) // it has begun before
+		succeed(20 * time.Millisecond) // this gap started before the call of begin
 		select {
 		case <-next:
 		default:
-			t.Error("the next success is not told of")
+			t.Error("success did not close the channel from next")
 		}
 		if got := g.end(); got != 50*time.Millisecond {
 			t.Errorf("a gap of %v, want 50ms", got)
@@ -79,24 +78,24 @@ func TestGapIsTheLongestSinceItBegan(t *testing.T) {
 }
 
 func TestALoadIsRunAgainUntilTheLeaderStays(t *testing.T) {
-	for _, c := range []struct{ moves, runs int }{{0, 1}, {1, 2}, {reignTries - 1, reignTries}, {reignTries, reignTries}} {
+	for _, c := range []struct{ moves, runs int }{{0, 1}, {1, 2}, {maxLeaderAttempts - 1, maxLeaderAttempts}, {maxLeaderAttempts, maxLeaderAttempts}} {
 		runs, dirs := 0, map[string]bool{}
 		l := Load{Timeout: time.Minute, run: func(_ context.Context, r *Run) (Figures, error) {
 			runs++
 			dirs[r.Dir] = true
 			if runs <= c.moves {
-				return nil, fmt.Errorf("create: %w", errMoved)
+				return nil, fmt.Errorf("create: %w", errLeaderChanged)
 			}
 			return Figures{}, nil
 		}}
 		_, err := l.Do(t.Context(), &Run{Dir: filepath.Join(t.TempDir(), "run"), Log: slog.New(slog.DiscardHandler)})
-		if runs != c.runs || len(dirs) != runs || errors.Is(err, errMoved) != (c.moves == reignTries) {
+		if runs != c.runs || len(dirs) != runs || errors.Is(err, errLeaderChanged) != (c.moves == maxLeaderAttempts) {
 			t.Errorf("a leader that moves %d times: %d runs in %v, %v, want %d", c.moves, runs, dirs, err, c.runs)
 		}
 	}
 }
 
-// etcdCluster is a run on a real cluster, for a moment.
+// etcdCluster returns a very short run on a real etcd cluster.
 func etcdCluster(t *testing.T) *Run {
 	bin, err := filepath.Abs("../../../.build/bin")
 	if err != nil {
@@ -113,7 +112,7 @@ func etcdCluster(t *testing.T) *Run {
 	}
 }
 
-// What a client finds after an attempt of which it heard nothing is its own write, or wrong.
+// A create may be refused only if the client's own earlier attempt wrote the key.
 func TestARefusedCreate(t *testing.T) {
 	r := etcdCluster(t)
 	n, err := r.fresh(t.Context(), atLeader)
@@ -156,14 +155,14 @@ func TestLoadsOnACluster(t *testing.T) {
 			}
 			for _, m := range l.Measures {
 				if figures[m.ID] <= 0 {
-					t.Errorf("%s = %v, want more than nothing", m.ID, figures[m.ID])
+					t.Errorf("%s = %v, want > 0", m.ID, figures[m.ID])
 				}
 			}
 		})
 	}
 }
 
-func TestALeaderThatHasMovedIsFoundOut(t *testing.T) {
+func TestLeaderChangeIsDetected(t *testing.T) {
 	r := etcdCluster(t)
 	n, err := r.fresh(t.Context(), atLeader)
 	if err != nil {
@@ -173,19 +172,19 @@ func TestALeaderThatHasMovedIsFoundOut(t *testing.T) {
 	if _, err := r.fill(t.Context(), n, 100); err != nil {
 		t.Fatal(err)
 	}
-	old := n.reign.leader
+	old := n.leadership.leader
 	if err := n.procs[old].Kill(); err != nil {
 		t.Fatal(err)
 	}
 	others := slices.DeleteFunc(n.all(), func(at int) bool { return at == old })
-	if _, err := n.agreement(t.Context(), others); err != nil {
+	if _, err := n.awaitLeader(t.Context(), others); err != nil {
 		t.Fatal(err)
 	}
 	if err := n.restart(t.Context(), old); err != nil {
 		t.Fatal(err)
 	}
 	_, err = r.drive(t.Context(), n, plan{clients: 1, ops: 1}, func(context.Context, *worker) error { return nil })
-	if !errors.Is(err, errMoved) {
-		t.Errorf("after the leader was killed: %v, want errMoved", err)
+	if !errors.Is(err, errLeaderChanged) {
+		t.Errorf("after the leader was killed: %v, want errLeaderChanged", err)
 	}
 }

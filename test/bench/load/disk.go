@@ -10,9 +10,9 @@ import (
 
 const (
 	diskWarmPuts = 1000
-	diskPutsMany = 60_000 // some 60 MB: several of anybody's checkpoints
+	diskPutsMany = 60_000 // about 60 MB: enough for several checkpoints on every server
 	diskPutsOne  = 10_000
-	diskTime     = 8 * time.Second // for those who do not get so many done
+	diskTime     = 8 * time.Second // time limit for slow servers
 	quietTime    = 2 * time.Second
 	quietLimit   = 15 * time.Second
 	quietTick    = 100 * time.Millisecond
@@ -21,14 +21,12 @@ const (
 // diskWrites are writes of 1 KiB on new keys.
 type diskWrites struct {
 	clients int
-	name    string // of one of them
+	name    string // the operation's name
 	op      func(*writes, *Values) operation
 }
 
-// disk counts what the kernel has had to write for such writes, with what the server writes
-// afterwards until it is quiet. The second figure has what it writes when it is asked to end, too, so that nothing that
-// was put off escapes.
-// Where there are several servers the figures are the mean of them.
+// disk counts the bytes written to disk for w until the server is quiet.
+// A second figure also counts the shutdown, so it includes deferred writes. With several servers, the figures are their mean.
 func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	name, total := fmt.Sprintf("disk-%d.%s", w.clients, w.name), diskPutsOne
 	if w.clients > 1 {
@@ -63,7 +61,7 @@ func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	}
 }
 
-// warmDisk writes a little, so that files are made and grown, and gives the account once the server is quiet.
+// warmDisk writes a few keys, so that the server creates and grows its files. It returns the I/O counters once the server is quiet.
 func (r *Run) warmDisk(ctx context.Context, n *node, w diskWrites) (server.IO, error) {
 	ws := &writes{keys: keyspace{resource: "warm", namespaces: 100}, size: valueSize, clients: w.clients}
 	if _, err := r.drive(ctx, n, plan{clients: w.clients, ops: diskWarmPuts / w.clients}, w.op(ws, r.Values)); err != nil {
@@ -72,7 +70,7 @@ func (r *Run) warmDisk(ctx context.Context, n *node, w diskWrites) (server.IO, e
 	return n.quiet(ctx)
 }
 
-// diskWrites does the writes, checks them and gives their number.
+// diskWrites performs and verifies the writes, and returns their number.
 func (r *Run) diskWrites(ctx context.Context, n *node, w diskWrites, p plan) (int, error) {
 	ws := &writes{keys: pods, size: valueSize, clients: p.clients}
 	before, err := n.revision(ctx)
@@ -87,25 +85,25 @@ func (r *Run) diskWrites(ctx context.Context, n *node, w diskWrites, p plan) (in
 	return out.done, ws.verify(ctx, n, r.Values, result{before, out})
 }
 
-// quiet waits until the servers have written nothing for a while, for a bounded time, and gives the sum of their accounts then.
+// quiet waits, at most quietLimit, until the servers have written nothing for quietTime. It returns their I/O counters.
 func (n *node) quiet(ctx context.Context) (server.IO, error) {
 	limit := time.Now().Add(quietLimit)
-	last, err := n.account()
+	last, err := n.ioCounters()
 	since := time.Now()
 	for err == nil && time.Since(since) < quietTime && time.Now().Before(limit) {
 		if err = n.rest(ctx, quietTick); err != nil {
 			break
 		}
 		var now server.IO
-		if now, err = n.account(); now != last {
+		if now, err = n.ioCounters(); now != last {
 			last, since = now, time.Now()
 		}
 	}
 	return last, err
 }
 
-// account gives the sum of the servers' accounts.
-func (n *node) account() (server.IO, error) {
+// ioCounters returns the sum of the servers' I/O counters.
+func (n *node) ioCounters() (server.IO, error) {
 	var sum server.IO
 	for _, p := range n.procs {
 		io, err := server.ReadIO(p.Pid())

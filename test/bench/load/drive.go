@@ -12,12 +12,12 @@ import (
 	"github.com/keelson-io/keelson/test/bench/stats"
 )
 
-// plan says how long clients work: for a time or for a number of operations, whichever is over first; a zero is no bound.
+// plan limits the clients' work by time and by number of operations. The first limit reached ends it. Zero means no limit.
 type plan struct {
 	clients int
-	warm    time.Duration // operations that end in it are done but not counted
+	warm    time.Duration // operations that end during the warm-up are not counted
 	measure time.Duration
-	ops     int // of each client
+	ops     int // per client
 }
 
 // worker is one client in a closed loop: its next operation begins when the last one has ended.
@@ -28,11 +28,11 @@ type worker struct {
 	done   int   // operations answered
 	last   int64 // revision of its last write
 
-	sum  uint64 // of mix over its writes
+	sum  uint64 // sum of mix over the worker's writes
 	hist stats.Histogram
 }
 
-// wrote takes note of an acknowledged write. A client's revisions rise, since it waits for each.
+// wrote records an acknowledged write. A client's revisions must rise, because it waits for each write.
 func (w *worker) wrote(index int, revision int64) error {
 	if revision <= w.last {
 		return fmt.Errorf("%w: a write at revision %d after one at %d", ErrWrong, revision, w.last)
@@ -42,26 +42,25 @@ func (w *worker) wrote(index int, revision int64) error {
 	return nil
 }
 
-// outcome is what all workers did together.
+// outcome is the combined result of all workers.
 type outcome struct {
-	done    int           // operations answered, those that were not counted included
-	least   int           // operations that every client has done
-	sum     uint64        // of mix over all writes
-	counted int           // operations that ended within the measure
-	elapsed time.Duration // of the measure
+	done    int           // all answered operations, counted or not
+	least   int           // operations of the slowest client
+	sum     uint64        // sum of mix over all writes
+	counted int           // operations that ended during the measurement
+	elapsed time.Duration // length of the measurement
 	hist    stats.Histogram
-	servers []int // counted, of each server's clients
+	servers []int // counted operations per server
 }
 
 func (o *outcome) rate() float64 { return float64(o.counted) / o.elapsed.Seconds() }
 
 func (o *outcome) p99() float64 { return o.hist.Quantile(0.99).Seconds() }
 
-// leastShare gives the share of the server that has done least, of 1.
+// leastShare returns the slowest server's fraction of the counted operations.
 func (o *outcome) leastShare() float64 { return float64(slices.Min(o.servers)) / float64(o.counted) }
 
-// drive has p.clients workers do op until the plan is over. The first error ends all. In a cluster it is an error, too,
-// when the leader is another one afterwards.
+// drive runs op on p.clients workers until the plan ends or a worker fails. A change of leader is also an error.
 func (r *Run) drive(ctx context.Context, n *node, p plan, op func(context.Context, *worker) error) (*outcome, error) {
 	if r.Ops > 0 && p.ops == 0 {
 		p = plan{clients: p.clients, ops: r.Ops}
@@ -80,7 +79,7 @@ func (r *Run) drive(ctx context.Context, n *node, p plan, op func(context.Contex
 	for _, w := range workers {
 		group.Go(func() error { return w.loop(gctx, p.ops, window{from, to}, op) })
 	}
-	if err := n.stayed(ctx, group.Wait()); err != nil {
+	if err := n.checkLeader(ctx, group.Wait()); err != nil {
 		return nil, err
 	}
 	out := &outcome{elapsed: p.measure, least: workers[0].done, servers: make([]int, len(n.procs))}
@@ -101,7 +100,7 @@ func (r *Run) drive(ctx context.Context, n *node, p plan, op func(context.Contex
 	return out, nil
 }
 
-// window is the time in which operations must end to count.
+// window is the measured period. An operation counts if it ends in this period.
 type window struct{ from, to time.Time }
 
 func (w *worker) loop(ctx context.Context, ops int, in window, op func(context.Context, *worker) error) error {

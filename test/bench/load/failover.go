@@ -17,15 +17,14 @@ import (
 
 const (
 	failoverKills   = 10
-	failoverClients = 9                      // as many at each member
+	failoverClients = 9                      // three per member
 	failoverAttempt = 100 * time.Millisecond // then a client tries the next member
-	failoverPause   = 5 * time.Millisecond   // of a client after each attempt
-	failoverRest    = 2 * time.Second        // of the cluster, whole again, before the next kill
+	failoverPause   = 5 * time.Millisecond   // a client's pause after each attempt
+	failoverRest    = 2 * time.Second        // how long the complete cluster runs before the next kill
 )
 
-// failover kills the leader while clients create keys, again and again, and takes the time in which none of them got a
-// write done. Each client has a member of its own, where it begins every create, and goes on to the next one when an attempt
-// has failed or taken too long. The member is started again before the next kill.
+// failover repeatedly kills and restarts the leader while clients create keys. It measures how long no write succeeds.
+// A client sends each create to its own member first, and tries the next member after an error or a timeout.
 func failover(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -36,7 +35,7 @@ func failover(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := newFailing(r, n)
+	f := newFailoverRun(r, n)
 	gaps, err := f.run(ctx, r.number(failoverKills, 1))
 	if err != nil {
 		return nil, err
@@ -52,19 +51,19 @@ func failover(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"failover.gap": spread.Median, "failover.longest": spread.Max}, nil
 }
 
-// failing is a cluster that fails under its clients.
-type failing struct {
+// failoverRun is the state of one run of the failover load.
+type failoverRun struct {
 	*Run
 	n       *node
-	members []*clientv3.Client // a connection to each, which the clients share
+	members []*clientv3.Client // one connection per member, shared by the clients
 	writes  *writes
-	stop    chan struct{} // closed when the clients shall end, each when its create is acknowledged
-	done    []int         // creates of each client, which it alone writes until it has ended
+	stop    chan struct{} // closed to stop the clients after their current create
+	done    []int         // creates per client; each client writes only its own element
 	gap     gap
 }
 
-func newFailing(r *Run, n *node) *failing {
-	f := &failing{
+func newFailoverRun(r *Run, n *node) *failoverRun {
+	f := &failoverRun{
 		Run: r, n: n, stop: make(chan struct{}), done: make([]int, failoverClients),
 		writes: &writes{keys: pods, size: valueSize, clients: failoverClients},
 	}
@@ -74,8 +73,8 @@ func newFailing(r *Run, n *node) *failing {
 	return f
 }
 
-// run has the clients write until the leader has been killed so many times, and gives the time of each in seconds.
-func (f *failing) run(ctx context.Context, kills int) ([]float64, error) {
+// run kills the leader the given number of times under load. It returns the seconds without writes for each kill.
+func (f *failoverRun) run(ctx context.Context, kills int) ([]float64, error) {
 	group, ctx := errgroup.WithContext(ctx)
 	for client := range failoverClients {
 		group.Go(func() error { return f.create(ctx, client) })
@@ -96,8 +95,8 @@ func (f *failing) run(ctx context.Context, kills int) ([]float64, error) {
 	return gaps, err
 }
 
-// create has one client create one key after the other.
-func (f *failing) create(ctx context.Context, client int) error {
+// create is the loop of one client.
+func (f *failoverRun) create(ctx context.Context, client int) error {
 	for {
 		i := f.done[client]*failoverClients + client
 		if err := f.createOne(ctx, client, i); err != nil {
@@ -116,8 +115,8 @@ func (f *failing) create(ctx context.Context, client int) error {
 	}
 }
 
-// createOne tries one member after the other until one has acknowledged the create of the key of index i.
-func (f *failing) createOne(ctx context.Context, client, i int) error {
+// createOne tries the members in turn until one of them acknowledges the create of key i.
+func (f *failoverRun) createOne(ctx context.Context, client, i int) error {
 	key, value := f.writes.keys.key(i), f.Values.at(i, 0, valueSize)
 	for attempt := 0; ; attempt++ {
 		err := try(ctx, f.members[(client+attempt)%len(f.members)], known{key, value}, attempt > 0)
@@ -130,7 +129,7 @@ func (f *failing) createOne(ctx context.Context, client, i int) error {
 	}
 }
 
-// try makes one attempt. If there was one before, of which nothing was heard, its write may be there.
+// try makes one attempt to create a key. If again is set, an earlier attempt may have written the key already.
 func try(ctx context.Context, c *clientv3.Client, k known, again bool) error {
 	ctx, cancel := context.WithTimeout(ctx, failoverAttempt)
 	defer cancel()
@@ -163,17 +162,16 @@ func pause(ctx context.Context) error {
 	}
 }
 
-// kill lets the cluster rest, kills the leader, and starts it again when the others have written on. It gives the time
-// without a write.
-func (f *failing) kill(ctx context.Context) (time.Duration, error) {
+// kill kills the leader, and restarts it once the other members accept writes. It returns the time without writes.
+func (f *failoverRun) kill(ctx context.Context) (time.Duration, error) {
 	if err := f.n.rest(ctx, f.time(failoverRest)); err != nil {
 		return 0, err
 	}
-	old, err := f.n.agreement(ctx, f.n.all())
+	old, err := f.n.awaitLeader(ctx, f.n.all())
 	if err != nil {
 		return 0, err
 	}
-	if err := f.written(ctx); err != nil { // a gap begins with a write
+	if err := f.awaitWrite(ctx); err != nil { // a gap begins with a write
 		return 0, err
 	}
 	f.gap.begin()
@@ -181,10 +179,10 @@ func (f *failing) kill(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	others := slices.DeleteFunc(f.n.all(), func(at int) bool { return at == old.leader })
-	if _, err := f.n.agreement(ctx, others); err != nil {
+	if _, err := f.n.awaitLeader(ctx, others); err != nil {
 		return 0, err
 	}
-	if err := f.written(ctx); err != nil { // by the new leader
+	if err := f.awaitWrite(ctx); err != nil { // a write under the new leader
 		return 0, err
 	}
 	longest := f.gap.end()
@@ -192,8 +190,8 @@ func (f *failing) kill(ctx context.Context) (time.Duration, error) {
 	return longest, f.n.restart(ctx, old.leader)
 }
 
-// written waits for the next write that is acknowledged.
-func (f *failing) written(ctx context.Context) error {
+// awaitWrite waits for the next acknowledged write.
+func (f *failoverRun) awaitWrite(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -202,7 +200,7 @@ func (f *failing) written(ctx context.Context) error {
 	}
 }
 
-// restart starts a server again that has ended, and waits until it serves and all members have a leader.
+// restart starts a stopped server, and waits until it serves and all members agree on a leader.
 func (n *node) restart(ctx context.Context, at int) error {
 	p, err := server.Start(n.spec, n.opts[at])
 	if err != nil {
@@ -212,16 +210,16 @@ func (n *node) restart(ctx context.Context, at int) error {
 	if err := n.awaitOne(ctx, at, known{key: probe}); err != nil {
 		return fmt.Errorf("wait until a member serves again: %w", err)
 	}
-	_, err = n.agreement(ctx, n.all())
+	_, err = n.awaitLeader(ctx, n.all())
 	return err
 }
 
-// gap finds the longest time between two successes one after the other. Its methods may be called from several goroutines.
+// gap measures the longest time between two consecutive successes. It is safe for concurrent use.
 type gap struct {
-	mu      sync.Mutex
-	last    time.Time     // the last success
-	longest time.Duration // since begin, up to the last success
-	waiting chan struct{} // closed by the next success; nil when nobody waits
+	mu          sync.Mutex
+	last        time.Time     // the last success
+	longest     time.Duration // since begin, up to the last success
+	nextSuccess chan struct{} // closed by the next success; nil when nobody waits
 }
 
 func (g *gap) success() {
@@ -232,30 +230,30 @@ func (g *gap) success() {
 		g.longest = max(g.longest, now.Sub(g.last))
 	}
 	g.last = now
-	if g.waiting != nil {
-		close(g.waiting)
-		g.waiting = nil
+	if g.nextSuccess != nil {
+		close(g.nextSuccess)
+		g.nextSuccess = nil
 	}
 }
 
-// begin forgets what was before; but a gap that has begun with the last success before it counts from there.
+// begin starts a new measurement. Its first gap counts from the last success before the call.
 func (g *gap) begin() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.longest = 0
 }
 
-// next is closed by the next success.
+// next returns a channel that the next success closes.
 func (g *gap) next() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.waiting == nil {
-		g.waiting = make(chan struct{})
+	if g.nextSuccess == nil {
+		g.nextSuccess = make(chan struct{})
 	}
-	return g.waiting
+	return g.nextSuccess
 }
 
-// end gives the longest gap since begin.
+// end returns the longest gap since begin.
 func (g *gap) end() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -8,25 +8,25 @@ import (
 // poolSize is the size of the random text from which values are cut. It is prime so that offsets do not repeat early.
 const poolSize = 16<<20 + 43
 
-// Values cuts values out of random bytes, the same in every run. A value costs nothing and is known again when read.
+// Values slices values out of a fixed pool of random bytes. So a value needs no allocation, and a reader can verify it.
 type Values struct{ pool string }
 
-// NewValues makes the random bytes. It takes some 20 ms; one Values serves all loads.
+// NewValues fills the pool, which takes about 20 ms. All loads can share the result.
 func NewValues() *Values {
 	pool := make([]byte, poolSize)
 	_, _ = rand.NewChaCha8([32]byte{'k', 'e', 'e', 'l'}).Read(pool) // never fails
 	return &Values{pool: string(pool)}
 }
 
-// at gives the value of key i in its given generation, size bytes long.
+// at returns the value of key i in its given generation, size bytes long.
 func (v *Values) at(i, generation, size int) string {
 	span := uint64(len(v.pool) - size)
 	off := (uint64(i)*2_654_435_761 + uint64(generation)*40_503_001) % span
 	return v.pool[off : off+uint64(size)]
 }
 
-// keyspace names keys as kube-apiserver does: /registry/<resource>/<namespace>/<name>. All names have the same length, so
-// that the last indexDigits bytes of a key are its index.
+// keyspace names keys as kube-apiserver does: /registry/<resource>/<namespace>/<name>.
+// The last indexDigits bytes of a key are its index.
 type keyspace struct {
 	resource   string
 	namespaces int
@@ -34,10 +34,9 @@ type keyspace struct {
 
 const indexDigits = 8
 
-// prefix is what all keys of the keyspace begin with.
 func (k keyspace) prefix() string { return "/registry/" + k.resource + "/" }
 
-// namespace is the prefix of all keys in namespace n.
+// namespace returns the prefix of all keys in namespace n.
 func (k keyspace) namespace(n int) string {
 	return string(append(k.appendNamespace(nil, n), '/'))
 }
@@ -47,7 +46,7 @@ func (k keyspace) appendNamespace(b []byte, n int) []byte {
 	return appendPadded(b, n, 4)
 }
 
-// key is the key of index i; consecutive ones lie in different namespaces.
+// key returns the key with index i. Consecutive keys are in different namespaces.
 func (k keyspace) key(i int) string {
 	b := k.appendNamespace(make([]byte, 0, 64), i%k.namespaces)
 	b = append(b, "/object-"...)
@@ -70,7 +69,7 @@ func pow10(n int) int {
 	return p
 }
 
-// indexOf gives the index of a key of any keyspace, or -1 when it is none.
+// indexOf returns the index of a key, or -1 if the key belongs to no keyspace.
 func indexOf(key []byte) int {
 	if len(key) < indexDigits {
 		return -1
@@ -85,8 +84,7 @@ func indexOf(key []byte) int {
 	return n
 }
 
-// mix is a hash of a write, by key index and revision. Sums of it are equal when two sets of writes are, and else not,
-// by any likelihood.
+// mix hashes a write. Two sets of writes with the same sum of hashes are almost certainly equal.
 func mix(index int, revision int64) uint64 {
 	x := uint64(index)<<40 ^ uint64(revision)
 	x ^= x >> 33

@@ -8,7 +8,7 @@ import (
 
 const (
 	killedClients = 100
-	// killedPuts are acknowledged before the kill. With a fixed time instead, a faster server would have more to load.
+	// killedPuts is the number of puts before the kill. With a fixed time instead, a faster server would have more to load.
 	killedPuts = 30_000
 )
 

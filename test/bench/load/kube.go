@@ -22,16 +22,16 @@ const (
 	kubeCompactedIdle = 3 * kubeCompact
 )
 
-// controlPlane says what a load does with the control plane.
+// controlPlane describes a load on a Kubernetes control plane.
 type controlPlane struct {
-	name    string        // of the load
+	name    string        // the load's name
 	pods    int           // 0: no nodes either
-	idle    time.Duration // how long it is measured at rest; 0: the creation of the pods is measured
-	compact time.Duration // between two compactions; 0: kube-apiserver's default
+	idle    time.Duration // how long to measure the idle cluster; 0: measure the creation of the pods
+	compact time.Duration // compaction interval; 0: kube-apiserver's default
 }
 
-// Kube lists the loads of a whole Kubernetes control plane. The program is test/kube/cmd/kube-bench: the libraries of Kubernetes
-// are in its module alone.
+// Kube lists the loads of a Kubernetes control plane. program is the binary of test/kube/cmd/kube-bench.
+// It is separate because only that module depends on Kubernetes.
 func Kube(program string) []Load {
 	var (
 		pods          = controlPlane{name: "kube-pods", pods: kubePods}
@@ -75,7 +75,7 @@ func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, 
 
 // figuresOf runs a program of test/kube, and returns the figures that it prints, under the name of the load.
 func (r *Run) figuresOf(cmd *exec.Cmd, load string) (Figures, error) {
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // it ends the control plane
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // lets the program stop its control plane
 	cmd.WaitDelay = time.Minute
 	log, err := os.Create(r.LogFile)
 	if err != nil {

@@ -17,7 +17,7 @@ const (
 	largeValue   = 10_000
 	largeWriters = 100
 	largeSettle  = 10 * time.Second
-	// largePause is the time between two puts of the client whose waiting is measured.
+	// largePause is the pause between the puts whose latency is measured.
 	largePause = 5 * time.Millisecond
 )
 
@@ -35,8 +35,8 @@ func Large() []Load {
 	}}}
 }
 
-// large writes many objects of 10 kB, overwrites each once, and starts the server again. Then it measures how long a client waits for a
-// put while the store is compacted, defragmented and saved.
+// large writes many objects of 10 kB twice, and restarts the server.
+// Then it measures the latency of puts during a compaction, a defragmentation and a snapshot.
 func large(ctx context.Context, r *Run) (Figures, error) {
 	total := r.number(largeKeys/largeWriters, 1) * largeWriters
 	figures := Figures{}
@@ -130,7 +130,7 @@ func (n *node) maintain(ctx context.Context, figures Figures) error {
 	return nil
 }
 
-// longestPut has a client put small values all the time while do runs. It returns how long the longest put took, and do.
+// longestPut puts small values while do runs. It returns the longest latency of a put, and the duration of do.
 func (n *node) longestPut(ctx context.Context, do func(context.Context) error) (longest, took time.Duration, err error) {
 	writer, err := dial(n.procs[0].Client, n.user)
 	if err != nil {

@@ -10,10 +10,10 @@ import (
 	"github.com/keelson-io/keelson/test/bench/stats"
 )
 
-// ErrWrong says that a server answered without an error, but not what it should have.
+// ErrWrong means that a server returned a wrong answer without an error.
 var ErrWrong = errors.New("load: wrong answer")
 
-// Unit is what a figure counts.
+// Unit is the unit of a figure.
 type Unit string
 
 // The units of figures.
@@ -22,36 +22,36 @@ const (
 	Seconds   Unit = "s"
 	Bytes     Unit = "B"
 	Number    Unit = "1"
-	Share     Unit = "%" // of 1
+	Share     Unit = "%" // stored as a fraction from 0 to 1
 )
 
-// MoreIsBetter says which way a figure is good.
+// MoreIsBetter reports whether a higher figure is better.
 func (u Unit) MoreIsBetter() bool { return u == PerSecond || u == Share }
 
 // Measure is one figure of a load.
 type Measure struct {
 	// ID names the figure in results and floors.
 	ID string
-	// Title is its line in tables; a measure without one is in the JSON alone.
+	// Title labels the row in tables. A measure without a title appears only in the JSON.
 	Title string
-	// Unit is its unit, which says whether more is better.
+	// Unit also determines whether more is better.
 	Unit Unit
 }
 
-// Figures are what one run of a load gives, by Measure.ID.
+// Figures are the results of one run of a load, by Measure.ID.
 type Figures map[string]float64
 
-// Load is one way to work on a server.
+// Load is one workload of the benchmark.
 type Load struct {
 	// Name selects the load on the command line.
 	Name string
-	// Measures are the figures it gives.
+	// Measures describe the load's figures.
 	Measures []Measure
-	// Timeout bounds one run of it, with starting the server.
+	// Timeout limits one run, including the server's start.
 	Timeout time.Duration
-	// Without gives the reason why a server, by name, is left out.
+	// Without maps the name of each skipped server to the reason.
 	Without map[string]string
-	// Shares are the IDs of those measures that have a meaning only where several servers share the data.
+	// Shares are the IDs of the measures that apply only if several servers share the data.
 	Shares []string
 	// repeats is how many runs make a round at full scale; 0 means one.
 	repeats int
@@ -61,13 +61,13 @@ type Load struct {
 	run func(ctx context.Context, r *Run) (Figures, error)
 }
 
-// Elsewhere says that this load is not run here: its figures are read from a file that another test has left.
+// Elsewhere reports whether another program runs this load and leaves the figures in a file.
 func (l Load) Elsewhere() bool { return l.run == nil }
 
 // Runs returns how many runs on each server make a round. The servers take turns run by run.
 func (l Load) Runs(scale float64) int { return max(1, int(float64(l.repeats)*scale)) }
 
-// Combine returns the figures of a round from those of its runs. It returns nil if a run has failed, and so is nil.
+// Combine merges the figures of a round's runs. A failed run has nil figures; then Combine returns nil.
 func (l Load) Combine(runs []Figures) Figures {
 	round, values := Figures{}, map[string][]float64{}
 	for _, run := range runs {
@@ -87,8 +87,8 @@ func (l Load) Combine(runs []Figures) Figures {
 	return round
 }
 
-// gives says whether a run of the load on the server has the measure.
-func (l Load) gives(m Measure, spec server.Spec) bool {
+// measures reports whether the load produces m on the given server.
+func (l Load) measures(m Measure, spec server.Spec) bool {
 	return spec.Processes > 1 || !slices.Contains(l.Shares, m.ID)
 }
 

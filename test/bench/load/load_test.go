@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// TestMain makes the test's binary the null server, too, as the benchmark's own is.
+// TestMain lets the test binary act as the null server, as the benchmark's binary does.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 2 && os.Args[1] == "null" {
 		os.Exit(serveNull(strings.TrimPrefix(os.Args[2], "-listen=")))
@@ -47,7 +47,7 @@ func nullRun(t *testing.T) *Run {
 	}
 }
 
-// Every load that the null server takes part in gives all its figures, so its checks hold where everything is right.
+// On a correct server, every load passes its checks and returns all its figures.
 func TestLoadsOnTheNullServer(t *testing.T) {
 	ran := 0
 	elsewhere := []string{"failover", "memory", "disk-100", "disk-1"} // see TestLoadsOnACluster
@@ -63,7 +63,7 @@ func TestLoadsOnTheNullServer(t *testing.T) {
 			}
 			for id, v := range figures {
 				if v <= 0 {
-					t.Errorf("%s = %v, want more than nothing", id, v)
+					t.Errorf("%s = %v, want > 0", id, v)
 				}
 			}
 		})
@@ -73,7 +73,7 @@ func TestLoadsOnTheNullServer(t *testing.T) {
 	}
 }
 
-// The loads that need a store give all their figures on etcd.
+// The loads that need a real store return all their figures on etcd.
 func TestWayToDisk(t *testing.T) {
 	for _, l := range WayToDisk() {
 		if l.Without[server.Null] == "" {
@@ -89,15 +89,14 @@ func TestWayToDisk(t *testing.T) {
 			}
 			for id, v := range figures {
 				if v <= 0 {
-					t.Errorf("%s = %v, want more than nothing", id, v)
+					t.Errorf("%s = %v, want > 0", id, v)
 				}
 			}
 		})
 	}
 }
 
-// A server that forgets between two starts fails the restart's check.
-func TestRestartOnAServerThatForgets(t *testing.T) {
+func TestRestartDetectsLostData(t *testing.T) {
 	r := nullRun(t)
 	if err := os.WriteFile(filepath.Join(r.Keep, "filled"), []byte("20000"), 0o600); err != nil {
 		t.Fatal(err)
@@ -115,8 +114,8 @@ func TestAServerThatEndsIsAnError(t *testing.T) {
 	}
 }
 
-// Two processes of the null server share nothing: what was written at one is missing at the other.
-func TestServersThatDoNotShareTheirDataAreFoundOut(t *testing.T) {
+// Two null servers share no data, so each lacks the other's writes.
+func TestUnsharedDataIsDetected(t *testing.T) {
 	r := nullRun(t)
 	r.Spec.Processes = 2
 	if _, err := create("create-10", 10, everywhere)(t.Context(), r); !errors.Is(err, ErrWrong) {
@@ -134,7 +133,7 @@ func TestServersGetConnectionsInTurn(t *testing.T) {
 	defer n.stop(t.Context())
 	for _, c := range []struct {
 		total int
-		at    where
+		at    target
 		want  []int
 	}{
 		{4, everywhere, []int{0, 1, 0, 1}},
@@ -162,7 +161,7 @@ func TestServersGetConnectionsInTurn(t *testing.T) {
 	}
 }
 
-// A server that does not use its database is no server on Postgres.
+// A load on Postgres fails if the server never connects to the database.
 func TestConnectionsToPostgresAreCounted(t *testing.T) {
 	r := nullRun(t)
 	r.Spec.Postgres = true

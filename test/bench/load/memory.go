@@ -17,7 +17,7 @@ const (
 	memoryClients = 100
 )
 
-// memory reads the resident memory after as many creates as there are keys in the lists.
+// memory creates listKeys keys and reads the resident memory.
 func memory(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -34,8 +34,8 @@ func memory(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"memory.10k": rss.largest}, nil
 }
 
-// lifecycle reads the resident memory after the same creates. Then it lists, updates and deletes the keys, and reads the
-// anonymous memory.
+// lifecycle creates listKeys keys and reads the resident memory.
+// Then it lists, updates and deletes the keys, and reads the anonymous memory.
 func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -67,8 +67,8 @@ func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"lifecycle.created": created.largest, "lifecycle.deleted": float64(anonymous)}, err
 }
 
-// memoryOfMembers reads the resident memory of a cluster's members after the same creates, and again after many more
-// updates of the same keys, without a compaction. That they are all there is looked at last, since that is work.
+// memoryOfMembers reads the members' resident memory after listKeys creates, and again after many updates without a compaction.
+// It verifies the keys last, because that would affect the measurement.
 func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {
@@ -117,7 +117,7 @@ func (n *node) settledRSS(ctx context.Context, settle time.Duration) (resident, 
 	return all, nil
 }
 
-// rest lets time go by. That a server did not live through it is an error.
+// rest waits for d. It returns an error if a server has exited.
 func (n *node) rest(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():

@@ -8,11 +8,10 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Postgres lists the loads for servers that keep their data in Postgres: some of those of All, with what matters
-// beside them there.
+// Postgres lists the loads for servers on Postgres. They are a subset of All, with extra measures.
 func Postgres() []Load {
 	const (
-		enough = 3 * time.Minute // with Postgres' start, and at kine's pace
+		enough = 3 * time.Minute // allows for the start of Postgres and for kine's speed
 		same   = "it is read as from one"
 	)
 	var loads []Load
@@ -33,8 +32,8 @@ func Postgres() []Load {
 	return loads
 }
 
-// countConnections samples how many connections to the database the servers have from the plan's measure on, and gives a
-// function that waits for the end of that and gives the most that one server had: 0 where there is no database.
+// countConnections samples the servers' database connections during the measurement.
+// The returned function waits for the sampling to end. It returns the highest count of any one server, or 0 without a database.
 func (n *node) countConnections(ctx context.Context, p plan) func() (int, error) {
 	if n.database == nil {
 		return func() (int, error) { return 0, nil }

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// profile fetches a CPU profile of the server, or of a cluster's leader, from the plan's measure on, if one is wanted, and gives a function that
-// waits for its end. A profiled run is slower: its figures are for looking at the profile beside them.
+// profile records a CPU profile of the server, or the leader, during the measurement if r.Profile is set.
+// The returned function waits for the profile. Profiling slows the server, so do not compare the run's figures.
 func (r *Run) profile(ctx context.Context, n *node, p plan) func() error {
 	if r.Profile == "" || r.Spec.Pprof == "" {
 		return func() error { return nil }
@@ -22,7 +22,7 @@ func (r *Run) profile(ctx context.Context, n *node, p plan) func() error {
 		case <-ctx.Done():
 			done <- ctx.Err()
 		case <-time.After(p.warm):
-			done <- fetchProfile(ctx, n.procs[n.reign.leader].Client, r.Profile, p.measure)
+			done <- fetchProfile(ctx, n.procs[n.leadership.leader].Client, r.Profile, p.measure)
 		}
 	}()
 	return func() error { return <-done }

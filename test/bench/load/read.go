@@ -32,11 +32,11 @@ func (r *Run) fill(ctx context.Context, n *node, total int) (*writes, error) {
 	return ws, ws.verify(ctx, n, r.Values, result{before, out})
 }
 
-// keys is the number of keys in the loads that read, a multiple of fill's clients.
+// keys returns the number of keys for the read loads. It is a multiple of fill's client count.
 func (r *Run) keys() int { return r.number(listKeys/100, 10) * 100 }
 
-// get reads single keys at random, linearizable if opts do not say otherwise, by clients that are there where at says.
-func get(name string, at where, opts ...clientv3.OpOption) func(context.Context, *Run) (Figures, error) {
+// get reads single keys in scattered order from the selected servers. Reads are linearizable by default.
+func get(name string, at target, opts ...clientv3.OpOption) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		n, err := r.fresh(ctx, at)
 		if err != nil {
@@ -44,14 +44,14 @@ func get(name string, at where, opts ...clientv3.OpOption) func(context.Context,
 		}
 		defer n.stop(ctx)
 		total := r.keys()
-		ws, err := r.fill(ctx, n, total) // and every server has been seen with all of it, so that serializable reads find it
+		ws, err := r.fill(ctx, n, total) // fill checks every server, so serializable reads find all keys
 		if err != nil {
 			return nil, err
 		}
 		p := plan{clients: 100, warm: r.time(warmTime), measure: r.time(getTime)}
 		profiled := r.profile(ctx, n, p)
 		out, err := r.drive(ctx, n, p, func(ctx context.Context, w *worker) error {
-			// A stride that is prime to the number of keys visits all of them without an order.
+			// The stride is coprime to the number of keys, so it visits every key.
 			i := (w.id*total/100 + w.done*7919) % total
 			return checkValue(ctx, w.client, ws.keys.key(i), r.Values.at(i, 0, ws.size), opts...)
 		})
@@ -62,7 +62,7 @@ func get(name string, at where, opts ...clientv3.OpOption) func(context.Context,
 	}
 }
 
-// list reads the same keys whole, in pages, without values, and as a count, one way after the other.
+// list measures four kinds of list on the same keys: unpaged, paged, keys only and count only.
 func list(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -123,7 +123,7 @@ func (l *lister) count(ctx context.Context, w *worker) error {
 	return nil
 }
 
-// check wants all keys, in order (looked at in full by each client's first list alone), with values of the given size.
+// check verifies a list's length, order and value sizes. After a client's first list it checks only a sample of the keys.
 func (l *lister) check(w *worker, resp *clientv3.GetResponse, size int) error {
 	if len(resp.Kvs) != l.total || resp.Count != int64(l.total) || resp.More {
 		return fmt.Errorf("%w: a list of %d keys, count %d, want %d", ErrWrong, len(resp.Kvs), resp.Count, l.total)
@@ -143,7 +143,7 @@ func (l *lister) check(w *worker, resp *clientv3.GetResponse, size int) error {
 	return nil
 }
 
-// paged walks all pages as kube-apiserver does: from the key after the last, at the first page's revision.
+// paged reads all pages as kube-apiserver does. Each page continues after the previous one, at the first page's revision.
 func (l *lister) paged(ctx context.Context, w *worker) error {
 	opts := []clientv3.OpOption{clientv3.WithRange(l.end), clientv3.WithLimit(pageSize)}
 	from, last, seen := l.prefix, "", 0

@@ -20,8 +20,8 @@ const (
 
 var configmaps = keyspace{resource: "configmaps", namespaces: 100}
 
-// restart starts the server on a million keys and reads how long it takes until it answers, and its memory after that.
-// The keys are put once, by plain puts, and the data is used again in later rounds; what is measured is the start.
+// restart starts the server on a million keys. It measures the time to the first answer, and then the memory.
+// The first round puts the keys, and later rounds reuse the data.
 func restart(ctx context.Context, r *Run) (Figures, error) {
 	total, err := r.filled(ctx)
 	if err != nil {
@@ -36,7 +36,7 @@ func restart(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Looked at last, since to count is work.
+	// Verify last, because counting the keys would affect the measurement.
 	if err := r.verifyBig(ctx, n, total); err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func (r *Run) verifyBig(ctx context.Context, n *node, total int) error {
 
 func (r *Run) keptData() string { return filepath.Join(r.Keep, "data") }
 
-// filled makes sure that the kept data is there, and gives the number of its keys.
+// filled creates the data in r.Keep unless it exists, and returns the number of keys.
 func (r *Run) filled(ctx context.Context) (int, error) {
 	total := r.number(bigKeys/bigClients, 10) * bigClients
 	mark := filepath.Join(r.Keep, "filled")

@@ -26,38 +26,37 @@ const probe = "/bench/probe"
 
 // Run is one run of one load on one server.
 type Run struct {
-	// Spec is the server.
 	Spec server.Spec
-	// Scale multiplies durations and numbers of keys; 1 is the real thing.
+	// Scale multiplies durations and numbers of keys. 1 is a full run.
 	Scale float64
-	// Ops, when it is not 0, bounds each client of a measure by a number of operations instead of a time.
+	// Ops, if not 0, replaces time limits by a number of operations per client.
 	Ops int
 	// Connections is how many connections the clients share.
 	Connections int
-	// Dir is an empty directory of this run alone, deleted by the caller afterwards.
+	// Dir is an empty directory for this run. The caller deletes it afterwards.
 	Dir string
 	// Keep is a directory for data that later rounds of the same load and server use again.
 	Keep string
-	// LogFile takes the server's output.
+	// LogFile receives the server's output.
 	LogFile string
-	// Profile is a file for the server's CPU profile during the measure, empty for none.
+	// Profile is the file for the server's CPU profile. Empty: no profile.
 	Profile string
 	// Values are the values to write.
 	Values *Values
-	// Log tells what goes on.
+	// Log receives progress messages.
 	Log *slog.Logger
 
-	user string // the clients log in; "": they do not
+	user string // the clients log in as this user; "": no login
 }
 
-// Do runs the load within its timeout, once more where the leader of a cluster did not stay the same. Whatever it started has ended when it returns.
+// Do runs the load within its timeout, and repeats it if the leader changes. It stops all its processes before it returns.
 func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
-	figures, err := l.untilOneLeads(ctx, r)
+	figures, err := l.runWithStableLeader(ctx, r)
 	if err != nil {
-		return nil, err // whoever has called knows which load and server
+		return nil, err // the caller adds the names of the load and the server
 	}
 	for _, m := range l.Measures {
-		if _, ok := figures[m.ID]; !ok && l.gives(m, r.Spec) {
+		if _, ok := figures[m.ID]; !ok && l.measures(m, r.Spec) {
 			return nil, fmt.Errorf("%w: the load has given no figure %s", ErrWrong, m.ID)
 		}
 	}
@@ -67,20 +66,20 @@ func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
 // time scales a duration.
 func (r *Run) time(d time.Duration) time.Duration { return time.Duration(float64(d) * r.Scale) }
 
-// number scales a number of keys, to no less than least.
+// number scales n. The result is never below least.
 func (r *Run) number(n, least int) int { return max(least, int(float64(n)*r.Scale)) }
 
 // node is a running server, or several that serve the same data, with connections to them.
 type node struct {
-	spec     server.Spec
-	procs    []*server.Process
-	opts     []server.Options // with which they were started
-	database *server.Postgres // nil where there is none
-	user     string           // who logs in; "": nobody
-	log      string
-	conns    []conn
-	shared   []conn // those of conns which the clients share
-	reign    reign  // of the leader when the cluster was new
+	spec       server.Spec
+	procs      []*server.Process
+	opts       []server.Options // the options of each process
+	database   *server.Postgres // nil without Postgres
+	user       string           // the clients log in as this user; "": no login
+	log        string
+	conns      []conn
+	shared     []conn     // the subset of conns that the clients share
+	leadership leadership // the leader and term at the start
 	// serving is when the first read was answered.
 	serving time.Time
 }
@@ -91,8 +90,7 @@ type conn struct {
 	at int // the server's index
 }
 
-// start starts the server on dir, and the database where it wants one, and waits until it has answered a linearizable read
-// of what is known to be there.
+// start starts the server on dir, with a database if it needs one. It waits until a linearizable read of k succeeds.
 func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 	n := &node{spec: r.Spec, log: r.LogFile}
 	err := r.startAll(ctx, n, dir)
@@ -100,7 +98,7 @@ func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 		err = n.await(ctx, k)
 	}
 	if err == nil && r.Spec.Raft {
-		n.reign, err = n.agreement(ctx, n.all())
+		n.leadership, err = n.awaitLeader(ctx, n.all())
 	}
 	if err != nil {
 		_, stopErr := n.stop(ctx)
@@ -109,7 +107,7 @@ func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 	return n, nil
 }
 
-// startAll starts the processes. What was started before an error is in n.
+// startAll starts the processes. After an error, n holds those that have started.
 func (r *Run) startAll(ctx context.Context, n *node, dir string) error {
 	opts := server.Options{Dir: dir, Log: r.LogFile, Pprof: r.Profile != ""}
 	if r.Spec.Raft {
@@ -140,17 +138,17 @@ func (r *Run) startAll(ctx context.Context, n *node, dir string) error {
 	return nil
 }
 
-// known is a key with the value that a server must give once it serves, empty for a key that is not there.
+// known is a key and its expected value. An empty value means that the key must not exist.
 type known struct{ key, value string }
 
-// fresh starts the server on a new data directory or database, with all connections open, in turn to those that w says.
-func (r *Run) fresh(ctx context.Context, w where) (*node, error) {
+// fresh starts the servers on empty storage, and connects the clients to the servers that w selects.
+func (r *Run) fresh(ctx context.Context, w target) (*node, error) {
 	n, err := r.start(ctx, filepath.Join(r.Dir, "data"), known{key: probe})
 	if err != nil {
 		return nil, err
 	}
 	if r.user != "" {
-		err = n.askForPasswords(ctx, r.user)
+		err = n.enableAuth(ctx, r.user)
 	}
 	if err := errors.Join(err, n.connectAll(ctx, r.Connections, n.at(w))); err != nil {
 		_, _ = n.stop(ctx)
@@ -159,7 +157,7 @@ func (r *Run) fresh(ctx context.Context, w where) (*node, error) {
 	return n, nil
 }
 
-// connectAll makes the connections that the clients share, to the servers in turn, of which each gets as many.
+// connectAll opens the clients' shared connections. It rounds total up, so that every server gets the same number.
 func (n *node) connectAll(ctx context.Context, total int, servers []int) error {
 	among := len(servers)
 	total += (among - total%among) % among
@@ -181,7 +179,7 @@ func (n *node) connectAll(ctx context.Context, total int, servers []int) error {
 	return nil
 }
 
-// await asks until all servers answer. The first connection to each is kept.
+// await waits until all servers answer. It keeps one connection to each.
 func (n *node) await(ctx context.Context, k known) error {
 	for at := range n.procs {
 		if err := n.awaitOne(ctx, at, k); err != nil {
@@ -191,12 +189,11 @@ func (n *node) await(ctx context.Context, k known) error {
 	return nil
 }
 
-// awaitOne asks until the server answers.
 func (n *node) awaitOne(ctx context.Context, at int, k known) error {
 	return poll(ctx, n.procs[at], 2*time.Millisecond, func() error { return n.ask(ctx, at, k) })
 }
 
-// poll waits for the server's port, and calls try until it succeeds or returns ErrWrong. The process has no signal to give.
+// poll waits for the server's port, and calls try until it succeeds or returns ErrWrong.
 func poll(ctx context.Context, p *server.Process, interval time.Duration, try func() error) error {
 	var lastErr error
 	tick := time.NewTicker(interval)
@@ -251,7 +248,7 @@ func firstValue(resp *clientv3.GetResponse) []byte {
 	return resp.Kvs[0].Value
 }
 
-// connect opens one more connection to a server and proves it with a read.
+// connect opens another connection to a server and checks it with a read.
 func (n *node) connect(ctx context.Context, at int) (conn, error) {
 	client, err := dial(n.procs[at].Client, n.user)
 	if err != nil {
@@ -265,17 +262,17 @@ func (n *node) connect(ctx context.Context, at int) (conn, error) {
 	return c, nil
 }
 
-// redialDelay is how soon a lost connection is tried again: a server that was killed comes back.
+// redialDelay is the pause before a reconnect. It is short because killed servers are restarted.
 const redialDelay = 50 * time.Millisecond
 
-// dial makes a client of a server. Its password is the name of the user.
+// dial returns a client for a server. The password equals the user name.
 func dial(address, user string) (*clientv3.Client, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:       []string{"http://" + address},
 		Username:        user,
 		Password:        user,
 		Logger:          zap.NewNop(),
-		MaxUnaryRetries: 1, // an error is an error
+		MaxUnaryRetries: 1, // a single attempt
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: redialDelay, Multiplier: 1, MaxDelay: redialDelay}, MinConnectTimeout: time.Second,
 		})},
@@ -286,10 +283,10 @@ func dial(address, user string) (*clientv3.Client, error) {
 	return client, nil
 }
 
-// conn gives client i its connection.
+// conn returns the connection of client i.
 func (n *node) conn(i int) conn { return n.shared[i%len(n.shared)] }
 
-// stop closes the connections and ends the servers and the database. It gives the sum of the servers' accounts.
+// stop closes the connections and stops the servers and the database. It returns the sum of the servers' I/O counters.
 func (n *node) stop(ctx context.Context) (server.IO, error) {
 	for _, c := range n.conns {
 		_ = c.Close()
@@ -298,9 +295,9 @@ func (n *node) stop(ctx context.Context) (server.IO, error) {
 	var sum server.IO
 	var errs []error
 	for i := range n.procs {
-		// A cluster's leader comes last: it would spend seconds on a successor among those that are about to end.
-		p := n.procs[(n.reign.leader+1+i)%len(n.procs)]
-		// Also when the load's time is over the server may end in peace.
+		// Stop the leader last. Otherwise it would spend seconds transferring leadership to a member that is about to stop.
+		p := n.procs[(n.leadership.leader+1+i)%len(n.procs)]
+		// Allow a clean shutdown even after the load's timeout.
 		io, err := p.Stop(context.WithoutCancel(ctx))
 		sum.WriteBytes += io.WriteBytes
 		errs = append(errs, err)
@@ -312,7 +309,6 @@ func (n *node) stop(ctx context.Context) (server.IO, error) {
 	return sum, errors.Join(errs...)
 }
 
-// revision asks for the store's current revision.
 func (n *node) revision(ctx context.Context) (int64, error) {
 	resp, err := n.conns[0].Get(ctx, probe)
 	if err != nil {

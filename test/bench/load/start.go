@@ -15,7 +15,7 @@ const (
 	// starts is large because etcd waits for a random election timeout.
 	starts        = 15
 	envtestPlanes = 20
-	// startPoll is the shortest interval that the timers of an idle Go program keep.
+	// startPoll is the resolution of timers in an idle Go program.
 	startPoll = time.Millisecond
 )
 

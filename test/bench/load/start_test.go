@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Every server gives its figures, and only the servers in memory leave no files.
+// Every server yields its figures. Only the in-memory servers leave no files.
 func TestStart(t *testing.T) {
 	bin := filepath.Dir(etcdCluster(t).Spec.Binary)
 	for _, spec := range server.StartSpecs(bin) {
@@ -26,7 +26,7 @@ func TestStart(t *testing.T) {
 				}
 				for id, v := range figures {
 					if v <= 0 {
-						t.Errorf("%s = %v, want more than nothing", id, v)
+						t.Errorf("%s = %v, want > 0", id, v)
 					}
 				}
 				inMemory := spec.Name == server.KeelsonMemory || spec.Name == server.KineMemory

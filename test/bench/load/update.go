@@ -7,7 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// updates are kube-apiserver's updates of a fixed set of keys, each written by one client alone.
+// updates performs kube-apiserver's updates on a fixed set of keys. Each key has a single writer.
 type updates struct {
 	keys    keyspace
 	values  *Values
@@ -38,7 +38,7 @@ func (u *updates) createAll(ctx context.Context, r *Run, n *node) error {
 	return err
 }
 
-// update puts if the key is still at the revision the client knows, and reads it when it is not, which is never.
+// update is kube-apiserver's update transaction. Its compare must succeed, because no other client writes the key.
 func (u *updates) update(ctx context.Context, w *worker) error {
 	i := w.done%(len(u.names)/u.writers)*u.writers + w.id
 	u.times[i]++

@@ -18,7 +18,7 @@ func withoutUsers() map[string]string {
 	return map[string]string{"null": noUsers, "kine": noUsers, "kine-full": noUsers}
 }
 
-// asUser runs a load as a user with many roles, on a server that asks for passwords.
+// asUser runs a load with authentication enabled, as a user with many roles.
 func asUser(run func(context.Context, *Run) (Figures, error)) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		as := *r
@@ -27,9 +27,9 @@ func asUser(run func(context.Context, *Run) (Figures, error)) func(context.Conte
 	}
 }
 
-// askForPasswords makes root and the user of the load, and turns authentication on. One of the user's roles is for the keys of the loads; the
-// others are for prefixes beside them.
-func (n *node) askForPasswords(ctx context.Context, user string) error {
+// enableAuth creates root and the load's user, and enables authentication. One of the user's roles covers the load's keys.
+// The other roles cover neighbouring prefixes.
+func (n *node) enableAuth(ctx context.Context, user string) error {
 	c := n.conns[0]
 	var errs []error
 	do := func(_ any, err error) { errs = append(errs, err) }

@@ -17,21 +17,21 @@ const (
 	watchTime     = 3 * time.Second
 )
 
-// watcher follows one prefix and checks what it is told: every write once, in order. Its fields belong to its goroutine
-// until follow has returned.
+// watcher watches one prefix and checks that every write arrives once, in order.
+// Its goroutine owns the fields until follow returns.
 type watcher struct {
 	prefix string
 	prevKV bool
 	events clientv3.WatchChan
 
-	count  int
-	sum    uint64  // of mix over the events
-	last   int64   // revision of the last event
-	byKey  []int64 // with prevKV: the revision of each key as the watcher knows it, 0 for unknown
-	ending time.Time
+	count      int
+	sum        uint64  // sum of mix over the events
+	last       int64   // revision of the last event
+	byKey      []int64 // with prevKV: the last revision seen for each key, or 0
+	finishedAt time.Time
 }
 
-// watch opens a watch on the connection from the revision on and waits until the server has confirmed it.
+// watch opens a watch that starts at revision from, and waits for the server's confirmation.
 func (w *watcher) watch(ctx context.Context, c *clientv3.Client, from int64) error {
 	opts := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithCreatedNotify()}
 	if w.prevKV {
@@ -45,7 +45,7 @@ func (w *watcher) watch(ctx context.Context, c *clientv3.Client, from int64) err
 	return nil
 }
 
-// follow takes events until it has seen the marker.
+// follow records events until the marker key arrives.
 func (w *watcher) follow(ctx context.Context, marker string) error {
 	for resp := range w.events {
 		if err := resp.Err(); err != nil {
@@ -53,10 +53,10 @@ func (w *watcher) follow(ctx context.Context, marker string) error {
 		}
 		for _, ev := range resp.Events {
 			if string(ev.Kv.Key) == marker {
-				w.ending = time.Now()
+				w.finishedAt = time.Now()
 				return nil
 			}
-			if err := w.take(ev); err != nil {
+			if err := w.record(ev); err != nil {
 				return err
 			}
 		}
@@ -64,7 +64,7 @@ func (w *watcher) follow(ctx context.Context, marker string) error {
 	return fmt.Errorf("watch %s: %w", w.prefix, firstError(ctx.Err(), ErrWrong))
 }
 
-func (w *watcher) take(ev *clientv3.Event) error {
+func (w *watcher) record(ev *clientv3.Event) error {
 	i := indexOf(ev.Kv.Key)
 	if i < 0 || ev.Kv.ModRevision <= w.last || !bytes.HasPrefix(ev.Kv.Key, []byte(w.prefix)) || len(ev.Kv.Value) != valueSize {
 		return fmt.Errorf("%w: watch %s: %q at revision %d after %d", ErrWrong, w.prefix, ev.Kv.Key, ev.Kv.ModRevision, w.last)
@@ -82,9 +82,9 @@ func (w *watcher) take(ev *clientv3.Event) error {
 	return nil
 }
 
-// watchUpdates has 100 clients update 1,000 keys under a prefix that ten watchers, each on a connection of its own,
-// follow with prev_kv. The rate is that of all events delivered, from the first write until the last watcher has the last.
-// Where there are several servers, one takes all writes, the leader in a cluster, and another one has all watchers.
+// watchUpdates runs 100 clients that update 1,000 keys. Ten watchers with prev_kv follow them on separate connections.
+// The rate counts all delivered events, from the first write to the last delivery.
+// With several servers, the writers use one server (the leader, in a cluster) and the watchers use another.
 func watchUpdates(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {
@@ -134,7 +134,7 @@ func tenWatchers(ctx context.Context, n *node, keys keyspace) ([]*watcher, error
 	return watchers, nil
 }
 
-// phase is a time of writing that ends with a marker, a key that comes after all of them.
+// phase is a period of writes. A final write to a marker key tells the watchers that it has ended.
 type phase struct {
 	name string
 	plan plan
@@ -146,7 +146,7 @@ type phaseResult struct {
 	delivered time.Duration // from the first write until the last watcher had the last event
 }
 
-// updatePhase writes while the watchers follow, then checks that each of them was told of every write.
+// updatePhase runs the updates of one phase, and checks that each watcher received every write.
 func (r *Run) updatePhase(ctx context.Context, n *node, ph phase, u *updates, watchers []*watcher) (*phaseResult, error) {
 	marker := u.keys.prefix() + "~" + ph.name
 	var group errgroup.Group
@@ -171,13 +171,13 @@ func (r *Run) updatePhase(ctx context.Context, n *node, ph phase, u *updates, wa
 			return nil, fmt.Errorf("%w: watcher %d was told of %d of %d writes, or of others", ErrWrong, i, w.count, out.done)
 		}
 		res.events += w.count
-		res.delivered = max(res.delivered, w.ending.Sub(begin))
+		res.delivered = max(res.delivered, w.finishedAt.Sub(begin))
 	}
 	return res, nil
 }
 
-// watchPrefixes has 100 clients create keys under 1,000 prefixes, each with its own watcher; the watchers share the
-// connections. The rate is that of the writes; whether everything was delivered, and how late, is looked at afterwards.
+// watchPrefixes measures the write rate of 100 clients that create keys under 1,000 prefixes.
+// Each prefix has a watcher on a shared connection. Afterwards the load checks that all events arrived, and measures their lag.
 func watchPrefixes(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -212,7 +212,7 @@ func watchPrefixes(ctx context.Context, r *Run) (Figures, error) {
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
-	lag, err := allTold(watchers, out, stopped)
+	lag, err := checkDelivered(watchers, out, stopped)
 	if err != nil {
 		return nil, err
 	}
@@ -229,16 +229,16 @@ func (ws *writes) endAll(ctx context.Context, r *Run, n *node) error {
 	return err
 }
 
-// allTold checks that the watchers together were told of every write. Each has checked its own prefix and order, so
-// nobody was told of another's. It gives the time from the last write until the last watcher had its marker.
-func allTold(watchers []*watcher, out *outcome, stopped time.Time) (time.Duration, error) {
+// checkDelivered checks that the watchers together received every write. Each watcher has already checked prefix and order.
+// It returns the time from the last write to the arrival of the last marker.
+func checkDelivered(watchers []*watcher, out *outcome, stopped time.Time) (time.Duration, error) {
 	var count int
 	var sum uint64
 	var lag time.Duration
 	for _, w := range watchers {
 		count += w.count
 		sum += w.sum
-		lag = max(lag, w.ending.Sub(stopped))
+		lag = max(lag, w.finishedAt.Sub(stopped))
 	}
 	if count != out.done || sum != out.sum {
 		return 0, fmt.Errorf("%w: the watchers were told of %d of %d writes, or of others", ErrWrong, count, out.done)

@@ -42,7 +42,7 @@ func WayToDisk() []Load {
 	}
 }
 
-// byName returns a load of All, which must have it.
+// byName returns the named load of All. It panics if there is none.
 func byName(name string) Load {
 	all := All()
 	return all[slices.IndexFunc(all, func(l Load) bool { return l.Name == name })]

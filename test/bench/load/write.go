@@ -17,8 +17,8 @@ const (
 
 var pods = keyspace{resource: "pods", namespaces: 100}
 
-// create is kube-apiserver's create, again and again on new keys, by clients that are there where at says.
-func create(name string, clients int, at where) func(context.Context, *Run) (Figures, error) {
+// create measures kube-apiserver's create transaction on the selected servers.
+func create(name string, clients int, at target) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		n, err := r.fresh(ctx, at)
 		if err != nil {
@@ -30,7 +30,7 @@ func create(name string, clients int, at where) func(context.Context, *Run) (Fig
 	}
 }
 
-// put is etcd's plain put of small values on new keys by many clients.
+// put measures plain puts of small values to new keys, by 1,000 clients.
 func put(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -84,7 +84,7 @@ type writes struct {
 
 func (ws *writes) index(w *worker) int { return w.done*ws.clients + w.id }
 
-// create is kube-apiserver's transaction: put if the key has never been.
+// create returns kube-apiserver's create transaction: put the key if it does not exist.
 func (ws *writes) create(v *Values) operation {
 	return func(ctx context.Context, w *worker) error {
 		i := ws.index(w)
@@ -121,14 +121,14 @@ func (ws *writes) put(v *Values) operation {
 	}
 }
 
-// result is what writes have led to, from the revision before.
+// result holds the revision before some writes, and their outcome.
 type result struct {
 	before int64
 	out    *outcome
 }
 
-// verify checks that all n writes are there, at every server: the revision has risen by at least as many (kine has
-// revisions of its own in between), the count is n, and a sample of the values is what was written.
+// verify checks the key count and a sample of the values on every server.
+// The revision must have risen by at least the number of writes. It may rise more, because kine adds revisions of its own.
 func (ws *writes) verify(ctx context.Context, n *node, v *Values, res result) error {
 	for at := range n.procs {
 		if err := ws.verifyAt(ctx, n.first(at).Client, v, res); err != nil {
@@ -150,7 +150,7 @@ func (ws *writes) verifyAt(ctx context.Context, c *clientv3.Client, v *Values, r
 	if rise := resp.Header.Revision - res.before; rise < int64(written) {
 		return fmt.Errorf("%w: the revision rose by %d in %d writes", ErrWrong, rise, written)
 	}
-	certain := res.out.least * ws.clients // of the indexes below it none was left out
+	certain := res.out.least * ws.clients // every key below this index was written
 	for i := 0; i < certain; i += max(1, certain/64) {
 		if err := checkValue(ctx, c, ws.keys.key(i), v.at(i, 0, ws.size)); err != nil {
 			return err

@@ -11,7 +11,7 @@ import (
 const (
 	startSettle = 500 * time.Millisecond // for files that a server prepares in the background
 	writtenPuts = 50_000
-	writtenIdle = 6 * time.Second // before the size of the data directory is read
+	writtenIdle = 6 * time.Second // idle time before the data directory is measured
 	slowPuts    = 300
 	slowPeriod  = time.Second / 20
 	slowSmall   = 300 // bytes of a value
@@ -37,7 +37,7 @@ func (r *Run) meter(ctx context.Context, name string) (*metered, error) {
 		err = n.rest(ctx, r.time(startSettle))
 	}
 	if err == nil {
-		m.begin, err = n.account()
+		m.begin, err = n.ioCounters()
 	}
 	if err != nil {
 		_, _ = n.stop(ctx)
@@ -93,13 +93,13 @@ func writtenByMany(ctx context.Context, r *Run) (Figures, error) {
 // trickle is a server that takes 20 puts a second.
 type trickle struct {
 	*metered
-	name   string // of its measure
+	name   string // the measure's ID
 	writes writes
 	worker worker
 }
 
 // writtenSlowly counts the bytes and the processor time for 20 puts a second. Each size of value has its own server, and the
-// two take turns, which halves the time. The cost of a stop would weigh on so few puts, so it is measured and subtracted.
+// two take turns, which halves the time. The cost of a stop would distort the cost of so few puts, so it is measured and subtracted.
 // The figures named "running" end with the last put: they leave out the deferred writes.
 func writtenSlowly(ctx context.Context, r *Run) (Figures, error) {
 	unused, err := r.meter(ctx, "unused")
@@ -129,7 +129,7 @@ func writtenSlowly(ctx context.Context, r *Run) (Figures, error) {
 	}
 	figures := Figures{"written-slow.cpu": cpu.Seconds() / float64(puts)}
 	for _, t := range trickles {
-		running, err := t.account()
+		running, err := t.ioCounters()
 		if err != nil {
 			return nil, err
 		}
