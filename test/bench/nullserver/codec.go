@@ -9,10 +9,10 @@ import (
 	protobuf "google.golang.org/protobuf/proto"
 )
 
-// pieces is a message put together from parts that are encoded already. The parts are shared and never changed.
+// pieces is a message made of already encoded parts. The parts are shared and must not be changed.
 type pieces [][]byte
 
-// codec is gRPC's own for protobuf messages, and takes pieces as they are.
+// codec wraps gRPC's protobuf codec. It passes a message of type pieces through unchanged.
 type codec struct{ base encoding.CodecV2 }
 
 func (c codec) Name() string { return c.base.Name() }

@@ -82,7 +82,7 @@ func TestTransactionsAndRanges(t *testing.T) {
 	}
 }
 
-func TestWatchersOnOneStreamAreToldApart(t *testing.T) {
+func TestWatchersShareStream(t *testing.T) {
 	c, ctx := start(t), t.Context()
 	watches := map[string]clientv3.WatchChan{}
 	for _, prefix := range []string{"/a/", "/", "/b/"} {

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// maxMessage is the largest message, as large as gRPC can have it.
+// maxMessage is the largest message size that gRPC supports.
 const maxMessage = 1<<31 - 1
 
 // Run serves on l until ctx ends.
@@ -41,18 +41,17 @@ type kvServer struct {
 	store *store
 }
 
-// Range knows one key, and a range with a limit, keys_only and count_only, always at the latest revision.
+// Range supports single keys, and ranges with limit, keys_only and count_only. It always reads the latest revision.
 func (s *kvServer) Range(_ context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return s.store.read(r), nil
 }
 
-// Put knows key and value.
+// Put stores the key and value.
 func (s *kvServer) Put(_ context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
 	return &pb.PutResponse{Header: header(s.store.put(r))}, nil
 }
 
-// Txn knows the transactions of kube-apiserver: one compare of a mod_revision, one put when it holds, at most one range
-// when it does not.
+// Txn supports only kube-apiserver's transactions: one compare of mod_revision, one put on success, at most one range on failure.
 func (s *kvServer) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if len(r.Compare) != 1 || r.Compare[0].Target != pb.Compare_MOD || r.Compare[0].Result != pb.Compare_EQUAL ||
 		len(r.Success) != 1 || r.Success[0].GetRequestPut() == nil || len(r.Failure) > 1 {
@@ -75,7 +74,7 @@ type leaseServer struct {
 	store *store
 }
 
-// LeaseGrant gives the id that was asked for, or the current revision, and forgets it.
+// LeaseGrant returns the requested ID, or the current revision if none was requested. It does not store the lease.
 func (s *leaseServer) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	rev := s.store.revision()
 	id := r.ID

@@ -36,7 +36,7 @@ func (s *store) put(r *pb.PutRequest) int64 {
 	return s.putLocked(r)
 }
 
-// putIf puts when the key's mod_revision, 0 for a key that is not there, is the one given.
+// putIf applies r if the key has the given mod_revision. A missing key has mod_revision 0.
 func (s *store) putIf(key string, modRevision int64, r *pb.PutRequest) (int64, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +106,7 @@ func answered(kv *mvccpb.KeyValue, keysOnly bool) *mvccpb.KeyValue {
 	}
 }
 
-// sortedKeys gives all keys in order. The slice is not changed afterwards.
+// sortedKeys returns all keys in order. The slice is not changed afterwards.
 func (s *store) sortedKeys() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

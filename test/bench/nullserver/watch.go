@@ -25,7 +25,7 @@ type watcher struct {
 	stream *stream
 }
 
-// stream is one Watch call. What its watchers are owed lies in pending, by watch id, until the sender takes it.
+// stream is one Watch call. pending holds its unsent events by watch ID.
 type stream struct {
 	mu      sync.Mutex
 	control []*pb.WatchResponse
@@ -39,7 +39,7 @@ type watchServer struct {
 	store *store
 }
 
-// Watch knows creation, with prev_kv, of a watch of a prefix that ends in a slash, from the next revision on.
+// Watch supports only prefixes that end in a slash, with optional prev_kv. A watch starts at the next revision.
 func (s *watchServer) Watch(ws grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]) error {
 	st := &stream{pending: make(map[int64]pieces), wake: make(chan struct{}, 1)}
 	defer s.store.drop(st)
@@ -76,7 +76,7 @@ func (s *watchServer) receive(ws grpc.BidiStreamingServer[pb.WatchRequest, pb.Wa
 	}
 }
 
-// watch adds a watcher and queues the answer that it is there.
+// watch adds a watcher and queues its "created" response.
 func (s *store) watch(prefix string, w *watcher) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,7 +88,7 @@ func (s *store) watch(prefix string, w *watcher) {
 	w.stream.wakeLocked()
 }
 
-// drop takes a stream's watchers away.
+// drop removes a stream's watchers.
 func (s *store) drop(st *stream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +103,7 @@ func (s *store) drop(st *stream) {
 	}
 }
 
-// publishLocked queues the event for every watcher of a path above key. It encodes the event at most twice.
+// publishLocked queues the event for every watcher of a prefix of key. It encodes the event at most twice.
 func (s *store) publishLocked(key string, kv, prev *mvccpb.KeyValue) {
 	if len(s.watchers) == 0 {
 		return
