@@ -1,3 +1,3 @@
-// Package report keeps the results of the benchmark, judges them by the project's floors, and writes them as a Markdown
-// table, between two markers of a page, and as JSON. It runs nothing; it reads the machine's description from /proc.
+// Package report collects the benchmark's results and compares them with the floors, the project's performance targets.
+// It writes Markdown tables and JSON, and reads the machine's description from /proc. It runs no loads.
 package report

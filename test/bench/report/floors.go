@@ -8,24 +8,23 @@ import (
 	"github.com/keelson-io/keelson/test/bench/stats"
 )
 
-// Floor is what Keelson must reach in one measure, relative to another server in the same run or by itself.
+// Floor is Keelson's target for one measure. It is absolute, or relative to another server in the same run.
 type Floor struct {
 	// Measure is the figure's ID.
 	Measure string
-	// Of names the server that must reach it, which is one of Keelson's.
+	// Of names the Keelson server that must meet the target.
 	Of string
-	// Against names the other server, empty where there is none.
+	// Against names the other server. It is empty for an absolute target.
 	Against string
-	// Factor bounds Keelson's figure divided by the other's, or the figure itself where there is no other: from below where
-	// more is better, from above where less is.
+	// Factor is the limit for Keelson's figure divided by the other server's. For an absolute target, it limits the figure itself.
+	// It is a minimum if more is better, and a maximum otherwise.
 	Factor float64
 	// Margin is added to the other server's figure before the division, in the measure's unit.
 	Margin float64
-	// Strict says that the bound itself is not enough.
+	// Strict means that a figure exactly at the limit fails.
 	Strict bool
 }
 
-// sqliteFloors are those of Keelson on SQLite.
 func sqliteFloors() []Floor {
 	floors := []Floor{
 		{Measure: "create-100.rate", Against: server.Etcd, Factor: 1.5},
@@ -55,7 +54,6 @@ func sqliteFloors() []Floor {
 	return floors
 }
 
-// diskFloors are those of a single server's way to disk.
 func diskFloors() []Floor {
 	floors := []Floor{
 		{Measure: "create-100.rate", Against: server.Before, Factor: 1.1},
@@ -78,7 +76,6 @@ func diskFloors() []Floor {
 	return floors
 }
 
-// startFloors are those of the start, the memory mode and the binary.
 func startFloors() []Floor {
 	return []Floor{
 		{Measure: "start.write", Of: server.KeelsonMemory, Factor: 0.05},
@@ -88,7 +85,6 @@ func startFloors() []Floor {
 	}
 }
 
-// largeFloors are those of Keelson with several gigabytes in SQLite.
 func largeFloors() []Floor {
 	var floors []Floor
 	for _, measure := range []string{"large.memory", "large.serving", "large.restarted", "large.defrag", "large.snapshot"} {
@@ -103,7 +99,6 @@ func largeFloors() []Floor {
 	)
 }
 
-// kubeFloors are those of Keelson under a control plane.
 func kubeFloors() []Floor {
 	var floors []Floor
 	for _, l := range load.Kube("") {
@@ -120,7 +115,6 @@ func kubeFloors() []Floor {
 	)
 }
 
-// postgresFloors are those of Keelson on Postgres.
 func postgresFloors() []Floor {
 	const one, two, kine = server.KeelsonPostgres, server.KeelsonPostgresTwo, server.KinePostgres
 	return []Floor{
@@ -137,7 +131,6 @@ func postgresFloors() []Floor {
 	}
 }
 
-// raftFloors are those of Keelson's clusters.
 func raftFloors() []Floor {
 	floors := []Floor{
 		{Measure: "create-100.rate", Factor: 1.4},
@@ -161,20 +154,20 @@ func raftFloors() []Floor {
 	return floors
 }
 
-// Verdict says how a floor was kept.
+// Verdict records whether a floor was met.
 type Verdict struct {
 	Floor Floor        `json:"floor"`
 	Ratio stats.Spread `json:"ratio"`
-	// Known is false when one of the two was not measured or failed in a round; then Met means nothing.
+	// Known is false if either server was not measured or failed in a round. Met is then meaningless.
 	Known bool `json:"known"`
 	Met   bool `json:"met"`
 }
 
-// Judge compares the floor with a row's figures by the median of the ratios, or of the figures where there is no other.
+// Judge compares the floor with the row's median ratio, or with its median figure for an absolute target.
 func (f Floor) Judge(row Row) Verdict {
 	v := Verdict{Floor: f}
 	ours, theirs := row.Values[f.Of], row.Values[f.Against]
-	if !ours.whole() || f.Against != "" && !theirs.whole() {
+	if !ours.complete() || f.Against != "" && !theirs.complete() {
 		return v
 	}
 	v.Ratio = stats.Of(ours)
@@ -192,8 +185,8 @@ func (f Floor) Judge(row Row) Verdict {
 	return v
 }
 
-// words says the floor as a reader wants it: "≥ 1.5 × etcd", "≤ 8". The title is the other server's.
-func (f Floor) words(unit load.Unit, title string) string {
+// format returns the floor as text, such as "≥ 1.5 × etcd" or "≤ 8". title names the other server.
+func (f Floor) format(unit load.Unit, title string) string {
 	sign := "≤"
 	switch {
 	case unit.MoreIsBetter() && f.Strict:

@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNoDisk says that the directory lies in memory, where nothing that is measured here would mean anything.
+// ErrNoDisk means that the directory is on an in-memory file system, where the figures would be meaningless.
 var ErrNoDisk = errors.New("report: the data directory is not on a disk")
 
-// Machine is what the figures were measured on.
+// Machine describes the computer that ran the benchmark.
 type Machine struct {
 	CPU        string        `json:"cpu"`
 	Cores      int           `json:"cores"`
@@ -24,10 +24,10 @@ type Machine struct {
 	Kernel     string        `json:"kernel"`
 	Go         string        `json:"go"`
 	Filesystem string        `json:"filesystem"`
-	Fdatasync  time.Duration `json:"fdatasync_ns"` // of 4 KiB appended, at the median
+	Fdatasync  time.Duration `json:"fdatasync_ns"` // median time to append and sync 4 KiB
 }
 
-// DescribeMachine reads /proc and tries the disk under dir.
+// DescribeMachine reads /proc and measures the disk that holds dir.
 func DescribeMachine(dir string) (Machine, error) {
 	m := Machine{Cores: runtime.NumCPU(), Go: runtime.Version()}
 	cpu, err := os.ReadFile("/proc/cpuinfo")
@@ -87,7 +87,7 @@ func filesystem(dir string) (string, error) {
 	return fmt.Sprintf("file system %#x", s.Type), nil
 }
 
-// fdatasync measures what durability costs here at least.
+// fdatasync returns the median time to append and sync 4 KiB, the minimum cost of a durable write.
 func fdatasync(dir string) (time.Duration, error) {
 	f, err := os.Create(filepath.Join(dir, "fdatasync"))
 	if err != nil {

@@ -193,7 +193,7 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-func TestJudgeByItself(t *testing.T) {
+func TestJudgeAbsoluteFloor(t *testing.T) {
 	for _, c := range []struct {
 		unit load.Unit
 		ours Values
@@ -211,7 +211,7 @@ func TestJudgeByItself(t *testing.T) {
 		}
 	}
 	if v := (Floor{Of: server.KeelsonPostgres, Factor: 8}).Judge(Row{}); v.Known {
-		t.Error("what was not measured is known")
+		t.Error("Known = true for an unmeasured row, want false")
 	}
 }
 
@@ -351,6 +351,6 @@ func TestFiguresMeasuredElsewhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := r.AddElsewhere(loads[i], dir); err == nil {
-		t.Error("a file that is no JSON is taken")
+		t.Error("AddElsewhere accepted invalid JSON")
 	}
 }

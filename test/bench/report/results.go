@@ -29,8 +29,8 @@ func (v Values) MarshalJSON() ([]byte, error) {
 	return json.Marshal(out)
 }
 
-// whole says that there are figures and no round has failed.
-func (v Values) whole() bool { return len(v) > 0 && !slices.ContainsFunc(v, math.IsNaN) }
+// complete reports whether there are figures and no round has failed.
+func (v Values) complete() bool { return len(v) > 0 && !slices.ContainsFunc(v, math.IsNaN) }
 
 // plus returns a copy with d added to each figure.
 func (v Values) plus(d float64) Values {
@@ -47,7 +47,7 @@ type Row struct {
 	Values map[string]Values
 }
 
-// Failure is a run that gave no figures.
+// Failure describes a failed run.
 type Failure struct {
 	Round  int    `json:"round"`
 	Load   string `json:"load"`
@@ -60,7 +60,7 @@ type Results struct {
 	Table    Table
 	Date     time.Time
 	Machine  Machine
-	Software string // what else the figures depend on, a sentence or none
+	Software string // an optional sentence on other software that affects the figures
 	Rounds   int
 	Scale    float64
 	Rows     []Row
@@ -78,12 +78,12 @@ func New(t Table) *Results {
 	return r
 }
 
-// Add takes the figures of one run of a load, nil for one that has failed.
+// Add records one round's figures for a load and server. figures is nil if the round failed.
 func (r *Results) Add(l load.Load, serverName string, figures load.Figures) {
 	for _, m := range l.Measures {
 		value, ok := figures[m.ID]
 		if !ok && figures != nil {
-			continue // it has no meaning for this server
+			continue // the measure does not apply to this server
 		}
 		if !ok {
 			value = math.NaN()
@@ -101,8 +101,8 @@ func (r *Results) row(id string) *Row {
 	return &r.Rows[i]
 }
 
-// AddElsewhere takes the figures of a load that another test runs: dir/<load>.json, which holds for each measure and
-// server a list of values, {"memory-kube.idle": {"etcd": [1.0], "keelson": [1.0]}}. That it is missing is no error.
+// AddElsewhere reads the figures of a load that another program ran from dir/<load>.json, if that file exists.
+// The format is {"memory-kube.idle": {"etcd": [1.0], "keelson": [1.0]}}.
 func (r *Results) AddElsewhere(l load.Load, dir string) error {
 	path := filepath.Join(dir, l.Name+".json")
 	data, err := os.ReadFile(path)

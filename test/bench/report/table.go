@@ -16,7 +16,7 @@ const (
 	failed = "failed"
 )
 
-// Markdown gives the table with the machine above and what fell short below.
+// Markdown returns the machine's description, the table, and the list of missed floors and failed runs.
 func (r *Results) Markdown() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n\n", r.Machine.sentence(r.Date))
@@ -49,7 +49,7 @@ func (r *Results) line(b *strings.Builder, row Row) {
 		fmt.Fprintf(b, " %s |", cell(row, s.Name))
 	}
 	ratio := none
-	if ours, theirs := row.Values[r.Table.Ours], row.Values[r.Table.Reference]; ours.whole() && theirs.whole() {
+	if ours, theirs := row.Values[r.Table.Ours], row.Values[r.Table.Reference]; ours.complete() && theirs.complete() {
 		ratio = spread(stats.Ratio(ours, theirs))
 	}
 	fmt.Fprintf(b, " %s | %s |\n", ratio, r.floors(row))
@@ -60,17 +60,17 @@ func cell(row Row, name string) string {
 	switch {
 	case len(values) == 0:
 		return none
-	case !values.whole():
+	case !values.complete():
 		return failed
 	}
 	return amount(stats.Of(values).Median, row.Unit)
 }
 
-// floors says for each floor of the row whether it is met, with the ratio where it is not the one beside it.
+// floors formats the row's verdicts. It adds a floor's ratio unless the ratio column already shows it.
 func (r *Results) floors(row Row) string {
 	var parts []string
 	for _, v := range r.verdicts(row) {
-		text := v.Floor.words(row.Unit, r.title(v.Floor.Against))
+		text := v.Floor.format(row.Unit, r.title(v.Floor.Against))
 		switch {
 		case !v.Known:
 			text = "? " + text
@@ -90,7 +90,7 @@ func (r *Results) floors(row Row) string {
 	return strings.Join(parts, ", ")
 }
 
-// title is a server's title; what the table compares with first of all goes by its name alone, without version.
+// title returns a server's title. For the reference server it omits the version.
 func (r *Results) title(name string) string {
 	i := slices.IndexFunc(r.Table.Servers, func(s server.Spec) bool { return s.Name == name })
 	if i < 0 {
@@ -129,7 +129,7 @@ func (r *Results) shortfalls(b *strings.Builder) {
 	}
 }
 
-// name tells a floor from the others of the table.
+// name returns a name for the floor that is unique within the table.
 func (r *Results) name(f Floor) string {
 	name := f.Measure
 	if f.Of != r.Table.Ours {
@@ -151,7 +151,7 @@ func spread(s stats.Spread) string {
 	return fmt.Sprintf("%.2f (%.2f–%.2f)", s.Median, s.Min, s.Max)
 }
 
-// amount writes a figure with its unit, to three digits or so.
+// amount formats a figure with its unit and about three significant digits.
 func amount(v float64, unit load.Unit) string {
 	switch unit {
 	case load.Seconds:
@@ -173,7 +173,7 @@ func amount(v float64, unit load.Unit) string {
 	}
 }
 
-// digits writes two digits after the point below 10, one below 100, and thousands apart above.
+// digits formats v with two decimals below 10, one decimal below 100, and thousands separators for larger numbers.
 func digits(v float64) string {
 	switch {
 	case v < 9.995:

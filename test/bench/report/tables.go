@@ -26,26 +26,26 @@ const (
 	scalePage    = "docs/benchmarks-scale.md"
 )
 
-// Table says what one of the tables compares.
+// Table describes one comparison of servers.
 type Table struct {
 	// Name is the table's name on the command line.
 	Name string
 	// Page is the file that shows the table, relative to the repository's root.
 	Page string
-	// Marker names the lines of the page between which it stands: <!-- Marker:begin --> and <!-- Marker:end -->.
+	// Marker locates the table in its page: between <!-- Marker:begin --> and <!-- Marker:end -->.
 	Marker string
 	// Servers are its columns and Loads its rows, in the order in which they are run and shown.
 	Servers []server.Spec
 	Loads   []load.Load
-	// Floors are what Keelson is judged by.
+	// Floors are Keelson's targets.
 	Floors []Floor
 	// Ours and Reference name the servers whose ratio has a column.
 	Ours, Reference string
-	// Note is what a reader has to know beside, a sentence after a space.
+	// Note is appended to the text below the table. It must start with a space.
 	Note string
 }
 
-// Tables lists all tables, with servers from the binaries of bin, and self, the benchmark's own executable.
+// Tables lists all tables. bin is the directory of the servers' binaries, and self is the benchmark's executable.
 func Tables(bin, self string) []Table {
 	return []Table{
 		{

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/load"
 )
 
-// ErrNoMarkers says that a file has no place for the table.
+// ErrNoMarkers means that a page lacks the table's markers.
 var ErrNoMarkers = errors.New("report: the table's two markers are not in the file")
 
 // WriteJSON writes all results, with every round's figure.
@@ -42,12 +42,12 @@ func (r *Results) WriteJSON(path string) error {
 	return os.WriteFile(path, append(data, '\n'), 0o644)
 }
 
-// markers are the lines between which the table stands in a page.
+// markers returns the lines that enclose the table in its page.
 func (t Table) markers() (begin, end string) {
 	return "<!-- " + t.Marker + ":begin -->", "<!-- " + t.Marker + ":end -->"
 }
 
-// CheckPage says whether the file at path has a place for the table, before half an hour is spent on it.
+// CheckPage returns an error if the file lacks the table's markers. Call it before the long run.
 func (t Table) CheckPage(path string) error {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -72,7 +72,7 @@ func (t Table) WritePage(path, text string) error {
 	return os.WriteFile(path, out, 0o644)
 }
 
-// between replaces what stands between the markers of data by text.
+// between returns a copy of data with text as the only content between the markers.
 func (t Table) between(data []byte, text string) ([]byte, error) {
 	first, last := t.markers()
 	begin := bytes.Index(data, []byte(first))
