@@ -7,16 +7,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Uncache has the system forget what it keeps in memory of a server's executable, as it has after a boot. Of a program that was written a moment ago, by a compiler, all of it is there in large
-// pieces, and a process has whatever of those it touches mapped and counted as its own: some 10 MB more than of the same program when it was read as it was needed. What a process has mapped
-// meanwhile stays.
+// Uncache evicts the server's executable from the page cache, except for pages that a process has mapped.
+// The kernel caches a freshly built file in large chunks, and maps a whole chunk when a process touches it.
+// That would add about 10 MB to the server's resident memory.
 func (s Spec) Uncache() error {
 	f, err := os.Open(s.Binary)
 	if err != nil {
 		return fmt.Errorf("open the executable of %s: %w", s.Name, err)
 	}
 	defer f.Close()
-	// What has not been written to disk cannot be forgotten.
+	// The kernel cannot evict dirty pages.
 	if err := f.Sync(); err != nil {
 		return fmt.Errorf("write the executable of %s to disk: %w", s.Name, err)
 	}

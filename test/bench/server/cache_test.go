@@ -10,9 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestUncache: what was just written is in memory, and after Uncache it is not.
 func TestUncache(t *testing.T) {
-	dir, err := os.MkdirTemp(".", "uncache-") // beside the sources: elsewhere there may be no disk below the file system
+	dir, err := os.MkdirTemp(".", "uncache-") // the temporary directory may be in memory
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,11 +30,11 @@ func TestUncache(t *testing.T) {
 		t.Errorf("%d pages are still in memory", n)
 	}
 	if err := (Spec{Name: "program", Binary: program + "-not"}).Uncache(); err == nil {
-		t.Error("a program that is not there is forgotten")
+		t.Error("Uncache succeeded for a missing file")
 	}
 }
 
-// cachedPages gives how many of a file's pages the system has in memory.
+// cachedPages returns how many of a file's pages are in the page cache.
 func cachedPages(t *testing.T, path string) (n int) {
 	t.Helper()
 	f, err := os.Open(path)

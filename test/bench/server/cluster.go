@@ -9,13 +9,13 @@ import (
 	"strings"
 )
 
-// ErrNoPort says that no port is free.
+// ErrNoPort means that no port is free.
 var ErrNoPort = errors.New("server: no free port")
 
-// Cluster are the places of a cluster's members. A member that is started again comes back to its own.
+// Cluster holds the addresses of a cluster's members. A restarted member keeps its addresses.
 type Cluster struct{ members []ports }
 
-// NewCluster finds places for as many members as the spec has processes.
+// NewCluster finds free ports for spec.Processes members.
 func NewCluster(spec Spec) (*Cluster, error) {
 	c := &Cluster{members: make([]ports, spec.Processes)}
 	for i := range c.members {
@@ -24,15 +24,15 @@ func NewCluster(spec Spec) (*Cluster, error) {
 			if err != nil {
 				return nil, err
 			}
-			defer l.Close() // all stay open until all are known, so that they differ
+			defer l.Close() // keep the port open until the end, so that all ports differ
 			*address = l.Addr().String()
 		}
 	}
 	return c, nil
 }
 
-// Ports of members lie below those that Linux gives to connections of its own accord, 32768 and more. So nobody gets the
-// port of a member that is down, and a client that dials it never meets itself.
+// Members use ports below Linux's ephemeral range, which starts at 32768.
+// So no outgoing connection takes the port of a stopped member, and a client that dials the port never connects to itself.
 const (
 	lowestPort = 12_000
 	portsAbove = 20_000
@@ -52,7 +52,7 @@ func listenLow() (net.Listener, error) {
 
 func memberName(i int) string { return "member-" + strconv.Itoa(i+1) }
 
-// initial is the value of --initial-cluster.
+// initial returns the value of --initial-cluster.
 func (c *Cluster) initial() string {
 	var list []string
 	for i, m := range c.members {

@@ -1,4 +1,4 @@
-// Package server starts and ends the servers that the benchmark measures, each as a process of its own on free
-// loopback ports, and reads what the kernel knows of them (/proc). For those that keep their data in Postgres it starts
-// that, too. It does not speak the servers' protocol: whether one serves is the loads' business. Linux only.
+// Package server starts and stops the benchmarked servers, and Postgres if they need it.
+// Each server is a process on free loopback ports. The package reads their resource usage from /proc, so it needs Linux.
+// It does not speak etcd's protocol: the loads check whether a server is ready.
 package server

@@ -13,16 +13,15 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// ErrNotDurable says that a Postgres would not keep what it has acknowledged.
+// ErrNotDurable means that the settings of Postgres allow it to lose acknowledged writes.
 var ErrNotDurable = errors.New("server: Postgres is not durable")
 
-// Postgres is a PostgreSQL server on a data directory of its own, with Postgres' defaults in all that costs or gives
-// speed. Every run of a load gets a fresh one: nobody inherits another's checkpoints, dead rows or recycled
-// segments of the write-ahead log, and what the run before has not yet written to disk is gone with its files.
+// Postgres is a PostgreSQL server with default performance settings. Every run gets a new server and data directory.
+// So no run inherits checkpoints, dead rows, recycled WAL segments or pending writes.
 type Postgres struct{ server *pg.Server }
 
-// StartPostgres starts one, in a second or two, with its files on the disk. It takes more connections than by default, since
-// kine needs them; that costs the others nothing.
+// StartPostgres starts a server with its files on disk, which takes a second or two. It raises max_connections for kine.
+// That does not slow the other servers.
 func StartPostgres(ctx context.Context) (*Postgres, error) {
 	s, err := pg.Start(ctx, pg.Options{Durable: true, Settings: map[string]string{"max_connections": strconv.Itoa(kineAtMost)}})
 	if err != nil {
@@ -31,7 +30,7 @@ func StartPostgres(ctx context.Context) (*Postgres, error) {
 	return &Postgres{s}, nil
 }
 
-// DescribePostgres starts one, makes sure that it keeps what it acknowledges, and says in a sentence what was started.
+// DescribePostgres starts a server, checks that its settings are durable, and returns a description for the report.
 func DescribePostgres(ctx context.Context) (string, error) {
 	p, err := StartPostgres(ctx)
 	if err != nil {
@@ -45,11 +44,11 @@ func DescribePostgres(ctx context.Context) (string, error) {
 	if len(lines) != 4 || lines[0] != "on" || lines[1] != "on" || lines[2] != "on" {
 		return "", fmt.Errorf("%w: fsync, synchronous_commit, full_page_writes, version: %q", ErrNotDurable, lines)
 	}
-	version, _, _ := strings.Cut(lines[3], " ") // the rest is the packager's
+	version, _, _ := strings.Cut(lines[3], " ") // drop the distribution's suffix
 	return "PostgreSQL " + version + ", a fresh one for each run, with its defaults (fsync and synchronous_commit are on). Only max_connections is higher, because kine needs more connections.", nil
 }
 
-// URL is that of an empty database, for the i-th of the servers that share it. Its connections are known by that.
+// URL returns the database URL for server i. Its application_name identifies that server's connections.
 func (p *Postgres) URL(i int) string {
 	return p.server.URL(pg.Superuser) + "&application_name=" + url.QueryEscape(application(i))
 }
@@ -57,8 +56,8 @@ func (p *Postgres) URL(i int) string {
 // application names the connections of the i-th server.
 func application(i int) string { return "bench-" + strconv.Itoa(i+1) }
 
-// Connections samples pg_stat_activity at equal distances for some time, and gives the most connections that any one of
-// the servers had. Connections that are under none of the servers' names are everybody's.
+// Connections samples pg_stat_activity at regular intervals, and returns the highest connection count of any one server.
+// A connection with an unknown application_name counts for every server.
 func (p *Postgres) Connections(ctx context.Context, servers int, during time.Duration) (int, error) {
 	const samples = 6
 	var script strings.Builder
@@ -74,14 +73,14 @@ func (p *Postgres) Connections(ctx context.Context, servers int, during time.Dur
 			script.WriteString(";\n")
 		}
 	}
-	out, err := p.server.Query(ctx, script.String()) // one connection for all of it: it shall not be felt
+	out, err := p.server.Query(ctx, script.String()) // a single connection keeps the overhead low
 	if err != nil {
 		return 0, fmt.Errorf("count connections: %w", err)
 	}
 	return largest(out)
 }
 
-// largest gives the largest of the numbers, of which each has a line.
+// largest parses one number per line and returns the maximum.
 func largest(lines string) (int, error) {
 	most := 0
 	for line := range strings.Lines(lines) {
@@ -94,7 +93,7 @@ func largest(lines string) (int, error) {
 	return most, nil
 }
 
-// Close kills the server, removes its data, and appends the end of its log to a file, unless that has no name.
+// Close kills the server and removes its data. If log names a file, Close appends the end of the server's log to it.
 func (p *Postgres) Close(log string) error {
 	tail := p.server.LogTail()
 	if err := p.server.Close(); err != nil {

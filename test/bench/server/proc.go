@@ -13,15 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNoFigure says that a file of /proc lacks the line that was asked for.
+// ErrNoFigure means that a file of /proc lacks the line that was asked for.
 var ErrNoFigure = errors.New("server: no such figure in /proc")
 
-// IO is what a process has had written to storage, as /proc/PID/io counts it: whole pages when they become dirty.
+// IO holds a process's I/O counters from /proc/PID/io. The kernel counts a whole page when it becomes dirty.
 type IO struct {
 	WriteBytes int64
 }
 
-// ReadIO reads a process's I/O account. It works on a process that has ended until it is reaped.
+// ReadIO reads a process's I/O counters. They stay readable until the process is reaped.
 func ReadIO(pid int) (IO, error) {
 	n, err := figure(fmt.Sprintf("/proc/%d/io", pid), "write_bytes")
 	return IO{WriteBytes: n}, err

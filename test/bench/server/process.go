@@ -14,28 +14,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrExited says that the server's process ended by itself.
+// ErrExited means that the server's process ended by itself.
 var ErrExited = errors.New("server: the process has ended")
 
 // stopTimeout is how long a server may take to end after SIGTERM before it is killed.
 const stopTimeout = 60 * time.Second
 
-// Options say where one process keeps its things.
+// Options configure one process.
 type Options struct {
-	// Dir is the data directory and the working directory; it is made when it is missing.
+	// Dir is the data directory and the working directory. Start creates it if needed.
 	Dir string
 	// Log is the file to which the process's output is appended.
 	Log string
-	// Pprof asks for /debug/pprof where the server can give it.
+	// Pprof enables /debug/pprof if the server supports it.
 	Pprof bool
 	// Database is the URL of the database for a server that needs one.
 	Database string
-	// Cluster is the cluster of which the process is a member, and Member its place there; nil for a server that is no member.
+	// Cluster is the process's cluster, or nil for a single server. Member is its index in the cluster.
 	Cluster *Cluster
 	Member  int
 }
 
-// Process is a running server. Its methods may be called from several goroutines, Stop and Kill from one at a time.
+// Process is a running server. Its methods are safe for concurrent use, except that calls of Stop and Kill must not overlap.
 type Process struct {
 	// Client is the host:port that serves the etcd API.
 	Client string
@@ -51,7 +51,7 @@ type Process struct {
 
 // Start starts the server and returns at once, usually before it serves.
 func Start(spec Spec, opts Options) (*Process, error) {
-	// kine makes ./db only for its default endpoint; an empty directory harms nobody else.
+	// kine creates ./db only for its default endpoint. The other servers ignore the directory.
 	if err := os.MkdirAll(filepath.Join(opts.Dir, "db"), 0o700); err != nil {
 		return nil, fmt.Errorf("make the data directory of %s: %w", spec.Name, err)
 	}
@@ -71,7 +71,7 @@ func Start(spec Spec, opts Options) (*Process, error) {
 	cmd := exec.Command(spec.Binary, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = opts.Dir, logFile, logFile
 	cmd.Env = append(cmd.Environ(), spec.Env...)
-	// The server dies with the benchmark, and a Ctrl-C reaches it through Stop alone.
+	// The server dies with the benchmark. It has its own process group, so it does not receive Ctrl-C.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	proc := &Process{Client: p.client, cmd: cmd, exited: make(chan struct{}), log: opts.Log, Exec: time.Now()}
 	if err := cmd.Start(); err != nil {
@@ -81,7 +81,7 @@ func Start(spec Spec, opts Options) (*Process, error) {
 	return proc, nil
 }
 
-// await closes exited when the process has ended. It leaves it unreaped, so that its I/O account can be read to the end.
+// await closes p.exited when the process exits. It does not reap the process, so the final I/O counters stay readable.
 func (p *Process) await() {
 	for {
 		err := unix.Waitid(unix.P_PID, p.cmd.Process.Pid, nil, unix.WEXITED|unix.WNOWAIT, nil)
@@ -89,18 +89,18 @@ func (p *Process) await() {
 			break
 		}
 	}
-	p.atExit, _ = ReadIO(p.cmd.Process.Pid) // all zero when the account of a dead process cannot be read
+	p.atExit, _ = ReadIO(p.cmd.Process.Pid) // zero if the counters cannot be read
 	close(p.exited)
 }
 
-// Pid is the process's id.
+// Pid returns the process's id.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Exited is closed when the process has ended.
+// Exited returns a channel that is closed when the process has ended.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// Stop asks the process to end, waits for that, and kills it when it takes too long, which is an error. It gives the
-// process's I/O account at its very end. A second Stop does nothing.
+// Stop sends SIGTERM, waits for the process, and returns its final I/O counters.
+// After stopTimeout it kills the process and returns an error. A second Stop does nothing.
 func (p *Process) Stop(ctx context.Context) (IO, error) {
 	if p.stopped {
 		return p.atExit, nil
@@ -125,11 +125,11 @@ func (p *Process) Stop(ctx context.Context) (IO, error) {
 		_ = p.cmd.Process.Kill()
 		<-p.exited
 	}
-	_ = p.cmd.Wait() // how a server words its end in an exit code is its own affair
+	_ = p.cmd.Wait() // the servers differ in their exit codes after SIGTERM
 	return p.atExit, killed
 }
 
-// Kill ends the process as kill -9 does and waits until it has ended. To stop it afterwards does nothing.
+// Kill sends SIGKILL and waits for the process. A later Stop does nothing.
 func (p *Process) Kill() error {
 	select {
 	case <-p.exited:
@@ -145,7 +145,7 @@ func (p *Process) Kill() error {
 	return nil
 }
 
-// ports are those of the member's place in its cluster, and new ones for a server that is no member.
+// ports returns a cluster member's fixed ports, or free ports for a single server.
 func (o Options) ports() (ports, error) {
 	if o.Cluster != nil {
 		return o.Cluster.members[o.Member], nil
@@ -161,7 +161,7 @@ func freePorts() (ports, error) {
 		if err != nil {
 			return ports{}, fmt.Errorf("find a free port: %w", err)
 		}
-		defer l.Close() // both stay open until both are known, so that they differ
+		defer l.Close() // keep the port open until the end, so that the two ports differ
 		found[i] = l.Addr().String()
 	}
 	return ports{client: found[0], peer: found[1]}, nil

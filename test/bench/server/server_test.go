@@ -20,7 +20,7 @@ func TestParseFigure(t *testing.T) {
 		t.Errorf("write_bytes = %d, %v, want 4096", got, err)
 	}
 	if _, err := parseFigure(account, "VmRSS"); !errors.Is(err, ErrNoFigure) {
-		t.Errorf("a figure that is not there gives %v, want ErrNoFigure", err)
+		t.Errorf("a figure that is not there returned %v, want ErrNoFigure", err)
 	}
 }
 
@@ -32,12 +32,12 @@ func TestKineFullDiffersFromKineInSynchronousAlone(t *testing.T) {
 	}
 }
 
-// sleeper is a stand-in for a server: a shell that runs the script.
+// sleeper returns a stand-in for a server: a shell that runs the script.
 func sleeper(script string) Spec {
 	return Spec{Name: "sleeper", Binary: "/bin/sh", args: func(ports, Options) []string { return []string{"-c", script} }}
 }
 
-func TestProcessIsStoppedAndItsAccountRead(t *testing.T) {
+func TestStopReapsProcess(t *testing.T) {
 	dir := t.TempDir()
 	spec := sleeper(`exec sleep 600`)
 	p, err := Start(spec, Options{Dir: dir, Log: filepath.Join(dir, "log")})
@@ -45,7 +45,7 @@ func TestProcessIsStoppedAndItsAccountRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	if rss, err := ReadRSS(p.Pid()); err != nil || rss <= 0 {
-		t.Errorf("ReadRSS = %d, %v, want more than nothing", rss, err)
+		t.Errorf("ReadRSS = %d, %v, want > 0", rss, err)
 	}
 	if _, err := p.Stop(t.Context()); err != nil {
 		t.Errorf("Stop: %v", err)
@@ -79,7 +79,7 @@ func TestFreePortsDiffer(t *testing.T) {
 	}
 }
 
-func TestMembersAreToldOfEachOther(t *testing.T) {
+func TestClusterFlags(t *testing.T) {
 	spec := RaftSpecs("bin")[0]
 	c, err := NewCluster(spec)
 	if err != nil {
@@ -118,7 +118,7 @@ func TestAKilledProcessIsNoError(t *testing.T) {
 		t.Errorf("Stop after Kill: %v", err)
 	}
 	if err := p.Kill(); !errors.Is(err, ErrExited) {
-		t.Errorf("a second Kill gives %v, want ErrExited", err)
+		t.Errorf("a second Kill returned %v, want ErrExited", err)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestLargestOfManyNumbers(t *testing.T) {
 		t.Errorf("largest = %d, %v, want 12", n, err)
 	}
 	if _, err := largest("7\nno\n"); err == nil {
-		t.Error("what is no number is taken for one")
+		t.Error("largest accepted a line that is not a number")
 	}
 }
 
@@ -142,7 +142,7 @@ func TestPostgresIsDurableAndItsConnectionsAreCounted(t *testing.T) {
 	}
 	log := filepath.Join(t.TempDir(), "log")
 	if n, err := p.Connections(t.Context(), 2, 10*time.Millisecond); n != 0 || err != nil {
-		t.Errorf("%d connections of nobody, %v", n, err)
+		t.Errorf("Connections = %d, %v, want 0", n, err)
 	}
 	if !strings.HasSuffix(p.URL(1), "&application_name=bench-2") {
 		t.Errorf("the second server's URL is %q", p.URL(1))
@@ -165,7 +165,7 @@ func TestPostgresIsDurableAndItsConnectionsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-asleep; err == nil {
-		t.Error("Postgres lives on after Close")
+		t.Error("Postgres still runs after Close")
 	}
 	if text, err := os.ReadFile(log); err != nil || !strings.Contains(string(text), "ready to accept connections") {
 		t.Errorf("the log of Postgres is %q, %v", text, err)

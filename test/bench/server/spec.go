@@ -39,25 +39,25 @@ type Spec struct {
 	Title string
 	// Binary is the absolute path of its executable.
 	Binary string
-	// Pprof is the flag that opens /debug/pprof on the client URL, empty where there is none.
+	// Pprof is the flag that enables /debug/pprof on the client URL, if the server has one.
 	Pprof string
-	// Processes is how many of them serve the same data, each on a URL of its own; 0 means one.
+	// Processes is the number of processes that serve the same data, each on its own URL. 0 means one.
 	Processes int
-	// Raft says that the processes are the members of a cluster, each with data of its own, see Options.Cluster.
+	// Raft means that the processes are the members of a cluster, each with data of its own, see Options.Cluster.
 	Raft bool
-	// Postgres says that the data is in a PostgreSQL database, see Options.Database.
+	// Postgres means that the data is in a PostgreSQL database, see Options.Database.
 	Postgres bool
 	// Env is added to its environment.
 	Env []string
-	// args gives the command line for these ports; the working directory is the data directory.
+	// args returns the command line. The process runs in its data directory.
 	args func(p ports, o Options) []string
 }
 
-// ports are the loopback addresses one start of a server may listen on, as host:port.
+// ports are a server's loopback addresses, as host:port.
 type ports struct{ client, peer string }
 
-// Specs lists the servers that need nothing else in the order in which tables show them: the binaries of bin, and self, the benchmark's own
-// executable, which is the null server when it is called with "null".
+// Specs lists the standalone servers in table order. bin is the directory of their binaries.
+// self is the benchmark's executable, which acts as the null server when its first argument is "null".
 func Specs(bin, self string) []Spec {
 	return []Spec{
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: etcdArgs},
@@ -81,7 +81,7 @@ func withReleased(name string, specs []Spec) []Spec {
 	return slices.Insert(specs, i, old)
 }
 
-// etcdArgs are etcd's flags, which are Keelson's too. Everything that is not a name, an address or a path keeps its default.
+// etcdArgs returns the flags for etcd and Keelson. They set only names, addresses and paths.
 func etcdArgs(p ports, o Options) []string {
 	peer := "http://" + p.peer
 	client := "http://" + p.client
@@ -125,7 +125,7 @@ func StartSpecs(bin string) []Spec {
 		{Name: Kine, Title: "kine 0.17.6", Binary: kine, args: kineArgs},
 		{Name: KineMemory, Title: "kine 0.17.6 in memory", Binary: kine, args: kineMemoryArgs},
 		{Name: Keelson, Title: "Keelson", Binary: keelson, args: etcdArgs},
-		// A variable reaches the server also where envtest writes the command line.
+		// An environment variable also works under envtest, which builds the command line itself.
 		{Name: KeelsonMemory, Title: "Keelson in memory", Binary: keelson, Env: []string{"KEELSON_DATASTORE=memory:"}, args: etcdArgs},
 	}
 }
@@ -139,7 +139,7 @@ func kineArgs(p ports, _ Options) []string {
 	return []string{"--listen-address=tcp://" + p.client, "--metrics-bind-address=0"}
 }
 
-// kineFullArgs are kine's default parameters for SQLite with the one difference that a commit is durable.
+// kineFullArgs uses kine's default SQLite parameters, except that commits are durable.
 func kineFullArgs(p ports, o Options) []string {
 	const params = "_journal_mode=WAL&_busy_timeout=30000&_synchronous=FULL&_txlock=immediate&_stmt_cache_size=20&cache=shared"
 	return append(kineArgs(p, o), fmt.Sprintf("--endpoint=sqlite://./db/state.db?%s", params))
@@ -164,18 +164,18 @@ func keelsonPostgresArgs(p ports, o Options) []string {
 	return append(etcdArgs(p, o), "--datastore="+o.Database)
 }
 
-// kineAtMost is more connections than kine opens at its defaults. Where Postgres refuses it one, it loses writes that it has
-// acknowledged: the benchmark's own checks found 4,990 keys of 5,000.
+// kineAtMost exceeds the number of connections that kine opens by default.
+// If Postgres refuses a connection, kine loses acknowledged writes: the benchmark's checks found 4,990 of 5,000 keys.
 const kineAtMost = 400
 
-// kinePostgresArgs leave kine at its defaults: no bound on connections, of which 20 are kept. Under 100 clients it connects anew all the time.
+// kinePostgresArgs keeps kine's defaults: unlimited open connections, 20 idle ones. With 100 clients, kine reconnects constantly.
 func kinePostgresArgs(p ports, o Options) []string {
 	return append(kineArgs(p, o), "--endpoint="+o.Database)
 }
 
-// kineConnections is about where kine is at its best with 100 clients, as somebody finds who tunes it: from 110 to 150. For a write on
-// Postgres it holds two at a time: one with a transaction that stays empty, one that inserts beside it. So with a bound at or below the
-// number of clients that write at once it stands still for good, every connection waiting for a second one.
+// kineConnections is a tuned limit: with 100 clients, kine is fastest with 110 to 150 connections.
+// Each write holds two connections, one for an empty transaction and one for the insert.
+// So kine deadlocks unless the limit exceeds the number of concurrent writers.
 const kineConnections = 120
 
 func kineTunedArgs(p ports, o Options) []string {
