@@ -26,10 +26,10 @@ func (h *Histogram) Record(d time.Duration) {
 	h.total++
 }
 
-// Count says how many durations were recorded.
+// Count returns the number of recorded durations.
 func (h *Histogram) Count() uint64 { return h.total }
 
-// Merge adds what other has recorded.
+// Merge adds the counts of other to h.
 func (h *Histogram) Merge(other *Histogram) {
 	for i, c := range other.counts {
 		h.counts[i] += c
@@ -37,8 +37,7 @@ func (h *Histogram) Merge(other *Histogram) {
 	h.total += other.total
 }
 
-// Quantile gives the duration below or at which the share q of all durations lies, as the middle of its bucket; 0 when
-// nothing was recorded.
+// Quantile returns the middle of the bucket that holds the q-quantile, or 0 if the histogram is empty.
 func (h *Histogram) Quantile(q float64) time.Duration {
 	if h.total == 0 {
 		return 0
@@ -53,7 +52,7 @@ func (h *Histogram) Quantile(q float64) time.Duration {
 	return middle(buckets - 1)
 }
 
-// bucket gives the index of d's bucket: linear below 2^minExp, then 64 for each doubling.
+// bucket returns the index of d's bucket: linear below 2^minExp, then 64 for each doubling.
 func bucket(d time.Duration) int {
 	if d < 1<<minExp {
 		return int(max(d, 0)) >> (minExp - subBits)

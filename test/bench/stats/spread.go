@@ -13,7 +13,7 @@ type Spread struct {
 	N      int     `json:"n"`
 }
 
-// Of gives the spread of the values, leaving out those that are NaN (a round that has none). N is 0 when none is left.
+// Of returns the spread of the values. It skips NaN, which marks a failed round. N is 0 if no value remains.
 func Of(values []float64) Spread {
 	kept := make([]float64, 0, len(values))
 	for _, v := range values {
@@ -33,8 +33,8 @@ func Of(values []float64) Spread {
 	return Spread{Median: median, Min: kept[0], Max: kept[len(kept)-1], N: len(kept)}
 }
 
-// Ratio gives the spread of a/b taken round by round, since what was measured one after the other shares the machine's
-// mood. A round that lacks one of the two, or has nothing to divide by, is left out.
+// Ratio returns the spread of a[i]/b[i]. It pairs the figures by round, because the machine's speed drifts over time.
+// It skips rounds with a missing figure or a zero divisor.
 func Ratio(a, b []float64) Spread {
 	ratios := make([]float64, 0, min(len(a), len(b)))
 	for i := range min(len(a), len(b)) {
