@@ -6,12 +6,12 @@ import (
 	"os/exec"
 )
 
-// checkStore walks the store of a stopped server for its invariants, with the server's own command.
+// checkStore runs keelson check on the store of a stopped server.
 func checkStore(ctx context.Context, srv *server) error {
 	if *serverName != "keelson" {
-		return nil // the command is keelson's own
+		return nil // etcd has no such command
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, srv.binary, "check", "--data-dir="+srv.data).CombinedOutput()
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// namespaceEnv names the test that runs with mounts of its own.
+// namespaceEnv holds the name of the test that runs in a private mount namespace.
 const namespaceEnv = "KEELSON_CRASH_NAMESPACE"
 
-// ownMounts runs the calling test anew in a process whose mounts nobody else
-// sees, as root or where users may have namespaces, and is true in that process.
+// ownMounts reruns the calling test in a child process with a private mount namespace, and returns true only in the child.
+// It needs root or user namespaces.
 func ownMounts(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(namespaceEnv) == t.Name() {
@@ -52,7 +52,7 @@ func ownMounts(t *testing.T) bool {
 	return false
 }
 
-// mountDisk makes a small disk.
+// mountDisk mounts a small tmpfs and returns its path.
 func mountDisk(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -67,7 +67,7 @@ func mountDisk(t *testing.T) string {
 	return dir
 }
 
-// fill takes all the room that is left.
+// fill writes a file that uses up all free space.
 func fill(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Create(path)
@@ -82,15 +82,15 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// filler puts values from several clients and keeps what it was answered.
+// filler puts values from several writers and records the acknowledged puts.
 type filler struct {
 	client *clientv3.Client
 	acked  []map[string]int64 // per writer: the revision of each key's put
 	tried  int
 }
 
-// fillUp puts until not even a small value is taken from any writer: where a
-// large one does not fit any more, smaller ones may for a while.
+// fillUp puts values until the server refuses even the smallest.
+// A writer halves the size after each error, because a smaller value may still fit.
 func (f *filler) fillUp(ctx context.Context, most int) error {
 	var g errgroup.Group
 	f.tried++
@@ -109,13 +109,13 @@ func (f *filler) fillUp(ctx context.Context, most int) error {
 					size /= 2
 				}
 			}
-			return fmt.Errorf("%d puts went on to a full disk", most)
+			return fmt.Errorf("%d puts succeeded on a full disk", most)
 		})
 	}
 	return g.Wait()
 }
 
-// valueOf gives the value of a key, of the size that the key ends with.
+// valueOf returns the value for a key. The key's last path element is the length of the padding.
 func valueOf(key string) string {
 	size, err := strconv.Atoi(key[strings.LastIndexByte(key, '/')+1:])
 	if err != nil {
@@ -124,7 +124,7 @@ func valueOf(key string) string {
 	return key + strings.Repeat(".", size)
 }
 
-// check reads everything: what was acknowledged is there, and what is there is whole.
+// check verifies that every acknowledged put exists and that every value is intact.
 func (f *filler) check(ctx context.Context, opts ...clientv3.OpOption) error {
 	resp, err := f.client.Get(ctx, "\x00", append(opts, clientv3.WithFromKey())...)
 	if err != nil {
@@ -147,9 +147,9 @@ func (f *filler) check(ctx context.Context, opts ...clientv3.OpOption) error {
 	return nil
 }
 
-// awaitHealth asks a health check until the answer is want.
+// awaitHealth polls a health endpoint until it returns the wanted status.
 func awaitHealth(ctx context.Context, srv *server, path string, want int) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
@@ -177,9 +177,9 @@ func awaitHealth(ctx context.Context, srv *server, path string, want int) error 
 	}
 }
 
-// awaitPut puts until the server takes it.
+// awaitPut retries a put until it succeeds.
 func awaitPut(ctx context.Context, client *clientv3.Client, key string) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
@@ -191,12 +191,12 @@ func awaitPut(ctx context.Context, client *clientv3.Client, key string) (int64, 
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return 0, errors.Join(errors.New("the server takes no writes again"), err)
+			return 0, errors.Join(errors.New("the server still refuses writes"), err)
 		}
 	}
 }
 
-// TestFullDisk fills the disk under writes, twice, and gives room again.
+// TestFullDisk fills and frees the disk twice under writes. Then it kills the server while the disk is full.
 func TestFullDisk(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -281,8 +281,8 @@ func TestReadOnlyDirectory(t *testing.T) {
 	refuse := func(state string) {
 		t.Helper()
 		remount(unix.MS_RDONLY)
-		if said := refused(t, srv); !strings.Contains(said, "read-only file system") || !strings.Contains(said, srv.data) {
-			t.Fatalf("with %s the server does not say that %s cannot be written; it says:\n%s", state, srv.data, said)
+		if output := refused(t, srv); !strings.Contains(output, "read-only file system") || !strings.Contains(output, srv.data) {
+			t.Fatalf("with %s the server does not say that %s cannot be written; it says:\n%s", state, srv.data, output)
 		}
 		remount(0)
 	}

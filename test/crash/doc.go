@@ -1,22 +1,15 @@
-// Package crash kills a server under load, again and again, and checks after
-// each restart that everything it has said is true.
+// Package crash repeatedly kills a server under load. After each restart it checks all of the server's earlier responses.
 //
-// The server is a process of its own that takes etcd's flags, so that etcd can
-// prove the tests (-server=etcd). Writers, readers, lease holders,
-// compactions and defragmentations load it through the etcd client while watchers
-// record the whole history. A ledger holds what the writers asked for and what they were
-// answered. After each kill the history is read to its end and held against it:
+// The server is a process that takes etcd's flags, so running etcd (-server=etcd) validates the tests. The load consists of
+// writes, reads, leases, compactions and defragmentations. Watchers record the history, and a ledger records the requests
+// and responses. After each kill the test compares the two:
 //
-//   - revisions rise by one and are never used twice, whatever was killed;
-//   - each acknowledged change is in the history, once, at the revision of its
-//     answer; each other one is there once and whole, or not at all;
-//   - nothing is there that nobody asked for, but for leases that expired, no
-//     sooner than they may;
-//   - every read, made before or after the kill, showed what the history says
-//     was true at the revision of its answer;
-//   - watchers that went on from their last revision have seen each event once
-//     and in order, and a watcher that reads the history anew sees the same.
+//   - Revisions rise by one and are never reused.
+//   - An acknowledged change appears exactly once, at the revision of its response.
+//   - An unacknowledged change appears once and completely, or not at all.
+//   - The only unrequested changes are lease expiries, and no lease expires early.
+//   - Every read matches the history at the revision of its response.
+//   - A resumed watcher sees each event once and in order. A new watcher that replays the history sees the same events.
 //
-// The ledger is a function of what it is given; TestLedger proves that it sees
-// each of these faults.
+// The ledger's checks depend only on their input. TestLedger shows that they detect each kind of violation.
 package crash

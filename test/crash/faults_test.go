@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// refused starts a server that must not start, and gives what it said.
+// refused starts a server that must refuse to start, and returns its log.
 func refused(t *testing.T, srv *server) string {
 	t.Helper()
 	if err := srv.launch(); err != nil {
@@ -33,7 +33,7 @@ func refused(t *testing.T, srv *server) string {
 	return string(b)
 }
 
-// TestSecondProcess starts a second server on the data of a first.
+// TestSecondProcess checks that a server refuses a data directory that is in use.
 func TestSecondProcess(t *testing.T) {
 	dir := t.TempDir()
 	first, second := newServer(t, dir), newServer(t, dir)
@@ -52,13 +52,13 @@ func TestSecondProcess(t *testing.T) {
 		}
 	}
 	put()
-	said := refused(t, second)
+	output := refused(t, second)
 	for _, want := range []string{"stop the server that uses", filepath.Join("data", "member")} {
-		if !strings.Contains(said, want) {
+		if !strings.Contains(output, want) {
 			t.Errorf("the second server does not say %q", want)
 		}
 	}
-	put() // the first one goes on
+	put() // the first server still works
 	if err := first.kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestSecondProcess(t *testing.T) {
 	}
 }
 
-// TestForeignFiles starts the server where something else has its files: it says so and changes nothing.
+// TestForeignFiles puts unusable files in the data directory. The server must explain its refusal and leave them unchanged.
 func TestForeignFiles(t *testing.T) {
 	const database = "member/keelson.db"
 	otherSQLite := make([]byte, 8192)
@@ -94,8 +94,8 @@ func TestForeignFiles(t *testing.T) {
 			if err := os.WriteFile(path, c.content, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if said := refused(t, srv); !strings.Contains(said, c.want) || !strings.Contains(said, srv.data) {
-				t.Errorf("the server does not say %q about %s; it says:\n%s", c.want, srv.data, said)
+			if output := refused(t, srv); !strings.Contains(output, c.want) || !strings.Contains(output, srv.data) {
+				t.Errorf("the server does not say %q about %s; it says:\n%s", c.want, srv.data, output)
 			}
 			if now, err := os.ReadFile(path); err != nil || !bytes.Equal(now, c.content) {
 				t.Errorf("%s was changed (%v)", c.path, err)

@@ -24,10 +24,10 @@ var (
 	seed   = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
 )
 
-// keptRevisions is how much checked history is kept for watchers that read it anew.
+// keptRevisions is how much of the checked history is kept for verifyReplay.
 const keptRevisions = 20_000
 
-// crasher kills a server again and again and checks what is left.
+// crasher repeatedly kills a server and checks its data.
 type crasher struct {
 	srv       *server
 	rng       *rand.Rand
@@ -35,10 +35,10 @@ type crasher struct {
 	round     int
 	ledger    *ledger
 	history   map[int64]*revision
-	main      *watcher         // opened anew after each start
-	prefix    *watcher         // so too
-	resuming  *watcher         // goes on by itself, as the client does
-	client    *clientv3.Client // of this round
+	main      *watcher         // reopened after each start
+	prefix    *watcher         // reopened after each start
+	resuming  *watcher         // resumed automatically by the etcd client
+	client    *clientv3.Client // the current round's client
 	stop      context.CancelFunc
 	floor     int64
 	compacted int64
@@ -48,12 +48,12 @@ type crasher struct {
 func newClient(endpoint string) (*clientv3.Client, error) {
 	connect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, MaxDelay: 200 * time.Millisecond}, MinConnectTimeout: time.Second}
 	return clientv3.New(clientv3.Config{
-		Endpoints: []string{endpoint}, Logger: zap.NewNop(), DialTimeout: patience,
+		Endpoints: []string{endpoint}, Logger: zap.NewNop(), DialTimeout: waitTimeout,
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(connect)},
 	})
 }
 
-// newCrasher makes a server, not started, and the watchers that follow it.
+// newCrasher prepares a server and its watchers. It does not start the server.
 func newCrasher(t *testing.T, s uint64, flags ...string) *crasher {
 	t.Helper()
 	srv := newServer(t, t.TempDir(), flags...)
@@ -72,7 +72,6 @@ func newCrasher(t *testing.T, s uint64, flags ...string) *crasher {
 	return c
 }
 
-// TestKill kills the server under load.
 func TestKill(t *testing.T) {
 	s := *seed
 	if s == 0 {
@@ -91,7 +90,7 @@ func TestKill(t *testing.T) {
 	t.Logf("%d rounds, %d revisions, %d changes acknowledged", *rounds, c.ledger.settled, c.acks)
 }
 
-// TestTerminate stops the server by SIGTERM under load: it ends well, and nothing acknowledged is lost.
+// TestTerminate sends SIGTERM under load. The server must exit cleanly and keep every acknowledged write.
 func TestTerminate(t *testing.T) {
 	c := newCrasher(t, uint64(time.Now().UnixNano()))
 	for c.round = 1; c.round <= 3; c.round++ {
@@ -104,7 +103,7 @@ func TestTerminate(t *testing.T) {
 	}
 }
 
-// crash is one round: start, check what the last one left, load, end.
+// crash runs one round: it starts the server, verifies the previous round, starts the load and calls end.
 func (c *crasher) crash(ctx context.Context, end func() error) error {
 	if err := c.startAndVerify(ctx); err != nil {
 		return err
@@ -120,7 +119,7 @@ func (c *crasher) crash(ctx context.Context, end func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- l.run(ctx) }()
 
-	moment := time.NewTimer(c.moment())
+	moment := time.NewTimer(c.loadDuration())
 	defer moment.Stop()
 	select {
 	case <-moment.C:
@@ -141,15 +140,15 @@ func (c *crasher) crash(ctx context.Context, end func() error) error {
 	return nil
 }
 
-// moment is how long a load goes on: mostly short, sometimes long enough for checkpoints.
-func (c *crasher) moment() time.Duration {
+// loadDuration returns a random duration. It is usually short, but sometimes long enough for lease checkpoints.
+func (c *crasher) loadDuration() time.Duration {
 	if c.rng.IntN(6) == 0 {
 		return 7 * time.Second
 	}
 	return time.Duration(100+c.rng.IntN(3000)) * time.Millisecond
 }
 
-// compactTo leaves all watchers a little behind it.
+// compactTo returns a revision that all watchers have safely passed.
 func (c *crasher) compactTo() int64 {
 	return min(c.main.position(), c.prefix.position(), c.resuming.position()) - 200
 }
@@ -160,14 +159,14 @@ func (c *crasher) close() {
 	c.client.Close()
 }
 
-// startAndVerify starts the server, sometimes after kills while it starts, and checks everything.
+// startAndVerify starts the server and checks its data. First it may kill the server during startup, up to twice.
 func (c *crasher) startAndVerify(ctx context.Context) error {
 	for range c.rng.IntN(3) {
 		if err := c.killedStart(); err != nil {
 			return err
 		}
 	}
-	if c.ledger.settled > 1 { // before, there may be no store yet
+	if c.ledger.settled > 1 { // otherwise the store may not exist yet
 		if err := checkStore(ctx, c.srv); err != nil {
 			return err
 		}
@@ -206,7 +205,7 @@ func (c *crasher) killedStart() error {
 	return c.srv.kill()
 }
 
-// verify checks that what is there is what was acknowledged.
+// verify compares the server's history and state with the ledger.
 func (c *crasher) verify(ctx context.Context) error {
 	resp, err := c.client.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	if err != nil {
@@ -231,7 +230,7 @@ func (c *crasher) verify(ctx context.Context) error {
 		c.verifyCompaction(ctx), c.ledger.checkLeases(ctx, c.client), c.prune())
 }
 
-// between gives the events after from up to end on keys of a prefix.
+// between returns the events under prefix with revisions in (from, end].
 func (c *crasher) between(from, end int64, prefix string) []event {
 	var out []event
 	for rev := from + 1; rev <= end; rev++ {
@@ -244,7 +243,7 @@ func (c *crasher) between(from, end int64, prefix string) []event {
 	return out
 }
 
-// verifyWatchers checks that the other watchers were told what the main one was.
+// verifyWatchers checks that the other watchers received the same events as the main watcher.
 func (c *crasher) verifyWatchers(ctx context.Context, from, end int64) error {
 	for _, w := range []*watcher{c.prefix, c.resuming} {
 		want := c.between(from, end, strings.TrimPrefix(w.key, "\x00"))
@@ -261,7 +260,7 @@ func (c *crasher) verifyWatchers(ctx context.Context, from, end int64) error {
 	return nil
 }
 
-// verifyReplay reads the history anew, as far back as it goes.
+// verifyReplay checks that a new watch replays all history that is still available.
 func (c *crasher) verifyReplay(ctx context.Context, end int64) error {
 	first := end
 	for c.history[first-1] != nil {
@@ -277,7 +276,7 @@ func (c *crasher) verifyReplay(ctx context.Context, end int64) error {
 			if compacted = resp.CompactRevision; compacted != 0 {
 				break
 			}
-			if err := w.take(resp); err != nil {
+			if err := w.record(resp); err != nil {
 				cancel()
 				return err
 			}
@@ -302,14 +301,14 @@ func (c *crasher) verifyReplay(ctx context.Context, end int64) error {
 	return nil
 }
 
-// verifyState reads everything at end.
+// verifyState compares all keys at revision end with the ledger.
 func (c *crasher) verifyState(ctx context.Context, end int64) error {
 	resp, err := c.client.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithRev(end))
 	if err != nil {
 		return err
 	}
 	if got, want := toKVs(resp.Kvs), c.ledger.all(); !slices.Equal(got, want) {
-		return fmt.Errorf("a read of everything at %d gave %v, want %v", end, got, want)
+		return fmt.Errorf("a read of everything at %d returned %v, want %v", end, got, want)
 	}
 	return nil
 }
@@ -321,12 +320,12 @@ func (c *crasher) verifyCompaction(ctx context.Context) error {
 	}
 	_, err := c.client.Get(ctx, "\x00", clientv3.WithRev(c.compacted-1))
 	if !errors.Is(err, rpctypes.ErrCompacted) {
-		return fmt.Errorf("a read below the acknowledged compaction at %d gave %v, want %v", c.compacted, err, rpctypes.ErrCompacted)
+		return fmt.Errorf("a read below the acknowledged compaction at %d returned %v, want %v", c.compacted, err, rpctypes.ErrCompacted)
 	}
 	return nil
 }
 
-// prune forgets history that no watcher will ask for.
+// prune drops the history that is older than keptRevisions.
 func (c *crasher) prune() error {
 	for rev := range c.history {
 		if rev <= c.ledger.settled-keptRevisions {
@@ -336,8 +335,7 @@ func (c *crasher) prune() error {
 	return nil
 }
 
-// finish waits until the leases that were left alone have expired, compacts
-// everything, stops the server, and starts it once more.
+// finish waits for the abandoned leases to expire and compacts everything. Then it restarts the server for a final check.
 func (c *crasher) finish(ctx context.Context) error {
 	if err := c.startAndVerify(ctx); err != nil {
 		return err
@@ -362,9 +360,9 @@ func (c *crasher) finish(ctx context.Context) error {
 	return checkStore(ctx, c.srv)
 }
 
-// awaitExpiry waits for the end of the leases that were left alone.
+// awaitExpiry waits for the abandoned leases to expire.
 func (c *crasher) awaitExpiry(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for _, le := range c.ledger.leases {
 		if le.ttl > abandoned {

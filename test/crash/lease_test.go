@@ -12,8 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// checkpointSlack is what a restart may give back to a lease: the interval of
-// checkpoints, a second for rounding up, and two for a disk that was slow.
+// checkpointSlack is how much time a lease may gain from a restart.
+// It is the checkpoint interval, plus 1 s for rounding and 2 s for a slow disk.
 const checkpointSlack = 8 * time.Second
 
 // holder grants leases, puts keys on them, renews, revokes, and leaves some to expire.
@@ -21,13 +21,13 @@ func (l *load) holder(id int, rng *rand.Rand) func(context.Context) error {
 	l.mu.Lock()
 	var mine []*leaseState
 	for _, le := range l.ledger.leases {
-		// One whose keys did not get in before a kill is left to expire, too.
+		// Also abandon a lease whose keys were not written before the kill.
 		if le.id%leaseHolders == int64(id) && !le.gone && !le.unsure && le.ttl > abandoned && len(l.ledger.leaseKeys(le.id)) > 0 {
 			mine = append(mine, le)
 		}
 	}
 	l.mu.Unlock()
-	left := 2 // leases to leave alone
+	left := 2 // leases to abandon
 	return func(ctx context.Context) error {
 		if len(mine) < leasesEach {
 			le := &leaseState{id: rng.Int64N(1<<40)*leaseHolders + int64(id) + leaseHolders, ttl: time.Duration(20+rng.IntN(40)) * time.Second}
@@ -84,7 +84,7 @@ func (l *load) grant(ctx context.Context, le *leaseState) error {
 	return l.tolerateExpiry(le, err)
 }
 
-// tolerateExpiry accepts that a lease was not found if it may have expired.
+// tolerateExpiry ignores a "lease not found" error if the lease's TTL has passed.
 func (l *load) tolerateExpiry(le *leaseState, err error) error {
 	if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
 		return err
@@ -138,22 +138,22 @@ func (l *load) revoke(ctx context.Context, le *leaseState) error {
 	return l.tolerateExpiry(le, err)
 }
 
-// ended takes note that the server has been ended: leases do not run on while nobody serves.
+// ended records that the server stopped. Leases do not count down while it is stopped.
 func (l *ledger) ended(at time.Time) {
 	for _, le := range l.leases {
 		le.left = min(le.ttl, max(0, le.left-at.Sub(le.at))+checkpointSlack)
-		le.at = time.Now().Add(time.Hour) // not running
+		le.at = time.Now().Add(time.Hour) // a placeholder until the restart
 	}
 }
 
-// restarted takes note that the server serves again.
+// restarted records that the leases count down again.
 func (l *ledger) restarted(at time.Time) {
 	for _, le := range l.leases {
 		le.at = at
 	}
 }
 
-// checkLeases holds the server's leases against the ledger, and forgets those that are gone.
+// checkLeases compares the server's leases with the ledger, and drops ended leases from the ledger.
 func (l *ledger) checkLeases(ctx context.Context, client *clientv3.Client) error {
 	listed := map[int64]bool{}
 	resp, err := client.Leases(ctx)
@@ -188,7 +188,7 @@ func (l *ledger) checkLease(ctx context.Context, client *clientv3.Client, le *le
 		if early := le.renewed.Add(le.ttl).Sub(now); early > 0 {
 			return fmt.Errorf("lease %x is gone, %v too early", le.id, early)
 		}
-		return nil // its keys are still to be seen deleted
+		return nil // a later round checks the deletion of its keys
 	}
 	if got, want := len(resp.Keys), len(l.leaseKeys(le.id)); got != want {
 		return fmt.Errorf("lease %x has %d keys, want %d", le.id, got, want)
@@ -198,7 +198,7 @@ func (l *ledger) checkLease(ctx context.Context, client *clientv3.Client, le *le
 		return fmt.Errorf("lease %x has %v left, at least %v was promised", le.id, left, least)
 	}
 	if left > le.left {
-		return fmt.Errorf("lease %x of %v has %v left, at most %v should be", le.id, le.ttl, left, le.left)
+		return fmt.Errorf("lease %x of %v has %v left, want at most %v", le.id, le.ttl, left, le.left)
 	}
 	return nil
 }

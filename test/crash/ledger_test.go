@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// kv is a key's value as an answer shows it.
+// kv is a key-value pair from a response.
 type kv struct {
-	key, value                string
-	create, mod, version, lea int64
+	key, value                  string
+	create, mod, version, lease int64
 }
 
 // event is one change as a watcher sees it. prev is nil for a key that was not there.
@@ -22,7 +22,7 @@ type event struct {
 	prev    *kv
 }
 
-// revision is what one revision changed, and when a watcher was told.
+// revision holds the events of one revision, and the time when a watcher received them.
 type revision struct {
 	events []event
 	seen   time.Time
@@ -40,34 +40,34 @@ type op struct {
 	effects []effect
 	// rev is the revision of the answer, 0 if there was no answer.
 	rev int64
-	// prev has the previous values as the answer gave them, by key, nil if it was not asked.
+	// prev holds the response's previous values by key. It is nil if the request did not ask for them.
 	prev map[string]*kv
 }
 
-// observation is the answer of a read: all of keys that existed at rev.
+// observation is the result of a read. keys are the keys that the read covers, and kvs are those that existed at rev.
 type observation struct {
 	keys []string
 	kvs  []kv
 	rev  int64
 }
 
-// leaseState is what is known of a lease.
+// leaseState is the ledger's record of a lease.
 type leaseState struct {
 	id  int64
 	ttl time.Duration
-	// renewed is a moment before the last renewal that was answered: it does not expire before renewed+ttl.
+	// renewed is when the last answered renewal was sent. The lease must not expire before renewed+ttl.
 	renewed time.Time
-	// left is the most that can be left of it at the moment at.
+	// left is the most time that the lease can have left, counted from the time at.
 	left time.Duration
 	at   time.Time
-	// unsure is a lease of which a grant or a revocation was not answered: it may be there or not.
+	// unsure is set if a grant or revocation had no answer, so the lease may or may not exist.
 	unsure bool
-	// gone is a lease that was revoked or has expired.
+	// gone is set if the lease was revoked or has expired.
 	gone bool
 }
 
-// ledger holds what was asked and answered since the last settlement, and the
-// state of all keys as of it. Its methods are for one goroutine at a time.
+// ledger holds the state of all keys at the last call of settle, and the requests and responses since then.
+// It is not safe for concurrent use.
 type ledger struct {
 	settled  int64 // everything up to this revision is checked
 	state    map[string]kv
@@ -81,7 +81,7 @@ func newLedger() *ledger {
 	return &ledger{settled: 1, state: map[string]kv{}, acked: map[int64]*op{}, leases: map[int64]*leaseState{}}
 }
 
-// record takes an op after its answer, or after it is known that none will come.
+// record adds a request that has been answered or has failed.
 func (l *ledger) record(o *op) error {
 	if o.rev == 0 {
 		l.unknown = append(l.unknown, o)
@@ -97,8 +97,7 @@ func (l *ledger) record(o *op) error {
 	return nil
 }
 
-// settle checks the history from the last settlement to its end against what
-// was asked, answered and read. It fills in the events' prev.
+// settle checks the revisions after l.settled, up to end, against the recorded writes and reads. It also sets each event's prev.
 func (l *ledger) settle(history map[int64]*revision, end int64) error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -110,7 +109,7 @@ func (l *ledger) settle(history map[int64]*revision, end int64) error {
 			fail("revision %d of %d is missing", rev, end)
 			continue
 		}
-		asked := l.askedFor(rev, r, fail)
+		asked := l.findRequest(rev, r, fail)
 		for i := range r.events {
 			l.apply(&r.events[i], rev, fail)
 		}
@@ -131,8 +130,8 @@ func (l *ledger) settle(history map[int64]*revision, end int64) error {
 	return errors.Join(errs...)
 }
 
-// askedFor finds who asked for a revision.
-func (l *ledger) askedFor(rev int64, r *revision, fail func(string, ...any)) *op {
+// findRequest checks that a request or a lease expiry explains a revision. It returns the request if it was acknowledged.
+func (l *ledger) findRequest(rev int64, r *revision, fail func(string, ...any)) *op {
 	if o := l.acked[rev]; o != nil {
 		if !matches(o.effects, r.events) {
 			fail("revision %d was acknowledged for %v and holds %v", rev, o.effects, r.events)
@@ -158,22 +157,22 @@ func (l *ledger) askedFor(rev int64, r *revision, fail func(string, ...any)) *op
 	return nil
 }
 
-// endLease notes that the keys of a lease were deleted: only a revocation does that.
+// endLease marks a lease as revoked if r deletes its keys. No other request of the load deletes them.
 func (l *ledger) endLease(r *revision) {
 	if le := l.leaseOf(r.events); le != nil {
 		le.gone = true
 	}
 }
 
-// leaseOf gives the lease all of whose keys, and no others, are deleted by events.
+// leaseOf returns a lease if the events delete exactly that lease's keys, and nil otherwise.
 func (l *ledger) leaseOf(events []event) *leaseState {
-	id := l.state[events[0].key].lea
+	id := l.state[events[0].key].lease
 	le := l.leases[id]
 	if id == 0 || le == nil || le.gone {
 		return nil
 	}
 	for _, e := range events {
-		if !e.deleted || l.state[e.key].lea != id {
+		if !e.deleted || l.state[e.key].lease != id {
 			return nil
 		}
 	}
@@ -186,7 +185,7 @@ func (l *ledger) leaseOf(events []event) *leaseState {
 func (l *ledger) leaseKeys(id int64) []string {
 	var keys []string
 	for i := range keysPerLease {
-		if k := leaseKey(id, i); l.state[k].lea == id {
+		if k := leaseKey(id, i); l.state[k].lease == id {
 			keys = append(keys, k)
 		}
 	}
@@ -195,11 +194,11 @@ func (l *ledger) leaseKeys(id int64) []string {
 
 func matches(want []effect, got []event) bool {
 	return slices.EqualFunc(want, got, func(w effect, g event) bool {
-		return w.key == g.key && w.deleted == g.deleted && (w.deleted || w.value == g.value && w.lease == g.lea)
+		return w.key == g.key && w.deleted == g.deleted && (w.deleted || w.value == g.value && w.lease == g.lease)
 	})
 }
 
-// apply moves the state by one event and checks what the event says of itself.
+// apply applies an event to the state, and checks the event's revisions and version.
 func (l *ledger) apply(e *event, rev int64, fail func(string, ...any)) {
 	if before, ok := l.state[e.key]; ok {
 		e.prev = &before
@@ -211,7 +210,7 @@ func (l *ledger) apply(e *event, rev int64, fail func(string, ...any)) {
 		delete(l.state, e.key)
 		return
 	}
-	want := kv{key: e.key, value: e.value, create: rev, mod: rev, version: 1, lea: e.lea}
+	want := kv{key: e.key, value: e.value, create: rev, mod: rev, version: 1, lease: e.lease}
 	if e.prev != nil {
 		want.create, want.version = e.prev.create, e.prev.version+1
 	}
@@ -234,7 +233,7 @@ func (l *ledger) checkPrev(o *op, r *revision, rev int64, fail func(string, ...a
 
 func equalKV(a, b *kv) bool { return a == b || a != nil && b != nil && *a == *b }
 
-// settleReads checks the reads that were answered at rev, which is the state now.
+// settleReads checks the reads that were answered at rev. l.state must be at that revision.
 func (l *ledger) settleReads(rev int64, fail func(string, ...any)) {
 	i := 0
 	for ; i < len(l.observed) && l.observed[i].rev <= rev; i++ {
@@ -244,13 +243,13 @@ func (l *ledger) settleReads(rev int64, fail func(string, ...any)) {
 			continue
 		}
 		if want := l.values(o.keys); !slices.Equal(o.kvs, want) {
-			fail("a read at revision %d gave %v, want %v", rev, o.kvs, want)
+			fail("a read at revision %d returned %v, want %v", rev, o.kvs, want)
 		}
 	}
 	l.observed = l.observed[i:]
 }
 
-// values gives the state of the keys that exist, in order.
+// values returns the current values of the given keys, and skips missing keys.
 func (l *ledger) values(keys []string) []kv {
 	out := []kv{}
 	for _, k := range keys {
@@ -261,7 +260,7 @@ func (l *ledger) values(keys []string) []kv {
 	return out
 }
 
-// all gives the whole state in the order of keys.
+// all returns the whole state, sorted by key.
 func (l *ledger) all() []kv {
 	out := []kv{}
 	for _, v := range l.state {
@@ -271,9 +270,9 @@ func (l *ledger) all() []kv {
 	return out
 }
 
-// String keeps failures short: values are long.
+// String truncates the value to keep failure messages short.
 func (v kv) String() string {
-	return fmt.Sprintf("{%s=%s create=%d mod=%d version=%d lease=%x}", v.key, short(v.value), v.create, v.mod, v.version, v.lea)
+	return fmt.Sprintf("{%s=%s create=%d mod=%d version=%d lease=%x}", v.key, short(v.value), v.create, v.mod, v.version, v.lease)
 }
 
 func (e event) String() string {

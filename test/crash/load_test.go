@@ -26,19 +26,19 @@ const (
 	leasesEach    = 5
 )
 
-// load is what runs between a start of the server and its end.
+// load is the client traffic of one round.
 type load struct {
 	client *clientv3.Client
 	rng    func(worker int) *rand.Rand
 	round  int
-	// compactTo gives the highest revision that may be compacted.
+	// compactTo returns the highest revision that may be compacted.
 	compactTo func() int64
 
-	// ending is set just before the server is ended: from then on errors are expected.
+	// ending is set just before the server is stopped. After that, errors are expected.
 	ending atomic.Bool
 	// floor is the highest revision that any answer so far has shown.
 	floor atomic.Int64
-	// compacted is the highest revision of which a compaction was acknowledged.
+	// compacted is the revision of the highest acknowledged compaction.
 	compacted atomic.Int64
 	acks      atomic.Int64
 
@@ -46,10 +46,10 @@ type load struct {
 	ledger *ledger
 }
 
-// errEnded says that a request was not answered because the server was ended.
+// errEnded means that a request failed because the test stopped the server.
 var errEnded = errors.New("the server was ended")
 
-// run loads the server until it is ended and then ctx. Any error before that is given.
+// run sends requests until the server has stopped and ctx is cancelled. It returns the first unexpected error.
 func (l *load) run(ctx context.Context) error {
 	var g errgroup.Group
 	worker := 0
@@ -85,7 +85,7 @@ func (l *load) failed(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// saw takes note of an answer's revision; before is the floor when it was asked.
+// saw checks an answer's revision and raises l.floor. before is the value of l.floor when the request was sent.
 func (l *load) saw(rev, before int64) error {
 	if rev < before {
 		return fmt.Errorf("header revision %d, but %d was answered before it was asked", rev, before)
@@ -136,7 +136,7 @@ func writerKeys(writer int) []string {
 	return keys
 }
 
-// writer changes keys that nobody else changes, so it knows what is there.
+// writer returns a worker that is the only writer of its keys, so it knows their revisions.
 func (l *load) writer(id int, rng *rand.Rand) func(context.Context) error {
 	known := map[string]int64{} // mod revisions
 	for _, v := range l.ledger.values(writerKeys(id)) {
@@ -204,7 +204,7 @@ func (l *load) guarded(ctx context.Context, known map[string]int64, e effect) er
 	return err
 }
 
-// remove deletes a key or a range of keys; with none there, nothing changes.
+// remove deletes a key or a range, which may be empty.
 func (l *load) remove(ctx context.Context, known map[string]int64, key string, opts ...clientv3.OpOption) error {
 	del := clientv3.OpDelete(key, opts...)
 	var effects []effect
@@ -277,7 +277,7 @@ func (l *load) several(ctx context.Context, known map[string]int64, id int, valu
 
 func sharedKey(i int) string { return fmt.Sprintf("shared/%d", i) }
 
-// sharer updates keys that others update too: read, then put if nothing came between.
+// sharer returns a worker that updates contended keys by compare-and-swap.
 func (l *load) sharer(id int, rng *rand.Rand) func(context.Context) error {
 	seq := 0
 	return func(ctx context.Context) error {
@@ -314,7 +314,7 @@ func (l *load) observe(o observation) {
 	l.ledger.observed = append(l.ledger.observed, o)
 }
 
-// read reads keys, all that there can be in the range, and leaves the answer to be checked.
+// read reads a range and records the result in the ledger. keys must list every key that the range can contain.
 func (l *load) read(ctx context.Context, keys []string, key string, opts ...clientv3.OpOption) ([]kv, error) {
 	before := l.floor.Load()
 	resp, err := l.client.Get(ctx, key, opts...)
@@ -326,7 +326,7 @@ func (l *load) read(ctx context.Context, keys []string, key string, opts ...clie
 	return kvs, l.saw(resp.Header.Revision, before)
 }
 
-// reader reads all keys of a writer, or a shared one, as they are now.
+// reader returns a worker that reads all keys of a random writer.
 func (l *load) reader(_ int, rng *rand.Rand) func(context.Context) error {
 	return func(ctx context.Context) error {
 		id := rng.IntN(writers)
@@ -335,10 +335,10 @@ func (l *load) reader(_ int, rng *rand.Rand) func(context.Context) error {
 	}
 }
 
-// defragmenter has the server give back what is free in its file, so that kills come in the midst of that.
+// defragmenter returns a worker that defragments often, so that some kills interrupt a defragmentation.
 func (l *load) defragmenter(_ int, rng *rand.Rand) func(context.Context) error {
 	return func(ctx context.Context) error {
-		if !paused(ctx, time.Duration(100+rng.IntN(900))*time.Millisecond) {
+		if !sleep(ctx, time.Duration(100+rng.IntN(900))*time.Millisecond) {
 			return errEnded
 		}
 		if _, err := l.client.Defragment(ctx, l.client.Endpoints()[0]); err != nil {
@@ -348,8 +348,8 @@ func (l *load) defragmenter(_ int, rng *rand.Rand) func(context.Context) error {
 	}
 }
 
-// paused tells whether a while has passed, and ctx has not ended before.
-func paused(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -360,10 +360,10 @@ func paused(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// compactor compacts now and then, half of the time physically.
+// compactor returns a worker that compacts at random intervals. Half of its compactions are physical.
 func (l *load) compactor(_ int, rng *rand.Rand) func(context.Context) error {
 	return func(ctx context.Context) error {
-		if !paused(ctx, time.Duration(50+rng.IntN(300))*time.Millisecond) {
+		if !sleep(ctx, time.Duration(50+rng.IntN(300))*time.Millisecond) {
 			return errEnded
 		}
 		rev := l.compactTo()
@@ -376,7 +376,7 @@ func (l *load) compactor(_ int, rng *rand.Rand) func(context.Context) error {
 		}
 		_, err := l.client.Compact(ctx, rev, opts...)
 		switch {
-		case errors.Is(err, rpctypes.ErrCompacted): // automatic compaction was further
+		case errors.Is(err, rpctypes.ErrCompacted): // automatic compaction has passed rev
 			return nil
 		case err != nil:
 			return l.failed("compact", err)

@@ -27,10 +27,10 @@ var (
 // readyLine is what etcd logs when it accepts requests.
 const readyLine = "ready to serve client requests"
 
-// patience bounds every wait for a server or a watcher. It is no measure of speed.
-const patience = time.Minute
+// waitTimeout limits every wait for a server or a watcher. It is not a performance target.
+const waitTimeout = time.Minute
 
-// server starts one binary on one data directory, one process after the other, on the same address.
+// server is a restartable server process with a fixed data directory and address.
 type server struct {
 	binary string
 	flags  []string
@@ -41,7 +41,7 @@ type server struct {
 
 	cmd    *exec.Cmd
 	exited chan struct{} // closed when the process has ended
-	err    error         // of its end; valid once exited is closed
+	err    error         // the result of cmd.Wait; valid once exited is closed
 	ready  chan struct{} // closed when it serves
 }
 
@@ -108,7 +108,7 @@ func (s *server) launch() error {
 	return nil
 }
 
-// copyLog copies the output to the log until it ends, and tells when the server is ready.
+// copyLog copies the server's output to the log, and closes ready when it sees readyLine.
 func copyLog(out, log *os.File, ready, copied chan struct{}) {
 	defer close(copied)
 	defer log.Close()
@@ -132,7 +132,7 @@ func (s *server) start(ctx context.Context) error {
 	if err := s.launch(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	select {
 	case <-s.ready:
@@ -144,7 +144,6 @@ func (s *server) start(ctx context.Context) error {
 	}
 }
 
-// kill ends the process as a crash does.
 func (s *server) kill() error {
 	if s.cmd == nil {
 		return nil
@@ -156,7 +155,7 @@ func (s *server) kill() error {
 	return nil
 }
 
-// terminate asks the process to end. It may end well, or as etcd does by the signal itself once all is done.
+// terminate sends SIGTERM and waits. An exit by that signal counts as success, because etcd re-raises it after a clean shutdown.
 func (s *server) terminate() error {
 	if err := s.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return err
@@ -172,13 +171,13 @@ func (s *server) terminate() error {
 
 // wait waits for a process that ends by itself.
 func (s *server) wait() error {
-	timeout := time.NewTimer(patience)
+	timeout := time.NewTimer(waitTimeout)
 	defer timeout.Stop()
 	select {
 	case <-s.exited:
 		return s.err
 	case <-timeout.C:
-		return fmt.Errorf("the server has not ended after %v", patience)
+		return fmt.Errorf("the server has not ended after %v", waitTimeout)
 	}
 }
 

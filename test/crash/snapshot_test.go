@@ -17,10 +17,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// snapshotKeys is how many keys of 100,000 bytes TestFullDiskSnapshot has.
+// snapshotKeys is the number of 100 kB values in TestFullDiskSnapshot.
 const snapshotKeys = 60
 
-// fillBut takes all the room that is left, but for some bytes.
+// fillBut fills the disk but leaves room bytes free.
 func fillBut(t *testing.T, path string, room int64) {
 	t.Helper()
 	fill(t, path)
@@ -33,7 +33,6 @@ func fillBut(t *testing.T, path string, room int64) {
 	}
 }
 
-// saveSnapshot saves a snapshot.
 func saveSnapshot(ctx context.Context, client *clientv3.Client, path string) error {
 	r, err := client.Snapshot(ctx)
 	if err != nil {
@@ -46,7 +45,7 @@ func saveSnapshot(ctx context.Context, client *clientv3.Client, path string) err
 	return os.WriteFile(path, b, 0o600)
 }
 
-// files names what there is under a directory, without the ballast.
+// files lists the files under dir, except the ballast.
 func files(t *testing.T, dir string) (all []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
@@ -61,8 +60,8 @@ func files(t *testing.T, dir string) (all []string) {
 	return all
 }
 
-// TestFullDiskSnapshot takes snapshots where there is no room for their file, and restores one where there is none for the store: each is refused, in words that say
-// why, and leaves nothing; the server goes on, and with room again both are done, also to a disk of its own that is mounted as the data directory.
+// TestFullDiskSnapshot saves and restores snapshots on a full disk. Both must fail with a clear error and leave no files, and the
+// server must keep serving. With free space both must succeed, even if the data directory is a mount point.
 func TestFullDiskSnapshot(t *testing.T) {
 	if !ownMounts(t) {
 		return

@@ -16,8 +16,8 @@ import (
 
 var released = flag.String("released", "", "the binary of an older version, for TestVersions: make test-versions builds it")
 
-// TestVersions has an older version and this one serve one store in turn. Each is killed or stopped under load, so each opens what the other one left behind: the way to
-// this version, and the way back.
+// TestVersions tests upgrade and downgrade. An older version and this version serve one store in turn.
+// Each is killed or stopped under load.
 func TestVersions(t *testing.T) {
 	c := newCrasher(t, uint64(time.Now().UnixNano()), "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
 	binaries := []string{*released, c.srv.binary}
@@ -36,7 +36,7 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// TestVersionsFirstStartKilled kills the first start on a store of the older version, a millisecond later each time.
+// TestVersionsFirstStartKilled kills the server during its first start after an upgrade, a millisecond later each time.
 func TestVersionsFirstStartKilled(t *testing.T) {
 	s, original := newServer(t, t.TempDir()), t.TempDir()
 	newer := s.binary
@@ -58,7 +58,7 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	}
 }
 
-// TestVersionsInCluster upgrades three members one after the other, goes back, and upgrades again. All are killed before each change.
+// TestVersionsInCluster upgrades, downgrades and upgrades three members, one at a time. It kills all members before each change.
 func TestVersionsInCluster(t *testing.T) {
 	var members []*server
 	var peers []string
@@ -84,11 +84,11 @@ func TestVersionsInCluster(t *testing.T) {
 	}
 }
 
-// addKeys checks that a server has exactly the keys of so many earlier calls, and adds more.
+// addKeys checks that the server has exactly the keys of the earlier calls, and adds more.
 func addKeys(t *testing.T, s *server, calls int) {
 	t.Helper()
 	const each = 50
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	client, err := newClient(s.client)
 	succeed(t, err)

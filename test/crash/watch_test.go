@@ -11,15 +11,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// watcher follows a part of the keys over all restarts, and holds what it was
-// told since the last settlement.
+// watcher watches a key range across restarts, and buffers the events until they are checked.
 type watcher struct {
 	name string
 	key  string
 	opts []clientv3.OpOption
 
 	mu      sync.Mutex
-	next    int64 // the revision to go on from
+	next    int64 // the revision to resume from
 	events  []event
 	seen    map[int64]time.Time
 	err     error
@@ -30,7 +29,7 @@ func newWatcher(name, key string, opts ...clientv3.OpOption) *watcher {
 	return &watcher{name: name, key: key, opts: opts, next: 2, seen: map[int64]time.Time{}, changed: make(chan struct{})}
 }
 
-// run watches from where the watcher is until ctx ends or the watch is lost.
+// run watches from w.next until ctx ends or the watch fails.
 func (w *watcher) run(ctx context.Context, client *clientv3.Client) {
 	w.mu.Lock()
 	start := w.next
@@ -40,7 +39,7 @@ func (w *watcher) run(ctx context.Context, client *clientv3.Client) {
 		err := resp.Err()
 		w.mu.Lock()
 		if err == nil {
-			err = w.take(resp)
+			err = w.record(resp)
 		}
 		if err != nil && ctx.Err() == nil && w.err == nil {
 			w.err = fmt.Errorf("watcher %s: %w", w.name, err)
@@ -51,8 +50,8 @@ func (w *watcher) run(ctx context.Context, client *clientv3.Client) {
 	}
 }
 
-// take checks the order of a response's events: revisions rise from one response to the next, and are never split.
-func (w *watcher) take(resp clientv3.WatchResponse) error {
+// record buffers a response's events. Revisions must rise, and no revision may be split across responses.
+func (w *watcher) record(resp clientv3.WatchResponse) error {
 	last := w.next
 	for _, e := range resp.Events {
 		if e.Kv.ModRevision < last {
@@ -78,9 +77,9 @@ func (w *watcher) take(resp clientv3.WatchResponse) error {
 	return nil
 }
 
-// await waits until the watcher has been told of rev.
+// await waits until the watcher has received rev.
 func (w *watcher) await(ctx context.Context, rev int64) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {
 		w.mu.Lock()
@@ -97,14 +96,14 @@ func (w *watcher) await(ctx context.Context, rev int64) error {
 	}
 }
 
-// position is the last revision that the watcher was told of.
+// position returns the last revision received.
 func (w *watcher) position() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.next - 1
 }
 
-// collect adds what the watcher was told to the history.
+// collect moves the buffered events to the history.
 func (w *watcher) collect(history map[int64]*revision) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -114,14 +113,14 @@ func (w *watcher) collect(history map[int64]*revision) error {
 			r = &revision{seen: w.seen[e.mod]}
 			history[e.mod] = r
 		}
-		e.prev = nil // the ledger knows it
+		e.prev = nil // ledger.settle fills it in
 		r.events = append(r.events, e)
 	}
 	w.events, w.seen = nil, map[int64]time.Time{}
 	return w.err
 }
 
-// compare holds what the watcher was told up to end against what it ought to have been told.
+// compare removes the buffered events up to revision end and compares them with want.
 func (w *watcher) compare(want []event, end int64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -138,15 +137,15 @@ func differ(name string, got, want []event) error {
 	for i := range min(len(got), len(want)) {
 		g, w := got[i], want[i]
 		if g.kv != w.kv || g.deleted != w.deleted || !equalKV(g.prev, w.prev) {
-			return fmt.Errorf("watcher %s was told %v (before: %v), want %v (before: %v)", name, g, g.prev, w, w.prev)
+			return fmt.Errorf("watcher %s received %v (before: %v), want %v (before: %v)", name, g, g.prev, w, w.prev)
 		}
 	}
 	if len(got) != len(want) {
-		return fmt.Errorf("watcher %s was told %d events, want %d", name, len(got), len(want))
+		return fmt.Errorf("watcher %s received %d events, want %d", name, len(got), len(want))
 	}
 	return nil
 }
 
 func toKV(p *mvccpb.KeyValue) kv {
-	return kv{key: string(p.Key), value: string(p.Value), create: p.CreateRevision, mod: p.ModRevision, version: p.Version, lea: p.Lease}
+	return kv{key: string(p.Key), value: string(p.Value), create: p.CreateRevision, mod: p.ModRevision, version: p.Version, lease: p.Lease}
 }
