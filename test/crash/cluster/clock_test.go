@@ -13,11 +13,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// briefTTL is the TTL in seconds of leases that nobody keeps.
-const briefTTL = 2
+// shortTTL is the TTL, in seconds, of leases that are never renewed.
+const shortTTL = 2
 
-// TestClocks sets the wall clocks of members, whose program was built with a package time that allows it (make
-// clock-server). Time as it passes is not changed by that, and nothing may come of it: kept leases stay, others end.
+// TestClocks changes the members' wall clocks, but not their monotonic clocks.
+// Renewed leases must stay, and other leases must expire on time. The test needs the binary of make clock-server.
 func TestClocks(t *testing.T) {
 	d := newDrill(t, 3)
 	for _, m := range d.members {
@@ -42,18 +42,18 @@ func TestClocks(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			before, err := d.brief(n)
+			before, err := d.grantShortLease(n)
 			if err != nil {
 				return err
 			}
 			if err := d.setClock(n, s.by); err != nil {
 				return err
 			}
-			after, err := d.brief(n)
+			after, err := d.grantShortLease(n)
 			if err != nil {
 				return err
 			}
-			return errors.Join(d.more(d.up()...), d.over(before, after))
+			return errors.Join(d.awaitProgress(d.up()...), d.awaitExpiry(before, after))
 		})
 	}
 	d.step("the leader hands over, and all clocks differ", func() error {
@@ -69,7 +69,7 @@ func TestClocks(t *testing.T) {
 			return err
 		}
 		for n, m := range d.members {
-			if err := m.offBy((1 - n) * 24 * hour); err != nil {
+			if err := m.shiftClock((1 - n) * 24 * hour); err != nil {
 				return err
 			}
 			if err := d.begin(n); err != nil {
@@ -81,23 +81,23 @@ func TestClocks(t *testing.T) {
 	d.finish()
 }
 
-// brief is a lease that nobody keeps.
-type brief struct {
+// shortLease is a lease that is never renewed.
+type shortLease struct {
 	id, ttl int64
-	asked   time.Time // when it was asked for
+	asked   time.Time // when the grant was sent
 }
 
-func (d *drill) brief(n int) (b brief, err error) {
-	return b, d.until("a lease that nobody keeps", func(ctx context.Context) error {
+func (d *drill) grantShortLease(n int) (b shortLease, err error) {
+	return b, d.until("the grant of a short lease", func(ctx context.Context) error {
 		asked := time.Now()
-		r, err := pb.NewLeaseClient(d.conn(n)).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: briefTTL})
-		b = brief{r.GetID(), r.GetTTL(), asked}
+		r, err := pb.NewLeaseClient(d.conn(n)).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: shortTTL})
+		b = shortLease{r.GetID(), r.GetTTL(), asked}
 		return err
 	})
 }
 
-// over waits for the ends of leases, which must not come before their time.
-func (d *drill) over(leases ...brief) error {
+// awaitExpiry waits until the leases have expired. It returns an error if a lease expires early.
+func (d *drill) awaitExpiry(leases ...shortLease) error {
 	for _, b := range leases {
 		var ended time.Time
 		err := d.until(fmt.Sprintf("the end of lease %x", b.id), func(ctx context.Context) error {
@@ -121,12 +121,12 @@ func (d *drill) over(leases ...brief) error {
 	return nil
 }
 
-// setClock sets a running member's wall clock, and waits until the member has told a time that is as far off.
+// setClock shifts a running member's wall clock by some seconds, and waits until the member logs the shifted time.
 func (d *drill) setClock(n, by int) error {
 	m := d.members[n]
 	off := time.Duration(by) * time.Second
 	set := time.Now().Truncate(time.Second)
-	if err := m.offBy(by); err != nil {
+	if err := m.shiftClock(by); err != nil {
 		return err
 	}
 	return d.until(fmt.Sprintf("member %d to be off by %v", n, off), func(context.Context) error {
@@ -135,13 +135,13 @@ func (d *drill) setClock(n, by int) error {
 			return err
 		}
 		for line := range strings.Lines(string(log)) {
-			_, told, _ := strings.Cut(line, "clock: it is now ")
-			told, _, _ = strings.Cut(told, ",")
-			at, err := time.Parse(time.RFC3339, told)
+			_, logged, _ := strings.Cut(line, "clock: it is now ")
+			logged, _, _ = strings.Cut(logged, ",")
+			at, err := time.Parse(time.RFC3339, logged)
 			if err == nil && !at.Add(-off).Before(set) && !at.Add(-off).After(time.Now()) {
 				return nil
 			}
 		}
-		return errors.New("it tells no such time")
+		return errors.New("the log does not show the shifted time")
 	})
 }

@@ -13,16 +13,16 @@ import (
 
 const (
 	pollInterval = 50 * time.Millisecond
-	// try bounds one try of what is tried again.
-	try = 10 * time.Second
+	// attemptTimeout limits each attempt of a retried operation.
+	attemptTimeout = 10 * time.Second
 )
 
-// until waits for a condition, and shows the ends of all logs if it does not come about.
+// until calls holds until it returns nil. After a timeout, the error includes the end of every member's log.
 func (d *drill) until(what string, holds func(ctx context.Context) error) error {
-	all, cancel := context.WithTimeout(d.t.Context(), bound)
+	all, cancel := context.WithTimeout(d.t.Context(), waitTimeout)
 	defer cancel()
 	for {
-		ctx, cancel := context.WithTimeout(all, try)
+		ctx, cancel := context.WithTimeout(all, attemptTimeout)
 		err := holds(ctx)
 		cancel()
 		if err == nil {
@@ -30,7 +30,7 @@ func (d *drill) until(what string, holds func(ctx context.Context) error) error 
 		}
 		select {
 		case <-all.Done():
-			return fmt.Errorf("waiting in vain for %s: %w\n%s", what, err, d.tails())
+			return fmt.Errorf("timed out waiting for %s: %w\n%s", what, err, d.tails())
 		case <-time.After(pollInterval):
 		}
 	}
@@ -44,16 +44,16 @@ func (d *drill) tails() string {
 	return text
 }
 
-// serve waits until each of some members has done a write.
+// serve waits until each of the members has acknowledged a write.
 func (d *drill) serve(members ...int) error {
 	return d.each(members, func(n int) error {
 		return d.until(fmt.Sprintf("a write by member %d", n), func(ctx context.Context) error {
-			return d.asks(ctx, n, d.value("k0"))
+			return d.send(ctx, n, d.value("k0"))
 		})
 	})
 }
 
-// settle reads everything by each member, and waits until all watchers on those that run have seen what was read.
+// settle reads all keys from each running member, and waits until the watchers have reached the highest revision read.
 func (d *drill) settle() error {
 	var mu sync.Mutex
 	var rev int64
@@ -72,11 +72,11 @@ func (d *drill) settle() error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(d.t.Context(), bound)
+	ctx, cancel := context.WithTimeout(d.t.Context(), waitTimeout)
 	defer cancel()
 	var errs []error
 	for i, v := range d.views {
-		if n := i / 2; n >= len(d.members) || d.members[n].up { // two of each, and one of all
+		if n := i / 2; n >= len(d.members) || d.members[n].up { // each member has two views; the last view uses all members
 			errs = append(errs, v.Await(ctx, rev))
 		}
 	}
@@ -90,8 +90,8 @@ func everything() *pb.RangeRequest {
 	return &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}
 }
 
-// asks asks a member once, and records it.
-func (d *drill) asks(ctx context.Context, n int, request proto.Message) error {
+// send sends one request to member n and records it in the history.
+func (d *drill) send(ctx context.Context, n int, request proto.Message) error {
 	op := d.once(ctx, n, request)
 	if op == nil {
 		return errors.New("no connection")
@@ -99,7 +99,7 @@ func (d *drill) asks(ctx context.Context, n int, request proto.Message) error {
 	return op.Err
 }
 
-// each does the same for several members at once.
+// each calls f concurrently for each of the members.
 func (d *drill) each(members []int, f func(n int) error) error {
 	var all sync.WaitGroup
 	errs := make([]error, len(members))
@@ -110,20 +110,19 @@ func (d *drill) each(members []int, f func(n int) error) error {
 	return errors.Join(errs...)
 }
 
-// more waits until watchers on some members have seen that the load goes on.
-func (d *drill) more(members ...int) error {
+// awaitProgress waits until the watchers on the members have seen further writes.
+func (d *drill) awaitProgress(members ...int) error {
 	return d.each(members, func(n int) error {
-		ctx, cancel := context.WithTimeout(d.t.Context(), bound)
+		ctx, cancel := context.WithTimeout(d.t.Context(), waitTimeout)
 		defer cancel()
 		v := d.views[2*n]
-		if err := v.Await(ctx, v.Reached()+some); err != nil {
-			return fmt.Errorf("the load does not go on: %w\n%s", err, d.tails())
+		if err := v.Await(ctx, v.Reached()+progressRevisions); err != nil {
+			return fmt.Errorf("the load makes no progress: %w\n%s", err, d.tails())
 		}
 		return nil
 	})
 }
 
-// status asks a member for what it takes for the state of the cluster.
 func (d *drill) status(ctx context.Context, n int) (*pb.StatusResponse, error) {
 	s, err := pb.NewMaintenanceClient(d.conn(n)).Status(ctx, &pb.StatusRequest{})
 	if err != nil {
@@ -132,7 +131,7 @@ func (d *drill) status(ctx context.Context, n int) (*pb.StatusResponse, error) {
 	return s, nil
 }
 
-// leader waits until some members agree on one of them as their leader.
+// leader waits until the members agree that one of them is the leader, and returns its index.
 func (d *drill) leader(among ...int) (int, error) {
 	leader := -1
 	err := d.until(fmt.Sprintf("a leader of %v", among), func(ctx context.Context) error {
@@ -161,14 +160,14 @@ func (d *drill) leader(among ...int) (int, error) {
 	return leader, err
 }
 
-// withoutMe waits until members other than some have a leader of their own, serve, and have done more of the load.
-func (d *drill) withoutMe(me ...int) error {
-	rest := d.others(me...)
+// awaitProgressWithout waits until all other members have a leader among themselves and accept further writes.
+func (d *drill) awaitProgressWithout(excluded ...int) error {
+	rest := d.others(excluded...)
 	if _, err := d.leader(rest...); err != nil {
 		return err
 	}
 	if err := d.serve(rest...); err != nil {
 		return err
 	}
-	return d.more(rest...)
+	return d.awaitProgress(rest...)
 }

@@ -15,27 +15,28 @@ import (
 )
 
 const (
-	// diskSize is in megabytes; etcd takes a part of it before it has written anything.
+	// diskSize is in megabytes. etcd preallocates a part of it.
 	diskSize = 256
-	// large is the size of values that fill what servers have set aside, and largeWrites their number.
+	// The test writes largeWrites values of this size to use up the space that a server has preallocated.
 	large       = 900 << 10
 	largeWrites = 100
 )
 
-// TestFullDisk fills the disk of a member. It may end, or refuse; the others go on, and so does it when there is room.
+// TestFullDisk fills one member's disk. That member may exit or refuse requests, but the others must keep serving.
+// The member must recover when space is freed.
 func TestFullDisk(t *testing.T) {
-	for name, is := range map[string]struct{ leads, apart bool }{"a follower": {}, "the leader": {leads: true}, "the leader, and its Raft log": {true, true}} {
-		t.Run(name, func(t *testing.T) { fullDisk(t, is.leads, is.apart) })
+	for name, is := range map[string]struct{ isLeader, separateWAL bool }{"a follower": {}, "the leader": {isLeader: true}, "the leader, and its Raft log": {true, true}} {
+		t.Run(name, func(t *testing.T) { fullDisk(t, is.isLeader, is.separateWAL) })
 	}
 }
 
-// fullDisk fills the disk of the leader or of a follower, of all that it has or of its Raft log alone.
-func fullDisk(t *testing.T, leads, apart bool) {
+// fullDisk fills the disk of the leader or a follower. If separateWAL is set, that disk holds only the Raft log.
+func fullDisk(t *testing.T, isLeader, separateWAL bool) {
 	d := newDrill(t, 3)
-	d.full = leads // by a follower's disk nobody is refused
+	d.full = isLeader // a follower's full disk must not cause refused requests
 	full := 2
 	m := d.members[full]
-	m.apart = apart
+	m.separateWAL = separateWAL
 	if err := m.smallDisk(diskSize); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +47,7 @@ func fullDisk(t *testing.T, leads, apart bool) {
 			if err != nil {
 				return err
 			}
-			if (leader == full) == leads {
+			if (leader == full) == isLeader {
 				break
 			}
 			if err := d.handOver(); err != nil {
@@ -63,15 +64,15 @@ func fullDisk(t *testing.T, leads, apart bool) {
 			err := d.until("a large write", func(ctx context.Context) error {
 				value := d.value("kz9")
 				value.Value = append(value.Value, bytes.Repeat([]byte("."), large)...)
-				return d.asks(ctx, d.pick(d.others(full)), value)
+				return d.send(ctx, d.pick(d.others(full)), value)
 			})
 			if err != nil {
 				return err
 			}
 		}
-		err := d.withoutMe(full)
-		if apart && !m.gone() {
-			err = errors.Join(err, d.outOfIt(full))
+		err := d.awaitProgressWithout(full)
+		if separateWAL && !m.gone() {
+			err = errors.Join(err, d.awaitNoLeader(full))
 		}
 		err = errors.Join(err, m.free())
 		d.t.Logf("the member with a full disk has ended: %v", m.gone())
@@ -83,15 +84,15 @@ func fullDisk(t *testing.T, leads, apart bool) {
 	d.finish()
 }
 
-// outOfIt waits until a member says that it has no leader, and sees that it says so to those who ask it for something, instead of letting them wait.
-func (d *drill) outOfIt(n int) error {
-	return d.until("a member that knows that it is out of it", func(ctx context.Context) error {
+// awaitNoLeader waits until member n reports no leader, and refuses reads and writes with that error instead of blocking.
+func (d *drill) awaitNoLeader(n int) error {
+	return d.until("the member to report no leader", func(ctx context.Context) error {
 		s, err := d.status(ctx, n)
 		if err != nil || s.GetLeader() != 0 {
 			return fmt.Errorf("its leader is %x: %w", s.GetLeader(), err)
 		}
 		for _, request := range []proto.Message{everything(), d.value("k0")} {
-			if err := d.asks(ctx, n, request); !history.Is(err, rpctypes.ErrGRPCNoLeader) {
+			if err := d.send(ctx, n, request); !history.Is(err, rpctypes.ErrGRPCNoLeader) {
 				return fmt.Errorf("%T: %w", request, err)
 			}
 		}
@@ -99,11 +100,11 @@ func (d *drill) outOfIt(n int) error {
 	})
 }
 
-// recover sees that a member goes on when there is room, and starts it again if it takes that.
+// recover waits for member n to serve again after space was freed. It restarts the member if necessary.
 func (d *drill) recover(n int) error {
 	m := d.members[n]
 	if !m.gone() {
-		ctx, cancel := context.WithTimeout(d.t.Context(), try)
+		ctx, cancel := context.WithTimeout(d.t.Context(), attemptTimeout)
 		defer cancel()
 		for ctx.Err() == nil {
 			if _, err := pb.NewKVClient(d.conn(n)).Range(ctx, everything()); err == nil {
@@ -111,10 +112,10 @@ func (d *drill) recover(n int) error {
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(pollInterval): // it may be refused until the member has found the room
+			case <-time.After(pollInterval): // reads may fail until the member notices the free space
 			}
 		}
-		d.t.Log("there is room again, and it takes a restart")
+		d.t.Log("the member needs a restart after space was freed")
 	}
 	if err := m.kill(); err != nil {
 		return err

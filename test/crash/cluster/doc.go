@@ -1,22 +1,21 @@
-// Package cluster breaks a cluster of servers under load, and checks that all they have said is true.
+// Package cluster injects faults into a cluster under load, and checks all responses.
 //
-// The servers are processes of their own, of any program that speaks etcd's flags and API: Keelson, and etcd, which
-// proves the drills (-server etcd). Each has a network namespace of its own on one bridge, so that packets
-// from one member to another can be dropped for one direction, and no program has to know. The tests run in namespaces
-// themselves: whatever ends them ends all servers, and leaves neither networks nor mounts behind.
+// The servers are processes of any program with etcd's flags and API. Running etcd (-server etcd) validates the tests.
+// Each member has its own network namespace on a shared bridge, so a test can drop its packets in either direction.
+// The tests also run in namespaces. However they end, they leave no server, network or mount behind.
 //
-// A drill loads a cluster with clients, each of whose requests goes to one member and to no other. Meanwhile it
+// A drill is one such test. Its clients send each request to exactly one member. Meanwhile the drill
 //
-//   - strikes with faults: kill -9, processes that stand still, members cut off in both directions or in one,
-//     lines that flap or are slow, restarts, another leader, a full disk, clocks that are set, members that come and go;
-//   - asks, while a fault lasts, for what has to go on: the majority serves, and the others answer serializable reads;
-//   - keeps leases alive, which must not end;
-//   - watches everything on every member, over all faults.
+//   - injects faults: kill -9, paused processes, one-way and two-way partitions, flapping or slow links, restarts,
+//     leadership transfers, a full disk, clock jumps and membership changes;
+//   - checks during each fault that the majority serves, and that the other members answer serializable reads;
+//   - renews leases, which must not expire;
+//   - watches all keys on every member.
 //
-// Faults last until what they are for was seen: another leader, a write by the majority. When all are
-// over, the whole is judged: by package history in the order of the revisions, by package linear in any order,
-// by the members' hashes, their list, and by [goesBack]: no member shows less than it has shown before, while it runs.
+// A fault lasts until its effect is seen, such as a new leader or a write by the majority. At the end, package history checks
+// the history in revision order, and package linear checks linearizability. The members' hashes and member lists must agree.
+// [goesBack] checks that a running member's revision never decreases.
 //
-// The wall clock of one process cannot be set from outside, since Go asks the kernel and not the C library: the servers of
-// [TestClocks] are built with a package time that was changed for it, by cmd/clock.
+// [TestClocks] needs servers built with the patched package time of cmd/clock. Go reads the time without the C library,
+// so one process's wall clock cannot be changed from outside.
 package cluster

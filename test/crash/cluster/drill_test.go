@@ -23,52 +23,52 @@ import (
 )
 
 const (
-	// perMember is how many clients keep to each member, whatever happens to it.
+	// perMember is the number of clients that are pinned to each member.
 	perMember = 2
 	// roaming is how many clients change members with every request.
 	roaming = 2
-	// clients is above the numbers of all of them.
+	// clients is higher than the ID of any load client. The drill's own client IDs start here.
 	clients = 100
 	keys    = 6
-	// pause bounds the time between two requests of a client, so that a history stays one that can be judged.
+	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
 	pause = 20 * time.Millisecond
-	// patience bounds the wait for the end of a request, whatever the fault.
-	patience = 40 * time.Second
-	// bound bounds every wait for a condition.
-	bound = time.Minute
-	// some is how many revisions show that a load goes on.
-	some = 25
-	// compactBehind is how far behind all watchers revisions are compacted.
+	// requestTimeout is the time in which every request must end, even during a fault.
+	requestTimeout = 40 * time.Second
+	// waitTimeout limits every wait for a condition.
+	waitTimeout = time.Minute
+	// progressRevisions is the number of new revisions that count as progress.
+	progressRevisions = 25
+	// compactBehind is how many revisions compaction stays behind the slowest watcher.
 	compactBehind = 50
 )
 
-// drill is one history of one cluster. Members are numbered; a number keeps its address, whoever is there.
+// drill is one test run on one cluster. Each member index has a fixed address, even if the member is replaced.
 type drill struct {
 	t        *testing.T
 	seed     uint64
-	rng      *rand.Rand // of the goroutine of the test
+	rng      *rand.Rand // used only by the test's goroutine
 	net      *network
 	members  []*member
 	recorder *history.Recorder
-	links    []*link // several for each member, in turns
+	links    []*link // link i leads to member i % len(members)
 	asked    atomic.Int64
 	began    [][]time.Duration // when each member's processes were started
 	rounds   int
-	stale    bool // loyal clients get answers from the past
-	full     bool // a disk is full, and requests are refused for that
+	stale    bool // make the probe clients' reads serializable, so they can be stale
+	full     bool // "no space" errors are expected
 	views    []*history.View
 	watching sync.WaitGroup
-	ctx      context.Context // of watchers and keepers
+	ctx      context.Context // stops the watchers and keepers
 	stop     context.CancelFunc
 
 	mu        sync.Mutex
-	broken    []int // how many streams of watches broke, by member
+	broken    []int // broken watch streams per member
 	breaks    []error
 	cancelled []error
 	keepers   []*keeper
 }
 
-// link is a connection that can be closed to the load. A request that finds it closed was never sent.
+// link is a connection that the drill can close to the load. A closed link fails requests without sending them.
 type link struct {
 	*grpc.ClientConn
 	closed atomic.Bool
@@ -76,18 +76,18 @@ type link struct {
 
 func (l *link) Invoke(ctx context.Context, method string, request, response any, opts ...grpc.CallOption) error {
 	if l.closed.Load() {
-		return status.Error(codes.Unavailable, "the member takes no part")
+		return status.Error(codes.Unavailable, "the member is closed to the load")
 	}
 	return l.ClientConn.Invoke(ctx, method, request, response, opts...)
 }
 
-// newDrill prepares so many members, and starts none.
+// newDrill prepares the members without starting them.
 func newDrill(t *testing.T, members int) *drill {
 	t.Helper()
 	s := theSeed()
 	t.Logf("-seed=%d", s)
 	d := &drill{t: t, seed: s, rng: rand.New(rand.NewPCG(s, 0)), recorder: history.NewRecorder(), broken: make([]int, members), began: make([][]time.Duration, members)}
-	dirs := make([]string, members) // made first, to be removed last
+	dirs := make([]string, members) // created first, so that they are removed last
 	for i := range dirs {
 		dirs[i] = t.TempDir()
 	}
@@ -108,12 +108,12 @@ func newDrill(t *testing.T, members int) *drill {
 	return d
 }
 
-// close ends everything, and keeps what there is to look at after a failure.
+// close stops everything. After a failure it saves the history and the logs.
 func (d *drill) close() {
 	d.stop()
 	d.watching.Wait()
 	for _, m := range d.members {
-		if err := errors.Join(m.kill(), m.release()); err != nil {
+		if err := errors.Join(m.kill(), m.unmount()); err != nil {
 			d.t.Error(err)
 		}
 	}
@@ -121,11 +121,11 @@ func (d *drill) close() {
 		_ = l.Close()
 	}
 	if d.t.Failed() {
-		d.keep()
+		d.saveArtifacts()
 	}
 }
 
-// dial connects to a member, again and again when it is gone. A request fails at once while there is no connection.
+// dial returns a link to member n that reconnects automatically. Requests fail at once while it is disconnected.
 func (d *drill) dial(n int) *link {
 	connect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, MaxDelay: 200 * time.Millisecond}, MinConnectTimeout: time.Second}
 	conn, err := grpc.NewClient("passthrough:"+d.members[n].host.address()+":2379", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithConnectParams(connect))
@@ -135,7 +135,7 @@ func (d *drill) dial(n int) *link {
 	return &link{ClientConn: conn}
 }
 
-// conn is the connection that is open whether or not a member takes part in the load.
+// conn returns a connection to member n that works even if the member is closed to the load.
 func (d *drill) conn(n int) *grpc.ClientConn { return d.links[n].ClientConn }
 
 // admit opens or closes members to the load.
@@ -153,17 +153,17 @@ func (d *drill) begin(n int, flags ...string) error {
 	return d.members[n].start(flags...)
 }
 
-// form starts the first so many members as a new cluster, opens them to the load, and begins to watch on all numbers.
+// form configures the first n members as a new cluster and calls startCluster.
 func (d *drill) form(n int) {
 	d.t.Helper()
 	for _, m := range d.members[:n] {
 		m.configure("new", d.members[:n])
 	}
-	d.formed(n)
+	d.startCluster(n)
 }
 
-// formed does so with members that are configured.
-func (d *drill) formed(n int) {
+// startCluster starts the first n members and opens them to the load. It also starts the watchers and lease keepers.
+func (d *drill) startCluster(n int) {
 	d.t.Helper()
 	var all []int
 	for i := range n {
@@ -178,7 +178,7 @@ func (d *drill) formed(n int) {
 	d.admit(true, all...)
 	for i := range d.members {
 		d.follow(fmt.Sprintf("of %d", i), 0, i)
-		d.follow(fmt.Sprintf("of %d, that begins anew at random", i), time.Second, i)
+		d.follow(fmt.Sprintf("of %d, that reconnects at random", i), time.Second, i)
 	}
 	d.follow("that changes members", time.Second, all...)
 	for _, n := range all {
@@ -186,17 +186,17 @@ func (d *drill) formed(n int) {
 	}
 }
 
-// follow lets a watcher see everything, by one of the members at a time. It begins anew when its stream
-// breaks, and with some time given, at random within it.
-func (d *drill) follow(name string, restless time.Duration, members ...int) {
+// follow watches all keys through a random one of the members, and reconnects when the stream breaks.
+// If maxAge is positive, it also reconnects after a random time below maxAge.
+func (d *drill) follow(name string, maxAge time.Duration, members ...int) {
 	v := history.NewViewFrom(name, []byte("k"), []byte("l"), 1)
 	d.views = append(d.views, v)
 	rng := rand.New(rand.NewPCG(d.seed, uint64(len(d.views))))
 	d.watching.Go(func() {
 		for d.ctx.Err() == nil {
 			ctx, cancel := context.WithCancel(d.ctx)
-			if restless > 0 { // not by a deadline, which the server would get to know
-				time.AfterFunc(time.Duration(rng.Int64N(int64(restless))), cancel)
+			if maxAge > 0 { // no deadline, because gRPC would pass it to the server
+				time.AfterFunc(time.Duration(rng.Int64N(int64(maxAge))), cancel)
 			}
 			n := members[rng.IntN(len(members))]
 			err := v.Watch(ctx, d.conn(n))
@@ -216,7 +216,7 @@ func (d *drill) follow(name string, restless time.Duration, members ...int) {
 	})
 }
 
-// reached is what everybody has seen.
+// reached returns the highest revision that all watchers have seen.
 func (d *drill) reached() int64 {
 	rev := d.views[0].Reached()
 	for _, v := range d.views {
@@ -225,7 +225,7 @@ func (d *drill) reached() int64 {
 	return rev
 }
 
-// load makes clients ask until the function that it returns is called, which waits for what is under way.
+// load starts the clients. The returned function stops them and waits for their pending requests.
 func (d *drill) load() (stop func()) {
 	var conns []grpc.ClientConnInterface
 	for _, l := range d.links {
@@ -234,7 +234,7 @@ func (d *drill) load() (stop func()) {
 	stopping, stopped := make(chan struct{}), make(chan struct{})
 	l := &history.Load{
 		Seed: d.seed, Round: d.rounds, Clients: roaming + perMember*len(d.members), Roaming: roaming, Pinned: true,
-		Keys: keys, Pause: pause, Patience: patience, Stop: stopping, Persistent: true, CompactTo: func() int64 { return d.reached() - compactBehind }, Recorder: d.recorder,
+		Keys: keys, Pause: pause, Patience: requestTimeout, Stop: stopping, Persistent: true, CompactTo: func() int64 { return d.reached() - compactBehind }, Recorder: d.recorder,
 	}
 	d.rounds++
 	go func() {
@@ -247,8 +247,8 @@ func (d *drill) load() (stop func()) {
 	})
 }
 
-// during loads the cluster, lets something happen meanwhile, and sees that everything goes on.
-func (d *drill) during(happens func() error) error {
+// during calls inject while the cluster is under load. Then it heals the network and checks that the cluster recovers.
+func (d *drill) during(inject func() error) error {
 	stop := d.load()
 	defer stop()
 	var took []string
@@ -257,11 +257,11 @@ func (d *drill) during(happens func() error) error {
 		name string
 		do   func() error
 	}{
-		{"load", func() error { return d.more(d.up()...) }},
-		{"fault", happens},
+		{"load", func() error { return d.awaitProgress(d.up()...) }},
+		{"fault", inject},
 		{"heal", d.net.heal},
 		{"serve", func() error { return errors.Join(d.serve(d.up()...), d.alive()) }},
-		{"load", func() error { return d.more(d.up()...) }},
+		{"load", func() error { return d.awaitProgress(d.up()...) }},
 		{"end of requests", func() error { stop(); return nil }},
 		{"settle", d.settle},
 	} {
@@ -275,7 +275,7 @@ func (d *drill) during(happens func() error) error {
 	return nil
 }
 
-// up are the members whose processes have to run.
+// up returns the members that are expected to run.
 func (d *drill) up() []int {
 	var up []int
 	for i, m := range d.members {
@@ -286,34 +286,33 @@ func (d *drill) up() []int {
 	return up
 }
 
-// others are the members that have to run, without some.
+// others returns the running members except the given ones.
 func (d *drill) others(but ...int) []int { return without(d.up(), but...) }
 
 func without(members []int, but ...int) []int {
 	return slices.DeleteFunc(slices.Clone(members), func(n int) bool { return slices.Contains(but, n) })
 }
 
-// alive complains of members that have ended by themselves.
+// alive returns an error for each member that exited unexpectedly.
 func (d *drill) alive() error {
 	var errs []error
 	for _, m := range d.members {
-		errs = append(errs, m.lives())
+		errs = append(errs, m.checkAlive())
 	}
 	return errors.Join(errs...)
 }
 
-// pick chooses one of some members.
 func (d *drill) pick(members []int) int { return members[d.rng.IntN(len(members))] }
 
-// value is a put of a value that nobody else puts.
+// value returns a put request with a unique value.
 func (d *drill) value(key string) *pb.PutRequest {
 	return &pb.PutRequest{Key: []byte(key), Value: fmt.Appendf(nil, "asked %d", d.asked.Add(1))}
 }
 
-// once asks a member, and records what came of it. It returns nil if the request was never sent.
+// once sends a request to member n and records the outcome. It returns nil if the request was never sent.
 func (d *drill) once(ctx context.Context, n int, request proto.Message) *history.Op {
 	op := &history.Op{Client: clients + n, Server: n, Request: request}
-	if !d.recorder.Do(ctx, d.conn(n), op, patience) {
+	if !d.recorder.Do(ctx, d.conn(n), op, requestTimeout) {
 		return nil
 	}
 	return op

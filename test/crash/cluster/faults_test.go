@@ -11,23 +11,23 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// fault is something that happens to a cluster. The network is healed when it returns; the processes must run.
+// fault is one kind of failure. inject must leave all processes running. The drill heals the network afterwards.
 type fault struct {
 	name   string
-	strike func(d *drill) error
+	inject func(d *drill) error
 }
 
-// TestFaults breaks three members, one fault after the other.
+// TestFaults injects one fault after another into a cluster of three.
 func TestFaults(t *testing.T) {
 	run(t, 3, append(processFaults(), networkFaults()...))
 }
 
-// TestFaultsFive breaks five.
+// TestFaultsFive injects faults into a cluster of five.
 func TestFaultsFive(t *testing.T) {
 	run(t, 5, faultsOfFive())
 }
 
-// run has a round for each fault.
+// run forms a cluster and injects the faults in random order.
 func run(t *testing.T, members int, faults []fault) {
 	histories := 1
 	if *long {
@@ -44,7 +44,7 @@ func run(t *testing.T, members int, faults []fault) {
 			rand.New(rand.NewPCG(d.seed, 1)).Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 			for _, f := range faults {
 				if !t.Run(f.name, func(t *testing.T) {
-					if err := d.during(func() error { return f.strike(d) }); err != nil {
+					if err := d.during(func() error { return f.inject(d) }); err != nil {
 						t.Fatalf("-seed=%d: %v", d.seed, err)
 					}
 				}) {
@@ -58,8 +58,8 @@ func run(t *testing.T, members int, faults []fault) {
 
 func processFaults() []fault {
 	return []fault{
-		{"kill -9 of a follower", func(d *drill) error { return d.killed(d.follower) }},
-		{"kill -9 of the leader", func(d *drill) error { return d.killed(d.anyLeader) }},
+		{"kill -9 of a follower", func(d *drill) error { return d.killAndRestart(d.follower) }},
+		{"kill -9 of the leader", func(d *drill) error { return d.killAndRestart(d.anyLeader) }},
 		{"kill -9 of all at once", func(d *drill) error {
 			up := d.up()
 			err := d.each(up, func(n int) error { return d.members[n].kill() })
@@ -68,8 +68,8 @@ func processFaults() []fault {
 			}
 			return err
 		}},
-		{"the leader stands still", func(d *drill) error { return d.paused(d.anyLeader) }},
-		{"a follower stands still", func(d *drill) error { return d.paused(d.follower) }},
+		{"the leader is paused", func(d *drill) error { return d.pauseAndResume(d.anyLeader) }},
+		{"a follower is paused", func(d *drill) error { return d.pauseAndResume(d.follower) }},
 		{"all are restarted, one after the other", func(d *drill) error {
 			for _, n := range d.up() {
 				if err := errors.Join(d.members[n].stop(), d.begin(n), d.serve(n)); err != nil {
@@ -89,7 +89,7 @@ func processFaults() []fault {
 	}
 }
 
-// longFaults take their time.
+// longFaults returns the slow faults, which run only with -long.
 func longFaults() []fault {
 	still := func(d *drill, which func() (int, error)) error {
 		n, err := which()
@@ -97,26 +97,26 @@ func longFaults() []fault {
 			return err
 		}
 		err = d.members[n].pause()
-		for range 4 { // leaders come and go meanwhile
+		for range 4 { // change the leader several times during the pause
 			err = errors.Join(err, d.handOverAmong(d.others(n)))
 			time.Sleep(5 * time.Second) // part of the fault
 		}
 		return errors.Join(err, d.members[n].resume())
 	}
 	return []fault{
-		{"the leader stands still for long", func(d *drill) error { return still(d, d.anyLeader) }},
-		{"a follower stands still for long", func(d *drill) error { return still(d, d.follower) }},
+		{"the leader is paused for a long time", func(d *drill) error { return still(d, d.anyLeader) }},
+		{"a follower is paused for a long time", func(d *drill) error { return still(d, d.follower) }},
 	}
 }
 
 func networkFaults() []fault {
 	return []fault{
-		{"the leader is cut off, its clients are not", func(d *drill) error { return d.apart(d.anyLeader, true, true) }},
-		{"a follower is cut off, its clients are not", func(d *drill) error { return d.apart(d.follower, true, true) }},
-		{"the leader is not heard", func(d *drill) error { return d.apart(d.anyLeader, false, true) }},
-		{"the leader does not hear", func(d *drill) error { return d.apart(d.anyLeader, true, false) }},
-		{"a follower is not heard", func(d *drill) error { return d.apart(d.follower, false, true) }},
-		{"a follower does not hear", func(d *drill) error { return d.apart(d.follower, true, false) }},
+		{"the leader is cut off, its clients are not", func(d *drill) error { return d.partition(d.anyLeader, true, true) }},
+		{"a follower is cut off, its clients are not", func(d *drill) error { return d.partition(d.follower, true, true) }},
+		{"the leader cannot send", func(d *drill) error { return d.partition(d.anyLeader, false, true) }},
+		{"the leader cannot receive", func(d *drill) error { return d.partition(d.anyLeader, true, false) }},
+		{"a follower cannot send", func(d *drill) error { return d.partition(d.follower, false, true) }},
+		{"a follower cannot receive", func(d *drill) error { return d.partition(d.follower, true, false) }},
 		{"the leader and a follower do not reach each other", func(d *drill) error {
 			leader, err := d.anyLeader()
 			if err != nil {
@@ -127,19 +127,19 @@ func networkFaults() []fault {
 				return err
 			}
 			for range 3 {
-				err = errors.Join(err, d.more(d.others(leader, n)...))
+				err = errors.Join(err, d.awaitProgress(d.others(leader, n)...))
 			}
 			return err
 		}},
-		{"lines flap", (*drill).flapping},
-		{"lines are slow", func(d *drill) error {
+		{"links flap", (*drill).flapping},
+		{"links are slow", func(d *drill) error {
 			how, err := d.net.slow()
 			if how == "" {
-				d.t.Logf("this kernel makes no line slow: %v", err)
+				d.t.Logf("this kernel cannot slow a link: %v", err)
 				return nil
 			}
-			d.t.Logf("lines are slow: %s", how)
-			return errors.Join(d.more(d.up()...), d.more(d.up()...), d.serve(d.up()...))
+			d.t.Logf("links are slow: %s", how)
+			return errors.Join(d.awaitProgress(d.up()...), d.awaitProgress(d.up()...), d.serve(d.up()...))
 		}},
 	}
 }
@@ -152,15 +152,15 @@ func faultsOfFive() []fault {
 	return []fault{
 		{"kill -9 of two, one of them the leader", func(d *drill) error {
 			two, err := minority(d)
-			err = errors.Join(err, d.each(two, func(n int) error { return d.members[n].kill() }), d.withoutMe(two...))
+			err = errors.Join(err, d.each(two, func(n int) error { return d.members[n].kill() }), d.awaitProgressWithout(two...))
 			for _, n := range two {
 				err = errors.Join(err, d.begin(n))
 			}
 			return err
 		}},
-		{"two stand still, one of them the leader", func(d *drill) error {
+		{"two are paused, one of them the leader", func(d *drill) error {
 			two, err := minority(d)
-			err = errors.Join(err, d.each(two, func(n int) error { return d.members[n].pause() }), d.withoutMe(two...))
+			err = errors.Join(err, d.each(two, func(n int) error { return d.members[n].pause() }), d.awaitProgressWithout(two...))
 			return errors.Join(err, d.each(two, func(n int) error { return d.members[n].resume() }))
 		}},
 		{"two are cut off, one of them the leader", func(d *drill) error {
@@ -173,11 +173,11 @@ func faultsOfFive() []fault {
 			if err != nil {
 				return err
 			}
-			over := d.loyal(two[0])
-			err = d.withoutMe(two...)
+			over := d.probe(two[0])
+			err = d.awaitProgressWithout(two...)
 			return errors.Join(err, over())
 		}},
-		{"the leader is not heard", func(d *drill) error { return d.apart(d.anyLeader, false, true) }},
+		{"the leader cannot send", func(d *drill) error { return d.partition(d.anyLeader, false, true) }},
 	}
 }
 
@@ -188,20 +188,20 @@ func (d *drill) follower() (int, error) {
 	return d.pick(d.others(leader)), err
 }
 
-// killed kills a member, and starts it again when the others have gone on.
-func (d *drill) killed(which func() (int, error)) error {
+// killAndRestart kills a member, and restarts it after the others have made progress.
+func (d *drill) killAndRestart(which func() (int, error)) error {
 	n, err := which()
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(d.members[n].kill(), d.withoutMe()); err != nil {
+	if err := errors.Join(d.members[n].kill(), d.awaitProgressWithout()); err != nil {
 		return err
 	}
 	return d.begin(n)
 }
 
-// paused lets a member stand still until the others have gone on, and a few election timeouts longer.
-func (d *drill) paused(which func() (int, error)) error {
+// pauseAndResume pauses a member until the others have made progress, and for up to 2.5 s longer.
+func (d *drill) pauseAndResume(which func() (int, error)) error {
 	n, err := which()
 	if err != nil {
 		return err
@@ -209,39 +209,39 @@ func (d *drill) paused(which func() (int, error)) error {
 	if err := d.members[n].pause(); err != nil {
 		return err
 	}
-	err = d.withoutMe(n)
+	err = d.awaitProgressWithout(n)
 	time.Sleep(time.Duration(d.rng.IntN(2500)) * time.Millisecond) // part of the fault
 	return errors.Join(err, d.members[n].resume())
 }
 
-// apart drops what a member would hear of the others, what they would hear of it, or both. The others go on, and the
-// member has clients meanwhile that leave it no more than it leaves them.
-func (d *drill) apart(which func() (int, error), hears, isHeard bool) error {
+// partition drops a member's inbound or outbound peer traffic, or both, until the others have made progress.
+// Probe clients keep sending requests to the member.
+func (d *drill) partition(which func() (int, error), inbound, outbound bool) error {
 	n, err := which()
 	if err != nil {
 		return err
 	}
-	over := d.loyal(n)
+	over := d.probe(n)
 	for _, other := range d.others(n) {
-		if hears {
+		if inbound {
 			err = errors.Join(err, d.cut(other, n))
 		}
-		if isHeard {
+		if outbound {
 			err = errors.Join(err, d.cut(n, other))
 		}
 	}
 	if err == nil {
-		err = d.withoutMe(n)
+		err = d.awaitProgressWithout(n)
 	}
 	return errors.Join(err, over(), d.net.heal())
 }
 
-// cut drops what one member sends to another.
+// cut drops the packets from one member to another.
 func (d *drill) cut(from, to int) error {
 	return d.members[from].host.reach(d.members[to].host, false)
 }
 
-// flapping drops what one member sends to another, for a moment, again and again.
+// flapping repeatedly cuts a random link for a short time.
 func (d *drill) flapping() error {
 	up := d.up()
 	for range 12 {
@@ -261,7 +261,7 @@ func (d *drill) flapping() error {
 // handOver makes another member the leader.
 func (d *drill) handOver() error { return d.handOverAmong(d.up()) }
 
-// handOverAmong makes another one of some members the leader, which agree on one of them.
+// handOverAmong transfers leadership within the given members, one of which must be the leader.
 func (d *drill) handOverAmong(members []int) error {
 	leader, err := d.leader(members...)
 	if err != nil {
@@ -280,6 +280,6 @@ func (d *drill) handOverAmong(members []int) error {
 			return err
 		}
 		_, err = pb.NewMaintenanceClient(d.conn(leader)).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: s.Header.MemberId})
-		return errors.Join(err, errors.New("asked for it"))
+		return errors.Join(err, errors.New("requested, but not yet confirmed"))
 	})
 }

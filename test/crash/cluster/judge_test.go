@@ -16,64 +16,64 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// judging bounds the search for an order.
-const judging = 2 * time.Minute
+// checkTimeout limits the linearizability check.
+const checkTimeout = 2 * time.Minute
 
-// finish fails the test if the history is not right.
+// finish fails the test if verify finds an error.
 func (d *drill) finish() {
 	d.t.Helper()
-	if err := d.judged(); err != nil {
+	if err := d.verify(); err != nil {
 		d.t.Errorf("-seed=%d: %v", d.seed, err)
 	}
 }
 
-// judged compares the members, ends the history, and judges it.
-func (d *drill) judged() error {
+// verify compares the members, stops the watchers and checks the history.
+func (d *drill) verify() error {
 	d.t.Helper()
 	began := time.Now()
-	errs := []error{d.settle(), d.same(), d.listed(), d.alive(), d.until("the leases", func(ctx context.Context) error { return d.kept(ctx, d.up()[0]) })}
+	errs := []error{d.settle(), d.checkHashes(), d.checkMemberLists(), d.alive(), d.until("the leases", func(ctx context.Context) error { return d.checkLeases(ctx, d.up()[0]) })}
 	d.stop()
 	d.watching.Wait()
 	d.recorder.Served()
 	for _, err := range d.cancelled {
-		d.t.Log("a watch that began anew:", err)
+		d.t.Log("the server cancelled a watch:", err)
 	}
 	ops := d.recorder.Ops()
 	if d.full {
-		// As if they had never been sent: a change that one of them made all the same is then nobody's.
-		ops = answeredElse(ops, rpctypes.ErrGRPCNoSpace)
+		// Treat refused requests as never sent. If one of them took effect, the checks report an unexplained change.
+		ops = withoutError(ops, rpctypes.ErrGRPCNoSpace)
 	}
-	errs = append(errs, d.counts(), goesBack(ops, len(d.members), d.began))
+	errs = append(errs, d.checkCounts(), goesBack(ops, len(d.members), d.began))
 	settled := time.Since(began)
-	// The one that has seen most goes first: it tells what there was to see.
+	// The most advanced watcher comes first, because the checks use it as the reference.
 	views := slices.Clone(d.views)
 	slices.SortStableFunc(views, func(a, b *history.View) int { return cmp.Compare(b.Reached(), a.Reached()) })
-	// Those on numbers of which nobody is left end before all was to be seen: theirs is a beginning.
-	errs = append(errs, history.Check(ops, slices.DeleteFunc(views, func(v *history.View) bool { return v.Reached() < views[0].Reached() && d.left(v) })))
-	// The same goes for who found no leader, but that a lease was not granted for that is a reason for other refusals.
-	v, err := linear.Check(answeredElse(ops, rpctypes.ErrGRPCNoLeader), views[0].Events(), judging)
+	// Skip the watchers of removed members: they saw only the start of the history.
+	errs = append(errs, history.Check(ops, slices.DeleteFunc(views, func(v *history.View) bool { return v.Reached() < views[0].Reached() && d.memberRemoved(v) })))
+	// Treat "no leader" errors as never sent. history.Check still needs them: such a failed grant explains later errors.
+	v, err := linear.Check(withoutError(ops, rpctypes.ErrGRPCNoLeader), views[0].Events(), checkTimeout)
 	if v != nil {
 		d.t.Logf("settled in %v; judged, with %d of %d requests perhaps done, in %v", settled.Round(time.Millisecond), v.Open, v.Calls, (time.Since(began) - settled).Round(time.Millisecond))
 		if !d.stale {
-			d.page(v.Page)
+			d.savePage(v.Page)
 		}
 	}
 	return errors.Join(append(errs, err)...)
 }
 
-// answeredElse leaves out the requests that were answered with an error.
-func answeredElse(ops []*history.Op, with error) []*history.Op {
+// withoutError returns the requests that did not fail with the given error.
+func withoutError(ops []*history.Op, with error) []*history.Op {
 	return slices.DeleteFunc(slices.Clone(ops), func(op *history.Op) bool { return history.Is(op.Err, with) })
 }
 
-// left says whether a watcher's member is none any more.
-func (d *drill) left(v *history.View) bool {
+// memberRemoved reports whether the watcher's member has left the cluster.
+func (d *drill) memberRemoved(v *history.View) bool {
 	n := slices.Index(d.views, v) / 2
 	return n < len(d.members) && !d.members[n].up
 }
 
-// same compares what the members hold at one revision.
-func (d *drill) same() error {
+// checkHashes compares the members' hashes at one revision.
+func (d *drill) checkHashes() error {
 	var first *pb.HashKVResponse
 	rev := d.views[2*d.up()[0]].Reached()
 	for _, n := range d.up() {
@@ -99,8 +99,8 @@ func sameHash(a, b *pb.HashKVResponse) error {
 	return nil
 }
 
-// listed holds each member's list of members against those that run.
-func (d *drill) listed() error {
+// checkMemberLists checks that every member lists exactly the running members.
+func (d *drill) checkMemberLists() error {
 	var want []string
 	for _, n := range d.up() {
 		want = append(want, fmt.Sprintf("%s %s %s", d.members[n].name, d.members[n].peerURL(), d.members[n].clientURL()))
@@ -116,7 +116,7 @@ func (d *drill) listed() error {
 	})
 }
 
-// sameMembers compares members with names and URLs of voters.
+// sameMembers checks that the members are voters with the wanted names and URLs.
 func sameMembers(members []*pb.Member, want []string) error {
 	var got []string
 	for _, m := range members {
@@ -141,8 +141,8 @@ func first(all []string) string {
 	return all[0]
 }
 
-// counts shows how much was answered, and complains of too little and of requests without an end.
-func (d *drill) counts() error {
+// checkCounts logs the number of answers. It returns an error if there are too few, or if a request did not end in time.
+func (d *drill) checkCounts() error {
 	var ok, unknown, refused int
 	var errs []error
 	for _, op := range d.recorder.Ops() {
@@ -155,20 +155,19 @@ func (d *drill) counts() error {
 			ok++
 		}
 		if op.Late {
-			errs = append(errs, fmt.Errorf("no end: %v", op))
+			errs = append(errs, fmt.Errorf("request did not end in time: %v", op))
 		}
 	}
 	d.t.Logf("%d requests answered, %d without an answer, %d refused; %d events; streams of watches broken, by member: %v",
 		ok, unknown, refused, len(d.views[0].Events()), d.broken)
-	if least := d.rounds * some; ok < least {
-		errs = append(errs, fmt.Errorf("%d answers are fewer than %d", ok, least))
+	if least := d.rounds * progressRevisions; ok < least {
+		errs = append(errs, fmt.Errorf("got %d answers, want at least %d", ok, least))
 	}
 	return errors.Join(errs...)
 }
 
-// goesBack complains of answers that show less than the same process has shown to somebody before: what a member has
-// applied only grows. Answers, serializable ones too, are held against the state of their revision by history.Check.
-// Requests that a start of the process meets are of nobody.
+// goesBack returns an error if a process answered with a lower revision than it had before.
+// It skips requests that overlap a restart. history.Check verifies the content of the answers, including serializable reads.
 func goesBack(ops []*history.Op, members int, began [][]time.Duration) error {
 	type life struct{ n, of int }
 	lives := map[life][]*history.Op{}
@@ -204,9 +203,9 @@ func goesBack(ops []*history.Op, members int, began [][]time.Duration) error {
 	return errors.Join(errs[:min(len(errs), 10)]...)
 }
 
-// keep writes a history and the logs where they stay after the test.
-func (d *drill) keep() {
-	dir, err := os.MkdirTemp(os.Getenv(inside), "keelson-cluster-")
+// saveArtifacts writes the history and the logs to a directory that outlives the test.
+func (d *drill) saveArtifacts() {
+	dir, err := os.MkdirTemp(os.Getenv(insideEnv), "keelson-cluster-")
 	if err != nil {
 		d.t.Error(err)
 		return
@@ -222,19 +221,19 @@ func (d *drill) keep() {
 	}
 	errs := []error{os.WriteFile(filepath.Join(dir, "history.txt"), text, 0o600)}
 	for _, m := range d.members {
-		if b, err := os.ReadFile(m.logPath()); err == nil { // without, it was never started
+		if b, err := os.ReadFile(m.logPath()); err == nil { // a member that never started has no log
 			errs = append(errs, os.WriteFile(filepath.Join(dir, m.name+".log"), b, 0o600))
 		}
 	}
 	d.t.Errorf("the history and the members' logs are in %s (%v)", dir, errors.Join(errs...))
 }
 
-// page keeps porcupine's page, if there is one.
-func (d *drill) page(page []byte) {
+// savePage saves porcupine's visualization, if there is one.
+func (d *drill) savePage(page []byte) {
 	if page == nil {
 		return
 	}
-	f, err := os.CreateTemp(os.Getenv(inside), "keelson-cluster-*.html")
+	f, err := os.CreateTemp(os.Getenv(insideEnv), "keelson-cluster-*.html")
 	if err != nil {
 		d.t.Error(err)
 		return

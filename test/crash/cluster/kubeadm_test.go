@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/history"
 )
 
-// TestKubeadm lets a member that began alone get company as kubeadm does it: one learner after the other, promoted as
-// soon as that can be. Nobody who asks or watches the first notices.
+// TestKubeadm grows a single member to three as kubeadm does: it adds and promotes one learner at a time.
+// The first member must answer every request and keep every watch open.
 func TestKubeadm(t *testing.T) {
 	d := newDrill(t, 3)
 	for _, m := range d.members {
@@ -21,8 +21,8 @@ func TestKubeadm(t *testing.T) {
 		}
 	}
 	d.members[0].configure("new", d.members[:1], d.members[0].extra...)
-	d.formed(1)
-	d.quiet()
+	d.startCluster(1)
+	d.loadAndSettle()
 	for n := 1; n < 3; n++ {
 		d.step(fmt.Sprintf("member %d joins", n), func() error { return d.join(n, 0, true) })
 	}

@@ -24,27 +24,26 @@ const (
 	keepEvery = 500 * time.Millisecond
 )
 
-// keeper keeps one lease alive, which has a key. Were it to expire, the key's end would be a revision that
-// nobody asked for.
+// keeper renews one lease that has a key. If the lease expired, the history would show an unrequested deletion.
 type keeper struct {
 	lease   int64
 	key     string
 	mu      sync.Mutex
-	renewed time.Time // when the last renewal that was answered was asked for
-	over    error     // how it ended, if it did
+	renewed time.Time // when the last answered renewal was sent
+	over    error     // why the lease ended; nil while it is alive
 }
 
-// keepLease grants a lease by a member and keeps it, by that member if it can, else by others.
+// keepLease grants a lease and keeps renewing it through member home. After an error it tries the other members.
 func (d *drill) keepLease(home int, members []int) {
 	d.t.Helper()
 	k := &keeper{lease: int64(home+1) << 56, key: fmt.Sprintf("kz%d", home)}
 	err := d.until("a lease to keep", func(ctx context.Context) error {
 		k.renewed = time.Now()
-		err := d.asks(ctx, home, &pb.LeaseGrantRequest{ID: k.lease, TTL: keptTTL})
+		err := d.send(ctx, home, &pb.LeaseGrantRequest{ID: k.lease, TTL: keptTTL})
 		if err != nil && !history.Is(err, rpctypes.ErrGRPCDuplicateKey) {
 			return err
 		}
-		return d.asks(ctx, home, &pb.PutRequest{Key: []byte(k.key), Value: []byte("kept"), Lease: k.lease})
+		return d.send(ctx, home, &pb.PutRequest{Key: []byte(k.key), Value: []byte("kept"), Lease: k.lease})
 	})
 	if err != nil {
 		d.t.Fatal(err)
@@ -53,7 +52,7 @@ func (d *drill) keepLease(home int, members []int) {
 	d.watching.Go(func() {
 		for n := 0; d.ctx.Err() == nil && k.ended() == nil; n++ {
 			if d.renew(k, members[(home+n)%len(members)]) == nil {
-				n = -1 // home again
+				n = -1 // the next renewal goes to home
 			}
 			select {
 			case <-time.After(keepEvery):
@@ -69,7 +68,7 @@ func (k *keeper) ended() error {
 	return k.over
 }
 
-// renew renews a lease once. If it is not there and could not be expected to be, its end is recorded as asked for.
+// renew renews a lease once. It records a legitimate expiry as an unanswered revocation, which explains the deletion.
 func (d *drill) renew(k *keeper, n int) error {
 	ctx, cancel := context.WithTimeout(d.ctx, 2*time.Second)
 	defer cancel()
@@ -90,18 +89,18 @@ func (d *drill) renew(k *keeper, n int) error {
 	k.judge(sent, time.Now(), r.TTL)
 	if errors.Is(k.over, errExpired) {
 		op := &history.Op{Client: clients + n, Server: n, Request: &pb.LeaseRevokeRequest{ID: k.lease}}
-		d.recorder.Do(d.ctx, unanswered{}, op, patience)
+		d.recorder.Do(d.ctx, unanswered{}, op, requestTimeout)
 	}
 	return nil
 }
 
 var (
-	// errExpired means that nobody could have kept the lease.
+	// errExpired is not a failure: no renewal was answered within the TTL.
 	errExpired = errors.New("the lease was not renewed in time, and has expired")
 	errEarly   = errors.New("the lease has expired before its time")
 )
 
-// judge takes note of an answer to a renewal.
+// judge checks and records the answer to a renewal.
 func (k *keeper) judge(sent, answered time.Time, ttl int64) {
 	left := k.renewed.Add(keptTTL * time.Second).Sub(answered)
 	switch {
@@ -116,8 +115,8 @@ func (k *keeper) judge(sent, answered time.Time, ttl int64) {
 	}
 }
 
-// kept holds leases against what was promised: all are there, unless nobody could have kept them.
-func (d *drill) kept(ctx context.Context, n int) error {
+// checkLeases checks that every kept lease still exists, unless it expired legitimately.
+func (d *drill) checkLeases(ctx context.Context, n int) error {
 	var errs []error
 	for _, k := range d.keepers {
 		over := k.ended()

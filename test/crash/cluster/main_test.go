@@ -24,26 +24,26 @@ var (
 	seed        = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
 )
 
-// inside is set in the environment of the tests that are in their namespaces; it is the directory for what is kept.
-const inside = "CLUSTER_INSIDE"
+// insideEnv is set once the tests run in their namespaces. Its value is the directory for saved logs.
+const insideEnv = "CLUSTER_INSIDE"
 
-// A thread that was in another namespace may end, but never the one that the kernel takes for the process.
+// Reserve the main thread. inNamespace discards the thread that it runs on, and the main thread must not exit.
 func init() { runtime.LockOSThread() }
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if os.Getenv(inside) == "" {
-		os.Exit(enter())
+	if os.Getenv(insideEnv) == "" {
+		os.Exit(reexec())
 	}
-	if err := settleIn(); err != nil {
+	if err := setUpNamespaces(); err != nil {
 		fmt.Fprintln(os.Stderr, "cluster:", err)
 		os.Exit(1)
 	}
 	os.Exit(m.Run())
 }
 
-// enter runs this binary again in namespaces of its own. All processes that it starts end with it.
-func enter() int {
+// reexec runs this binary again in new namespaces. When that process exits, the kernel kills all its children.
+func reexec() int {
 	scratch, err := os.MkdirTemp("", "cluster-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "cluster:", err)
@@ -52,7 +52,7 @@ func enter() int {
 	defer os.RemoveAll(scratch)
 	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.Env = append(os.Environ(), inside+"="+os.TempDir(), "TMPDIR="+scratch)
+	cmd.Env = append(os.Environ(), insideEnv+"="+os.TempDir(), "TMPDIR="+scratch)
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID,
 		Pdeathsig:  syscall.SIGKILL,
@@ -84,8 +84,8 @@ func enter() int {
 	return 1
 }
 
-// settleIn keeps mounts to these namespaces, and turns the network on.
-func settleIn() error {
+// setUpNamespaces makes the mounts private and brings up the loopback interface.
+func setUpNamespaces() error {
 	if err := syscall.Mount("none", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("keep mounts private: %w", err)
 	}
@@ -95,7 +95,7 @@ func settleIn() error {
 	return ip(nil, "link set lo up")
 }
 
-// binary is a server's path.
+// binary returns the absolute path of a server's executable.
 func binary(t *testing.T, path string) string {
 	t.Helper()
 	if !strings.Contains(path, "/") {

@@ -11,24 +11,24 @@ import (
 	"time"
 )
 
-// ending bounds the wait for the end of a process that was asked to.
-const ending = 30 * time.Second
+// stopTimeout limits the wait for a process to exit after a signal.
+const stopTimeout = 30 * time.Second
 
-// member is a server, running or not, and its place in the network.
+// member is a server and its network namespace. The server may be stopped.
 type member struct {
-	name   string
-	host   *host
-	binary string
-	dir    string // of the log, and of the data if there is no disk
-	disk   string // of the data, if it has one of its own, or of the Raft log alone
-	apart  bool   // the disk is the Raft log's
-	clock  string // the file that sets the program's clock, if it was built for that
-	flags  []string
-	extra  []string // of each configuration
+	name        string
+	host        *host
+	binary      string
+	dir         string // holds the log and, by default, the data
+	disk        string // mount point of the member's small disk, if any
+	separateWAL bool   // the small disk holds only the Raft log
+	clock       string // the CLOCK_FILE of a binary built with cmd/clock
+	flags       []string
+	extra       []string // extra flags for joining the cluster
 
 	cmd    *exec.Cmd
 	exited chan struct{} // closed when cmd.Wait has returned
-	up     bool          // it has to run
+	up     bool          // the process is expected to run
 }
 
 func (m *member) clientURL() string { return "http://" + m.host.address() + ":2379" }
@@ -36,13 +36,13 @@ func (m *member) peerURL() string   { return "http://" + m.host.address() + ":23
 func (m *member) logPath() string   { return filepath.Join(m.dir, "server.log") }
 
 func (m *member) data() string {
-	if m.disk != "" && !m.apart {
+	if m.disk != "" && !m.separateWAL {
 		return filepath.Join(m.disk, "data")
 	}
 	return filepath.Join(m.dir, "data")
 }
 
-// tail is the end of the log.
+// tail returns the end of the log.
 func (m *member) tail() string {
 	b, err := os.ReadFile(m.logPath())
 	if err != nil {
@@ -51,7 +51,7 @@ func (m *member) tail() string {
 	return string(b[max(0, len(b)-3000):])
 }
 
-// configure says how the member gets to know the others: as state new, or existing.
+// configure sets the member's flags. state is the value of --initial-cluster-state.
 func (m *member) configure(state string, cluster []*member, more ...string) {
 	var all []string
 	for _, o := range cluster {
@@ -67,12 +67,12 @@ func (m *member) configure(state string, cluster []*member, more ...string) {
 		"--initial-cluster=" + strings.Join(all, ","),
 		"--initial-cluster-state=" + state,
 	}, append(strings.Fields(*serverFlags), more...)...)
-	if m.apart {
+	if m.separateWAL {
 		m.flags = append(m.flags, "--wal-dir="+filepath.Join(m.disk, "wal"))
 	}
 }
 
-// start starts the process, with flags for this time only, and does not wait for anything.
+// start starts the process and returns at once. The extra flags apply only to this start.
 func (m *member) start(more ...string) error {
 	if m.up {
 		return fmt.Errorf("%s runs already", m.name)
@@ -88,20 +88,20 @@ func (m *member) start(more ...string) error {
 		cmd.Env = append(os.Environ(), "CLOCK_FILE="+m.clock)
 	}
 	// The process is in the namespace of the thread that starts it.
-	if err := apart(m.host, cmd.Start); err != nil {
+	if err := inNamespace(m.host, cmd.Start); err != nil {
 		return fmt.Errorf("start %s: %w", m.name, err)
 	}
 	exited := make(chan struct{})
 	m.cmd, m.exited, m.up = cmd, exited, true
 	go func() {
-		_ = cmd.Wait() // how it ended is in its log
+		_ = cmd.Wait() // cmd.ProcessState keeps the exit status
 		close(exited)
 	}()
 	return nil
 }
 
-// lives complains of a process that has ended by itself.
-func (m *member) lives() error {
+// checkAlive returns an error if the process exited unexpectedly.
+func (m *member) checkAlive() error {
 	if m.up && m.gone() {
 		return fmt.Errorf("%s has ended by itself (%v); its log ends:\n%s", m.name, m.cmd.ProcessState, m.tail())
 	}
@@ -123,7 +123,7 @@ func (m *member) kill() error { return m.end(syscall.SIGKILL) }
 func (m *member) pause() error  { return m.cmd.Process.Signal(syscall.SIGSTOP) }
 func (m *member) resume() error { return m.cmd.Process.Signal(syscall.SIGCONT) }
 
-// end ends the process, if it runs, and waits.
+// end signals the process, if it runs, and waits for it to exit.
 func (m *member) end(s syscall.Signal) error {
 	if !m.up {
 		return nil
@@ -135,15 +135,15 @@ func (m *member) end(s syscall.Signal) error {
 	select {
 	case <-m.exited:
 		return nil
-	case <-time.After(ending):
+	case <-time.After(stopTimeout):
 	}
 	_ = m.cmd.Process.Kill()
 	<-m.exited
 	return fmt.Errorf("%s did not end on %v; its log ends:\n%s", m.name, s, m.tail())
 }
 
-// offBy sets the member's wall clock, some seconds off.
-func (m *member) offBy(seconds int) error {
+// shiftClock sets the offset of the member's wall clock.
+func (m *member) shiftClock(seconds int) error {
 	next := m.clock + ".next"
 	if err := os.WriteFile(next, fmt.Appendln(nil, seconds), 0o600); err != nil {
 		return err
@@ -151,10 +151,9 @@ func (m *member) offBy(seconds int) error {
 	return os.Rename(next, m.clock)
 }
 
-// forget deletes the data.
-func (m *member) forget() error { return os.RemoveAll(m.data()) }
+func (m *member) deleteData() error { return os.RemoveAll(m.data()) }
 
-// smallDisk gives the member a disk of its own.
+// smallDisk mounts a tmpfs for the member.
 func (m *member) smallDisk(megabytes int) error {
 	disk := filepath.Join(m.dir, "disk")
 	if err := os.Mkdir(disk, 0o700); err != nil {
@@ -167,8 +166,8 @@ func (m *member) smallDisk(megabytes int) error {
 	return nil
 }
 
-// release takes the disk away. The member has ended.
-func (m *member) release() error {
+// unmount unmounts the small disk. The member must be stopped.
+func (m *member) unmount() error {
 	if m.disk == "" {
 		return nil
 	}
@@ -177,7 +176,7 @@ func (m *member) release() error {
 
 func (m *member) ballast() string { return filepath.Join(m.disk, "ballast") }
 
-// fill leaves no room on the member's disk.
+// fill uses up the free space on the member's disk.
 func (m *member) fill() error {
 	f, err := os.OpenFile(m.ballast(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -200,5 +199,5 @@ func (m *member) fill() error {
 	return f.Close()
 }
 
-// free makes room again.
+// free undoes fill.
 func (m *member) free() error { return os.Remove(m.ballast()) }

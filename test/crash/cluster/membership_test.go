@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestMembership lets a cluster of three grow to five, lose all data of one, and shrink to three, under load.
+// TestMembership grows a cluster under load from three members to five, replaces a member, and shrinks back to three.
 func TestMembership(t *testing.T) {
 	d := newDrill(t, 5)
 	d.form(3)
@@ -22,7 +22,7 @@ func TestMembership(t *testing.T) {
 			return err
 		}
 		d.admit(false, n)
-		err = errors.Join(d.members[n].kill(), d.withoutMe(n), d.remove(id, 0), d.members[n].forget())
+		err = errors.Join(d.members[n].kill(), d.awaitProgressWithout(n), d.remove(id, 0), d.members[n].deleteData())
 		if err != nil {
 			return err
 		}
@@ -39,11 +39,11 @@ func TestMembership(t *testing.T) {
 	d.finish()
 }
 
-// TestLeaderLeaves removes the leader of four while another member is down. The two that are left are enough of three.
+// TestLeaderLeaves removes the leader of four members while another member is down. The other two are then a majority.
 func TestLeaderLeaves(t *testing.T) {
 	d := newDrill(t, 4)
 	d.form(4)
-	d.quiet()
+	d.loadAndSettle()
 	leader, err := d.anyLeader()
 	if err != nil {
 		t.Fatal(err)
@@ -58,20 +58,20 @@ func TestLeaderLeaves(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.admit(true, down)
-	d.quiet()
+	d.loadAndSettle()
 	d.finish()
 }
 
-// step is a part of a drill, under load.
-func (d *drill) step(name string, happens func() error) {
+// step runs inject under load, and stops the test on an error.
+func (d *drill) step(name string, inject func() error) {
 	d.t.Helper()
-	if err := d.during(happens); err != nil {
+	if err := d.during(inject); err != nil {
 		d.t.Fatalf("-seed=%d: %s: %v", d.seed, name, err)
 	}
 	d.t.Log(name)
 }
 
-// id is a running member's.
+// id returns the member ID of a running member.
 func (d *drill) id(n int) (id uint64, err error) {
 	return id, d.until(fmt.Sprintf("the id of member %d", n), func(ctx context.Context) error {
 		s, err := d.status(ctx, n)
@@ -80,7 +80,7 @@ func (d *drill) id(n int) (id uint64, err error) {
 	})
 }
 
-// join adds a member by another, as a learner first or not, starts it, and opens it to the load when it votes.
+// join adds member n through member by, starts it, and promotes it if it is a learner. Then it opens n to the load.
 func (d *drill) join(n, by int, learner bool) error {
 	m := d.members[n]
 	cluster := append(d.running(), m)
@@ -91,7 +91,7 @@ func (d *drill) join(n, by int, learner bool) error {
 			id = r.Member.ID
 			return nil
 		}
-		// It may have been done without an answer.
+		// The request may have succeeded despite the error.
 		l, listErr := pb.NewClusterClient(d.conn(by)).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 		for _, one := range l.GetMembers() {
 			if first(one.PeerURLs) == m.peerURL() {
@@ -111,11 +111,11 @@ func (d *drill) join(n, by int, learner bool) error {
 	if learner {
 		err = d.until("a learner promoted", func(ctx context.Context) error {
 			if _, err := pb.NewClusterClient(d.conn(by)).MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id}); err != nil {
-				return errors.Join(err, m.lives())
+				return errors.Join(err, m.checkAlive())
 			}
 			return nil
 		})
-		// It refuses clients until it has heard of that itself.
+		// The member refuses clients until it has learned of its promotion.
 		err = errors.Join(err, d.until("a member that knows that it votes", func(ctx context.Context) error {
 			s, err := d.status(ctx, n)
 			if err == nil && s.IsLearner {
@@ -139,18 +139,18 @@ func (d *drill) running() []*member {
 	return all
 }
 
-// leave removes a member, which runs, by another, and sees that the others go on before its process ends.
+// leave removes a running member, waits for the others to make progress, and then kills its process.
 func (d *drill) leave(n int) error {
 	id, err := d.id(n)
 	if err != nil {
 		return err
 	}
 	d.admit(false, n)
-	err = errors.Join(d.remove(id, d.pick(d.others(n))), d.withoutMe(n), d.members[n].kill())
+	err = errors.Join(d.remove(id, d.pick(d.others(n))), d.awaitProgressWithout(n), d.members[n].kill())
 	return err
 }
 
-// remove removes a member by another.
+// remove asks member by to remove the member with the given ID.
 func (d *drill) remove(id uint64, by int) error {
 	return d.until("a member removed", func(ctx context.Context) error {
 		l, err := pb.NewClusterClient(d.conn(by)).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
@@ -160,7 +160,7 @@ func (d *drill) remove(id uint64, by int) error {
 		for _, m := range l.Members {
 			if m.ID == id {
 				_, err := pb.NewClusterClient(d.conn(by)).MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
-				return errors.Join(err, errors.New("asked for it"))
+				return errors.Join(err, errors.New("requested, but not yet confirmed"))
 			}
 		}
 		return nil

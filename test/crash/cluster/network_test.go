@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// networks counts them: one that is gone may take a while to be so.
+// networks gives each network a new ID, because the kernel may take a while to remove the previous one.
 var networks int
 
-// network is a bridge to which all hosts are connected, and these tests.
+// network is a bridge that connects the hosts and the test process.
 type network struct {
 	id    int
 	hosts []*host
@@ -43,7 +43,7 @@ func newNetwork(t *testing.T) *network {
 	}
 	t.Cleanup(func() {
 		for _, h := range n.hosts {
-			_ = h.namespace.Close() // the last that holds it
+			_ = h.namespace.Close() // the last reference to the namespace
 		}
 		if err := ip(nil, "link del %s", n.bridge()); err != nil {
 			t.Error(err)
@@ -64,7 +64,7 @@ var truth = map[bool]int{true: 1}
 // add adds a host, which reaches all others.
 func (n *network) add() (*host, error) {
 	h := &host{net: n, n: len(n.hosts) + 1}
-	err := apart(nil, func() (err error) {
+	err := inNamespace(nil, func() (err error) {
 		if err = unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return fmt.Errorf("make a network namespace: %w", err)
 		}
@@ -91,12 +91,12 @@ func (n *network) add() (*host, error) {
 	return h, err
 }
 
-// reach lets a host's packets get to another one, or get lost: it sends them to hardware that is not there.
+// reach allows or drops the packets from h to other. To drop them, it maps other's IP to an unused MAC address.
 func (h *host) reach(other *host, ok bool) error {
 	return ip(h, "neigh replace %s lladdr %s nud permanent dev eth0", other.address(), other.hardware(!ok))
 }
 
-// heal lets all reach all, at once.
+// heal removes all partitions and delays.
 func (n *network) heal() error {
 	var errs []error
 	for _, h := range n.hosts {
@@ -105,12 +105,12 @@ func (n *network) heal() error {
 				errs = append(errs, h.reach(other, true))
 			}
 		}
-		_ = tc(h, "qdisc del dev eth0 root") // there is one only where the line was slow
+		_ = tc(h, "qdisc del dev eth0 root") // fails harmlessly unless the link was slowed
 	}
 	return errors.Join(errs...)
 }
 
-// slow makes what hosts send late, and lose some of it. It returns how, empty if this kernel has no way.
+// slow delays the hosts' packets and drops some. It returns the qdisc that it used, or "" if the kernel supports none.
 func (n *network) slow() (string, error) {
 	var last error
 	for _, how := range []string{"netem delay 40ms 20ms loss 3%", "tbf rate 3mbit burst 8kb latency 150ms"} {
@@ -125,11 +125,11 @@ func (n *network) slow() (string, error) {
 	return "", last
 }
 
-// apart runs a function on a thread of its own in a host's namespace, nil is these tests'. The thread ends with it.
-func apart(h *host, f func() error) error {
+// inNamespace runs f on a disposable thread in h's network namespace. If h is nil, it uses the test's namespace.
+func inNamespace(h *host, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // for good: its namespace is not the others'
+		runtime.LockOSThread() // never unlocked, so no other goroutine inherits the namespace
 		if h != nil {
 			if err := unix.Setns(int(h.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 				done <- fmt.Errorf("enter a network namespace: %w", err)
@@ -142,16 +142,16 @@ func apart(h *host, f func() error) error {
 }
 
 func ip(h *host, format string, args ...any) error {
-	return apart(h, func() error { return command(nil, "ip", format, args...) })
+	return inNamespace(h, func() error { return command(nil, "ip", format, args...) })
 }
 
-// ipWith has a file as descriptor 3.
+// ipWith runs ip with file as descriptor 3.
 func ipWith(file *os.File, format string, args ...any) error {
 	return command([]*os.File{file}, "ip", format, args...)
 }
 
 func tc(h *host, format string, args ...any) error {
-	return apart(h, func() error { return command(nil, "tc", format, args...) })
+	return inNamespace(h, func() error { return command(nil, "tc", format, args...) })
 }
 
 func command(files []*os.File, name, format string, args ...any) error {

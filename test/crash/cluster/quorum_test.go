@@ -19,19 +19,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// quiet is a load, and its end: all members have all of it.
-func (d *drill) quiet() {
+// loadAndSettle runs a round without faults. Afterwards every member has all writes.
+func (d *drill) loadAndSettle() {
 	d.t.Helper()
-	if err := d.during(func() error { return d.more(d.up()...) }); err != nil {
+	if err := d.during(func() error { return d.awaitProgress(d.up()...) }); err != nil {
 		d.t.Fatal(err)
 	}
 }
 
-// TestQuorumLost kills two of three: what needs no majority goes on, all else fails as etcd has it, until one is back.
+// TestQuorumLost kills two of three members. Until one returns, requests that need a majority must fail with etcd's errors.
+// Other requests must succeed.
 func TestQuorumLost(t *testing.T) {
 	d := newDrill(t, 3)
 	d.form(3)
-	d.quiet()
+	d.loadAndSettle()
 	leader, err := d.anyLeader()
 	if err != nil {
 		t.Fatal(err)
@@ -45,24 +46,24 @@ func TestQuorumLost(t *testing.T) {
 		if err := d.each(rest, func(n int) error { return d.members[n].kill() }); err != nil {
 			t.Fatal(err)
 		}
-		if err := d.alone(last); err != nil {
+		if err := d.checkWithoutQuorum(last); err != nil {
 			t.Fatalf("-seed=%d: member %d alone: %v\n%s", d.seed, last, err, d.tails())
 		}
-		if err := errors.Join(d.begin(rest[0]), d.serve(last, rest[0]), d.healthy(last, http.StatusOK, "/health", "/readyz", "/livez")); err != nil {
+		if err := errors.Join(d.begin(rest[0]), d.serve(last, rest[0]), d.awaitStatus(last, http.StatusOK, "/health", "/readyz", "/livez")); err != nil {
 			t.Fatal(err)
 		}
 		if err := errors.Join(d.begin(rest[1]), d.serve(0, 1, 2)); err != nil {
 			t.Fatal(err)
 		}
-		d.quiet()
+		d.loadAndSettle()
 	}
 	d.finish()
 }
 
-// alone asks a member without a majority for everything.
-func (d *drill) alone(n int) error {
-	err := d.healthy(n, http.StatusServiceUnavailable, "/health", "/readyz")
-	err = errors.Join(err, d.healthy(n, http.StatusOK, "/health?serializable=true", "/livez"))
+// checkWithoutQuorum checks the health endpoints, reads, writes and watches of a member without a majority.
+func (d *drill) checkWithoutQuorum(n int) error {
+	err := d.awaitStatus(n, http.StatusServiceUnavailable, "/health", "/readyz")
+	err = errors.Join(err, d.awaitStatus(n, http.StatusOK, "/health?serializable=true", "/livez"))
 	past := everything()
 	past.Serializable = true
 	requests := []proto.Message{past, everything(), d.value("k0"), past, &pb.LeaseGrantRequest{ID: 99, TTL: 3600}}
@@ -82,11 +83,11 @@ func (d *drill) alone(n int) error {
 		}
 		return nil
 	}))
-	return errors.Join(err, d.leaderless(n))
+	return errors.Join(err, d.checkWatchEnds(n))
 }
 
-// isUnavailable says whether an error is one of those that etcd has for requests that need a majority. A write that found
-// no leader to go to has the server's own deadline, after some seconds.
+// isUnavailable reports whether etcd returns this error when it lacks a majority.
+// A write without a leader hits the server's own deadline after a few seconds.
 func isUnavailable(err error) bool {
 	return status.Code(err) == codes.DeadlineExceeded || slices.ContainsFunc([]error{
 		rpctypes.ErrGRPCTimeout, rpctypes.ErrGRPCTimeoutDueToLeaderFail, rpctypes.ErrGRPCTimeoutDueToConnectionLost,
@@ -94,16 +95,16 @@ func isUnavailable(err error) bool {
 	}, func(known error) bool { return history.Is(err, known) })
 }
 
-// leaderless sees that a watch that wants a leader is ended.
-func (d *drill) leaderless(n int) error {
-	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(d.t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader), patience)
+// checkWatchEnds checks that a watch that requires a leader ends with the "no leader" error.
+func (d *drill) checkWatchEnds(n int) error {
+	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(d.t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader), requestTimeout)
 	defer cancel()
 	stream, err := pb.NewWatchClient(d.conn(n)).Watch(ctx)
 	if err != nil {
 		return err
 	}
 	create := &pb.WatchCreateRequest{Key: []byte("k")}
-	_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) // Recv says why
+	_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) // Recv returns the error
 	for err == nil {
 		_, err = stream.Recv()
 	}
@@ -113,8 +114,8 @@ func (d *drill) leaderless(n int) error {
 	return nil
 }
 
-// healthy waits until a member answers so on some paths.
-func (d *drill) healthy(n, code int, paths ...string) error {
+// awaitStatus waits until member n answers each path with the given HTTP status.
+func (d *drill) awaitStatus(n, code int, paths ...string) error {
 	for _, path := range paths {
 		err := d.until(fmt.Sprintf("status %d of %s at member %d", code, path, n), func(ctx context.Context) error {
 			request, err := http.NewRequestWithContext(ctx, http.MethodGet, d.members[n].clientURL()+path, nil)
@@ -140,25 +141,25 @@ func (d *drill) healthy(n, code int, paths ...string) error {
 	return nil
 }
 
-// TestForceNewCluster loses two of three for good: the data of the third becomes a cluster of one, which grows again.
+// TestForceNewCluster destroys two of three members. The third restarts as a cluster of one, which then grows again.
 func TestForceNewCluster(t *testing.T) {
 	d := newDrill(t, 3)
 	d.form(3)
-	d.quiet() // the third has all that was acknowledged
+	d.loadAndSettle() // the survivor must have every acknowledged write
 	last := d.pick(d.up())
 	rest := d.others(last)
 	for _, n := range rest {
 		d.admit(false, n)
-		if err := errors.Join(d.members[n].kill(), d.members[n].forget()); err != nil {
+		if err := errors.Join(d.members[n].kill(), d.members[n].deleteData()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	m := d.members[last]
-	if err := errors.Join(m.stop(), d.begin(last, "--force-new-cluster"), d.serve(last), d.listed()); err != nil {
+	if err := errors.Join(m.stop(), d.begin(last, "--force-new-cluster"), d.serve(last), d.checkMemberLists()); err != nil {
 		t.Fatal(err)
 	}
-	d.quiet()
-	if err := errors.Join(m.kill(), d.begin(last), d.serve(last), d.listed()); err != nil {
+	d.loadAndSettle()
+	if err := errors.Join(m.kill(), d.begin(last), d.serve(last), d.checkMemberLists()); err != nil {
 		t.Fatal(err)
 	}
 	for i, n := range rest {

@@ -17,12 +17,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// impatient is how long a loyal client waits for a read: the more it asks, the more it gets to know.
-const impatient = 300 * time.Millisecond
+// probeTimeout limits a probe client's linearizable read. It is short, so that the client sends many reads.
+const probeTimeout = 300 * time.Millisecond
 
-// loyal has clients that ask one member again and again. The function that it returns ends them, and complains if
-// the member did not answer serializable reads all the time.
-func (d *drill) loyal(n int) (over func() error) {
+// probe starts clients that keep sending requests to member n. The returned function heals the network and stops them.
+// It returns an error unless the member answered every serializable read.
+func (d *drill) probe(n int) (over func() error) {
 	ctx, cancel := context.WithCancel(d.t.Context())
 	var all sync.WaitGroup
 	var asked, answered atomic.Int64
@@ -30,31 +30,31 @@ func (d *drill) loyal(n int) (over func() error) {
 		all.Go(func() {
 			for ctx.Err() == nil {
 				op := &history.Op{Client: clients + n, Server: n, Request: request()}
-				done := d.recorder.Do(d.t.Context(), d.through(d.conn(n)), op, limit)
+				done := d.recorder.Do(d.t.Context(), d.wrap(d.conn(n)), op, limit)
 				if op.Serializable() {
 					asked.Add(1)
 					if done && op.Err == nil {
 						answered.Add(1)
 					}
 				} else {
-					op.Late = false // it is the client that does not wait
+					op.Late = false // the client gave up early, so the server is not at fault
 				}
 				time.Sleep(10 * time.Millisecond)
 			}
 		})
 	}
 	for range 3 {
-		repeat(impatient, func() proto.Message { return everything() })
+		repeat(probeTimeout, func() proto.Message { return everything() })
 	}
-	repeat(patience, func() proto.Message {
+	repeat(requestTimeout, func() proto.Message {
 		r := everything()
 		r.Serializable = true
 		return r
 	})
-	repeat(5*impatient, func() proto.Message { return d.value("k1") })
+	repeat(5*probeTimeout, func() proto.Message { return d.value("k1") })
 	return func() error {
 		cancel()
-		_ = d.net.heal() // what is under way shall end
+		_ = d.net.heal() // let pending requests finish
 		all.Wait()
 		if asked.Load() == 0 || answered.Load() != asked.Load() {
 			return fmt.Errorf("member %d answered %d of %d serializable reads", n, answered.Load(), asked.Load())
@@ -63,19 +63,18 @@ func (d *drill) loyal(n int) (over func() error) {
 	}
 }
 
-// TestStaleReads proves that the judge finds something: reads of a leader that was cut off, had it answered
-// without asking the others.
+// TestStaleReads tests the checkers: they must detect stale reads from a partitioned leader.
 func TestStaleReads(t *testing.T) {
 	d := newDrill(t, 3)
 	d.form(3)
 	d.stale = true
-	if err := d.during(func() error { return d.apart(d.anyLeader, true, true) }); err != nil {
+	if err := d.during(func() error { return d.partition(d.anyLeader, true, true) }); err != nil {
 		t.Fatalf("-seed=%d: %v", d.seed, err)
 	}
-	if err := d.judged(); !errors.Is(err, linear.ErrIllegal) {
-		t.Errorf("-seed=%d: stale reads are not found: %v", d.seed, err)
+	if err := d.verify(); !errors.Is(err, linear.ErrIllegal) {
+		t.Errorf("-seed=%d: linear.Check missed the stale reads: %v", d.seed, err)
 	} else if text := err.Error(); !strings.Contains(text, "was known") {
-		t.Errorf("-seed=%d: stale reads are found in any order, and not in that of the revisions: %.1000s", d.seed, text)
+		t.Errorf("-seed=%d: history.Check missed the stale reads: %.1000s", d.seed, text)
 	}
 }
 
@@ -91,8 +90,8 @@ func (c stale) Invoke(ctx context.Context, method string, request, response any,
 	return c.ClientConnInterface.Invoke(ctx, method, request, response, opts...)
 }
 
-// through is what loyal clients have in place of a connection.
-func (d *drill) through(c grpc.ClientConnInterface) grpc.ClientConnInterface {
+// wrap returns the connection for probe clients.
+func (d *drill) wrap(c grpc.ClientConnInterface) grpc.ClientConnInterface {
 	if d.stale {
 		return stale{c}
 	}
