@@ -1,12 +1,11 @@
-// Command clock makes programs whose wall clock jumps on demand. Go asks the kernel for the time and not the C library,
-// so nothing outside a process can change its clock alone; `go build -overlay` can, with a changed package time.
+// Command clock writes a build overlay that lets tests shift a program's wall clock. The overlay patches package time.
+// This is necessary because Go reads the time without the C library, so the call cannot be intercepted from outside.
 //
 //	go run ./cmd/clock DIR
 //	go build -overlay DIR/overlay.json ...
 //
-// The program reads how many seconds its clock is off from the file that CLOCK_FILE in its environment names, some times
-// a second, and writes a line to standard error after each change, with the time that it now takes it to be. The
-// monotonic clock goes on as it was, as it does on a machine whose clock is set.
+// The built program polls the file $CLOCK_FILE for an offset in seconds. After each change it logs the new time to
+// standard error. The monotonic clock is unaffected, as on a machine whose clock is set.
 package main
 
 import (
@@ -19,13 +18,13 @@ import (
 	"strings"
 )
 
-// reader is the file that package time gets in addition.
+// reader is the file that the overlay adds to package time.
 //
 //go:embed jump.go.txt
 var reader string
 
-// asks is where time.Now asks for the time.
-const asks = "\tsec, nsec, mono := runtimeNow()\n\tif mono == 0 {\n"
+// clockRead is the code in time.Now that reads the clock.
+const clockRead = "\tsec, nsec, mono := runtimeNow()\n\tif mono == 0 {\n"
 
 func main() {
 	if len(os.Args) != 2 {
@@ -48,10 +47,10 @@ func write(dir string) error {
 	if err != nil {
 		return err
 	}
-	if n := strings.Count(string(source), asks); n != 1 {
+	if n := strings.Count(string(source), clockRead); n != 1 {
 		return fmt.Errorf("time.Now of this Go is not the one that this program knows: the place to change is there %d times", n)
 	}
-	changed := strings.Replace(string(source), asks, strings.Replace(asks, "\n", "\n\tsec += jumped.Load()\n", 1), 1)
+	changed := strings.Replace(string(source), clockRead, strings.Replace(clockRead, "\n", "\n\tsec += jumped.Load()\n", 1), 1)
 	if dir, err = filepath.Abs(dir); err != nil {
 		return err
 	}
