@@ -22,14 +22,14 @@ var (
 	ErrUndecided = errors.New("linear: the search for an order took too long")
 )
 
-// explaining bounds the search for the longest part of a history that can be explained.
-const explaining = 10 * time.Second
+// explainTimeout limits the search for the longest linearizable part of a history.
+const explainTimeout = 10 * time.Second
 
-// Verdict is what came of a check.
+// Verdict is the result of a check.
 type Verdict struct {
-	// Calls is how many requests took part.
+	// Calls is the number of checked requests.
 	Calls int
-	// Open is how many of them had no answer and may have been done.
+	// Open is the number of unanswered requests that may have created a revision.
 	Open int
 	// Took is how long the search took.
 	Took time.Duration
@@ -37,9 +37,9 @@ type Verdict struct {
 	Page []byte
 }
 
-// Check judges a history; events are what a watch of all keys from the first revision on has shown after
-// the last request. The error is ErrIllegal or ErrUndecided, or says that the events are no history themselves.
-func Check(ops []*history.Op, events []*mvccpb.Event, patience time.Duration) (*Verdict, error) {
+// Check returns nil if the history is linearizable. events must hold all changes to all keys, from the first revision until after
+// the last request. The error is ErrIllegal, ErrUndecided, or a report that the events are inconsistent.
+func Check(ops []*history.Op, events []*mvccpb.Event, timeout time.Duration) (*Verdict, error) {
 	shown, err := history.NewModel(events)
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func Check(ops []*history.Op, events []*mvccpb.Event, patience time.Duration) (*
 		}
 	}
 	began := time.Now()
-	result := porcupine.CheckOperationsTimeout(j.model(initial()), calls, patience)
+	result := porcupine.CheckOperationsTimeout(j.model(initial()), calls, timeout)
 	v.Took = time.Since(began)
 	switch result {
 	case porcupine.Ok:
@@ -80,7 +80,7 @@ func (j *judge) model(from *state) porcupine.Model {
 	}
 }
 
-// prepare makes porcupine's operations of what was recorded.
+// prepare converts the recorded requests to porcupine operations.
 func (j *judge) prepare(ops []*history.Op) []porcupine.Operation {
 	var end time.Duration
 	claimed := map[int64]bool{}
@@ -139,12 +139,12 @@ func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 	return makes
 }
 
-// around is how many requests before and after those that cannot be explained are shown.
+// around is how many requests the page shows before and after the failure.
 const around = 150
 
-// explain says where the longest order found ends, and what does not go on from there.
+// explain finds the longest valid order and sets v.Page. Its error describes the requests that cannot follow that order.
 func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
-	_, info := porcupine.CheckOperationsVerbose(j.model(initial()), calls, explaining)
+	_, info := porcupine.CheckOperationsVerbose(j.model(initial()), calls, explainTimeout)
 	var longest []int
 	for _, order := range info.PartialLinearizations()[0] {
 		if len(order) > len(longest) {
@@ -157,7 +157,7 @@ func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
 		states = append(states, j.step(states[len(states)-1], calls[i].Input.(*call)))
 		done[i] = true
 	}
-	// A search that begins a little before has a page that can be looked at.
+	// Visualize only a window around the failure, so that the page stays readable.
 	from := max(0, len(longest)-around)
 	var left, window []porcupine.Operation
 	for _, i := range longest[from:] {
@@ -171,7 +171,7 @@ func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
 	slices.SortStableFunc(left, func(a, b porcupine.Operation) int { return int(a.Return - b.Return) })
 	window = append(window, left[:min(len(left), around)]...)
 	model := j.model(states[from])
-	_, info = porcupine.CheckOperationsVerbose(model, window, explaining)
+	_, info = porcupine.CheckOperationsVerbose(model, window, explainTimeout)
 	var page bytes.Buffer
 	if err := porcupine.Visualize(model, info, &page); err != nil {
 		return err
@@ -180,7 +180,7 @@ func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
 	return j.stuck(states[len(states)-1], left)
 }
 
-// stuck describes the state after which nothing goes on, and the requests that would have to.
+// stuck describes the last valid state and the requests that could not follow it.
 func (j *judge) stuck(s *state, left []porcupine.Operation) error {
 	var text strings.Builder
 	fmt.Fprintf(&text, "%d requests have no place after the state %v", len(left), s)

@@ -15,8 +15,8 @@ func protoreflectHeader(rev int64) protoreflect.Value {
 	return protoreflect.ValueOfMessage((&pb.ResponseHeader{Revision: rev}).ProtoReflect())
 }
 
-// TestRight proves that what a right server says is found right, also where answers are lost.
-func TestRight(t *testing.T) {
+// Check accepts the histories of a correct server, even if answers are lost.
+func TestAcceptsCorrectServer(t *testing.T) {
 	t.Parallel()
 	for _, f := range []fault{none, lostAnswers} {
 		for seed := range uint64(8) {
@@ -37,8 +37,7 @@ func TestRight(t *testing.T) {
 	}
 }
 
-// TestWrong proves that each fault is found.
-func TestWrong(t *testing.T) {
+func TestDetectsEachFault(t *testing.T) {
 	t.Parallel()
 	for name, f := range map[string]fault{
 		"an acknowledged write is lost":                      lostWrite,
@@ -66,7 +65,7 @@ func TestWrong(t *testing.T) {
 			}
 			v, err := Check(ops, fake.events, time.Minute)
 			if f == revisionSkipped && err != nil {
-				return // the watch itself shows it
+				return // the gap in the events is reported before the search
 			}
 			if !errors.Is(err, ErrIllegal) {
 				t.Fatalf("%d faults: %v", fake.faults, err)

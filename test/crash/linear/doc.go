@@ -1,28 +1,20 @@
-// Package linear asks porcupine whether what clients of several servers were
-// told is linearizable: whether there is one order of all requests, in which
-// each comes between its call and its return, and in which one etcd, that does
-// one request after the other, gives these very answers.
+// Package linear uses porcupine to check that a recorded history is linearizable. That means the requests have an order
+// in which a single, sequential etcd would give the same answers. Each request must take effect between its call and return.
 //
-// The model is etcd's whole state: the revision, the keys with all that is
-// known of them, the leases that are there, the compact revision. Revisions are
-// a part of it: a change gets the one after the last, and the revision of an
-// answer's header is the present one. So the search hardly ever has a choice,
-// and a whole history of tens of thousands of requests is judged at once, with
-// no need to cut it into parts.
+// The model is etcd's whole state: the revision, the keys with their metadata, the leases and the compact revision.
+// Each change gets the next revision, and each response header carries the current one. So the search has few choices,
+// and checks tens of thousands of requests without partitioning them.
 //
-// What had no answer may have been done at any time after its call, or never:
+// An unanswered request may have taken effect at any time after its call, or never:
 //
-//   - A change whose effect a watch has shown was done at that revision. What
-//     could have made a revision that no answer claims may have made it. All
-//     else was never done, since the watch goes to the end.
-//   - A grant, a revocation and a compaction may leave no trace. The state holds
-//     them as perhaps done from the call on; the first answer that can be
-//     explained only one way settles them. This is exact: nothing else depends on them.
-//   - A read without an answer says nothing.
+//   - A write may have created any revision that matches its effect and that no answer claims. If there is no such
+//     revision, the write had no effect, because the watch covers the whole history.
+//   - A grant, revocation or compaction may leave no event. The state marks it as possibly done until an answer
+//     decides the question. This is exact, because nothing else depends on these requests.
+//   - A read is ignored.
 //
-// The headers of leases' and compactions' answers are filled in after the
-// request was done, as in etcd; they count as a read of the revision of their own.
-// Serializable reads may look back, and are left to package history, as are watches.
+// Like etcd, a server fills in the header of a lease or compaction response after it has executed the request. So that
+// header counts as a separate read of the revision. Package history checks watches, and serializable reads, which may be stale.
 //
-// Everything here is a function of what was recorded.
+// The check uses only the recorded data.
 package linear

@@ -17,14 +17,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// fault is something that a server does wrong, now and then, or that may happen to a right one.
+// fault is a failure that the fake server simulates at random.
 type fault int
 
 const (
 	none fault = iota
-	// These may happen: answers get lost, with the request done, not done, or done later.
+	// This fault is legal: an answer is lost, and its request is executed now, later or never.
 	lostAnswers
-	// These must be found.
+	// Check must detect the following faults.
 	lostWrite
 	doneTwice
 	staleRead
@@ -42,7 +42,7 @@ const (
 	versionWrong
 )
 
-// fake is an etcd in memory that answers from several goroutines, and goes wrong on request.
+// fake is an in-memory etcd that simulates one fault. It is safe for concurrent use.
 type fake struct {
 	grpc.ClientConnInterface
 	fault fault
@@ -54,7 +54,7 @@ type fake struct {
 	leases    map[int64]bool
 	compacted int64
 	events    []*mvccpb.Event
-	later     []proto.Message // to be done although the answer said otherwise
+	later     []proto.Message // requests to execute after their call has returned
 	faults    int
 }
 
@@ -62,13 +62,13 @@ func newFake(f fault, seed uint64) *fake {
 	return &fake{fault: f, rng: rand.New(rand.NewPCG(seed, 1)), rev: 1, states: map[int64]history.State{1: {}}, leases: map[int64]bool{}}
 }
 
-// strikes says whether it is time for the fault that is due.
-func (f *fake) strikes(is fault, possible bool) bool {
+// injects reports whether to simulate the given fault now.
+func (f *fake) injects(is fault, possible bool) bool {
 	rare := 10
 	switch is {
 	case lostAnswers:
 		rare = 15
-	case compactionForgotten: // there are few of them
+	case compactionForgotten: // compactions are rare
 		rare = 1
 	}
 	if f.fault != is || !possible || f.rev < 20 || f.rng.IntN(rare) > 0 {
@@ -93,7 +93,7 @@ func (f *fake) Invoke(_ context.Context, _ string, args, reply any, opts ...grpc
 		_, _ = f.do(f.later[0])
 		f.later = f.later[1:]
 	}
-	if f.strikes(lostAnswers, true) {
+	if f.injects(lostAnswers, true) {
 		switch f.rng.IntN(3) {
 		case 0:
 			_, _ = f.do(request)
@@ -102,7 +102,7 @@ func (f *fake) Invoke(_ context.Context, _ string, args, reply any, opts ...grpc
 		}
 		return rpctypes.ErrGRPCTimeout
 	}
-	response, err := f.wrong(request)
+	response, err := f.doFaulty(request)
 	if err != nil {
 		return err
 	}
@@ -110,25 +110,25 @@ func (f *fake) Invoke(_ context.Context, _ string, args, reply any, opts ...grpc
 	return nil
 }
 
-// pause lets requests meet.
+// pause makes requests overlap.
 func (f *fake) pause() { time.Sleep(time.Duration(rand.IntN(100)) * time.Microsecond) }
 
-// wrong does a request with the fault.
-func (f *fake) wrong(request proto.Message) (proto.Message, error) {
+// doFaulty executes a request and may simulate the fault.
+func (f *fake) doFaulty(request proto.Message) (proto.Message, error) {
 	before := f.rev
 	put, isPut := request.(*pb.PutRequest)
 	read, isRead := request.(*pb.RangeRequest)
 	isRead = isRead && read.Revision == 0 && !read.Serializable
 	txn, isTxn := request.(*pb.TxnRequest)
 	switch {
-	case f.strikes(leaseNotFound, isPut && f.leases[put.Lease]):
+	case f.injects(leaseNotFound, isPut && f.leases[put.Lease]):
 		return nil, rpctypes.ErrGRPCLeaseNotFound
-	case f.strikes(refusedAndDone, isPut && f.leases[put.Lease]):
+	case f.injects(refusedAndDone, isPut && f.leases[put.Lease]):
 		_, _ = f.do(request)
 		return nil, rpctypes.ErrGRPCLeaseNotFound
-	case f.strikes(lostWrite, isPut && put.Lease == 0):
+	case f.injects(lostWrite, isPut && put.Lease == 0):
 		return withRevision(history.Execute(f.states[f.rev], request, f.rev+1, nil).Response, f.rev+1), nil
-	case f.strikes(lateAcknowledged, isPut && put.Lease == 0):
+	case f.injects(lateAcknowledged, isPut && put.Lease == 0):
 		f.later = append(f.later, request)
 		return withRevision(history.Execute(f.states[f.rev], request, f.rev+1, nil).Response, f.rev+1), nil
 	case isRead && f.rev > 30:
@@ -139,10 +139,10 @@ func (f *fake) wrong(request proto.Message) (proto.Message, error) {
 		if response, err := f.staleTxn(txn); response != nil || err != nil {
 			return response, err
 		}
-	case f.strikes(revisionSkipped, isPut):
+	case f.injects(revisionSkipped, isPut):
 		f.states[f.rev+1] = f.states[f.rev]
 		f.rev++
-	case f.strikes(halfTransaction, isTxn && len(txn.Compare) == 0 && len(txn.Success) > 1):
+	case f.injects(halfTransaction, isTxn && len(txn.Compare) == 0 && len(txn.Success) > 1):
 		response, err := f.do(&pb.TxnRequest{Success: txn.Success[1:]})
 		if err == nil {
 			whole := history.Execute(f.states[before], txn, f.rev, f.past)
@@ -155,39 +155,40 @@ func (f *fake) wrong(request proto.Message) (proto.Message, error) {
 		return nil, err
 	}
 	switch {
-	case f.strikes(doneTwice, isPut):
+	case f.injects(doneTwice, isPut):
 		_, _ = f.do(request)
-	case f.strikes(revisionReused, isPut && before > 1):
+	case f.injects(revisionReused, isPut && before > 1):
 		return withRevision(response, f.rev-1), nil
-	case f.fault == versionWrong && isRead && len(response.(*pb.RangeResponse).Kvs) > 0 && f.strikes(versionWrong, true):
+	case f.fault == versionWrong && isRead && len(response.(*pb.RangeResponse).Kvs) > 0 && f.injects(versionWrong, true):
 		response = proto.Clone(response)
 		response.(*pb.RangeResponse).Kvs[0].Version++
 	}
 	return response, nil
 }
 
-// staleRead answers from the past, or not at all.
+// staleRead returns a response from an old revision, or nil if the fault does not occur now.
 func (f *fake) staleRead(request proto.Message) proto.Message {
-	if rev := f.rev - 12; f.strikes(staleRead, true) {
+	if rev := f.rev - 12; f.injects(staleRead, true) {
 		return withRevision(history.Execute(f.states[rev], request, rev+1, nil).Response, rev)
 	}
 	if f.fault != staleReadNewHeader {
 		return nil
 	}
 	stale := history.Execute(f.states[f.rev-3], request, f.rev+1, nil).Response
-	if !proto.Equal(stale, history.Execute(f.states[f.rev], request, f.rev+1, nil).Response) && f.strikes(staleReadNewHeader, true) {
+	if !proto.Equal(stale, history.Execute(f.states[f.rev], request, f.rev+1, nil).Response) && f.injects(staleReadNewHeader, true) {
 		return withRevision(stale, f.rev)
 	}
 	return nil
 }
 
-// staleTxn compares with the past and does what follows from it, or nothing. With staleRefusal nothing is changed.
+// staleTxn evaluates the compares at an old revision. With staleCompare it executes the resulting branch; with staleRefusal it
+// changes nothing. It returns nil if the fault does not occur now.
 func (f *fake) staleTxn(txn *pb.TxnRequest) (proto.Message, error) {
 	_, is := f.states[f.rev].Branch(txn)
 	switch f.fault {
 	case staleCompare:
 		ops, was := f.states[f.rev-3].Branch(txn)
-		if was == is || !f.strikes(staleCompare, true) {
+		if was == is || !f.injects(staleCompare, true) {
 			return nil, nil
 		}
 		response, err := f.do(&pb.TxnRequest{Success: ops})
@@ -197,7 +198,7 @@ func (f *fake) staleTxn(txn *pb.TxnRequest) (proto.Message, error) {
 		return response, err
 	case staleRefusal:
 		o := history.Execute(f.states[f.rev-12], txn, 1, f.past)
-		if is && len(o.Events) == 0 && f.strikes(staleRefusal, true) {
+		if is && len(o.Events) == 0 && f.injects(staleRefusal, true) {
 			return withRevision(o.Response, f.rev-12), nil
 		}
 	}
@@ -206,7 +207,7 @@ func (f *fake) staleTxn(txn *pb.TxnRequest) (proto.Message, error) {
 
 func (f *fake) past(rev int64) history.State { return f.states[rev] }
 
-// do does a request as etcd would.
+// do executes a request correctly.
 func (f *fake) do(request proto.Message) (proto.Message, error) {
 	state := f.states[f.rev]
 	var ops []*pb.RequestOp
@@ -226,7 +227,7 @@ func (f *fake) do(request proto.Message) (proto.Message, error) {
 		if r.Revision <= f.compacted {
 			return nil, rpctypes.ErrGRPCCompacted
 		}
-		if !f.strikes(compactionForgotten, true) {
+		if !f.injects(compactionForgotten, true) {
 			f.compacted = r.Revision
 		}
 	case *pb.PutRequest:
@@ -237,7 +238,7 @@ func (f *fake) do(request proto.Message) (proto.Message, error) {
 		if f.missing(r.ID) {
 			return nil, rpctypes.ErrGRPCLeaseNotFound
 		}
-		if !f.strikes(leaseOutlives, true) {
+		if !f.injects(leaseOutlives, true) {
 			delete(f.leases, r.ID)
 		}
 	}
@@ -261,7 +262,7 @@ func withRevision(response proto.Message, rev int64) proto.Message {
 	return response
 }
 
-// record loads a fake with clients.
+// record runs clients against f and returns their history.
 func record(t *testing.T, f *fake, seed uint64, requests int) []*history.Op {
 	t.Helper()
 	recorder := history.NewRecorder()

@@ -11,13 +11,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// call is one step for porcupine to find a place for.
+// call is one operation that porcupine must order.
 type call struct {
 	op   *history.Op
 	kind kind
 	// answer is the response without its headers.
 	answer proto.Message
-	// makes are the revisions that one without an answer may have made.
+	// makes lists the revisions that an unanswered request may have created.
 	makes []int64
 }
 
@@ -26,21 +26,21 @@ type kind int
 const (
 	// answered is a request with its answer.
 	answered kind = iota
-	// observed is the revision in an answer's header, where it is a read of its own.
+	// observed is a response header that counts as a separate read of the revision.
 	observed
-	// announced is the moment from which on a request without an answer may have been done, without a trace.
+	// announced marks the start of an unanswered request that may take effect without an event.
 	announced
-	// shownLater is a request without an answer that may have made a revision.
+	// shownLater is an unanswered request that may have created a revision.
 	shownLater
 )
 
-// judge is the model and what the watch has shown.
+// judge implements porcupine's model. shown holds the watched events.
 type judge struct {
 	shown *history.Model
 	seed  maphash.Seed
 }
 
-// step gives the state after a call, or nil if the answer is not that of this state.
+// step returns the state after a call, or nil if the call's answer is impossible in s.
 func (j *judge) step(s *state, c *call) *state {
 	switch c.kind {
 	case observed:
@@ -52,7 +52,7 @@ func (j *judge) step(s *state, c *call) *state {
 		return j.announce(s, c.op.Request)
 	case shownLater:
 		if s.rev == j.shown.Last() {
-			return s // it was not done, or it changed nothing
+			return s // the request had no effect
 		}
 		if !slices.Contains(c.makes, s.rev+1) {
 			return nil
@@ -79,7 +79,7 @@ func (j *judge) step(s *state, c *call) *state {
 	return j.answer(s, c)
 }
 
-// announce takes note of a request that may be done from now on.
+// announce records that an unanswered request may take effect from now on.
 func (j *judge) announce(s *state, request proto.Message) *state {
 	switch r := request.(type) {
 	case *pb.LeaseGrantRequest:
@@ -95,14 +95,14 @@ func (j *judge) announce(s *state, request proto.Message) *state {
 	return s
 }
 
-// answer does a request on keys, and compares what comes of it.
+// answer executes a key-value request. It returns the new state, or nil if the recorded response differs.
 func (j *judge) answer(s *state, c *call) *state {
 	rev := c.op.Revision()
 	if rev != s.rev && rev != s.rev+1 {
 		return nil
 	}
-	leases, revs := s.chosen(c.op.Request)
-	if s = s.needs(j.seed, leases); s == nil || !s.reads(revs) {
+	leases, revs := s.requirements(c.op.Request)
+	if s = s.assumeLeases(j.seed, leases); s == nil || !s.canRead(revs) {
 		return nil
 	}
 	o := history.Execute(s.keys, c.op.Request, s.rev+1, s.past)
@@ -115,10 +115,10 @@ func (j *judge) answer(s *state, c *call) *state {
 	return s
 }
 
-// asShown does a request without an answer, if it comes to what the watch has shown.
+// asShown executes a request. It returns the new state, or nil if the events differ from the watched events.
 func (j *judge) asShown(s *state, request proto.Message) *state {
-	leases, revs := s.chosen(request)
-	if s = s.needs(j.seed, leases); s == nil || !s.reads(revs) {
+	leases, revs := s.requirements(request)
+	if s = s.assumeLeases(j.seed, leases); s == nil || !s.canRead(revs) {
 		return nil
 	}
 	o := history.Execute(s.keys, request, s.rev+1, s.past)
@@ -136,12 +136,12 @@ func (j *judge) isShown(rev int64, events []*mvccpb.Event) bool {
 	return rev <= j.shown.Last() && history.SameEvents(events, j.shown.Events(rev))
 }
 
-// revoke ends a lease. Which revision took its keys is not in the answer; the watch tells.
+// revoke ends a lease. The response does not say which revision deleted the keys, so revoke uses the watched events.
 func (j *judge) revoke(s *state, op *history.Op) *state {
 	id := op.Request.(*pb.LeaseRevokeRequest).ID
 	if s.keys.Holds(id) {
 		s = j.asShown(s, op.Request)
-	} else if s = s.needs(j.seed, []int64{id}); s != nil {
+	} else if s = s.assumeLeases(j.seed, []int64{id}); s != nil {
 		s = s.withLease(j.seed, id, nil)
 	}
 	if s == nil || op.Revision() < s.rev {
@@ -150,21 +150,22 @@ func (j *judge) revoke(s *state, op *history.Op) *state {
 	return s
 }
 
-// refuse explains an error. What it explains may become sure by that.
+// refuse returns nil if op's error is impossible in s.
+// Otherwise it returns the state that the error implies: an error can prove that an unanswered request took effect.
 func (j *judge) refuse(s *state, op *history.Op) *state {
-	leases, revs := s.chosen(op.Request)
+	leases, revs := s.requirements(op.Request)
 	compaction, compacts := op.Request.(*pb.CompactionRequest)
 	switch {
 	case history.Is(op.Err, rpctypes.ErrGRPCLeaseNotFound):
-		return s.misses(j.seed, leases)
+		return s.assumeLeaseMissing(j.seed, leases)
 	case history.Is(op.Err, rpctypes.ErrGRPCCompacted) && compacts:
-		return s.lacks(compaction.Revision, true)
+		return s.assumeCompacted(compaction.Revision, true)
 	case history.Is(op.Err, rpctypes.ErrGRPCCompacted):
 		for _, rev := range revs {
 			if rev == 0 {
 				continue
 			}
-			if next := s.lacks(rev, false); next != nil {
+			if next := s.assumeCompacted(rev, false); next != nil {
 				return next
 			}
 		}

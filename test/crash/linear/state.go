@@ -11,24 +11,24 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// lease is what is known of a lease that may be there.
+// lease describes a lease that exists or may exist.
 type lease struct {
-	// unsure is a lease whose grant had no answer, and that nobody has met yet.
+	// unsure is set if the grant had no answer and no request has used the lease yet.
 	unsure bool
-	// revoking is a lease of which a revocation had no answer.
+	// revoking is set if a revocation had no answer.
 	revoking bool
 }
 
-// state is that of one etcd. It is not changed once it is made.
+// state is an immutable state of the etcd model.
 type state struct {
 	rev       int64
 	keys      history.State
-	before    *state // at the revision before
+	before    *state // the state at the previous revision
 	leases    map[int64]lease
 	compacted int64
-	perhaps   []int64 // revisions of compactions without an answer, ascending; none is taken out
+	perhaps   []int64 // revisions of unanswered compactions, ascending; never shrinks
 
-	path uint64 // hash of all that was done to keys
+	path uint64 // hash of all changes to keys
 	rest uint64 // hash of leases and compactions
 }
 
@@ -36,12 +36,12 @@ func initial() *state {
 	return &state{rev: 1, keys: history.State{}, leases: map[int64]lease{}}
 }
 
-// equal compares by hashes of how the states came about: porcupine compares often.
+// equal compares hashes instead of contents, because porcupine calls it often.
 func (s *state) equal(t *state) bool {
 	return s == t || s.rev == t.rev && s.compacted == t.compacted && s.path == t.path && s.rest == t.rest
 }
 
-// past gives the keys at a revision up to the present one.
+// past returns the keys at rev, which must not exceed s.rev.
 func (s *state) past(rev int64) history.State {
 	for s.rev > rev {
 		s = s.before
@@ -49,7 +49,7 @@ func (s *state) past(rev int64) history.State {
 	return s.keys
 }
 
-// change moves to the next revision.
+// change returns the state at the next revision.
 func (s *state) change(seed maphash.Seed, o history.Outcome) *state {
 	next := *s
 	next.rev, next.keys, next.before = s.rev+1, o.State, s
@@ -64,7 +64,7 @@ func (s *state) change(seed maphash.Seed, o history.Outcome) *state {
 	return &next
 }
 
-// withLease changes what is known of a lease; nil means that it is not there.
+// withLease returns s with the lease set to l. A nil l removes the lease.
 func (s *state) withLease(seed maphash.Seed, id int64, l *lease) *state {
 	old, was := s.leases[id]
 	if l == nil && !was || l != nil && was && old == *l {
@@ -87,14 +87,13 @@ func (s *state) withLease(seed maphash.Seed, id int64, l *lease) *state {
 	return &next
 }
 
-// compactAt moves the compact revision.
 func (s *state) compactAt(rev int64) *state {
 	next := *s
 	next.compacted = rev
 	return &next
 }
 
-// perhapsCompacted takes a compaction without an answer.
+// perhapsCompacted returns s with an unanswered compaction added.
 func (s *state) perhapsCompacted(seed maphash.Seed, rev int64) *state {
 	next := *s
 	next.perhaps = append(slices.Clone(s.perhaps), rev)
@@ -103,8 +102,8 @@ func (s *state) perhapsCompacted(seed maphash.Seed, rev int64) *state {
 	return &next
 }
 
-// needs finds the leases that a request needs: it fails if one of them cannot be there.
-func (s *state) needs(seed maphash.Seed, leases []int64) *state {
+// assumeLeases returns the state in which all the leases exist, or nil if that is impossible.
+func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if id == 0 {
 			continue
@@ -121,15 +120,15 @@ func (s *state) needs(seed maphash.Seed, leases []int64) *state {
 	return s
 }
 
-// misses explains that one of the leases was not found.
-func (s *state) misses(seed maphash.Seed, leases []int64) *state {
+// assumeLeaseMissing returns the state in which one of the leases is missing, or nil if that is impossible.
+func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if l, ok := s.leases[id]; id != 0 && (!ok || l.unsure) {
 			return s
 		}
 	}
 	for _, id := range leases {
-		// With keys, its end would have been a revision.
+		// Revoking a lease with keys would have created a revision.
 		if l := s.leases[id]; l.revoking && !s.keys.Holds(id) {
 			return s.withLease(seed, id, nil)
 		}
@@ -137,8 +136,9 @@ func (s *state) misses(seed maphash.Seed, leases []int64) *state {
 	return nil
 }
 
-// lacks explains that the past up to a revision, and including it or not, was compacted.
-func (s *state) lacks(rev int64, including bool) *state {
+// assumeCompacted returns the state whose compact revision is above rev, or nil if that is impossible.
+// If including is set, the compact revision may also equal rev.
+func (s *state) assumeCompacted(rev int64, including bool) *state {
 	gone := func(compacted int64) bool { return rev < compacted || including && rev == compacted }
 	if gone(s.compacted) {
 		return s
@@ -151,13 +151,13 @@ func (s *state) lacks(rev int64, including bool) *state {
 	return nil
 }
 
-// reads says whether revisions of the past can be read; zeros stand for the present.
-func (s *state) reads(revs []int64) bool {
+// canRead reports whether all the revisions are readable. Zero means the current revision.
+func (s *state) canRead(revs []int64) bool {
 	return !slices.ContainsFunc(revs, func(rev int64) bool { return rev != 0 && (rev < s.compacted || rev > s.rev) })
 }
 
-// chosen gives the leases and the past revisions that a request needs in this state.
-func (s *state) chosen(request any) (leases, revs []int64) {
+// requirements returns the leases and the past revisions that a request needs in this state.
+func (s *state) requirements(request any) (leases, revs []int64) {
 	switch r := request.(type) {
 	case *pb.TxnRequest:
 		ops, _ := s.keys.Branch(r)
@@ -172,7 +172,7 @@ func (s *state) chosen(request any) (leases, revs []int64) {
 	return nil, nil
 }
 
-// String shows a state as far as it helps.
+// String formats the state for failure messages.
 func (s *state) String() string {
 	var keys []string
 	for _, kv := range s.keys {
