@@ -24,49 +24,49 @@ const (
 	// roaming is how many clients change servers with every request.
 	roaming = 3
 	keys    = 6
-	// pause bounds the time between two requests of a client, so that a history stays one that can be judged.
+	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
 	pause = 10 * time.Millisecond
-	// lulls is how often in each round only one client asks.
+	// lulls is the number of single-client phases per round.
 	lulls = 3
-	// patience bounds the wait for the end of a request, whatever the fault.
-	patience = 20 * time.Second
-	// recovery bounds the time after a fault until each server serves.
-	recovery = 20 * time.Second
-	// catchingUp bounds the time until watchers have seen everything.
-	catchingUp = 30 * time.Second
-	// compactBehind is how far behind all watchers revisions are compacted.
+	// requestTimeout is the time in which every request must end, even during a fault.
+	requestTimeout = 20 * time.Second
+	// recoveryTimeout is the time in which every server must serve again after a fault.
+	recoveryTimeout = 20 * time.Second
+	// catchUpTimeout is the time in which the watchers must see all events.
+	catchUpTimeout = 30 * time.Second
+	// compactBehind is how many revisions compaction stays behind the slowest watcher.
 	compactBehind = 20
 )
 
-// drill is one history: rounds of load and faults on a deployment.
+// drill is one test run: several rounds of load and faults on a deployment.
 type drill struct {
 	*deployment
 	t        *testing.T
 	seed     uint64
 	rng      *rand.Rand
 	recorder *history.Recorder
-	conns    []*grpc.ClientConn // several for each server, in turns
+	conns    []*grpc.ClientConn // connection i leads to server i % len(servers)
 	views    []*history.View
 	asked    int
-	slowest  time.Duration // to serve again
-	pause    time.Duration // of each client between two requests, at most
-	// through is what clients have in place of a connection.
-	through  func(grpc.ClientConnInterface) grpc.ClientConnInterface
+	slowest  time.Duration // the longest recovery so far
+	pause    time.Duration // the longest pause between a client's requests
+	// wrap lets a test intercept the clients' requests.
+	wrap     func(grpc.ClientConnInterface) grpc.ClientConnInterface
 	verdict  *linear.Verdict
 	watching sync.WaitGroup
-	ctx      context.Context // of the watchers
+	ctx      context.Context // stops the watchers
 	stop     context.CancelFunc
 
 	mu        sync.Mutex
-	cancelled []error // watchers that a server ended
+	cancelled []error // errors of watches that a server cancelled
 }
 
-func asItIs(c grpc.ClientConnInterface) grpc.ClientConnInterface { return c }
+func unwrapped(c grpc.ClientConnInterface) grpc.ClientConnInterface { return c }
 
-// newDrill begins to watch.
+// newDrill connects to the servers and starts the watchers.
 func newDrill(t *testing.T, d *deployment, seed uint64) *drill {
 	t.Helper()
-	r := &drill{deployment: d, t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), recorder: history.NewRecorder(), pause: pause, through: asItIs}
+	r := &drill{deployment: d, t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), recorder: history.NewRecorder(), pause: pause, wrap: unwrapped}
 	for i := range 2 * len(d.servers) {
 		r.conns = append(r.conns, dial(t, d.servers[i%len(d.servers)]))
 	}
@@ -75,7 +75,7 @@ func newDrill(t *testing.T, d *deployment, seed uint64) *drill {
 	for i := range d.servers {
 		all = append(all, i)
 		r.follow(everything(fmt.Sprintf("of server %d", i), 1), 0, i)
-		r.follow(everything(fmt.Sprintf("of server %d, that begins anew at random", i), 1), time.Second, i)
+		r.follow(everything(fmt.Sprintf("of server %d, that reconnects at random", i), 1), time.Second, i)
 		r.follow(history.NewView(fmt.Sprintf("of some keys of server %d", i), []byte("k1"), []byte("k3")), time.Second, i)
 	}
 	r.follow(everything("that changes servers", 1), time.Second, all...)
@@ -86,16 +86,16 @@ func everything(name string, from int64) *history.View {
 	return history.NewViewFrom(name, []byte("k"), []byte("l"), from)
 }
 
-// follow lets a watcher see what there is, by one of the servers at a time. It begins anew when its stream
-// breaks, and with some time given, at random within it.
-func (d *drill) follow(v *history.View, restless time.Duration, servers ...int) {
+// follow runs v through a random one of the servers, and reconnects when the stream breaks.
+// If maxAge is positive, it also reconnects after a random time below maxAge.
+func (d *drill) follow(v *history.View, maxAge time.Duration, servers ...int) {
 	d.views = append(d.views, v)
 	rng := rand.New(rand.NewPCG(d.seed, uint64(len(d.views))))
 	d.watching.Go(func() {
 		for d.ctx.Err() == nil {
 			ctx, cancel := context.WithCancel(d.ctx)
-			if restless > 0 {
-				ctx, cancel = context.WithTimeout(d.ctx, time.Duration(rng.Int64N(int64(restless))))
+			if maxAge > 0 {
+				ctx, cancel = context.WithTimeout(d.ctx, time.Duration(rng.Int64N(int64(maxAge))))
 			}
 			err := v.Watch(ctx, d.conns[servers[rng.IntN(len(servers))]])
 			cancel()
@@ -109,7 +109,7 @@ func (d *drill) follow(v *history.View, restless time.Duration, servers ...int) 
 	})
 }
 
-// compactTo is what everybody has seen for a while.
+// compactTo returns a revision that all watchers have safely passed.
 func (d *drill) compactTo() int64 {
 	rev := d.views[0].Reached()
 	for _, v := range d.views {
@@ -118,33 +118,33 @@ func (d *drill) compactTo() int64 {
 	return rev - compactBehind
 }
 
-// round loads the servers, strikes, and sees that everything goes on.
+// round injects a fault under load and checks that the servers recover.
 func (d *drill) round(n int, f fault) error {
 	var conns []grpc.ClientConnInterface
 	for _, c := range d.conns {
-		conns = append(conns, d.through(c))
+		conns = append(conns, d.wrap(c))
 	}
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	load := &history.Load{
-		Seed: d.seed, Round: n, Clients: clients, Roaming: roaming, Keys: keys, Pause: d.pause, Patience: patience,
+		Seed: d.seed, Round: n, Clients: clients, Roaming: roaming, Keys: keys, Pause: d.pause, Patience: requestTimeout,
 		Stop: stop, Persistent: true, CompactTo: d.compactTo, Recorder: d.recorder,
 	}
 	go func() {
 		defer close(stopped)
 		load.Run(d.t.Context(), conns, -1, nil)
 	}()
-	time.Sleep(d.moment(200, 1500))
+	time.Sleep(d.randomMillis(200, 1500))
 	began := time.Now()
-	err := f.strike(d.t.Context(), d)
-	struck := time.Since(began)
+	err := f.inject(d.t.Context(), d)
+	faultTime := time.Since(began)
 	if err == nil {
-		err = d.goesOn()
+		err = d.awaitRecovery()
 	}
-	goingOn := time.Since(began) - struck
-	time.Sleep(d.moment(200, 1500))
+	recoveryTime := time.Since(began) - faultTime
+	time.Sleep(d.randomMillis(200, 1500))
 	close(stop)
 	<-stopped
-	d.t.Logf("round %d: %s, for %v; everybody served %v later", n, f.name, struck.Round(time.Millisecond), goingOn.Round(time.Millisecond))
+	d.t.Logf("round %d: %s, for %v; everybody served %v later", n, f.name, faultTime.Round(time.Millisecond), recoveryTime.Round(time.Millisecond))
 	if err != nil {
 		return err
 	}
@@ -154,10 +154,10 @@ func (d *drill) round(n int, f fault) error {
 	return d.settle()
 }
 
-// goesOn waits until each server has done a write, and sees that none has ended by itself.
-func (d *drill) goesOn() error {
+// awaitRecovery waits until each server has acknowledged a write, and checks that none has exited.
+func (d *drill) awaitRecovery() error {
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(d.t.Context(), recovery)
+	ctx, cancel := context.WithTimeout(d.t.Context(), recoveryTimeout)
 	defer cancel()
 	var all sync.WaitGroup
 	errs := make([]error, len(d.servers))
@@ -180,11 +180,11 @@ func (d *drill) goesOn() error {
 	return errors.Join(errs...)
 }
 
-// ask asks a server until it answers. Each try is recorded.
+// ask retries a request until the server answers. It records every attempt.
 func (d *drill) ask(ctx context.Context, server int, request func(try int) proto.Message) (*history.Op, error) {
 	for try := 0; ; try++ {
 		op := &history.Op{Client: clients + server, Server: server, Request: request(try)}
-		if d.recorder.Do(ctx, d.conns[server], op, patience) && op.Err == nil {
+		if d.recorder.Do(ctx, d.conns[server], op, requestTimeout) && op.Err == nil {
 			return op, nil
 		}
 		select {
@@ -195,9 +195,9 @@ func (d *drill) ask(ctx context.Context, server int, request func(try int) proto
 	}
 }
 
-// settle reads everything by each server, and waits until the watchers have seen what was read.
+// settle reads all keys from each server, and waits until the watchers have reached the highest revision read.
 func (d *drill) settle() error {
-	ctx, cancel := context.WithTimeout(d.t.Context(), catchingUp)
+	ctx, cancel := context.WithTimeout(d.t.Context(), catchUpTimeout)
 	defer cancel()
 	var rev int64
 	for i := range d.servers {
@@ -214,19 +214,19 @@ func (d *drill) settle() error {
 	return errors.Join(errs...)
 }
 
-// finish has watchers that begin late see the same, compares the servers' hashes, and ends the history.
+// finish replays the history with new watchers and compares the servers' hashes. Then it stops the watchers and checks the log.
 func (d *drill) finish() error {
 	for i := range d.servers {
 		d.follow(everything(fmt.Sprintf("of server %d, late", i), d.compacted()+1), 0, i)
 	}
-	err := errors.Join(d.settle(), d.hashes())
+	err := errors.Join(d.settle(), d.checkHashes())
 	d.stop()
 	d.watching.Wait()
 	d.recorder.Served()
 	return errors.Join(append(d.cancelled, err, d.check())...)
 }
 
-// check stops the servers and walks the log on Postgres for its invariants, as keelson check does.
+// check stops the servers and verifies the invariants of the log in Postgres, as keelson check does.
 func (d *drill) check() error {
 	if d.database == nil {
 		return nil
@@ -237,7 +237,7 @@ func (d *drill) check() error {
 			errs = append(errs, fmt.Errorf("server %d: %w", i, err))
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.t.Context()), patience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.t.Context()), requestTimeout)
 	defer cancel()
 	log, err := postgres.Open(ctx, postgres.Options{URL: d.database.URL(database), ReadOnly: true, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -249,7 +249,7 @@ func (d *drill) check() error {
 	return errors.Join(append(errs, err)...)
 }
 
-// compacted is the highest revision that may have been compacted.
+// compacted returns the highest revision that may have been compacted.
 func (d *drill) compacted() int64 {
 	var rev int64
 	for _, op := range d.recorder.Ops() {
@@ -260,9 +260,9 @@ func (d *drill) compacted() int64 {
 	return rev
 }
 
-// hashes compares what the servers hold.
-func (d *drill) hashes() error {
-	ctx, cancel := context.WithTimeout(d.t.Context(), patience)
+// checkHashes compares the servers' hashes at one revision.
+func (d *drill) checkHashes() error {
+	ctx, cancel := context.WithTimeout(d.t.Context(), requestTimeout)
 	defer cancel()
 	var first *pb.HashKVResponse
 	for i := range d.servers {

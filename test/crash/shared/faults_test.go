@@ -9,20 +9,21 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// fault is something that happens to a deployment, and is over when it returns.
+// fault is one kind of failure. The failure is over when inject returns.
 type fault struct {
 	name   string
-	strike func(ctx context.Context, d *drill) error
+	inject func(ctx context.Context, d *drill) error
 }
 
-// serverFaults need no database.
 func serverFaults() []fault {
 	return []fault{
-		{"kill -9 of a server", func(ctx context.Context, d *drill) error { return d.killed(ctx, d.pick(), d.moment(0, 1500)) }},
-		{"a server stands still", func(_ context.Context, d *drill) error {
+		{"kill -9 of a server", func(ctx context.Context, d *drill) error {
+			return d.killAndRestart(ctx, d.pick(), d.randomMillis(0, 1500))
+		}},
+		{"a server is paused", func(_ context.Context, d *drill) error {
 			p := d.servers[d.pick()]
 			err := p.Pause()
-			time.Sleep(d.moment(1000, 5000))
+			time.Sleep(d.randomMillis(1000, 5000))
 			return errors.Join(err, p.Resume())
 		}},
 		{"a server is restarted", func(ctx context.Context, d *drill) error {
@@ -31,22 +32,21 @@ func serverFaults() []fault {
 		}},
 		{"kill -9 of a server, twice", func(ctx context.Context, d *drill) error {
 			i := d.pick()
-			return errors.Join(d.killed(ctx, i, 0), d.killed(ctx, i, d.moment(0, 500)))
+			return errors.Join(d.killAndRestart(ctx, i, 0), d.killAndRestart(ctx, i, d.randomMillis(0, 500)))
 		}},
 	}
 }
 
-// databaseFaults need a database.
 func databaseFaults() []fault {
 	return []fault{
 		{"the database is restarted", func(ctx context.Context, d *drill) error {
 			err := d.database.Stop(ctx)
-			time.Sleep(d.moment(200, 1500))
+			time.Sleep(d.randomMillis(200, 1500))
 			return errors.Join(err, d.database.Restart(ctx))
 		}},
 		{"kill -9 of the database", func(ctx context.Context, d *drill) error {
 			err := d.database.Kill()
-			time.Sleep(d.moment(200, 1500))
+			time.Sleep(d.randomMillis(200, 1500))
 			return errors.Join(err, d.database.Restart(ctx))
 		}},
 		{"kill -9 of the database and a server", func(ctx context.Context, d *drill) error {
@@ -54,9 +54,9 @@ func databaseFaults() []fault {
 			err := errors.Join(d.database.Kill(), d.servers[i].Kill())
 			return errors.Join(err, d.database.Restart(ctx), d.servers[i].Restart(ctx))
 		}},
-		{"the database stands still", func(_ context.Context, d *drill) error {
+		{"the database is paused", func(_ context.Context, d *drill) error {
 			err := d.database.Pause()
-			time.Sleep(d.moment(1000, 3000))
+			time.Sleep(d.randomMillis(1000, 3000))
 			return errors.Join(err, d.database.Resume())
 		}},
 		{"all backends are terminated, again and again", func(ctx context.Context, d *drill) error {
@@ -64,7 +64,7 @@ func databaseFaults() []fault {
 				if _, err := d.database.TerminateBackends(ctx); err != nil {
 					return err
 				}
-				time.Sleep(d.moment(50, 300))
+				time.Sleep(d.randomMillis(50, 300))
 			}
 			return nil
 		}},
@@ -77,34 +77,32 @@ func databaseFaults() []fault {
 		{"connections are cut at COMMIT", func(_ context.Context, d *drill) error { return d.cutAtCommit() }},
 		{"a server's connections are dead", func(_ context.Context, d *drill) error {
 			d.proxies[d.pick()].BlackHole()
-			time.Sleep(d.moment(1000, 5000))
+			time.Sleep(d.randomMillis(1000, 5000))
 			return d.heal()
 		}},
 		{"a server cannot connect", func(_ context.Context, d *drill) error {
 			p := d.proxies[d.pick()]
 			p.Refuse()
 			p.Cut()
-			time.Sleep(d.moment(500, 2000))
+			time.Sleep(d.randomMillis(500, 2000))
 			return d.heal()
 		}},
 		{"the database is slow", func(_ context.Context, d *drill) error {
-			d.proxies[d.pick()].Delay(d.moment(20, 100))
-			time.Sleep(d.moment(1000, 3000))
+			d.proxies[d.pick()].Delay(d.randomMillis(20, 100))
+			time.Sleep(d.randomMillis(1000, 3000))
 			return d.heal()
 		}},
 	}
 }
 
-// pick chooses a server.
+// pick returns the index of a random server.
 func (d *drill) pick() int { return d.rng.IntN(len(d.servers)) }
 
-// moment is a random number of milliseconds.
-func (d *drill) moment(least, most int) time.Duration {
+func (d *drill) randomMillis(least, most int) time.Duration {
 	return time.Duration(least+d.rng.IntN(most-least+1)) * time.Millisecond
 }
 
-// killed kills a server and starts it again after a while.
-func (d *drill) killed(ctx context.Context, i int, after time.Duration) error {
+func (d *drill) killAndRestart(ctx context.Context, i int, after time.Duration) error {
 	err := d.servers[i].Kill()
 	time.Sleep(after)
 	if err = errors.Join(err, d.servers[i].Restart(ctx)); err != nil {
@@ -113,9 +111,9 @@ func (d *drill) killed(ctx context.Context, i int, after time.Duration) error {
 	return nil
 }
 
-// cutAtCommit cuts connections before the database gets to know of a COMMIT, or after it has done it.
+// cutAtCommit cuts connections just before a COMMIT reaches the database, or just before its answer returns.
 func (d *drill) cutAtCommit() error {
-	for end := time.Now().Add(d.moment(1000, 2500)); time.Now().Before(end); time.Sleep(d.moment(20, 150)) {
+	for end := time.Now().Add(d.randomMillis(1000, 2500)); time.Now().Before(end); time.Sleep(d.randomMillis(20, 150)) {
 		for _, p := range d.proxies {
 			p.CutAt("commit", []pg.Moment{pg.BeforeRequest, pg.BeforeAnswer}[d.rng.IntN(2)])
 		}

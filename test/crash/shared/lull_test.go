@@ -8,12 +8,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// changesAlone is how many changes in a row a server makes before another one is asked: it may think then that it is alone.
+// changesAlone is the number of consecutive writes after which a server might assume that it is the only writer.
 const changesAlone = 40
 
-// lull lets one client ask, and nobody else: a server makes changes for a while, another one makes a single change, and at
-// once the first is asked for what depends on it. With many clients servers meet so often that none
-// of them has a chance to answer from what it knows.
+// lull checks that a server does not answer from stale state. A single client sends many writes to one server, and one write to
+// another. Then it sends the first server a request that depends on that write. The full load would hide such a bug, because
+// frequent conflicts keep every server up to date.
 func (d *drill) lull() {
 	if len(d.servers) < 2 {
 		return
@@ -37,11 +37,11 @@ func (d *drill) lull() {
 		d.once(first, granted)
 		d.once(other, &pb.LeaseRevokeRequest{ID: lease})
 		d.once(first, held)
-	case 2: // an update of what was changed elsewhere
+	case 2: // update a key that the other server changed
 		if op := d.once(other, d.value("k2")); op.Revision() != 0 {
 			d.once(first, d.ifAt("k2", op.Revision()))
 		}
-	case 3: // a creation of what was deleted elsewhere
+	case 3: // create a key that the other server deleted
 		d.once(first, d.value("k2"))
 		d.once(other, &pb.DeleteRangeRequest{Key: []byte("k2")})
 		d.once(first, d.ifAt("k2", 0))
@@ -51,13 +51,13 @@ func (d *drill) lull() {
 	}
 }
 
-// value is a put of a value that nobody else puts.
+// value returns a put request with a unique value.
 func (d *drill) value(key string) *pb.PutRequest {
 	d.asked++
 	return &pb.PutRequest{Key: []byte(key), Value: fmt.Appendf(nil, "asked %d", d.asked)}
 }
 
-// ifAt changes a key if it is at a revision, and else reads it.
+// ifAt returns a transaction that puts the key if its mod_revision is rev, and otherwise reads it.
 func (d *drill) ifAt(key string, rev int64) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{{Key: []byte(key), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: rev}}},
@@ -66,9 +66,9 @@ func (d *drill) ifAt(key string, rev int64) *pb.TxnRequest {
 	}
 }
 
-// once asks a server, and records what came of it.
+// once sends one request to a server and records the outcome.
 func (d *drill) once(server int, request proto.Message) *history.Op {
 	op := &history.Op{Client: clients + len(d.servers), Server: server, Request: request}
-	d.recorder.Do(d.t.Context(), d.conns[server], op, patience)
+	d.recorder.Do(d.t.Context(), d.conns[server], op, requestTimeout)
 	return op
 }

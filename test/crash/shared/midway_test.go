@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestStoppedMidway stops a server's process while it sends a write to the database that is larger than the sockets' buffers. The write's lock
-// is held then. The other server writes on, and the one that was stopped does not say that it has written, unless it has.
+// TestStoppedMidway pauses a server while it sends Postgres a write that exceeds the socket buffers. The write holds its lock at
+// that time. The other server must still be able to write. The paused server must report success only if its write was committed.
 func TestStoppedMidway(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	line := newValve(t, db.Address())
@@ -29,10 +29,10 @@ func TestStoppedMidway(t *testing.T) {
 		}
 		d.servers = append(d.servers, p)
 	}
-	d.closing(t)
+	d.killOnCleanup(t)
 	stopped, other := pb.NewKVClient(dial(t, d.servers[0])), pb.NewKVClient(dial(t, d.servers[1]))
 	put := func(c pb.KVClient, value string) error {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 		defer cancel()
 		_, err := c.Put(ctx, &pb.PutRequest{Key: []byte("k"), Value: []byte(value)})
 		return err
@@ -68,14 +68,14 @@ func TestStoppedMidway(t *testing.T) {
 		if rerr != nil {
 			t.Fatal(rerr)
 		}
-		// A write that was tried again comes after the other one.
+		// If the large write was retried, it comes after the other server's write.
 		if kv := resp.Kvs[0]; (len(kv.Value) == len(large)) != (err == nil) || kv.Version != int64(2+len(kv.Value)/len(large)) {
 			t.Errorf("server %d has a value of %d bytes, version %d", i, len(kv.Value), kv.Version)
 		}
 	}
 }
 
-// valve forwards connections to an address. The first that sends much is held up until open is closed.
+// valve is a TCP proxy. When a connection has sent valveLimit bytes, the valve closes full and blocks until open is closed.
 type valve struct {
 	net.Listener
 	full, open chan struct{}
@@ -107,12 +107,12 @@ func newValve(t *testing.T, to string) *valve {
 	return v
 }
 
-// much is more than a server sends but for the test's write.
-const much = 1 << 20
+// valveLimit is so high that only the test's large write reaches it.
+const valveLimit = 1 << 20
 
 func (v *valve) forward(to, from net.Conn) {
 	defer to.Close()
-	if n, err := io.CopyN(to, from, much); n < much || err != nil {
+	if n, err := io.CopyN(to, from, valveLimit); n < valveLimit || err != nil {
 		return
 	}
 	select {
@@ -121,5 +121,5 @@ func (v *valve) forward(to, from net.Conn) {
 		close(v.full)
 		<-v.open
 	}
-	_, _ = io.Copy(to, from) // its end is the connection's
+	_, _ = io.Copy(to, from) // an error only means that the connection has ended
 }

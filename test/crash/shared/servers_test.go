@@ -17,13 +17,13 @@ import (
 
 var binDir = flag.String("bin", "../../../.build/bin", "directory of the servers' binaries")
 
-// database is the one that is there in every Postgres.
+// database names the default database of every Postgres server.
 const database = "postgres"
 
-// deployment is several servers of one store.
+// deployment is a set of servers that share one store.
 type deployment struct {
 	servers []*launch.Process
-	// database and proxies, one for each server, are nil where servers keep their data themselves.
+	// database and proxies are nil without Postgres. Each server has its own proxy.
 	database *pg.Server
 	proxies  []*pg.Proxy
 }
@@ -40,8 +40,8 @@ func binary(t *testing.T, name string) string {
 	return path
 }
 
-// closing ends the servers with the test.
-func (d *deployment) closing(t *testing.T) *deployment {
+// killOnCleanup kills the servers when the test ends.
+func (d *deployment) killOnCleanup(t *testing.T) *deployment {
 	t.Cleanup(func() {
 		for i, p := range d.servers {
 			if err := p.Kill(); err != nil {
@@ -55,17 +55,17 @@ func (d *deployment) closing(t *testing.T) *deployment {
 	return d
 }
 
-// alone is one server of a binary that keeps its data itself.
+// alone starts a single server with local storage.
 func alone(t *testing.T, name string) *deployment {
 	t.Helper()
 	p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, name), Dir: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return (&deployment{servers: []*launch.Process{p}}).closing(t)
+	return (&deployment{servers: []*launch.Process{p}}).killOnCleanup(t)
 }
 
-// cluster is an etcd of so many members.
+// cluster starts an etcd cluster.
 func cluster(t *testing.T, members int) *deployment {
 	t.Helper()
 	var all []launch.Options
@@ -76,17 +76,17 @@ func cluster(t *testing.T, members int) *deployment {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return (&deployment{servers: servers}).closing(t)
+	return (&deployment{servers: servers}).killOnCleanup(t)
 }
 
-// onPostgres is so many Keelsons on one database.
+// onPostgres starts Keelson servers that share one database.
 func onPostgres(t *testing.T, servers int) *deployment {
 	t.Helper()
-	var dirs []string // made first, to be removed last
+	var dirs []string // created first, so that they are removed last
 	for range servers {
 		dirs = append(dirs, t.TempDir())
 	}
-	d := (&deployment{database: pg.Run(t, pg.Options{Durable: true})}).closing(t)
+	d := (&deployment{database: pg.Run(t, pg.Options{Durable: true})}).killOnCleanup(t)
 	for i, dir := range dirs {
 		proxy, err := pg.StartProxy(d.database)
 		if err != nil {
@@ -104,7 +104,7 @@ func onPostgres(t *testing.T, servers int) *deployment {
 	return d
 }
 
-// dial connects to a server, again and again when it is gone. A request fails at once while there is no connection.
+// dial returns a connection that reconnects automatically. Requests fail at once while it is disconnected.
 func dial(t *testing.T, p *launch.Process) *grpc.ClientConn {
 	t.Helper()
 	connect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, MaxDelay: 200 * time.Millisecond}, MinConnectTimeout: time.Second}

@@ -26,13 +26,13 @@ var (
 	seed      = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
 )
 
-// enough is how many requests of each round must have been answered.
-const enough = 100
+// minAnswers is the required number of answered requests per round.
+const minAnswers = 100
 
-// judging bounds the search for an order.
-const judging = time.Minute
+// checkTimeout limits the linearizability check.
+const checkTimeout = time.Minute
 
-// TestShared breaks Keelsons on one Postgres database, and the database.
+// TestShared injects faults into Keelson servers and their shared Postgres database.
 func TestShared(t *testing.T) {
 	faults := append(serverFaults(), databaseFaults()...)
 	s := theSeed()
@@ -44,14 +44,14 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// TestEtcdCluster proves that the checks hold for etcd. It is not among what make test-shared runs: etcd has been seen to tell a watcher that came from another
-// server of progress before it sent it an event that was due.
+// TestEtcdCluster validates the checks on etcd. make test-shared skips it because etcd sometimes fails it.
+// After a watcher switched servers, etcd sent a progress notification ahead of a pending event.
 func TestEtcdCluster(t *testing.T) {
 	faults := serverFaults()
 	run(t, cluster(t, 3), theSeed(), next(&faults, (*rounds+1)/2))
 }
 
-// next takes so many faults from the front, and puts them at the end.
+// next returns the first n faults and moves them to the end of the list.
 func next(faults *[]fault, n int) []fault {
 	var taken []fault
 	for range n {
@@ -61,11 +61,11 @@ func next(faults *[]fault, n int) []fault {
 	return taken
 }
 
-// TestStaleReads proves that the checks find something: an etcd that reads from the past, since all reads are serializable.
+// TestStaleReads tests the checkers: they must detect the stale reads of an etcd whose reads are all serializable.
 func TestStaleReads(t *testing.T) {
 	d := newDrill(t, cluster(t, 3), theSeed())
 	d.pause = time.Millisecond
-	d.through = func(c grpc.ClientConnInterface) grpc.ClientConnInterface { return stale{c} }
+	d.wrap = func(c grpc.ClientConnInterface) grpc.ClientConnInterface { return stale{c} }
 	d.record([]fault{{"nothing", func(context.Context, *drill) error { time.Sleep(3 * time.Second); return nil }}})
 	inOrder, inAny := d.judge()
 	if inOrder == nil || !errors.Is(inAny, linear.ErrIllegal) || d.verdict.Page == nil {
@@ -85,7 +85,7 @@ func (c stale) Invoke(ctx context.Context, method string, request, response any,
 	return c.ClientConnInterface.Invoke(ctx, method, request, response, opts...)
 }
 
-// TestAlone proves that they hold for one server.
+// TestAlone validates the checks on a single server.
 func TestAlone(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) { run(t, alone(t, name), theSeed(), serverFaults()) })
@@ -101,13 +101,13 @@ func run(t *testing.T, deployed *deployment, seed uint64, faults []fault) {
 		t.Errorf("-seed=%d: in the order of the revisions: %v\nin any order: %v", d.seed, inOrder, inAny)
 	}
 	if t.Failed() {
-		d.keep()
+		d.saveArtifacts()
 	}
 }
 
 func theSeed() uint64 { return cmp.Or(*seed, uint64(time.Now().UnixNano())) }
 
-// record records a history.
+// record runs one round per fault, and then the final checks.
 func (d *drill) record(faults []fault) {
 	d.t.Helper()
 	defer d.stop()
@@ -118,13 +118,13 @@ func (d *drill) record(faults []fault) {
 			break
 		}
 	}
-	if err := errors.Join(d.finish(), d.counts(len(faults))); err != nil {
+	if err := errors.Join(d.finish(), d.checkCounts(len(faults))); err != nil {
 		d.t.Errorf("-seed=%d: %v", d.seed, err)
 	}
 }
 
-// counts shows how much was answered, and complains of too little and of requests without an end.
-func (d *drill) counts(rounds int) error {
+// checkCounts logs the number of answers. It returns an error if there are too few, or if a request did not end in time.
+func (d *drill) checkCounts(rounds int) error {
 	var ok, unknown, refused int
 	var late []error
 	for _, op := range d.recorder.Ops() {
@@ -137,36 +137,36 @@ func (d *drill) counts(rounds int) error {
 			ok++
 		}
 		if op.Late {
-			late = append(late, fmt.Errorf("no end: %v", op))
+			late = append(late, fmt.Errorf("request did not end in time: %v", op))
 		}
 	}
-	d.t.Logf("%d requests answered, %d without an answer, %d refused; %d events; everything went on after %v at most",
+	d.t.Logf("%d requests answered, %d without an answer, %d refused; %d events; the longest recovery took %v",
 		ok, unknown, refused, len(d.views[0].Events()), d.slowest.Round(time.Millisecond))
-	if ok < rounds*enough {
-		late = append(late, fmt.Errorf("%d answers in %d rounds say little", ok, rounds))
+	if ok < rounds*minAnswers {
+		late = append(late, fmt.Errorf("too few answers: %d in %d rounds", ok, rounds))
 	}
 	return errors.Join(late...)
 }
 
-// judge checks the history, in the order that the revisions claim, and in any.
+// judge checks the history twice: in revision order, and for linearizability in any order.
 func (d *drill) judge() (inOrder, inAny error) {
 	began := time.Now()
-	// The one that has seen most of all who began at the beginning goes first: it tells what there was to see.
+	// The checks use the first watcher as the reference, so it must be the one with the most complete history.
 	views := slices.Clone(d.views)
 	slices.SortStableFunc(views, func(a, b *history.View) int {
 		return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(b.Reached(), a.Reached()))
 	})
 	inOrder = history.Check(d.recorder.Ops(), views)
 	took := time.Since(began)
-	d.verdict, inAny = linear.Check(d.recorder.Ops(), views[0].Events(), judging)
+	d.verdict, inAny = linear.Check(d.recorder.Ops(), views[0].Events(), checkTimeout)
 	if v := d.verdict; v != nil {
 		d.t.Logf("judged in %v, and by porcupine, with %d of %d requests perhaps done, in %v", took.Round(time.Millisecond), v.Open, v.Calls, v.Took.Round(time.Millisecond))
 	}
 	return inOrder, inAny
 }
 
-// keep writes a history where it stays after the test.
-func (d *drill) keep() {
+// saveArtifacts writes the history and the logs to a directory that outlives the test.
+func (d *drill) saveArtifacts() {
 	dir, err := os.MkdirTemp("", "keelson-shared-")
 	if err != nil {
 		d.t.Error(err)
