@@ -28,17 +28,17 @@ const (
 
 	serviceRange = "10.96.0.0/16"
 	podRange     = "10.244.0.0/16"
-	// nodeGrace is how long a node may be silent before it counts as lost. It is not nodes that are tested here, and kwok tells of each only every 20 to 25 seconds, begins
-	// to count anew when it is killed and started, and does not try again what fails.
+	// nodeGrace is how long a node may be silent before it counts as lost. It is long because nodes are not under test.
+	// kwok sends a heartbeat only every 20 to 25 seconds, resets that timer when it restarts, and does not retry failures.
 	nodeGrace = 10 * time.Minute
-	// advertised is an address that nobody has (RFC 5737): the endpoints of the service "kubernetes" may
-	// not be on loopback, and nothing here connects to them.
+	// advertised is a reserved address (RFC 5737).
+	// The service "kubernetes" must not have a loopback endpoint, and nothing here connects to it.
 	advertised = "192.0.2.1"
 )
 
 var firstServiceIP = net.IPv4(10, 96, 0, 1)
 
-// Options say how a control plane is run.
+// Options configure a control plane.
 type Options struct {
 	// BinDir is where the programs are.
 	BinDir string
@@ -46,17 +46,17 @@ type Options struct {
 	Dir string
 	// StorageEndpoint is the client URL of the storage server, or several, comma-separated.
 	StorageEndpoint string
-	// StorageCA, StorageCert and StorageKey are the files that kube-apiserver connects to it with, if the URL is https.
+	// StorageCA, StorageCert and StorageKey are kube-apiserver's TLS files for an https StorageEndpoint.
 	StorageCA, StorageCert, StorageKey string
 	// EventTTL is how long events live; 0 is kube-apiserver's default.
 	EventTTL time.Duration
 	// CompactionInterval is how often kube-apiserver compacts; 0 is its default.
 	CompactionInterval time.Duration
-	// Flags are added to the command line of kube-apiserver, and win over those from the other options.
+	// Flags are added to kube-apiserver's command line. They override the other options.
 	Flags []string
 	// Rate is how many requests a second each controller and the scheduler may send; 0 is their default.
 	Rate int
-	// Detached lets the processes outlive the one that starts them.
+	// Detached lets the processes outlive their parent.
 	Detached bool
 }
 
@@ -80,7 +80,7 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 		if err == nil {
 			return c, nil
 		}
-		taken := c.lastSays("address already in use")
+		taken := c.lastLogContains("address already in use")
 		tails := c.Tails(40)
 		c.Stop()
 		if try == startTries || !taken {
@@ -148,9 +148,9 @@ func (c *Cluster) apiserverArguments() []string {
 	return append(arguments, c.options.Flags...)
 }
 
-// StartControllers starts what makes a control plane of the API: the controllers, the scheduler and kwok.
+// StartControllers starts kube-controller-manager, kube-scheduler and kwok.
 func (c *Cluster) StartControllers() error {
-	users := map[string][]string{ // the user and groups of each
+	users := map[string][]string{ // each component's user, followed by its groups
 		"kube-controller-manager": {"system:kube-controller-manager"},
 		"kube-scheduler":          {"system:kube-scheduler"},
 		"kwok":                    {"kwok", "system:masters"},
@@ -186,7 +186,8 @@ func (c *Cluster) startKwok() error {
 	if err := os.WriteFile(c.file("stages.yaml"), stages(), 0o644); err != nil {
 		return fmt.Errorf("start kwok: %w", err)
 	}
-	// Without leases of nodes: with them it lists a node's pods as soon as it has taken the lease, but passes over them until its watch tells it of that, and does not come back.
+	// Node leases are off because of a race in kwok. It lists a node's pods right after it takes the lease.
+	// If its watch has not yet reported the lease, it skips those pods for good.
 	_, err := c.run("kwok",
 		"--config="+c.file("stages.yaml"),
 		"--kubeconfig="+c.Kubeconfig("kwok"),
@@ -196,8 +197,7 @@ func (c *Cluster) startKwok() error {
 	return err
 }
 
-// RestartKwok starts kwok anew. It does not try again what the API answered with an internal error, as a
-// kubelet does, but what it finds at its start it takes up.
+// RestartKwok makes kwok process all pending objects again. Unlike a kubelet, kwok does not retry after an internal API error.
 func (c *Cluster) RestartKwok() error {
 	for i, p := range c.processes {
 		if p.Name() == "kwok" {
@@ -209,7 +209,7 @@ func (c *Cluster) RestartKwok() error {
 	return errors.New("restart kwok: it was never started")
 }
 
-// stages are what kwok does to nodes and pods: all that a kubelet would, at once.
+// stages returns kwok's configuration: it simulates a kubelet that finishes every step immediately.
 func stages() []byte {
 	return []byte(strings.Join([]string{
 		nodefast.DefaultNodeInit,
@@ -235,7 +235,7 @@ func (c *Cluster) run(name string, arguments ...string) (*process.Process, error
 	return p, nil
 }
 
-// writeServerFiles writes what kube-apiserver serves and checks with.
+// writeServerFiles writes kube-apiserver's certificates and keys.
 func (c *Cluster) writeServerFiles() error {
 	server, err := c.authority.server()
 	if err != nil {
@@ -253,10 +253,10 @@ func (c *Cluster) writeServerFiles() error {
 	return ensureKey(c.file("service-accounts.key"))
 }
 
-// Kubeconfig is the file by which a user of the API comes in: "admin", or the name of a component.
+// Kubeconfig returns the path of the kubeconfig for "admin" or for a component.
 func (c *Cluster) Kubeconfig(name string) string { return c.file(name + ".kubeconfig") }
 
-// Config is the client configuration of the administrator, without a limit on the rate of requests.
+// Config returns the client configuration of the administrator, without a limit on the rate of requests.
 func (c *Cluster) Config() (*rest.Config, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", c.Kubeconfig("admin"))
 	if err != nil {
@@ -266,7 +266,7 @@ func (c *Cluster) Config() (*rest.Config, error) {
 	return config, nil
 }
 
-// PIDs are the process ids of the components by name.
+// PIDs returns the process ids of the components by name.
 func (c *Cluster) PIDs() map[string]int {
 	pids := map[string]int{}
 	for _, p := range c.processes {
@@ -275,7 +275,7 @@ func (c *Cluster) PIDs() map[string]int {
 	return pids
 }
 
-// Exited is an error that names the components that have ended, or nil.
+// Exited returns an error that names the components that have exited, or nil if all are running.
 func (c *Cluster) Exited() error {
 	var errs []error
 	for _, p := range c.processes {
@@ -288,18 +288,18 @@ func (c *Cluster) Exited() error {
 	return errors.Join(errs...)
 }
 
-// Stop ends all components, the last one first.
+// Stop stops the components in reverse start order.
 func (c *Cluster) Stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	for len(c.processes) > 0 {
 		last := len(c.processes) - 1
-		_ = c.processes[last].Stop(ctx) // what does not stop is killed; it is not what is tested
+		_ = c.processes[last].Stop(ctx) // Stop kills a slow component; its shutdown is not under test
 		c.processes = c.processes[:last]
 	}
 }
 
-// Tails are the ends of all components' logs.
+// Tails returns the last lines of every component's log.
 func (c *Cluster) Tails(lines int) string {
 	var b strings.Builder
 	for _, p := range c.processes {
@@ -308,7 +308,7 @@ func (c *Cluster) Tails(lines int) string {
 	return b.String()
 }
 
-func (c *Cluster) lastSays(text string) bool {
+func (c *Cluster) lastLogContains(text string) bool {
 	if len(c.processes) == 0 {
 		return false
 	}

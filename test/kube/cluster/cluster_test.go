@@ -15,19 +15,19 @@ import (
 // application is the label of the deployment's pods.
 const application = "shop"
 
-// TestControlPlane takes one control plane through what a cluster lives through. Each part has a namespace
-// of its own; the storage server is killed last, when there is something to lose.
+// TestControlPlane runs typical cluster operations on one control plane, each in its own namespace.
+// The storage server is killed last, when it holds the most data.
 func TestControlPlane(t *testing.T) {
-	takeThrough(t, newHarness(t, "default"))
+	runScenarios(t, newHarness(t, "default"))
 }
 
-// TestSharedControlPlane does the same with two servers on one Postgres in --etcd-servers. They are killed in turn, and
-// while one is gone everything goes on by the other.
+// TestSharedControlPlane is TestControlPlane with two servers on one Postgres.
+// They are killed in turn, and the control plane must keep working through the survivor.
 func TestSharedControlPlane(t *testing.T) {
-	takeThrough(t, newHarness(t, "one", "two"))
+	runScenarios(t, newHarness(t, "one", "two"))
 }
 
-func takeThrough(t *testing.T, h *harness) {
+func runScenarios(t *testing.T, h *harness) {
 	h.createNodes(t)
 	for _, part := range []struct {
 		name string
@@ -45,7 +45,7 @@ func takeThrough(t *testing.T, h *harness) {
 	}
 }
 
-// deployment is a manifest as a user would write it.
+// deployment returns a manifest as a user would write it.
 func deployment(image string, replicas int) string {
 	return fmt.Sprintf(`
 apiVersion: apps/v1
@@ -129,7 +129,7 @@ func testNamespaceDeletion(t *testing.T, h *harness) {
 	}
 }
 
-// testEventsExpire checks that events are there for their time and go by themselves, and that a watch says so.
+// testEventsExpire checks that events expire, but not before their TTL, and that a watch reports the deletions.
 func testEventsExpire(t *testing.T, h *harness) {
 	const namespace, count = "events", 20
 	h.createNamespace(t, namespace)
@@ -138,7 +138,7 @@ func testEventsExpire(t *testing.T, h *harness) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	watcher, err := events.Watch(ctx, metav1.ListOptions{ResourceVersion: before.ResourceVersion, FieldSelector: "reason=Tested"})
 	if err != nil {
@@ -166,7 +166,7 @@ func testEventsExpire(t *testing.T, h *harness) {
 		}
 		object, ok := event.Object.(*corev1.Event)
 		if !ok {
-			t.Fatalf("the watch gave %s %v", event.Type, event.Object)
+			t.Fatalf("the watch sent %s %v", event.Type, event.Object)
 		}
 		switch event.Type {
 		case watch.Added:

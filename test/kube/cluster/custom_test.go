@@ -18,7 +18,7 @@ import (
 
 var anchors = schema.GroupVersionResource{Group: "test.keelson.io", Version: "v1", Resource: "anchors"}
 
-// testCustomResources takes a resource definition and its objects from creation to deletion.
+// testCustomResources creates, uses and deletes a custom resource definition.
 func testCustomResources(t *testing.T, h *harness) {
 	const namespace, count = "custom", 60
 	h.createNamespace(t, namespace)
@@ -57,7 +57,7 @@ func testCustomResources(t *testing.T, h *harness) {
 	})
 }
 
-// listInPages lists the objects in small pages, each once, and gives the list's resource version.
+// listInPages checks that a paged list has each object once, and returns the list's resource version.
 func listInPages(t *testing.T, objects dynamic.ResourceInterface, count int) string {
 	t.Helper()
 	seen := map[string]bool{}
@@ -83,7 +83,7 @@ func listInPages(t *testing.T, objects dynamic.ResourceInterface, count int) str
 	}
 }
 
-// changeAndWatch changes one object and deletes another, and sees both in a watch from before.
+// changeAndWatch changes one object and deletes another. A watch from the earlier resourceVersion must report both.
 func changeAndWatch(t *testing.T, objects dynamic.ResourceInterface, resourceVersion string) {
 	t.Helper()
 	patch := []byte(`{"spec":{"weight":1000}}`)
@@ -93,7 +93,7 @@ func changeAndWatch(t *testing.T, objects dynamic.ResourceInterface, resourceVer
 	if err := objects.Delete(t.Context(), "anchor-2", metav1.DeleteOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	watcher, err := objects.Watch(ctx, metav1.ListOptions{ResourceVersion: resourceVersion})
 	if err != nil {
@@ -110,7 +110,7 @@ func changeAndWatch(t *testing.T, objects dynamic.ResourceInterface, resourceVer
 		}
 		object, ok := event.Object.(*unstructured.Unstructured)
 		if !ok || event.Type != want.event || object.GetName() != want.name {
-			t.Fatalf("the watch gave %s %v, want %s of %s", event.Type, event.Object, want.event, want.name)
+			t.Fatalf("the watch sent %s %v, want %s of %s", event.Type, event.Object, want.event, want.name)
 		}
 	}
 }

@@ -1,7 +1,5 @@
-// Package cluster runs a Kubernetes control plane on loopback, on a storage server that somebody else
-// started: kube-apiserver, and when asked kube-controller-manager, kube-scheduler, and kwok in the place of
-// kubelets, which makes nodes and pods that exist in the API alone.
+// Package cluster runs a Kubernetes control plane on loopback, using a storage server that the caller has started.
+// It runs kube-apiserver, and optionally kube-controller-manager, kube-scheduler and kwok, which simulates the kubelets.
 //
-// It makes its own certificates, chooses free ports and keeps everything under one directory. The programs
-// are those that `make kube-components` builds into .build/bin.
+// It creates certificates, chooses free ports and keeps all files in one directory. `make kube-components` builds the programs.
 package cluster

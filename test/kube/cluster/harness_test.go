@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// patience bounds every wait. It is what a loaded machine may need, not what is expected.
-	patience = 3 * time.Minute
+	// waitTimeout limits every wait. It is generous because the machine may be busy.
+	waitTimeout = 3 * time.Minute
 	// eventTTL is how long events live in these tests.
 	eventTTL = 15 * time.Second
 	// compactionInterval makes kube-apiserver compact while the tests run.
@@ -44,14 +44,14 @@ type server interface {
 // harness is a control plane on one storage server or several, with clients.
 type harness struct {
 	storage    []server
-	access     Options // has the files with which clients come to them
+	access     Options // holds the TLS files for the storage servers
 	dir        string
 	cluster    *Cluster
 	kube       *kubernetes.Clientset
 	dynamic    *dynamic.DynamicClient
 	extensions *apiextensions.Clientset
 	binDir     string
-	// leader is the index of the storage server that leads the others, nil if they are equal.
+	// leader returns the index of the storage cluster's leader. It is nil if the servers have no leader.
 	leader func(t *testing.T) int
 }
 
@@ -85,7 +85,7 @@ func newHarness(t *testing.T, names ...string) *harness {
 	return h
 }
 
-// emptyHarness has a directory, and nothing that runs.
+// emptyHarness returns a harness with a directory but no processes.
 func emptyHarness(t *testing.T) *harness {
 	t.Helper()
 	binDir, err := storage.BinDir()
@@ -95,7 +95,7 @@ func emptyHarness(t *testing.T) *harness {
 	return &harness{binDir: binDir, dir: keptDir(t, filepath.Join(filepath.Dir(binDir), "kube-test"))}
 }
 
-// startAPI starts kube-apiserver on the storage servers, with o for what is not the same in all tests.
+// startAPI starts kube-apiserver on the storage servers. It adds the common settings to o.
 func (h *harness) startAPI(t *testing.T, o Options) {
 	t.Helper()
 	var endpoints []string
@@ -165,10 +165,10 @@ func (h *harness) connect(t *testing.T) {
 	}
 }
 
-// await waits until check finds nothing wrong, and fails the test when it does not, or when a component ends.
+// await polls check until it returns nil. It fails the test on a timeout, or if a component exits.
 func (h *harness) await(t *testing.T, what string, check func(context.Context) error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	err := process.Await(ctx, what, func(ctx context.Context) error {
 		if err := h.cluster.Exited(); err != nil {
@@ -181,10 +181,10 @@ func (h *harness) await(t *testing.T, what string, check func(context.Context) e
 	}
 }
 
-// kubectl runs a command as a user would, with input on stdin, and gives what it prints.
+// kubectl runs kubectl with input on stdin, and returns its output.
 func (h *harness) kubectl(t *testing.T, input string, arguments ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(h.binDir, "kubectl"), arguments...)
 	cmd.Env = append(cmd.Environ(), "KUBECONFIG="+h.cluster.Kubeconfig("admin"))
@@ -244,7 +244,7 @@ func nodeReady(node *corev1.Node) bool {
 	return false
 }
 
-// createNamespace makes a namespace in which pods can be made.
+// createNamespace creates a namespace and waits for its service account, which pods need.
 func (h *harness) createNamespace(t *testing.T, name string) {
 	t.Helper()
 	namespace := &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}
@@ -257,7 +257,7 @@ func (h *harness) createNamespace(t *testing.T, name string) {
 	})
 }
 
-// awaitPods waits until exactly n pods of an application are there, all running, all of one image.
+// awaitPods waits until the application has exactly n pods, all running the given image.
 func (h *harness) awaitPods(t *testing.T, namespace, image string, n int) {
 	t.Helper()
 	h.await(t, fmt.Sprintf("%d pods of %s", n, image), func(ctx context.Context) error {

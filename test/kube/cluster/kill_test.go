@@ -26,9 +26,9 @@ const (
 	writesBetween = 200
 )
 
-// testStorageKilled kills a storage server under load, three times, the next one each time if there are several, and the leader first if they have one. Each time it comes
-// back on the same data and address, and everything must go on: what was acknowledged is there as it was, revisions rise,
-// an informer that was open all the time sees everything, and a deployment reaches its new size.
+// testStorageKilled kills and restarts a storage server three times under load.
+// It takes the servers in turn, starting with the leader. Acknowledged writes must survive, and revisions must rise.
+// A running informer must see every write, and a deployment must reach its new size.
 func testStorageKilled(t *testing.T, h *harness) {
 	const namespace = "killed"
 	h.createNamespace(t, namespace)
@@ -59,7 +59,7 @@ func testStorageKilled(t *testing.T, h *harness) {
 	h.await(t, "everything in the informer", func(context.Context) error {
 		return compare(w.written(), seen.Get)
 	})
-	if err := first(w.wrong); err != nil {
+	if err := firstErrors(w.wrong); err != nil {
 		t.Error(err)
 	}
 	if err := h.cluster.Exited(); err != nil {
@@ -67,7 +67,8 @@ func testStorageKilled(t *testing.T, h *harness) {
 	}
 }
 
-// killUnderLoad writes, sets a new size, kills a storage server, restarts it if it is the only one, and returns when writing goes on.
+// killUnderLoad scales the deployment and kills victim while clients write.
+// It restarts victim if there is no other server, and returns when writes succeed again.
 func killUnderLoad(t *testing.T, h *harness, w *load, victim server, replicas int) {
 	t.Helper()
 	defer w.start(t)()
@@ -110,20 +111,20 @@ type load struct {
 	client    kubernetes.Interface
 	namespace string
 	next      atomic.Int64  // the number in the last name
-	more      chan struct{} // holds a token when something was acknowledged since it was last empty
+	more      chan struct{} // signalled after an acknowledged write
 
 	mu           sync.Mutex
 	acknowledged map[string]int64 // name to resource version
-	names        map[int64]string // and back: a revision is used once
-	wrong        []error          // answers that cannot be true
-	failed       []error          // requests without success
+	names        map[int64]string // resource version to name, to detect a reused revision
+	wrong        []error          // incorrect answers
+	failed       []error          // failed requests
 }
 
 func newLoad(h *harness, namespace string) *load {
 	return &load{client: h.kube, namespace: namespace, acknowledged: map[string]int64{}, names: map[int64]string{}, more: make(chan struct{}, 1)}
 }
 
-// start starts the writers, and gives what ends them.
+// start starts the writers and returns a function that stops them.
 func (w *load) start(t *testing.T) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -136,7 +137,7 @@ func (w *load) start(t *testing.T) (stop func()) {
 	}
 }
 
-// write creates one after another until ctx ends. One that fails while the storage is away may be there later or not.
+// write creates config maps until ctx ends. A create that fails during an outage may still take effect.
 func (w *load) write(ctx context.Context) {
 	last := int64(0)
 	for ctx.Err() == nil {
@@ -147,7 +148,7 @@ func (w *load) write(ctx context.Context) {
 		cancel()
 		switch {
 		case err == nil:
-			last = w.note(created, last)
+			last = w.record(created, last)
 		case ctx.Err() == nil:
 			w.mu.Lock()
 			w.failed = append(w.failed, fmt.Errorf("%s: %w", name, err))
@@ -156,8 +157,8 @@ func (w *load) write(ctx context.Context) {
 	}
 }
 
-// note remembers an acknowledged write of a writer whose write before had the revision last.
-func (w *load) note(created *corev1.ConfigMap, last int64) int64 {
+// record records an acknowledged write and returns its revision. last is the writer's previous revision.
+func (w *load) record(created *corev1.ConfigMap, last int64) int64 {
 	revision, err := strconv.ParseInt(created.ResourceVersion, 10, 64)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -185,7 +186,7 @@ func (w *load) count() int {
 // awaitMore returns when n more writes were acknowledged.
 func (w *load) awaitMore(t *testing.T, n int) {
 	t.Helper()
-	timeout := time.After(patience)
+	timeout := time.After(waitTimeout)
 	for target := w.count() + n; w.count() < target; {
 		select {
 		case <-w.more:
@@ -195,14 +196,14 @@ func (w *load) awaitMore(t *testing.T, n int) {
 	}
 }
 
-// written is what has been acknowledged so far, by name.
+// written returns the revisions of the acknowledged writes, by name.
 func (w *load) written() map[string]int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.acknowledged)
 }
 
-// check lists what is stored, which must hold what was acknowledged before.
+// check verifies that a list contains every acknowledged write.
 func (w *load) check(ctx context.Context) error {
 	written := w.written()
 	list, err := w.client.CoreV1().ConfigMaps(w.namespace).List(ctx, metav1.ListOptions{})
@@ -221,7 +222,7 @@ func (w *load) check(ctx context.Context) error {
 	})
 }
 
-// compare looks up each object that was written; each must be as it was.
+// compare checks that get returns every written object unchanged.
 func compare(written map[string]int64, get func(name string) (*corev1.ConfigMap, error)) error {
 	var errs []error
 	for name, revision := range written {
@@ -234,11 +235,11 @@ func compare(written map[string]int64, get func(name string) (*corev1.ConfigMap,
 			errs = append(errs, fmt.Errorf("%s was stored at %d, and is now %q with resource version %s", name, revision, object.Data["key"], object.ResourceVersion))
 		}
 	}
-	return first(errs)
+	return firstErrors(errs)
 }
 
-// first is several errors as one, cut to what a reader wants.
-func first(errs []error) error {
+// firstErrors joins the first ten errors.
+func firstErrors(errs []error) error {
 	const most = 10
 	if len(errs) <= most {
 		return errors.Join(errs...)

@@ -102,7 +102,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	if err := os.Symlink(keelson, link); err != nil {
 		t.Fatal(err)
 	}
-	// A watch of config maps must reach the store's history: the watch cache knows nothing from before its start.
+	// Turn off the watch cache for config maps. It has no events from before its start, so the watch must reach the store.
 	api := Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}}
 	stop := func() {
 		t.Helper()
@@ -138,7 +138,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	h.watchAcross(t, onKine, "on-keelson")
 	stop()
 
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, keelson, "kine", "release", "--endpoint="+database).CombinedOutput()
 	if err != nil {
@@ -179,10 +179,11 @@ func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	return []mapChange{{watch.Modified, updated}, {watch.Added, kept}, {watch.Added, gone}, {watch.Deleted, gone}}
 }
 
-// watchAcross watches from the first of an earlier server's changes. The watch must report the others, and then new ones.
+// watchAcross starts a watch after earlier[0], which a previous server wrote.
+// The watch must report the rest of earlier, and then new changes.
 func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	w, err := h.kube.CoreV1().ConfigMaps(kineNamespace).Watch(ctx, metav1.ListOptions{ResourceVersion: earlier[0].object.ResourceVersion})
 	if err != nil {

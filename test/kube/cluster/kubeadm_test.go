@@ -29,27 +29,27 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// probeTimeout is how long one probe may take, as kubeadm's manifests have it.
+// probeTimeout equals the timeout in kubeadm's manifests.
 const probeTimeout = 15 * time.Second
 
-// host is a control plane node as kubeadm sees it, an address of loopback with a directory, and the storage server on it. What it writes and
-// asks is kubeadm's own code; in the place of the kubelet, the test starts what the manifest says.
+// host simulates a control plane node with a loopback address, a directory and a storage server.
+// kubeadm's own code writes the manifests and sends the requests. The test acts as the kubelet and starts the manifest's command.
 type host struct {
 	config  *kubeadmapi.InitConfiguration
 	dir     string
 	binary  string
-	pod     *corev1.Pod // as the manifest has it
+	pod     *corev1.Pod // read from the manifest
 	process *process.Process
 }
 
-// newHosts makes nodes with certificates as `kubeadm init phase certs etcd-…` makes them, all of one authority.
+// newHosts creates nodes with the certificates of `kubeadm init phase certs etcd-…`, all signed by one CA.
 func newHosts(t *testing.T, dir string, names ...string) []*host {
 	t.Helper()
 	binary, err := storage.Binary()
 	if err != nil {
 		t.Fatal(err)
 	}
-	// kubeadm's ports are fixed, so the addresses are what is free.
+	// kubeadm's ports are fixed, so use random addresses to avoid conflicts.
 	network := fmt.Sprintf("127.%d.%d", 1+rand.IntN(254), rand.IntN(256))
 	var hosts []*host
 	for i, name := range names {
@@ -76,7 +76,7 @@ func kubeadmConfig(dir, name, address string) *kubeadmapi.InitConfiguration {
 	c.EncryptionAlgorithm = kubeadmapi.EncryptionAlgorithmRSA2048
 	c.Etcd.Local = &kubeadmapi.LocalEtcd{
 		DataDir: filepath.Join(dir, "data"),
-		// The nodes have one loopback between them, so none may have 127.0.0.1.
+		// The nodes share one loopback interface, so they cannot each listen on 127.0.0.1.
 		ExtraArgs: []kubeadmapi.Arg{
 			{Name: "listen-client-urls", Value: etcdutil.GetClientURLByIP(address)},
 			{Name: "listen-metrics-urls", Value: "http://" + net.JoinHostPort(address, strconv.Itoa(constants.EtcdMetricsPort))},
@@ -85,7 +85,7 @@ func kubeadmConfig(dir, name, address string) *kubeadmapi.InitConfiguration {
 	return c
 }
 
-// certify makes the certificates. The first node makes the authority, which the others are given.
+// certify creates the node's certificates. The first node creates the CA, and the others copy it.
 func (h *host) certify(first *host) error {
 	pki := h.config.CertificatesDir
 	if err := os.MkdirAll(filepath.Join(pki, "etcd"), 0o700); err != nil {
@@ -125,11 +125,10 @@ func (h *host) peerURL() string        { return etcdutil.GetPeerURL(&h.config.Lo
 func (h *host) pki(name string) string { return filepath.Join(h.config.CertificatesDir, name) }
 func (h *host) manifests() string      { return filepath.Join(h.dir, "manifests") }
 
-// Endpoint is the client URL.
 func (h *host) Endpoint() string { return etcdutil.GetClientURL(&h.config.LocalAPIEndpoint) }
 
-// found writes the manifest of a member that is there from the beginning, alone or with others.
-func (h *host) found(members ...*host) error {
+// bootstrap writes the manifest of an initial member of a new cluster.
+func (h *host) bootstrap(members ...*host) error {
 	config := h.config.ClusterConfiguration.DeepCopy()
 	config.Etcd.Local.ExtraArgs = append(config.Etcd.Local.ExtraArgs, kubeadmapi.Arg{Name: "history-retention", Value: "1h"})
 	if len(members) > 1 {
@@ -142,7 +141,7 @@ func (h *host) found(members ...*host) error {
 	return etcdphase.CreateLocalEtcdStaticPodManifestFile(h.manifests(), "", h.name(), config, &h.config.LocalAPIEndpoint, false)
 }
 
-// join does what `kubeadm join --control-plane` does about etcd, and returns when the member votes.
+// join runs the etcd phases of `kubeadm join --control-plane`, and returns when the member is a voter.
 func (h *host) join(ctx context.Context, client kubernetes.Interface) error {
 	if err := etcdphase.CheckLocalEtcdClusterStatus(client, h.config.CertificatesDir); err != nil {
 		return err
@@ -150,7 +149,7 @@ func (h *host) join(ctx context.Context, client kubernetes.Interface) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	kubelet := make(chan error, 1)
-	go func() { kubelet <- h.startWhenTold(ctx) }()
+	go func() { kubelet <- h.startOnManifest(ctx) }()
 	err := etcdphase.CreateStackedEtcdStaticPodManifestFile(client, h.manifests(), "", h.name(), &h.config.ClusterConfiguration,
 		&h.config.LocalAPIEndpoint, false, h.config.CertificatesDir)
 	if err != nil {
@@ -162,8 +161,8 @@ func (h *host) join(ctx context.Context, client kubernetes.Interface) error {
 	return h.mirror(ctx, client)
 }
 
-// startWhenTold starts the server when there is a manifest.
-func (h *host) startWhenTold(ctx context.Context) error {
+// startOnManifest waits for the manifest and starts the server.
+func (h *host) startOnManifest(ctx context.Context) error {
 	err := process.Await(ctx, "the manifest of "+h.name(), func(context.Context) error {
 		_, err := staticpod.ReadStaticPodFromDisk(constants.GetStaticPodFilepath(constants.Etcd, h.manifests()))
 		return err
@@ -174,7 +173,7 @@ func (h *host) startWhenTold(ctx context.Context) error {
 	return h.Restart(ctx)
 }
 
-// mirror shows the pod in the API, as a kubelet does with what it has of manifests. kubeadm finds the members by it.
+// mirror creates the static pod's mirror pod, as a kubelet does. kubeadm uses mirror pods to find the members.
 func (h *host) mirror(ctx context.Context, client kubernetes.Interface) error {
 	pod := h.pod.DeepCopy()
 	pod.Name += "-" + h.name()
@@ -190,7 +189,7 @@ func (h *host) mirror(ctx context.Context, client kubernetes.Interface) error {
 	return err
 }
 
-// reset does what `kubeadm reset` does about etcd, and waits for the end of the member that was removed.
+// reset runs the etcd phase of `kubeadm reset`, and waits for the removed member to exit.
 func (h *host) reset(ctx context.Context, client kubernetes.Interface) error {
 	if err := etcdphase.RemoveStackedEtcdMemberFromCluster(client, h.config); err != nil {
 		return err
@@ -198,7 +197,7 @@ func (h *host) reset(ctx context.Context, client kubernetes.Interface) error {
 	select {
 	case <-h.process.Done():
 	case <-ctx.Done():
-		return fmt.Errorf("%s was removed and goes on: %w", h.name(), ctx.Err())
+		return fmt.Errorf("%s was removed but still runs: %w", h.name(), ctx.Err())
 	}
 	pods := client.CoreV1().Pods(h.pod.Namespace)
 	now := int64(0)
@@ -208,7 +207,7 @@ func (h *host) reset(ctx context.Context, client kubernetes.Interface) error {
 	return errors.Join(os.RemoveAll(h.manifests()), os.RemoveAll(h.config.Etcd.Local.DataDir))
 }
 
-// start starts what the manifest says, with our program in the place of etcd.
+// start runs the server under test with the manifest's arguments.
 func (h *host) start() error {
 	var err error
 	if h.pod, err = staticpod.ReadStaticPodFromDisk(constants.GetStaticPodFilepath(constants.Etcd, h.manifests())); err != nil {
@@ -220,7 +219,7 @@ func (h *host) start() error {
 	return err
 }
 
-// Restart starts the server, also the first time, and returns when the manifest's startup probe finds it ready.
+// Restart starts the server and waits until the manifest's startup probe succeeds. It also works for the first start.
 func (h *host) Restart(ctx context.Context) error {
 	if err := h.start(); err != nil {
 		return err
@@ -229,7 +228,7 @@ func (h *host) Restart(ctx context.Context) error {
 }
 
 func (h *host) await(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	probe := h.pod.Spec.Containers[0].StartupProbe.HTTPGet
 	var port string
@@ -245,7 +244,7 @@ func (h *host) await(ctx context.Context) error {
 	return nil
 }
 
-// get is what a kubelet does to probe.
+// get sends an HTTP probe as a kubelet does.
 func get(ctx context.Context, url string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -267,15 +266,14 @@ func get(ctx context.Context, url string) error {
 // Lose implements restorable.
 func (h *host) Lose(storage.Datastore) error { return os.RemoveAll(h.config.Etcd.Local.DataDir) }
 
-// Place implements restorable: what the manifest says.
+// Place implements restorable with the manifest's flags.
 func (h *host) Place() []string {
 	return storage.Place(h.pod.Spec.Containers[0].Command[1:])
 }
 
-// Kill ends the server as kill -9 does.
 func (h *host) Kill() { h.process.Kill() }
 
-// Stop ends the server, if it was started, as a kubelet does.
+// Stop sends SIGTERM to the server, if it was started, and waits for it to exit.
 func (h *host) Stop() error {
 	if h.process == nil {
 		return nil
@@ -285,7 +283,6 @@ func (h *host) Stop() error {
 	return h.process.Stop(ctx)
 }
 
-// Tail is the end of the server's log.
 func (h *host) Tail(lines int) string {
 	return process.Tail(filepath.Join(h.dir, "member-"+h.name()+".log"), lines)
 }

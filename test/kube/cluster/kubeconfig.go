@@ -7,7 +7,7 @@ import (
 	"k8s.io/client-go/tools/clientcmd/api"
 )
 
-// writeKubeconfig writes the kubeconfig called name for a user in some groups.
+// writeKubeconfig writes name.kubeconfig with a certificate for the given user and groups.
 func (c *Cluster) writeKubeconfig(name, user string, groups ...string) error {
 	pair, err := c.authority.client(user, groups...)
 	if err != nil {

@@ -33,7 +33,7 @@ func (h *host) member(t *testing.T) *clientv3.Client {
 	return client
 }
 
-// leader is the index of the one that all of them name as their leader.
+// leader waits until all hosts agree on a leader, and returns its index.
 func leader(t *testing.T, hosts []*host) int {
 	t.Helper()
 	found := -1
@@ -51,14 +51,14 @@ func leader(t *testing.T, hosts []*host) int {
 			named[status.Leader] = true
 		}
 		if found < 0 || len(named) != 1 {
-			return fmt.Errorf("they name %v", named)
+			return fmt.Errorf("the members report the leaders %v", named)
 		}
 		return nil
 	})
 	return found
 }
 
-// checkMembers checks that each of the members says that they are all there are, that all vote, and that all have the same data.
+// checkMembers checks that every member lists exactly these hosts as voters, and that their hashes are equal.
 func checkMembers(t *testing.T, hosts []*host) {
 	t.Helper()
 	clients := connect(t, hosts)
@@ -68,7 +68,7 @@ func checkMembers(t *testing.T, hosts []*host) {
 	}
 	slices.Sort(want)
 	for i, client := range clients {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
 		list, err := client.MemberList(ctx)
 		if err != nil {
@@ -86,7 +86,7 @@ func checkMembers(t *testing.T, hosts []*host) {
 	await(t, "equal hashes", func(ctx context.Context) error { return equalHashes(ctx, hosts, clients) })
 }
 
-// equalHashes asks all members for their hash at one revision. kube-apiserver may compact in between, which is why it is tried again.
+// equalHashes compares the members' hashes at one revision. The caller must retry, because kube-apiserver may compact meanwhile.
 func equalHashes(ctx context.Context, hosts []*host, clients []*clientv3.Client) error {
 	get, err := clients[0].Get(ctx, "none")
 	if err != nil {
@@ -117,7 +117,7 @@ func connect(t *testing.T, hosts []*host) []*clientv3.Client {
 
 func await(t *testing.T, what string, check func(context.Context) error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := process.Await(ctx, what, check); err != nil {
 		t.Fatal(err)

@@ -15,8 +15,9 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// TestMigrated takes a control plane from kine's SQLite, as k3s has it, to Keelson and back. Objects are the same each time, to Keelson with their revisions, and controllers go on with
-// what there is. On the way back there are events that expired together, at one revision, and kine has one change to a revision.
+// TestMigrated migrates a control plane from kine's SQLite, as k3s uses it, to Keelson and back.
+// The objects must stay the same, and the controllers must keep working. Only the first migration keeps the revisions.
+// The second renumbers them: several events expired in one revision, and kine allows only one change per revision.
 func TestMigrated(t *testing.T) {
 	h := emptyHarness(t)
 	first := filepath.Join(h.dir, "state.db")
@@ -31,9 +32,9 @@ func TestMigrated(t *testing.T) {
 	h.kubectl(t, deployment("shop:1", 5), "--namespace="+namespace, "apply", "-f", "-")
 	h.awaitPods(t, namespace, "shop:1", 5)
 	h.writeObjects(t, namespace)
-	before := h.leave(t, namespace)
+	before := h.dumpAndStop(t, namespace)
 
-	// kine is killed, which leaves the last changes in SQLite's own log.
+	// Killing kine leaves the last changes in SQLite's write-ahead log.
 	h.storage[0].Kill()
 	data := filepath.Join(h.dir, "keelson.data")
 	out := h.migrate(t, "kine+sqlite:"+first, "dir:"+data)
@@ -48,7 +49,7 @@ func TestMigrated(t *testing.T) {
 		}
 	})
 	h.storage = []server{keelson}
-	h.goOn(t, namespace, before, 8)
+	h.resume(t, namespace, before, 8)
 	h.await(t, "the expiry of events", func(ctx context.Context) error {
 		events, err := h.kube.CoreV1().Events(namespace).List(ctx, metav1.ListOptions{})
 		if err != nil {
@@ -56,7 +57,7 @@ func TestMigrated(t *testing.T) {
 		}
 		return wantCount(len(events.Items), 0)
 	})
-	before = h.leave(t, namespace)
+	before = h.dumpAndStop(t, namespace)
 
 	if err := keelson.Stop(); err != nil {
 		t.Fatal(err)
@@ -65,7 +66,7 @@ func TestMigrated(t *testing.T) {
 	out = h.migrate(t, "dir:"+data, "kine+sqlite:"+second, "--yes", "--renumber")
 	t.Logf("from Keelson to kine:\n%s", out)
 	h.storage = []server{startKine(t, h, kineSQLite(second))}
-	h.goOn(t, namespace, resourceVersion.ReplaceAllString(before, ""), 3)
+	h.resume(t, namespace, resourceVersion.ReplaceAllString(before, ""), 3)
 }
 
 var resourceVersion = regexp.MustCompile(`resourceVersion: "\d+"\n`)
@@ -90,14 +91,14 @@ func (h *harness) writeObjects(t *testing.T, namespace string) {
 	}
 }
 
-// leave ends the control plane, and gives what there was in a namespace when there were no controllers any more.
-func (h *harness) leave(t *testing.T, namespace string) string {
+// dumpAndStop stops the controllers, reads the namespace's objects, and stops kube-apiserver. It returns the objects.
+func (h *harness) dumpAndStop(t *testing.T, namespace string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for c := h.cluster; len(c.processes) > 1; {
 		last := len(c.processes) - 1
-		_ = c.processes[last].Stop(ctx) // what does not stop is killed
+		_ = c.processes[last].Stop(ctx) // Stop kills a slow component
 		c.processes = c.processes[:last]
 	}
 	objects := h.objects(t, namespace)
@@ -105,14 +106,15 @@ func (h *harness) leave(t *testing.T, namespace string) string {
 	return objects
 }
 
-// objects gives all there is of a namespace, with resource versions.
+// objects returns the namespace's objects as YAML, with resource versions.
 func (h *harness) objects(t *testing.T, namespace string) string {
 	t.Helper()
 	return h.kubectl(t, "", "--namespace="+namespace, "get", "deployments,replicasets,pods,configmaps,secrets,serviceaccounts", "--output=yaml")
 }
 
-// goOn starts the control plane on what has been moved, which is objects: without resource versions if they have none.
-func (h *harness) goOn(t *testing.T, namespace, objects string, replicas int) {
+// resume starts the control plane on the migrated data, compares the namespace with objects, and scales the deployment.
+// It ignores resource versions if objects contains none.
+func (h *harness) resume(t *testing.T, namespace, objects string, replicas int) {
 	t.Helper()
 	h.startAPI(t, Options{})
 	got := h.objects(t, namespace)
@@ -131,7 +133,7 @@ func (h *harness) goOn(t *testing.T, namespace, objects string, replicas int) {
 
 func (h *harness) migrate(t *testing.T, from, to string, flags ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, filepath.Join(h.binDir, "keelson"), append([]string{"migrate", "--from", from, "--to", to}, flags...)...).CombinedOutput()
 	if err != nil {

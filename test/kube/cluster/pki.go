@@ -47,12 +47,12 @@ func newAuthority() (*authority, error) {
 	return &authority{certificate: certificate, key: key}, nil
 }
 
-// pem is the authority's own certificate.
+// pem returns the authority's own certificate.
 func (a *authority) pem() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.certificate.Raw})
 }
 
-// server is a certificate for what serves on loopback, and as the cluster's kubernetes service.
+// server issues a certificate for loopback and for the cluster's kubernetes service.
 func (a *authority) server() (keyPair, error) {
 	template := certificateTemplate("kube-apiserver")
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
@@ -61,7 +61,7 @@ func (a *authority) server() (keyPair, error) {
 	return a.issue(template)
 }
 
-// client is a certificate for a user of the API in some groups.
+// client issues a certificate for the given user and groups.
 func (a *authority) client(user string, groups ...string) (keyPair, error) {
 	template := certificateTemplate(user)
 	template.Subject.Organization = groups
@@ -108,8 +108,7 @@ func encodeKey(key *ecdsa.PrivateKey) ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der}), nil
 }
 
-// ensureKey writes a new key to the file unless there is one: the key that signs the tokens of service
-// accounts has to outlive a restart.
+// ensureKey writes a new key unless the file exists. The signing key for service account tokens must survive a restart.
 func ensureKey(file string) error {
 	if _, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
 		return err

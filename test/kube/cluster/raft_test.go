@@ -9,8 +9,8 @@ import (
 	"k8s.io/kubernetes/cmd/kubeadm/app/constants"
 )
 
-// secure are the files with which kube-apiserver comes to its storage.
-func (h *host) secure() Options {
+// tlsOptions returns kube-apiserver's TLS files for this storage server.
+func (h *host) tlsOptions() Options {
 	return Options{
 		StorageCA:   h.pki(constants.EtcdCACertName),
 		StorageCert: h.pki(constants.APIServerEtcdClientCertName),
@@ -18,14 +18,14 @@ func (h *host) secure() Options {
 	}
 }
 
-// TestRaftControlPlane takes a control plane through the same on three members of a cluster by Raft, with certificates and command lines as
-// kubeadm makes them. Each member is killed once, the leader first, and at the end all have the same.
+// TestRaftControlPlane is TestControlPlane on three Raft members with kubeadm's certificates and flags.
+// Each member is killed once, the leader first. At the end all members must have the same data.
 func TestRaftControlPlane(t *testing.T) {
 	h := emptyHarness(t)
 	hosts := newHosts(t, h.dir, "cp1", "cp2", "cp3")
 	for _, m := range hosts {
 		h.storage = append(h.storage, m)
-		if err := m.found(hosts...); err != nil {
+		if err := m.bootstrap(hosts...); err != nil {
 			t.Fatal(err)
 		}
 		if err := m.start(); err != nil {
@@ -38,29 +38,29 @@ func TestRaftControlPlane(t *testing.T) {
 		}
 	}
 	h.leader = func(t *testing.T) int { return leader(t, hosts) }
-	h.startAPI(t, hosts[0].secure())
+	h.startAPI(t, hosts[0].tlsOptions())
 	if err := h.cluster.StartControllers(); err != nil {
 		t.Fatal(err)
 	}
-	takeThrough(t, h)
+	runScenarios(t, h)
 	checkMembers(t, hosts)
 }
 
-// TestKubeadmJoins begins with one member, as `kubeadm init` does, and brings two more as `kubeadm join --control-plane` does,
-// takes one away as `kubeadm reset` does, and brings it back empty. Meanwhile no request to kube-apiserver fails.
+// TestKubeadmJoins follows `kubeadm init` with two runs of `kubeadm join --control-plane`.
+// Then it removes a member as `kubeadm reset` does, and joins it again. No request to kube-apiserver may fail.
 func TestKubeadmJoins(t *testing.T) {
 	const namespace = "grows"
 	h := emptyHarness(t)
 	hosts := newHosts(t, h.dir, "cp1", "cp2", "cp3")
 	one, third := hosts[0], hosts[2]
 	h.storage = []server{one}
-	if err := one.found(); err != nil {
+	if err := one.bootstrap(); err != nil {
 		t.Fatal(err)
 	}
 	if err := one.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	h.startAPI(t, one.secure())
+	h.startAPI(t, one.tlsOptions())
 	if err := one.mirror(t.Context(), h.kube); err != nil {
 		t.Fatal(err)
 	}
@@ -87,12 +87,12 @@ func TestKubeadmJoins(t *testing.T) {
 	step("the third joins again", join(third), hosts...)
 	stop()
 	t.Logf("%d writes were acknowledged", w.count())
-	if err := first(w.failed); err != nil {
+	if err := firstErrors(w.failed); err != nil {
 		t.Errorf("requests failed: %v", err)
 	}
 	h.await(t, "what was written", w.check)
 	h.await(t, "everything in the informer", func(context.Context) error { return compare(w.written(), seen.Get) })
-	if err := first(w.wrong); err != nil {
+	if err := firstErrors(w.wrong); err != nil {
 		t.Error(err)
 	}
 }

@@ -22,16 +22,16 @@ import (
 // restorable is a storage server whose data can be lost and restored.
 type restorable interface {
 	server
-	// Lose removes the data of a server that has ended. One that shares its log is given another place.
+	// Lose deletes a stopped server's data. A server on a shared database switches to the given datastore instead.
 	Lose(storage.Datastore) error
-	// Place gives the flags by which keelson snapshot restore puts data where the server looks for them.
+	// Place returns the flags that make keelson snapshot restore write to this server's storage.
 	Place() []string
 }
 
-// bump is more than anybody can have written since the snapshot.
+// bump exceeds the number of revisions written since the snapshot.
 const bump = 1_000_000_000
 
-// restore destroys all storage servers and their data, as a fire does, and starts them on a snapshot.
+// restore kills all storage servers, deletes their data, and restarts them from a snapshot.
 func (h *harness) restore(t *testing.T, file string) {
 	t.Helper()
 	var place storage.Datastore
@@ -71,8 +71,8 @@ func (h *harness) restore(t *testing.T, file string) {
 	}
 }
 
-// testRestored loses everything under a control plane that goes on running, and restores a snapshot: clients see what it has, also those that watch, nothing of what came
-// after it, and revisions that are above all they have seen; controllers bring about what the restored objects say, and what is said from then on.
+// testRestored restores a snapshot under a running control plane. Lists and watches must show exactly the snapshot's objects, at
+// revisions above all earlier ones. Controllers must act on the restored objects and on later changes.
 func testRestored(t *testing.T, h *harness) {
 	const namespace = "restored"
 	h.createNamespace(t, namespace)
@@ -106,7 +106,7 @@ func testRestored(t *testing.T, h *harness) {
 				watched = append(watched, o.Name)
 			}
 			slices.Sort(watched)
-			want = append(slices.DeleteFunc(want, func(name string) bool { return name == "kube-root-ca.crt" }), "kube-root-ca.crt") // which a controller makes
+			want = append(slices.DeleteFunc(want, func(name string) bool { return name == "kube-root-ca.crt" }), "kube-root-ca.crt") // a controller creates this config map
 			slices.Sort(want)
 			if !slices.Equal(listed, want) || !slices.Equal(watched, want) {
 				return fmt.Errorf("listed %q, watched %q, want %q", listed, watched, want)
@@ -149,7 +149,7 @@ func testRestored(t *testing.T, h *harness) {
 		}
 		return nil
 	})
-	// Not before: what it lists at its start is not to be what kube-apiserver had before the restore.
+	// Restart kwok only now. Earlier, it could list stale objects from kube-apiserver's cache.
 	if err := h.cluster.RestartKwok(); err != nil {
 		t.Fatal(err)
 	}

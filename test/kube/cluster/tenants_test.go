@@ -23,7 +23,7 @@ import (
 
 const (
 	tenantQuota = 48 << 20
-	// tenantRetention is how much history the server keeps. It compacts as often.
+	// tenantRetention is how much history the server keeps, and also its compaction interval.
 	tenantRetention = 5 * time.Second
 	tenantObjects   = 20
 	tenantValue     = 48 << 10
@@ -33,7 +33,7 @@ const (
 	tenantPause = 50 * time.Millisecond
 )
 
-// TestTenants runs two kube-apiservers on one server. Each has a prefix, a certificate, and a role with the right to its prefix alone.
+// TestTenants runs two kube-apiservers on one server. Each has its own prefix, certificate, and role limited to that prefix.
 func TestTenants(t *testing.T) {
 	red, blue, root := newTenants(t, "red", "blue")
 
@@ -48,7 +48,7 @@ func TestTenants(t *testing.T) {
 	t.Run("Quota", func(t *testing.T) { testTenantQuota(t, root, red, blue) })
 	t.Run("NothingRefused", func(t *testing.T) {
 		for _, h := range []*harness{red, blue} {
-			if h.cluster.lastSays(rpctypes.ErrPermissionDenied.Error()) {
+			if h.cluster.lastLogContains(rpctypes.ErrPermissionDenied.Error()) {
 				t.Errorf("a kube-apiserver was refused something:\n%s", h.cluster.Tails(40))
 			}
 		}
@@ -68,7 +68,7 @@ func TestTenants(t *testing.T) {
 	})
 }
 
-// newTenants starts a server that asks for certificates, and two kube-apiservers on it. It also returns a client with all rights.
+// newTenants starts two kube-apiservers on a server that requires client certificates. It also returns a root client.
 func newTenants(t *testing.T, one, two string) (first, second *harness, root *clientv3.Client) {
 	t.Helper()
 	shared := emptyHarness(t)
@@ -146,7 +146,8 @@ func enableAuth(t *testing.T, c *clientv3.Client, tenants ...string) {
 	}
 }
 
-// testTenantObjects creates objects, which have the same names for each tenant, and lists them. An event goes when its lease ends.
+// testTenantObjects checks that a tenant sees only its own objects, although all tenants use the same names.
+// It also checks that an event expires.
 func testTenantObjects(t *testing.T, h *harness) {
 	ctx, own := t.Context(), filepath.Base(h.dir)
 	maps := h.kube.CoreV1().ConfigMaps(metav1.NamespaceDefault)
@@ -232,7 +233,7 @@ func testTenantQuota(t *testing.T, root *clientv3.Client, tenants ...*harness) {
 // overwrite gives the tenant's objects new values, one after another.
 func overwrite(ctx context.Context, h *harness) error {
 	maps := h.kube.CoreV1().ConfigMaps(metav1.NamespaceDefault)
-	value := make([]byte, tenantValue*3/4) // base64 makes it as long as it should be
+	value := make([]byte, tenantValue*3/4) // base64 expands it to tenantValue bytes
 	pause := time.NewTicker(tenantPause)
 	defer pause.Stop()
 	for i := range tenantWrites {
@@ -254,7 +255,7 @@ func overwrite(ctx context.Context, h *harness) error {
 // testBorder checks that a client can neither read nor write under a prefix.
 func testBorder(t *testing.T, c *clientv3.Client, prefix string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	key := prefix + "configmaps/default/object-0"
 	ask := map[string]func() error{

@@ -23,7 +23,7 @@ import (
 // keelson runs a subcommand of keelson against the first storage server.
 func (h *harness) keelson(t *testing.T, arguments ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	arguments = append(slices.Clone(arguments), "--endpoints="+h.storage[0].Endpoint(), "--cacert="+h.access.StorageCA, "--cert="+h.access.StorageCert, "--key="+h.access.StorageKey)
 	cmd := exec.CommandContext(ctx, filepath.Join(h.binDir, "keelson"), arguments...)
@@ -34,7 +34,7 @@ func (h *harness) keelson(t *testing.T, arguments ...string) string {
 	return string(output)
 }
 
-// client is a client of the first storage server.
+// client returns a client of the first storage server.
 func (h *harness) client(t *testing.T) *clientv3.Client {
 	t.Helper()
 	config := clientv3.Config{Endpoints: []string{h.storage[0].Endpoint()}, Logger: zap.NewNop()}
@@ -53,10 +53,10 @@ func (h *harness) client(t *testing.T) *clientv3.Client {
 	return c
 }
 
-// compact compacts everything, and removes what that frees.
+// compact runs a physical compaction at the current revision.
 func compact(t *testing.T, c *clientv3.Client) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	now, err := c.Get(ctx, "/registry/", clientv3.WithCountOnly())
 	if err == nil {
@@ -68,7 +68,7 @@ func compact(t *testing.T, c *clientv3.Client) {
 	}
 }
 
-// testUndo deletes a namespace, compacts, and takes it back: with its objects as they were, which go on to be used.
+// testUndo deletes a namespace, compacts, and restores the namespace with keelson rewind. Its objects must be unchanged and usable.
 func testUndo(t *testing.T, h *harness) {
 	const namespace = "mistake"
 	h.createNamespace(t, namespace)
@@ -83,7 +83,7 @@ func testUndo(t *testing.T, h *harness) {
 	h.awaitPods(t, namespace, "shop:1", 3)
 	c := h.client(t)
 	stored := func() map[string]string {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
 		resp, err := c.Get(ctx, "/registry/configmaps/"+namespace+"/object-", clientv3.WithPrefix())
 		if err != nil {
@@ -102,7 +102,7 @@ func testUndo(t *testing.T, h *harness) {
 		}
 		found = map[types.UID]string{}
 		for _, o := range objects.Items {
-			if o.Name != "kube-root-ca.crt" { // a controller makes it, whenever it is missing
+			if o.Name != "kube-root-ca.crt" { // a controller recreates this config map
 				found[o.UID] = fmt.Sprint(o.Name, o.Data, o.CreationTimestamp)
 			}
 		}
@@ -129,10 +129,10 @@ func testUndo(t *testing.T, h *harness) {
 	})
 	compact(t, c)
 
-	told := h.keelson(t, "history", "/registry/configmaps/"+namespace+"/object-7", "--exact", "--diff")
+	output := h.keelson(t, "history", "/registry/configmaps/"+namespace+"/object-7", "--exact", "--diff")
 	for _, want := range []string{"created  /registry/configmaps/mistake/object-7", "+kind: ConfigMap", "+  key: \"7\"", "deleted  /registry/configmaps/mistake/object-7", "-  name: object-7"} {
-		if !strings.Contains(told, want) {
-			t.Errorf("history does not tell of %q:\n%s", want, told)
+		if !strings.Contains(output, want) {
+			t.Errorf("the output of history lacks %q:\n%s", want, output)
 		}
 	}
 	// Pods are left out: the deployment makes new ones.
@@ -150,7 +150,7 @@ func testUndo(t *testing.T, h *harness) {
 	if now := stored(); !maps.Equal(keys, now) {
 		t.Errorf("the keys are %q, want %q", now, keys)
 	}
-	// kube-apiserver takes in the changes of one revision one after another, and answers in between.
+	// Poll, because kube-apiserver can answer after it has applied only a part of a revision.
 	h.await(t, "what was there", func(ctx context.Context) error {
 		_, after, err := list(ctx)
 		if err == nil && !maps.Equal(before, after) {
@@ -162,6 +162,6 @@ func testUndo(t *testing.T, h *harness) {
 	h.kubectl(t, deployment("shop:2", 3), "--namespace="+namespace, "apply", "-f", "-")
 	h.awaitPods(t, namespace, "shop:2", 3)
 	if again := h.keelson(t, rewind...); strings.Contains(again, "/registry/configmaps/mistake/object-") {
-		t.Errorf("there is something to do still:\n%s", again)
+		t.Errorf("a second rewind still finds changes:\n%s", again)
 	}
 }
