@@ -30,7 +30,7 @@ func run() error {
 	defer cancel()
 	ctrl.SetLogger(zap.New())
 	figures := os.Stdout
-	os.Stdout = os.Stderr // envtest attaches the servers to both
+	os.Stdout = os.Stderr // keep the servers' output, which envtest also sends to stdout, out of the JSON
 	e := envtest.NewEnvironment()
 	e.AttachControlPlaneOutput = true
 
