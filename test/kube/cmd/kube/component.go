@@ -24,14 +24,14 @@ type component struct {
 	pid  int
 }
 
-func (p place) pidFile(name string) string { return filepath.Join(p.dir, name+".pid") }
+func (p paths) pidFile(name string) string { return filepath.Join(p.dir, name+".pid") }
 
-func (p place) remember(c component) error {
+func (p paths) writePID(c component) error {
 	return os.WriteFile(p.pidFile(c.name), []byte(strconv.Itoa(c.pid)+"\n"), 0o644)
 }
 
-// lock keeps two starts from meeting.
-func (p place) lock() (unlock func(), err error) {
+// lock prevents concurrent runs of this command.
+func (p paths) lock() (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(p.dir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, err
@@ -43,8 +43,8 @@ func (p place) lock() (unlock func(), err error) {
 	return func() { f.Close() }, nil
 }
 
-// running are the components that are alive, kube-apiserver first.
-func (p place) running() ([]component, error) {
+// running returns the components that are alive, kube-apiserver first.
+func (p paths) running() ([]component, error) {
 	files, err := filepath.Glob(p.pidFile("*"))
 	if err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func (p place) running() ([]component, error) {
 	return running, nil
 }
 
-// order is the order in which components end.
+// order returns a component's position in the shutdown order.
 func order(c component) int {
 	if c.name == "kube-apiserver" {
 		return 0
@@ -77,9 +77,8 @@ func order(c component) int {
 	return 1
 }
 
-// owns says whether the process is one of ours: its id may long be somebody else's. Ours have the
-// directory on their command line.
-func (p place) owns(pid int) bool {
+// owns reports whether the process has p.dir on its command line. This guards against reused process IDs.
+func (p paths) owns(pid int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err != nil {
 		return false
@@ -90,8 +89,8 @@ func (p place) owns(pid int) bool {
 	})
 }
 
-// end stops a component and forgets it.
-func (p place) end(ctx context.Context, c component) error {
+// end stops a component and removes its PID file.
+func (p paths) end(ctx context.Context, c component) error {
 	if err := syscall.Kill(c.pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("end %s: %w", c.name, err)
 	}

@@ -1,6 +1,5 @@
-// Command kube starts a storage server and a kube-apiserver on it, leaves both running in the background,
-// and stops them. Everything of theirs is under .build/kube: data, certificates, kubeconfig, logs, and a
-// file with the process id of each. The data stays there, for the next start, until the directory is removed.
+// Command kube starts or stops a storage server and a kube-apiserver in the background. Their data, certificates, kubeconfig, logs
+// and PID files are in .build/kube. The next start reuses the data unless that directory is removed.
 package main
 
 import (
@@ -29,7 +28,7 @@ func run(ctx context.Context, arguments []string) error {
 	if err != nil {
 		return err
 	}
-	p := place{bin: bin, dir: filepath.Join(filepath.Dir(bin), "kube")}
+	p := paths{bin: bin, dir: filepath.Join(filepath.Dir(bin), "kube")}
 	if len(arguments) == 1 {
 		switch arguments[0] {
 		case "up":
@@ -41,10 +40,10 @@ func run(ctx context.Context, arguments []string) error {
 	return fmt.Errorf("usage: kube up|down")
 }
 
-// place is where everything is.
-type place struct{ bin, dir string }
+// paths holds the directories of the binaries and of the running cluster.
+type paths struct{ bin, dir string }
 
-func (p place) up(ctx context.Context) error {
+func (p paths) up(ctx context.Context) error {
 	if err := os.MkdirAll(p.dir, 0o755); err != nil {
 		return err
 	}
@@ -67,8 +66,8 @@ func (p place) up(ctx context.Context) error {
 	return p.start(ctx)
 }
 
-// start starts both, and leaves neither when one does not come up.
-func (p place) start(ctx context.Context) (err error) {
+// start starts the storage server and kube-apiserver. If either fails, it leaves nothing running.
+func (p paths) start(ctx context.Context) (err error) {
 	server, err := storage.Start(ctx, storage.Options{Dir: p.dir, Detached: true})
 	if err != nil {
 		return err
@@ -83,7 +82,7 @@ func (p place) start(ctx context.Context) (err error) {
 		started = append(started, component{name: name, pid: pid})
 	}
 	for _, s := range started {
-		if err := p.remember(s); err != nil {
+		if err := p.writePID(s); err != nil {
 			c.Stop()
 			server.Kill()
 			return err
@@ -93,8 +92,8 @@ func (p place) start(ctx context.Context) (err error) {
 	return p.explain(started)
 }
 
-// explain says what runs, and how to use and to end it.
-func (p place) explain(running []component) error {
+// explain prints the running components, and how to use and stop them.
+func (p paths) explain(running []component) error {
 	for _, r := range running {
 		fmt.Printf("  %s: process %d, log %s\n", r.name, r.pid, filepath.Join(p.dir, r.name+".log"))
 	}
@@ -103,8 +102,8 @@ func (p place) explain(running []component) error {
 	return nil
 }
 
-// down ends what runs, kube-apiserver before its storage.
-func (p place) down(ctx context.Context) error {
+// down stops kube-apiserver and then the storage server.
+func (p paths) down(ctx context.Context) error {
 	if _, err := os.Stat(p.dir); os.IsNotExist(err) {
 		fmt.Println("Nothing is running.")
 		return nil
