@@ -22,14 +22,13 @@ const (
 	namespace = "default"
 	// deploymentSize is the number of pods in a deployment.
 	deploymentSize = 100
-	// rate is how many requests a second the controllers and the scheduler may send. At their defaults the pods would take many
-	// minutes.
+	// rate is the controllers' and the scheduler's limit in requests per second. Their defaults would add many minutes.
 	rate = 500
-	// patience is how long the pods may take.
-	patience = 20 * time.Minute
-	// writeTimeout bounds one try to write while the server starts.
+	// waitTimeout limits the wait for running pods.
+	waitTimeout = 20 * time.Minute
+	// writeTimeout limits one write attempt while the server starts.
 	writeTimeout = 100 * time.Millisecond
-	// writeAgain is the pause between two tries.
+	// writeAgain is the pause between attempts.
 	writeAgain = 2 * time.Millisecond
 )
 
@@ -63,7 +62,7 @@ func fill(ctx context.Context, c *cluster.Cluster, nodes, pods int) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	return process.Await(ctx, "running pods", func(ctx context.Context) error {
 		if err := c.Exited(); err != nil {
@@ -100,7 +99,7 @@ func deployment(i int, size int32) *appsv1.Deployment {
 	}
 }
 
-// firstWrite starts the server that was killed, and returns how long it takes from then until a write is answered.
+// firstWrite restarts the killed server, and returns the time until it answers a write.
 func firstWrite(ctx context.Context, server *storage.Server) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

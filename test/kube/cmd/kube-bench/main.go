@@ -1,8 +1,7 @@
-// Command kube-bench measures one storage server under a whole Kubernetes control plane, for the benchmark in test/bench. It
-// prints the figures as a JSON object.
+// Command kube-bench measures a storage server under a Kubernetes control plane, and prints the figures as JSON for test/bench.
 //
-// It creates the nodes and pods, if any, and waits until kwok runs all pods. With -idle it then measures the control plane at
-// rest. Otherwise it measures what the pods have cost, and kills the server and starts it again.
+// It creates the nodes and pods, if any, and waits until kwok runs all pods. With -idle it then measures the idle server.
+// Otherwise it reports the cost of creating the pods, and the time to restart after a kill.
 package main
 
 import (
@@ -21,19 +20,18 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// options say what is measured.
 type options struct {
-	bin     string // where the components of Kubernetes are
+	bin     string // the directory of the Kubernetes binaries
 	server  string // the storage server's program
 	dir     string // an empty directory
 	nodes   int
 	pods    int
-	settle  time.Duration // between the start, or the last pod, and the measurement
-	idle    time.Duration // how long the control plane is measured at rest; 0: the creation of the pods is measured
-	compact time.Duration // between two compactions; 0: kube-apiserver's default
+	settle  time.Duration // the pause before the measurement
+	idle    time.Duration // how long to measure the idle server; 0: measure the creation of the pods
+	compact time.Duration // compaction interval; 0: kube-apiserver's default
 }
 
-// figures are what is found, by name. The benchmark puts the load's name in front.
+// figures are the results by name. test/bench prefixes each name with the load's name.
 type figures map[string]float64
 
 func main() {
@@ -101,7 +99,7 @@ func measure(ctx context.Context, o options, c *cluster.Cluster, server *storage
 	return busy(ctx, server)
 }
 
-// idle measures what the control plane costs during d.
+// idle measures the server's resource usage during d.
 func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures, error) {
 	before, err := process.Used(server.PID())
 	if err != nil {
@@ -122,7 +120,7 @@ func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures
 	}, err
 }
 
-// busy measures what the control plane has cost since the start. Then it kills the server.
+// busy measures the server's resource usage since its start. Then it kills the server and times the restart.
 func busy(ctx context.Context, server *storage.Server) (figures, error) {
 	used, err := process.Used(server.PID())
 	if err != nil {
