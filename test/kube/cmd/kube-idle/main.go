@@ -1,6 +1,5 @@
-// Command kube-idle measures the resident memory of storage servers that idle under a kube-apiserver: each
-// server named on the command line gets a kube-apiserver of its own, one server at a time, and nothing else
-// asks it for anything. It prints what it finds and writes it for the table of `make bench`.
+// Command kube-idle measures the resident memory of each named storage server under an idle kube-apiserver.
+// It runs one server at a time, prints the results, and saves them for the table of `make bench`.
 package main
 
 import (
@@ -37,14 +36,14 @@ func main() {
 	}
 }
 
-// result is what is found of one server, in bytes of VmRSS.
+// result is one server's resident memory (VmRSS) in bytes.
 type result struct {
 	ready int64 // when kube-apiserver has just become ready
-	idle  int64 // the median of what is seen once a second in the last third of the time
+	idle  int64 // the median of the last third of the samples
 	peak  int64
 }
 
-// figures is what `make bench` reads: for each measure and server what the rounds gave.
+// figures is the format that `make bench` reads: one value per round, by measure and server.
 type figures map[string]map[string][]float64
 
 func run(ctx context.Context, output string, rounds int, idle time.Duration, servers []string) error {
@@ -107,7 +106,7 @@ func measure(ctx context.Context, bin, binary string, idle time.Duration) (resul
 	return result{ready: samples[0], idle: median(samples[len(samples)*2/3:]), peak: slices.Max(samples)}, nil
 }
 
-// sample reads the server's memory now and then once a second.
+// sample reads the server's memory once a second, starting immediately.
 func sample(ctx context.Context, server *storage.Server, idle time.Duration) ([]int64, error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
