@@ -27,10 +27,10 @@ const (
 	writers  = 15
 	putPause = 10 * time.Millisecond
 	keysEach = 100
-	warmPuts = 6000 // until the Raft log was cut twice
+	warmPuts = 6000 // enough for the Raft log to be truncated twice
 )
 
-// busy is a server under that load.
+// busy is a server under constant write load.
 type busy struct {
 	*storage.Server
 	client *clientv3.Client
@@ -98,7 +98,8 @@ func (b *busy) acknowledged() int64 {
 	return b.last
 }
 
-// backUp copies the data directory and ends the load. It returns a revision that the copy must have. Like kubeadm, it begins again if a file has vanished.
+// backUp copies the data directory and stops the load. It returns a revision that the copy must contain.
+// Like kubeadm, it starts over if a file vanishes.
 func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir string, revision int64) {
 	defer b.stop()
 	for {
@@ -119,7 +120,7 @@ func keelson(t *testing.T, args ...string) {
 	}
 }
 
-// verify starts the stopped server. It must have every put up to some revision, which is not below least.
+// verify starts the stopped server. Its revision must be least or higher, and it must have every put up to that revision.
 func (b *busy) verify(t *testing.T, least int64) {
 	keelson(t, "check", "--data-dir", b.DataDir())
 	must(t, b.Restart(t.Context()))
@@ -142,7 +143,7 @@ func (b *busy) verify(t *testing.T, least int64) {
 	must(t, err)
 }
 
-// slowly lists all files first, as rsync does. Then it copies them in some order, with a pause between them.
+// slowly returns a copy function that lists all files first, as rsync does. It copies them in the given order, with pauses.
 func slowly(order func([]string)) func(from, to string) error {
 	return func(from, to string) error {
 		var names []string
@@ -181,7 +182,7 @@ func TestRollback(t *testing.T) {
 	}
 }
 
-// TestRollbackIntoDataDir: the rollback of older kubeadm versions puts the copy into a directory inside ours. The server ignores it, as etcd does.
+// Older kubeadm versions roll back into a subdirectory of the data directory. The server ignores that copy, as etcd does.
 func TestRollbackIntoDataDir(t *testing.T) {
 	t.Parallel()
 	b := startBusy(t)

@@ -1,2 +1,2 @@
-// Package deploy holds the files under deploy/kubeadm against what kubeadm itself writes and reads.
+// Package deploy checks the files in deploy/kubeadm with kubeadm's own code.
 package deploy

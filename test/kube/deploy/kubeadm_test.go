@@ -14,7 +14,7 @@ import (
 
 const files = "../../../deploy/kubeadm/"
 
-// load has kubeadm read a configuration as `kubeadm init --config` does, with the node's name and address added.
+// load parses a configuration as `kubeadm init --config` does, after adding the node's name and address.
 func load(t *testing.T, name string) *kubeadmapi.InitConfiguration {
 	t.Helper()
 	content, err := os.ReadFile(files + name)
@@ -35,7 +35,7 @@ nodeRegistration: {name: node1}
 	return c
 }
 
-// manifest is what `kubeadm init` writes for the etcd of a node.
+// manifest returns the etcd manifest that `kubeadm init` writes.
 func manifest(t *testing.T, c *kubeadmapi.InitConfiguration) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -50,7 +50,7 @@ func manifest(t *testing.T, c *kubeadmapi.InitConfiguration) string {
 	return string(content)
 }
 
-// differing are the lines of a and b that differ.
+// differing returns the lines of a and b that differ.
 func differing(t *testing.T, a, b string) (of, to []string) {
 	t.Helper()
 	as, bs := strings.Split(a, "\n"), strings.Split(b, "\n")
@@ -65,7 +65,7 @@ func differing(t *testing.T, a, b string) (of, to []string) {
 	return of, to
 }
 
-// TestManifest compares our manifest with kubeadm's own: the image is another one, and that is all.
+// TestManifest checks that our manifest differs from kubeadm's default only in the image.
 func TestManifest(t *testing.T) {
 	content, err := os.ReadFile(filepath.Join(files, "etcd.yaml"))
 	if err != nil {
@@ -86,7 +86,7 @@ func TestManifest(t *testing.T) {
 	}
 }
 
-// TestExternal has kubeadm read external.yaml, and make of it what it tells kube-apiserver.
+// TestExternal checks that kubeadm finds the endpoints and TLS files in external.yaml.
 func TestExternal(t *testing.T) {
 	c := load(t, "external.yaml")
 	e := c.Etcd.External
