@@ -55,14 +55,14 @@ func TestControllerInMemory(t *testing.T) {
 		t.Errorf("the store has %d secrets, want 1", n)
 	}
 	files, err := filepath.Glob(filepath.Join(dir, "*"))
-	files = slices.DeleteFunc(files, func(f string) bool { return f == e.WebhookInstallOptions.LocalServingCertDir }) // envtest's own
+	files = slices.DeleteFunc(files, func(f string) bool { return f == e.WebhookInstallOptions.LocalServingCertDir }) // envtest creates this directory
 	if err != nil || len(files) != 0 {
 		t.Errorf("the server's directory has %v, %v, want nothing", files, err)
 	}
 	if err := e.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	again := &envtest.Etcd{DataDir: dir, Err: storeLog, StartTimeout: patience, StopTimeout: patience}
+	again := &envtest.Etcd{DataDir: dir, Err: storeLog, StartTimeout: waitTimeout, StopTimeout: waitTimeout}
 	if err := again.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +103,7 @@ func countKeys(t *testing.T, store *envtest.Etcd, prefix string) int64 {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	resp, err := c.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {

@@ -18,12 +18,12 @@ import (
 	"github.com/keelson-io/keelson/test/kube/process"
 )
 
-// patience bounds every wait. It is what a loaded machine may need.
-const patience = 3 * time.Minute
+// waitTimeout limits every wait. It is generous because the machine may be busy.
+const waitTimeout = 3 * time.Minute
 
 // NewEnvironment returns a control plane that is not started yet. TEST_ASSET_ETCD and TEST_ASSET_KUBE_APISERVER name its programs.
 func NewEnvironment() *envtest.Environment {
-	e := &envtest.Environment{UseExistingCluster: new(false), ControlPlaneStartTimeout: patience, ControlPlaneStopTimeout: patience}
+	e := &envtest.Environment{UseExistingCluster: new(false), ControlPlaneStartTimeout: waitTimeout, ControlPlaneStopTimeout: waitTimeout}
 	// Without this flag kube-apiserver needs a default route. Nothing connects to the address (RFC 5737).
 	e.ControlPlane.GetAPIServer().Configure().Set("advertise-address", "192.0.2.1")
 	return e
@@ -46,7 +46,7 @@ func Exercise(ctx context.Context, api *rest.Config) error {
 	if err != nil {
 		return fmt.Errorf("create a client: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return manager.Start(ctx) })
