@@ -2,8 +2,8 @@ package process
 
 import "syscall"
 
-// attributes gives a process a group of its own, so that a signal from the terminal reaches only its
-// starter. One that is not detached is killed when its starter ends.
+// attributes puts a process in its own group, so that terminal signals reach only its parent.
+// Unless it is detached, the process is killed when its parent exits.
 func attributes(detached bool) *syscall.SysProcAttr {
 	if detached {
 		return &syscall.SysProcAttr{Setsid: true}

@@ -1,11 +1,9 @@
-// Package process runs programs as processes of their own: a storage server, the components of a
-// Kubernetes control plane.
+// Package process runs and supervises child processes, such as storage servers and Kubernetes components.
+// It knows nothing about the programs. It guarantees:
 //
-// It knows nothing of what it runs. What it promises:
+//  1. Unless it is Detached, a process exits with its parent, even if the parent is killed.
+//  2. Stop and Kill return after the process has exited, and never affect another process.
+//  3. Every start of a command appends its output to the same log file.
 //
-//  1. A process that is not Detached ends with the process that started it, even when that one is killed.
-//  2. Stop and Kill return when the process is gone, and never touch any other process.
-//  3. Everything the process prints is in one file, appended to by each start, so that a failure can show it.
-//
-// A Process may be used by several goroutines at once.
+// A Process is safe for concurrent use.
 package process

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// ResidentBytes is the resident memory (VmRSS) of the process with this id.
+// ResidentBytes returns the resident memory (VmRSS) of the process with this id.
 func ResidentBytes(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

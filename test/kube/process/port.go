@@ -5,8 +5,8 @@ import (
 	"net"
 )
 
-// FreePorts gives n different ports of 127.0.0.1 that nobody listens on. Somebody else may take one
-// before it is used: whoever starts a server on one tries again with another.
+// FreePorts returns n different unused ports of 127.0.0.1.
+// Another process may take one first, so the caller should retry with new ports if its server cannot listen.
 func FreePorts(n int) ([]int, error) {
 	ports := make([]int, 0, n)
 	for range n {
@@ -14,7 +14,7 @@ func FreePorts(n int) ([]int, error) {
 		if err != nil {
 			return nil, fmt.Errorf("find a free port: %w", err)
 		}
-		defer l.Close() // all are held until all are found, or one would be found twice
+		defer l.Close() // keep the port open until the end, so that all ports differ
 		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
 	}
 	return ports, nil

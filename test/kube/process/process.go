@@ -13,10 +13,10 @@ import (
 	"time"
 )
 
-// ErrExited is wrapped by what waits for a process that has ended instead.
+// ErrExited means that a process exited while the caller was waiting for a condition.
 var ErrExited = errors.New("process exited")
 
-// pollInterval is how often a condition without a signal of its own is looked at.
+// pollInterval is how often Await checks its condition.
 const pollInterval = 50 * time.Millisecond
 
 // tailWidth is where Tail cuts a line: some components print whole objects.
@@ -24,29 +24,29 @@ const tailWidth = 400
 
 // Command says what to run, and how.
 type Command struct {
-	// Name is what the process is called in messages; its output goes to Name.log.
+	// Name identifies the process in messages. The output goes to Name.log.
 	Name string
 	// Path is the program.
 	Path string
 	// Args are the program's arguments, without its name.
 	Args []string
-	// Env is added to the environment of the starting process.
+	// Env is added to the inherited environment.
 	Env []string
 	// LogDir is where the log goes. It must exist.
 	LogDir string
-	// Detached lets the process outlive the one that starts it.
+	// Detached lets the process outlive its parent.
 	Detached bool
 }
 
-// LogFile is where the output of the command goes.
+// LogFile returns the path of the command's log.
 func (c Command) LogFile() string { return filepath.Join(c.LogDir, c.Name+".log") }
 
 // Process is a running program.
 type Process struct {
 	command Command
 	cmd     *exec.Cmd
-	logFrom int64         // where in the log the output of this start begins
-	done    chan struct{} // closed when the process is gone; err is set before
+	logFrom int64         // the log's size when this process started
+	done    chan struct{} // closed after the process has exited and err is set
 	err     error
 }
 
@@ -76,22 +76,22 @@ func Start(c Command) (*Process, error) {
 	return p, nil
 }
 
-// Name is the name that the command gave.
+// Name returns the command's name.
 func (p *Process) Name() string { return p.command.Name }
 
-// PID is the process id.
+// PID returns the process id.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// Done is closed when the process is gone.
+// Done returns a channel that is closed when the process is gone.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
 // Kill ends the process with SIGKILL and returns when it is gone.
 func (p *Process) Kill() {
-	_ = p.cmd.Process.Signal(syscall.SIGKILL) // an error here means that it is gone
+	_ = p.cmd.Process.Signal(syscall.SIGKILL) // fails only if the process has already exited
 	<-p.done
 }
 
-// Stop ends the process with SIGTERM, and with SIGKILL when ctx ends first, which is an error.
+// Stop sends SIGTERM and waits for the process. If ctx ends first, Stop kills the process and returns an error.
 func (p *Process) Stop(ctx context.Context) error {
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	select {
@@ -103,7 +103,7 @@ func (p *Process) Stop(ctx context.Context) error {
 	}
 }
 
-// AwaitLog returns when the process has printed text, with an error when it ends or ctx ends before.
+// AwaitLog waits until the process has printed text. It returns an error if the process or ctx ends first.
 func (p *Process) AwaitLog(ctx context.Context, text string) error {
 	return p.Await(ctx, fmt.Sprintf("%q in the log", text), func(context.Context) error {
 		output, err := p.Output()
@@ -117,7 +117,7 @@ func (p *Process) AwaitLog(ctx context.Context, text string) error {
 	})
 }
 
-// Await returns when check does without error. It gives up when the process or ctx ends.
+// Await polls check until it returns nil. It returns an error if the process or ctx ends first.
 func (p *Process) Await(ctx context.Context, what string, check func(context.Context) error) error {
 	return Await(ctx, fmt.Sprintf("%s of %s", what, p.Name()), func(ctx context.Context) error {
 		err := check(ctx)
@@ -133,7 +133,7 @@ func (p *Process) Await(ctx context.Context, what string, check func(context.Con
 	})
 }
 
-// Output is what the process has printed since it was started.
+// Output returns everything that the process has printed since its start.
 func (p *Process) Output() (string, error) {
 	f, err := os.Open(p.command.LogFile())
 	if err != nil {
@@ -147,17 +147,17 @@ func (p *Process) Output() (string, error) {
 	return string(b), err
 }
 
-// Tail is the last lines of the log, under a heading, for the message of a failure.
+// Tail returns the last lines of the log with a heading, for failure messages.
 func (p *Process) Tail(lines int) string { return Tail(p.command.LogFile(), lines) }
 
-// GiveUp makes an error that ends an Await at once.
+// GiveUp wraps err so that Await stops polling.
 func GiveUp(err error) error { return fatal{err} }
 
 type fatal struct{ error }
 
 func (f fatal) Unwrap() error { return f.error }
 
-// Await calls check until it returns no error, or one of GiveUp, or ctx ends; then the error is check's last one.
+// Await polls check until it returns nil or a GiveUp error. If ctx ends first, the result includes check's last error.
 func Await(ctx context.Context, what string, check func(context.Context) error) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -168,7 +168,7 @@ func Await(ctx context.Context, what string, check func(context.Context) error) 
 			return nil
 		}
 		if last == nil || ctx.Err() == nil {
-			last = err // what is cut short by the end of ctx says nothing new
+			last = err // prefer an error from before ctx ended
 		}
 		if f := (fatal{}); errors.As(err, &f) {
 			return fmt.Errorf("awaiting %s: %w", what, f.error)
@@ -181,7 +181,7 @@ func Await(ctx context.Context, what string, check func(context.Context) error) 
 	}
 }
 
-// Tail is the last lines of a file, under a heading with its name, for the message of a failure.
+// Tail returns the last lines of a file with its name as a heading, for failure messages.
 func Tail(file string, lines int) string {
 	b, err := os.ReadFile(file)
 	if err != nil {

@@ -56,7 +56,7 @@ func TestAwaitLogReadsOnlyThisStart(t *testing.T) {
 	}
 }
 
-func TestAwaitGivesTheLastFinding(t *testing.T) {
+func TestAwaitReturnsLastError(t *testing.T) {
 	finding := errors.New("not yet")
 	ctx, cancel := context.WithCancel(t.Context())
 	err := Await(ctx, "something", func(ctx context.Context) error {
@@ -71,7 +71,7 @@ func TestAwaitGivesTheLastFinding(t *testing.T) {
 	}
 }
 
-func TestStopKillsWhatDoesNotStop(t *testing.T) {
+func TestStopKillsAfterTimeout(t *testing.T) {
 	p := start(t, "trap '' TERM; echo ready; while :; do sleep 1; done")
 	if err := p.AwaitLog(t.Context(), "ready"); err != nil {
 		t.Fatal(err)
@@ -89,7 +89,7 @@ func TestResidentBytes(t *testing.T) {
 		t.Errorf("%d bytes, %v", n, err)
 	}
 	if _, err := ResidentBytes(-1); err == nil {
-		t.Error("a process that cannot be has memory")
+		t.Error("ResidentBytes(-1) succeeded, want an error")
 	}
 }
 
@@ -118,6 +118,6 @@ func TestUsed(t *testing.T) {
 		time.Sleep(clockTick)
 	}
 	if _, err := Used(-1); err == nil {
-		t.Error("a process that cannot be has used something")
+		t.Error("Used(-1) succeeded, want an error")
 	}
 }

@@ -11,7 +11,7 @@ import (
 // clockTick is the unit of processor times in /proc, the same on every Linux.
 const clockTick = 10 * time.Millisecond
 
-// Usage is what a process has used since its start.
+// Usage is a process's resource usage since its start.
 type Usage struct {
 	// CPU is its processor time.
 	CPU time.Duration
@@ -19,7 +19,7 @@ type Usage struct {
 	Written int64
 }
 
-// Used returns what the process with this id has used.
+// Used returns a process's resource usage.
 func Used(pid int) (Usage, error) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
