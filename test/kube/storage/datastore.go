@@ -13,10 +13,10 @@ import (
 	"syscall"
 )
 
-// Datastore is where servers keep their data, if not in their own directories: a name in a database.
+// Datastore is a named store in a database. The zero value means that a server uses its data directory.
 type Datastore struct{ URL, Name string }
 
-// flags are what a server that keeps its data there is given.
+// flags returns the server flags that select d.
 func (d Datastore) flags() []string {
 	if d.URL == "" {
 		return nil
@@ -24,7 +24,7 @@ func (d Datastore) flags() []string {
 	return []string{"--datastore=" + d.URL, "--datastore-name=" + d.Name}
 }
 
-// database is the PostgreSQL of this process. It ends with it.
+// database is the PostgreSQL server that all tests in this process share.
 var database struct {
 	sync.Mutex
 	url   string
@@ -32,7 +32,7 @@ var database struct {
 	stdin any // kept open
 }
 
-// Postgres gives an empty place in a real PostgreSQL, which is started when first asked for and ends with this process.
+// Postgres returns a new, empty datastore. The first call starts a PostgreSQL server, which exits with this process.
 func Postgres(ctx context.Context) (Datastore, error) {
 	database.Lock()
 	defer database.Unlock()
@@ -45,7 +45,7 @@ func Postgres(ctx context.Context) (Datastore, error) {
 	return Datastore{database.url, fmt.Sprintf("test_%d", database.names)}, nil
 }
 
-// startPostgres runs the program of test/pg, which ends when its standard input does, and this process's end ends that.
+// startPostgres runs the program of test/pg. That program stops when this process exits and so closes its stdin.
 func startPostgres(ctx context.Context) error {
 	dir, err := BinDir()
 	if err != nil {
@@ -74,7 +74,7 @@ func startPostgres(ctx context.Context) error {
 	return nil
 }
 
-// fromEnvironment is where servers keep their data that were not told: STORAGE_DATASTORE=postgres is a PostgreSQL.
+// fromEnvironment returns the default datastore, which STORAGE_DATASTORE selects.
 func fromEnvironment(ctx context.Context) (Datastore, error) {
 	switch where := os.Getenv("STORAGE_DATASTORE"); where {
 	case "", "sqlite":

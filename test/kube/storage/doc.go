@@ -1,6 +1,4 @@
-// Package storage runs a storage server, one that speaks etcd's API and is started with etcd's command
-// line, as a process: etcd itself, or Keelson. The tests take either, so that each is proven on etcd.
+// Package storage runs etcd or Keelson as a child process. The tests accept either, so etcd can validate them.
 //
-// The environment variable STORAGE_SERVER names the program; without it, it is .build/bin/keelson under
-// the repository's root.
+// The environment variable STORAGE_SERVER names the program. The default is .build/bin/keelson in the repository.
 package storage

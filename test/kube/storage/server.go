@@ -14,9 +14,8 @@ import (
 )
 
 const (
-	// ready is what etcd, and so Keelson, logs when it accepts requests.
-	ready = "ready to serve client requests"
-	// portTaken is in the log of a server whose port somebody took first.
+	// ready is the message that etcd and Keelson log when they accept requests.
+	ready     = "ready to serve client requests"
 	portTaken = "address already in use"
 
 	startTimeout = time.Minute
@@ -24,17 +23,17 @@ const (
 	startTries   = 5
 )
 
-// Options say how a server is run.
+// Options configure a server.
 type Options struct {
-	// Binary is the program; empty means the one that Binary finds.
+	// Binary is the program. If it is empty, Start calls the function Binary.
 	Binary string
 	// Dir gets the data directory and the log. It must exist.
 	Dir string
 	// Flags are added to the command line.
 	Flags []string
-	// Name is the server's name, default if empty; servers that share a Datastore have different ones.
+	// Name is the server's name, or "default" if empty. Servers that share a Datastore need different names.
 	Name string
-	// Datastore is where the server keeps its data. Empty means what STORAGE_DATASTORE says, or else Dir.
+	// Datastore holds the server's data. If it is zero, STORAGE_DATASTORE chooses between Postgres and Dir.
 	Datastore Datastore
 	// Secure makes the client URL https; the flags name the certificates.
 	Secure bool
@@ -131,7 +130,7 @@ func (s *Server) arguments() []string {
 	}, s.options.Datastore.flags(), s.options.Flags)
 }
 
-// Lose removes the data of a server that has ended; one on a datastore gets another, empty one.
+// Lose deletes a stopped server's data. A server on a datastore switches to the given, empty datastore instead.
 func (s *Server) Lose(another Datastore) error {
 	if s.options.Datastore.URL != "" {
 		s.options.Datastore = another
@@ -140,13 +139,13 @@ func (s *Server) Lose(another Datastore) error {
 	return os.RemoveAll(s.DataDir())
 }
 
-// DataDir is the server's data directory.
+// DataDir returns the server's data directory.
 func (s *Server) DataDir() string { return filepath.Join(s.options.Dir, s.name+".data") }
 
-// Place gives the flags by which keelson snapshot restore puts data where the server looks for them.
+// Place returns the flags that make keelson snapshot restore write to this server's storage.
 func (s *Server) Place() []string { return Place(s.arguments()) }
 
-// Place gives those of a server's flags that say where its data are, and of which member.
+// Place returns the arguments that locate a server's data and identify its member.
 func Place(arguments []string) []string {
 	names := []string{"--data-dir=", "--name=", "--initial-cluster=", "--initial-advertise-peer-urls="}
 	if slices.ContainsFunc(arguments, func(a string) bool { return strings.HasPrefix(a, "--datastore=") }) {
@@ -157,10 +156,10 @@ func Place(arguments []string) []string {
 	})
 }
 
-// Name is the program's name, with the server's own if it has one.
+// Name returns the program's name, followed by Options.Name unless that is the default.
 func (s *Server) Name() string { return s.name }
 
-// Endpoint is the client URL.
+// Endpoint returns the client URL.
 func (s *Server) Endpoint() string {
 	scheme := "http"
 	if s.options.Secure {
@@ -169,16 +168,16 @@ func (s *Server) Endpoint() string {
 	return fmt.Sprintf("%s://127.0.0.1:%d", scheme, s.clientPort)
 }
 
-// PID is the process id of the running server.
+// PID returns the process id of the running server.
 func (s *Server) PID() int { return s.process.PID() }
 
-// Done is closed when the running server is gone.
+// Done returns a channel that is closed when the running server is gone.
 func (s *Server) Done() <-chan struct{} { return s.process.Done() }
 
 // Kill ends the server as kill -9 does.
 func (s *Server) Kill() { s.process.Kill() }
 
-// Restart starts a server that was killed or stopped again, on its data directory and its ports.
+// Restart starts a killed or stopped server with the same data directory and ports.
 func (s *Server) Restart(ctx context.Context) error {
 	if err := s.run(ctx); err != nil {
 		return fmt.Errorf("restart: %w\n%s", err, s.Tail(30))
@@ -186,19 +185,19 @@ func (s *Server) Restart(ctx context.Context) error {
 	return nil
 }
 
-// Stop ends the server as an operator does. A server that does not end in time is killed, and that is an error.
+// Stop sends SIGTERM and waits for the server. After stopTimeout it kills the server and returns an error.
 func (s *Server) Stop() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	return s.process.Stop(ctx)
 }
 
-// Tail is the end of the server's log.
+// Tail returns the end of the server's log.
 func (s *Server) Tail(lines int) string {
 	return process.Tail(filepath.Join(s.options.Dir, s.name+".log"), lines)
 }
 
-// Binary finds the server to run: what STORAGE_SERVER says, or Keelson as `make build` leaves it.
+// Binary returns the path of the server to run: STORAGE_SERVER, or else the keelson that `make build` produces.
 func Binary() (string, error) {
 	binary := os.Getenv("STORAGE_SERVER")
 	if binary == "" {
@@ -214,7 +213,7 @@ func Binary() (string, error) {
 	return filepath.Abs(binary)
 }
 
-// BinDir is where the Makefile puts programs: .build/bin under the root of the repository.
+// BinDir returns the repository's .build/bin, where the Makefile puts programs.
 func BinDir() (string, error) {
 	dir, err := os.Getwd()
 	if err != nil {
