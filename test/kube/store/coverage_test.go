@@ -15,8 +15,6 @@ import (
 
 const upstream = "k8s.io/apiserver/pkg/storage/testing"
 
-// TestEveryUpstreamFunctionIsCalled compares the functions of upstream's package that are tests with
-// those that are called here.
 func TestEveryUpstreamFunctionIsCalled(t *testing.T) {
 	found, err := build.Import(upstream, ".", build.FindOnly)
 	if err != nil {
@@ -34,7 +32,7 @@ func TestEveryUpstreamFunctionIsCalled(t *testing.T) {
 	}
 }
 
-// upstreamTests are the exported functions that take a *testing.T or a testing.TB and are named Run…
+// upstreamTests returns the exported functions that take a *testing.T or a testing.TB and are named Run…
 func upstreamTests(t *testing.T, dir string) []string {
 	var names []string
 	inspect(t, dir, func(name string) bool { return !strings.HasSuffix(name, "_test.go") }, func(_ *ast.File, n ast.Node) {
@@ -57,7 +55,7 @@ func takesT(f *ast.FuncDecl) bool {
 	})
 }
 
-// calls are the functions of upstream's package that the tests in dir call.
+// calls returns the functions of upstream's package that the tests in dir call.
 func calls(t *testing.T, dir string) []string {
 	var names []string
 	inspect(t, dir, func(name string) bool { return strings.HasSuffix(name, "_test.go") }, func(file *ast.File, n ast.Node) {
@@ -77,7 +75,7 @@ func calls(t *testing.T, dir string) []string {
 	return names
 }
 
-// importedAs is the name by which the file knows a package, or nothing.
+// importedAs returns the file's name for an imported package, or "" if the file does not import it.
 func importedAs(file *ast.File, importPath string) string {
 	for _, i := range file.Imports {
 		if strings.Trim(i.Path.Value, `"`) != importPath {
@@ -91,7 +89,7 @@ func importedAs(file *ast.File, importPath string) string {
 	return ""
 }
 
-// inspect visits every node of the Go files in dir that are asked for.
+// inspect visits every syntax node of the Go files in dir. It skips a file if want returns false.
 func inspect(t *testing.T, dir string, want func(name string) bool, visit func(*ast.File, ast.Node)) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)

@@ -14,7 +14,7 @@ import (
 
 var errInjected = errors.New("injected")
 
-// faultyCodec fails to decode when told to.
+// faultyCodec fails to decode while failing is set.
 type faultyCodec struct {
 	runtime.Codec
 	failing atomic.Bool
@@ -29,8 +29,7 @@ func (c *faultyCodec) Decode(data []byte, defaults *schema.GroupVersionKind, int
 
 func (c *faultyCodec) setFailing(on bool) { c.failing.Store(on) }
 
-// replaceableTransformer delegates to a transformer that may be replaced at any time, and fails to read
-// what is stored when told to.
+// replaceableTransformer delegates to a transformer that can be replaced at any time. Reads fail while failing is set.
 type replaceableTransformer struct {
 	current atomic.Pointer[value.Transformer]
 	failing atomic.Bool
@@ -57,14 +56,14 @@ func (r *replaceableTransformer) TransformToStorage(ctx context.Context, data []
 	return r.get().TransformToStorage(ctx, data, of)
 }
 
-// corruption is the error by which the store knows an object that cannot be read.
+// corruption returns the error that the store treats as a corrupt object.
 func corruption(t *testing.T) error {
 	t.Helper()
 	failing := &replaceableTransformer{}
 	failing.setFailing(true)
 	_, _, err := etcd3.WithCorruptObjErrorHandlingTransformer(failing).TransformFromStorage(t.Context(), nil, nil)
 	if !errors.Is(err, errInjected) {
-		t.Fatalf("the transformer gave %v", err)
+		t.Fatalf("the transformer returned %v", err)
 	}
 	return err
 }

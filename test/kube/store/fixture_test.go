@@ -33,10 +33,10 @@ import (
 const (
 	// valuePrefix is what the transformer puts before each stored value.
 	valuePrefix = "stored:"
-	// maxPage is the page that the store does not grow beyond (etcd3's maxLimit).
+	// maxPage is the store's largest page size (etcd3's maxLimit).
 	maxPage = 10000
-	// compactionSeen bounds the wait for a compaction to reach the store's watch of it.
-	compactionSeen = 30 * time.Second
+	// compactionTimeout limits the wait for the store to notice a compaction.
+	compactionTimeout = 30 * time.Second
 )
 
 // setup says how a fixture differs from the usual one.
@@ -68,7 +68,7 @@ func newFixture(t *testing.T, s setup) *fixture {
 	for gate, on := range s.gates {
 		featuregatetesting.SetFeatureGateDuringTest(t, utilfeature.DefaultFeatureGate, gate, on)
 	}
-	forgetServerFeatures(t)
+	resetServerFeatures(t)
 	f := &fixture{
 		server:      startServer(t, s.flags),
 		codec:       &faultyCodec{Codec: exampleCodec()},
@@ -79,9 +79,8 @@ func newFixture(t *testing.T, s setup) *fixture {
 	return f
 }
 
-// forgetServerFeatures makes the store ask this server what it can do: what is known is kept for the
-// whole process, and another test may have talked to another server at the same address.
-func forgetServerFeatures(t *testing.T) {
+// resetServerFeatures clears the process-wide cache of server features. An earlier test's server may have had the same address.
+func resetServerFeatures(t *testing.T) {
 	before := etcdfeature.DefaultFeatureSupportChecker
 	etcdfeature.DefaultFeatureSupportChecker = etcdfeature.NewDefaultFeatureSupportChecker()
 	t.Cleanup(func() { etcdfeature.DefaultFeatureSupportChecker = before })
@@ -126,7 +125,7 @@ func (f *fixture) connect(t *testing.T) {
 	f.client = client
 }
 
-// open makes the store as kube-apiserver does, but for the compactor, which never compacts by itself.
+// open creates the store as kube-apiserver does, but without periodic compaction.
 func (f *fixture) open(t *testing.T) {
 	t.Helper()
 	compactor := etcd3.NewCompactor(f.client.Client, 0, clock.RealClock{}, nil)
@@ -144,7 +143,7 @@ func (f *fixture) open(t *testing.T) {
 	f.Interface = s
 }
 
-// withUnsafeDeletion wraps the store as kube-apiserver does when objects that cannot be read may be deleted.
+// withUnsafeDeletion wraps the store as kube-apiserver does when it allows deleting corrupt objects.
 func (f *fixture) withUnsafeDeletion() *fixture {
 	wrapped := *f
 	wrapped.Interface = etcd3.NewStoreWithUnsafeCorruptObjectDeletion(f.Interface, schema.GroupResource{Resource: "pods"})
@@ -174,7 +173,7 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 		t.Fatal(err)
 	}
 	revision := int64(rv)
-	// The first try fails when somebody has compacted before, and gives the version to try with then.
+	// After an earlier compaction the first attempt fails, and returns the version for the second attempt.
 	version, _, compacted, err := etcd3.Compact(ctx, f.client.Client, 0, revision)
 	if err == nil && compacted != revision {
 		_, _, compacted, err = etcd3.Compact(ctx, f.client.Client, version, revision)
@@ -183,9 +182,9 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 		t.Fatalf("compact to %d: compacted to %d, %v", revision, compacted, err)
 	}
 	if !utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) {
-		return // the store does not look
+		return // the store does not watch compactions
 	}
-	ctx, cancel := context.WithTimeout(ctx, compactionSeen)
+	ctx, cancel := context.WithTimeout(ctx, compactionTimeout)
 	defer cancel()
 	err = process.Await(ctx, "the compaction in the store", func(context.Context) error {
 		if seen := f.CompactRevision(); seen != revision {
@@ -208,7 +207,7 @@ func (f *fixture) increaseRevision(ctx context.Context, t *testing.T) int64 {
 	return put.Header.Revision
 }
 
-// keys are the keys of the store, as the server has them.
+// keys reads the store's keys directly from the server.
 func (f *fixture) keys(ctx context.Context) ([]string, error) {
 	got, err := f.client.KV.Get(ctx, "/pods/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
@@ -221,7 +220,7 @@ func (f *fixture) keys(ctx context.Context) ([]string, error) {
 	return keys, nil
 }
 
-// checkStored looks at an object as the server has it.
+// checkStored checks that an object is stored without a resource version or self link.
 func (f *fixture) checkStored(ctx context.Context, t *testing.T, key string) {
 	t.Helper()
 	got, err := f.client.KV.Get(ctx, key)
@@ -243,7 +242,7 @@ func (f *fixture) checkStored(ctx context.Context, t *testing.T, key string) {
 	}
 }
 
-// checkCalls checks that a list of objects was read in as few requests as growing pages allow.
+// checkCalls checks the number of objects and requests of a list, given that the page size doubles each time.
 func (f *fixture) checkCalls(t *testing.T, pageSize, objects uint64) {
 	t.Helper()
 	if got := f.transformer.get().(*storagetesting.PrefixTransformer).GetReadsAndReset(); got != objects {

@@ -8,7 +8,7 @@ import (
 	"k8s.io/component-base/featuregate"
 )
 
-// storeTest is one of upstream's functions with what it needs.
+// storeTest is an upstream test function with its setup.
 type storeTest struct {
 	name  string
 	setup setup
@@ -26,7 +26,7 @@ var (
 	noUnsafeDeletion = map[featuregate.Feature]bool{features.AllowUnsafeMalformedObjectDeletion: false}
 	paged            = map[featuregate.Feature]bool{features.EtcdRangeStream: false}
 	streamed         = map[featuregate.Feature]bool{features.EtcdRangeStream: true}
-	// The store reads the compaction's key only to serve lists of the past from the cache.
+	// The store watches the compaction key only if the cache serves lists at old revisions.
 	compactionWatched   = map[featuregate.Feature]bool{features.ListFromCacheSnapshot: true}
 	compactionUnwatched = map[featuregate.Feature]bool{features.ListFromCacheSnapshot: false}
 )

@@ -78,7 +78,7 @@ func TestWatches(t *testing.T) {
 	})
 }
 
-// TestInitialEvents holds what a watch sends of what is there already, read in pages and as a stream.
+// TestInitialEvents tests a watch's events for existing objects, with paged and with streamed reads.
 func TestInitialEvents(t *testing.T) {
 	for name, gates := range map[string]map[featuregate.Feature]bool{"paged": paged, "streamed": streamed} {
 		t.Run(name, func(t *testing.T) {
@@ -104,7 +104,7 @@ func TestInitialEvents(t *testing.T) {
 	}
 }
 
-// TestCachedWatches holds the one that only the watch cache, which sends bookmarks, can pass.
+// TestCachedWatches runs the upstream test that needs the watch cache's bookmarks.
 func TestCachedWatches(t *testing.T) {
 	runAll(t, []storeTest{
 		{name: "WatchBookmarksWithCorrectResourceVersion", run: func(t *testing.T, f *fixture) {
@@ -113,7 +113,7 @@ func TestCachedWatches(t *testing.T) {
 	})
 }
 
-// withCache puts the watch cache of kube-apiserver before the store.
+// withCache wraps the store in kube-apiserver's watch cache.
 func (f *fixture) withCache(t *testing.T) storage.Interface {
 	t.Helper()
 	cache, err := cacher.NewCacherFromConfig(cacher.Config{
@@ -143,8 +143,8 @@ func (f *fixture) withCache(t *testing.T) storage.Interface {
 	return cached
 }
 
-// watchBeyondTheEnd asks for the initial events at a revision that the server does not have yet: the
-// watch must end with the error that makes the client come again, not send what there is.
+// watchBeyondTheEnd requests initial events at a future revision.
+// The watch must send no objects, only the error that makes the client retry.
 func watchBeyondTheEnd(t *testing.T, f *fixture) {
 	predicate := storage.Everything
 	predicate.AllowWatchBookmarks = true
