@@ -1,6 +1,5 @@
-// Package testserver stands in for k8s.io/apiserver/pkg/storage/etcd3/testserver: the same two functions,
-// but what they start is the storage server under test, as a process, in place of an etcd in the process
-// of the test. With this file in the place of upstream's, upstream's tests run on any server.
+// Package testserver replaces k8s.io/apiserver/pkg/storage/etcd3/testserver. It has the same two functions, but starts the server
+// under test instead of an embedded etcd. So upstream's tests can run on any server.
 package testserver
 
 import (
@@ -18,11 +17,10 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// NewTestConfig gives etcd's defaults. RunEtcd chooses the ports and the data directory.
+// NewTestConfig returns etcd's defaults. RunEtcd chooses the ports and the data directory.
 func NewTestConfig(testing.TB) *embed.Config { return embed.NewConfig() }
 
-// RunEtcd starts a server with an empty data directory, which ends with the test, and gives a client of it
-// that records requests.
+// RunEtcd starts an empty server for the duration of the test, and returns a client that records requests.
 func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	t.Helper()
 	if cfg == nil {
@@ -47,7 +45,7 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	return connect(t, s, cfg)
 }
 
-// flags are what of the configuration upstream's tests set.
+// flags converts the settings that upstream's tests use to command-line flags.
 func flags(cfg *embed.Config) []string {
 	var f []string
 	if cfg.WatchProgressNotifyInterval != 0 {
