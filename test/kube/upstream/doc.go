@@ -1,7 +1,6 @@
-// Package upstream runs test files of k8s.io/apiserver as they are, those of its etcd3 store, of the watch
-// cache before it and of the factory that makes both, with one file replaced: the one that starts an etcd
-// inside the test's process. In its place stands package testserver, which starts the storage server.
+// Package upstream runs k8s.io/apiserver's own tests of the etcd3 store, the watch cache and the storage factory.
+// Package testserver replaces their embedded etcd.
 //
-// Package store calls upstream's exported test functions; the tests here also cover what upstream tests
-// from inside: the pages and streams a watch begins with, compaction by two servers, the metrics' keys.
+// Package store calls only upstream's exported test functions. This package also runs the internal tests, which cover
+// a watch's initial pages and streams, compaction by two servers, and metric keys.
 package upstream

@@ -12,14 +12,14 @@ import (
 	"strings"
 	"testing"
 
-	_ "k8s.io/apiserver/pkg/storage/etcd3/testing" // what upstream's tests need is then in go.sum
+	_ "k8s.io/apiserver/pkg/storage/etcd3/testing" // keeps the dependencies of upstream's tests in go.sum
 
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
 const apiserver = "k8s.io/apiserver"
 
-// packages are those whose tests use a server, with the number of tests that they have at least.
+// packages maps each upstream package that needs a server to its minimum number of tests.
 var packages = map[string]int{
 	apiserver + "/pkg/storage/etcd3":                  70,
 	apiserver + "/pkg/storage/cacher":                 130,
@@ -41,8 +41,7 @@ func TestUpstreamPackages(t *testing.T) {
 	}
 }
 
-// replaceTestServer copies upstream's module with our file in the place of its testserver, and gives a
-// go.mod that uses the copy.
+// replaceTestServer copies upstream's module and replaces its testserver. It returns a go.mod that uses the copy.
 func replaceTestServer(t *testing.T) (modfile string) {
 	t.Helper()
 	root, err := filepath.Abs("..")
@@ -53,7 +52,7 @@ func replaceTestServer(t *testing.T) (modfile string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The place is always the same, so that go finds in its cache what it has compiled before.
+	// A fixed path lets go reuse its build cache.
 	dir := filepath.Join(filepath.Dir(bin), "upstream")
 	module := filepath.Join(dir, "apiserver")
 	if err := os.RemoveAll(dir); err != nil {
@@ -80,7 +79,7 @@ func replaceTestServer(t *testing.T) (modfile string) {
 	return modfile
 }
 
-// waitLonger gives the requests of upstream's test of the compactor two seconds. It waits 100 ms, which is not enough on a busy machine.
+// waitLonger raises the timeout in upstream's compactor test from 100 ms to 2 s, for busy machines.
 func waitLonger(path string) error {
 	const short, long = "waitTimeout = 100 * waitDelay", "waitTimeout = 2000 * waitDelay"
 	text, err := os.ReadFile(path)
@@ -93,7 +92,7 @@ func waitLonger(path string) error {
 	return os.WriteFile(path, bytes.Replace(text, []byte(short), []byte(long), 1), 0o644)
 }
 
-// runPackage runs the tests of one package, each as a test of its own, and says how many there were.
+// runPackage runs a package's tests, reports each as a subtest, and returns their number.
 func runPackage(t *testing.T, name, modfile, binary string) int {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-timeout=20m", "-mod=mod", "-modfile="+modfile, name)
@@ -102,7 +101,7 @@ func runPackage(t *testing.T, name, modfile, binary string) int {
 	cmd.Stderr = &stderr
 	stdout, err := cmd.Output()
 	tests := 0
-	failed := map[string]*strings.Builder{} // what is wrong, by test; what is of no test under ""
+	failed := map[string]*strings.Builder{} // failures by test; "" is the package itself
 	output := map[string]*strings.Builder{} // by test and subtest
 	for decoder := json.NewDecoder(bytes.NewReader(stdout)); ; {
 		var event testEvent
@@ -118,7 +117,7 @@ func runPackage(t *testing.T, name, modfile, binary string) int {
 		case "output", "build-output":
 			write(output, event.Test, event.Output)
 		case "fail", "skip":
-			// Upstream skips parts of its tests where they cannot be; a whole test is never skipped.
+			// Upstream may skip subtests, but a skipped top-level test counts as a failure.
 			if event.Action == "fail" || event.Test == top {
 				write(failed, top, fmt.Sprintf("%s %s\n%s\n", event.Action, event.Test, tail(fmt.Sprint(output[event.Test]), 100)))
 			}
@@ -138,7 +137,7 @@ func runPackage(t *testing.T, name, modfile, binary string) int {
 	return tests
 }
 
-// testEvent is a line of what `go test -json` prints.
+// testEvent is one line of the output of `go test -json`.
 type testEvent struct{ Action, Test, Output string }
 
 func (e testEvent) ends() bool { return e.Action == "pass" || e.Action == "fail" || e.Action == "skip" }
@@ -160,7 +159,7 @@ func goTool(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// copyTree copies a tree of files that may be read-only to one that is not.
+// copyTree makes a writable copy of a directory tree.
 func copyTree(to, from string) error {
 	return filepath.WalkDir(from, func(path string, entry os.DirEntry, err error) error {
 		if err != nil {
