@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// arrivals holds the callers of Await.
+// arrivals holds the callers of Await that still wait for their log position.
 type arrivals struct {
 	mu      sync.Mutex
 	waiters []arrival

@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// cache keeps recently used values by position, up to a number of bytes. It evicts by SIEVE (Zhang and others, NSDI 2024). A hit
-// only sets a bit, so hits share a read lock. A hand moves from the oldest value to the newest, and evicts the first one whose
-// bit is not set. One long scan does not empty the cache.
+// cache keeps recently used values by log position, up to a number of bytes. It evicts by SIEVE (Zhang and others, NSDI 2024). A hit
+// only marks the value as visited, so a read lock is enough. A cursor (the "hand") moves from the oldest value to the newest, and
+// evicts the first value that is not marked. One long scan does not empty the cache.
 type cache struct {
 	shards [cacheShards]shard
 }

@@ -42,7 +42,7 @@ type Wanted struct {
 	// KeysOnly leaves out the values.
 	KeysOnly bool
 
-	// readable reports whether the caller may read a key. Nil: all keys.
+	// readable reports whether the caller may read a key. If it is nil, the caller may read all keys.
 	readable func(key string) bool
 }
 
@@ -89,7 +89,8 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}
-	// The log is complete above the scrub mark and above the compact revision. But a revision may start below the mark.
+	// No change is missing above the scrub mark or above the compact revision. But the first revision above the mark may have lost its
+	// earlier changes. The complete history then starts one revision later.
 	first, err := s.changeAfter(ctx, scrubbed, ix.End.Position)
 	from := first.Main
 	switch {
@@ -104,7 +105,7 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	return e, nil
 }
 
-// scrubMark returns the scrub mark. It needs no leader.
+// scrubMark returns the highest position that was scrubbed (deleted from the log). It needs no leader.
 func (s *Store) scrubMark(ctx context.Context) (int64, error) {
 	if s.replica != nil {
 		return s.replica.Known().Scrubbed, nil
@@ -129,7 +130,7 @@ func (s *Store) scanRecords(ctx context.Context, opts drivers.ScanOptions, fn fu
 	})
 }
 
-// changeAfter returns the first change or marker in (position, upTo], or the zero Version if there is none.
+// changeAfter returns the first key change or mvcc.KindMarker entry in (position, upTo], or the zero Version if there is none.
 func (s *Store) changeAfter(ctx context.Context, position, upTo int64) (v mvcc.Version, err error) {
 	for n := int64(firstScanEntries); position < upTo && v.Main == 0 && err == nil; n *= 2 {
 		to := min(position+n, upTo)
@@ -152,7 +153,8 @@ func (s *Store) changeAfter(ctx context.Context, position, upTo int64) (v mvcc.V
 	return v, err
 }
 
-// positionBefore returns a position that splits the log up to end. Changes before rev are at or below it, all others above it.
+// positionBefore searches the log up to end for the position just before revision rev. Changes of earlier revisions are at or below
+// the result. All other changes are above it.
 func (s *Store) positionBefore(ctx context.Context, rev, end int64) (int64, error) {
 	lo, hi := int64(0), end // changes up to lo are before rev; changes after hi are not
 	for lo < hi {
@@ -170,8 +172,8 @@ func (s *Store) positionBefore(ctx context.Context, rev, end int64) (int64, erro
 	return lo, nil
 }
 
-// RevisionAt finds the last batch written at or before the given time, and returns the revision after that batch and its time. It
-// returns 0 if all batches are later. Times are in Unix milliseconds, by the clocks of the writing servers.
+// RevisionAt finds the last batch written at or before the given time. It returns the store's revision after that batch, and the
+// batch's time. It returns 0 if all batches are later. Times are in Unix milliseconds, by the clocks of the writing servers.
 func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, written int64, err error) {
 	if err := s.divergedErr(); err != nil {
 		return 0, 0, err
@@ -197,7 +199,7 @@ func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, writte
 		case revision > 0:
 			return revision, written, nil
 		}
-		// This window has no change up to that batch. Search backward for the last change.
+		// The scanned range has no key change in or before the batch that was found. Search further back for the last change.
 		for w := backward(0, found); w.next(0); {
 			last := int64(0)
 			err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
@@ -264,7 +266,8 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 	return s.divergedErr()
 }
 
-// window returns the matching changes of the current window, oldest first, without values. It narrows a window with too many.
+// window returns the changes in win's current range of the log that match w, oldest first and without values. If they take too much
+// memory, it shortens the range.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {
@@ -307,7 +310,7 @@ func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []
 	return changes, s.readFailed(ctx, err)
 }
 
-// Limits of one slice of changes; a single change may be larger. They are low so that a client receives a slice within seconds.
+// Limits of one slice of changes. They are low so that a client receives a slice within seconds. A single change may exceed them.
 const (
 	changesAtOnce = 500
 	changesBytes  = 128 << 10

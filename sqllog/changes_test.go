@@ -98,7 +98,7 @@ func (k *retainingServer) checkChanges(r *rand.Rand) {
 		k.t.Fatalf("%+v: %d changes, want %d: %v", w, len(got), len(want), err)
 	}
 	for i := range got {
-		// The last entry of the batch may be scrubbed, so the time may be later.
+		// Only a batch's last entry has a time. If that entry was scrubbed, Written is the time of a later batch.
 		if got[i].Written < want[i].Written {
 			k.t.Errorf("revision %d: Written = %d, want at least %d", got[i].Main, got[i].Written, want[i].Written)
 		}
@@ -111,7 +111,7 @@ func (k *retainingServer) checkChanges(r *rand.Rand) {
 	}
 }
 
-// checkRewound compares the result of Rewound with the recorded history. It returns false after ErrNotKept.
+// checkRewound compares the result of Rewound with the recorded history. It returns false if Rewound returns ErrNotKept.
 func (k *retainingServer) checkRewound(rev int64) bool {
 	k.t.Helper()
 	w := Wanted{Keys: mvcc.Range{Start: "k1", End: "k5"}}
@@ -209,7 +209,7 @@ func TestRevisionAt(t *testing.T) {
 		if rev, _, err := k.RevisionAt(t.Context(), k.extent(), begin.UnixMilli()); rev != 0 || err != nil {
 			t.Errorf("empty log: got %d, %v, want 0, nil", rev, err)
 		}
-		current := map[int64]int64{} // by minute
+		current := map[int64]int64{} // the store's revision at each minute
 		for i := range int64(3000) {
 			if time.Sleep(time.Minute); i%3 == 0 {
 				k.must(put("k", fmt.Sprint(i)))
@@ -339,7 +339,7 @@ func TestChangesOfARestoredLog(t *testing.T) {
 	})
 }
 
-// TestWindowsAreBounded: a window with too many changes is narrowed. No change is lost, in either direction.
+// TestWindowsAreBounded: a scan window with too many changes is shortened. No change is lost, whether it scans forward or backward.
 func TestWindowsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
@@ -411,7 +411,7 @@ func TestWindowsOfHoles(t *testing.T) {
 				large++
 			}
 		}
-		// A few windows that grew over the holes may reach into the dense part.
+		// Windows grow over the scrubbed positions, so the first few windows after them may have too many entries.
 		if sparse > holes/maxWindow+32 || large > 6 || most > maxWindow {
 			t.Errorf("newest first %v: %d windows of holes, %d of too many entries, %d at most", newest, sparse, large, most)
 		}
@@ -436,7 +436,7 @@ func TestSlicesAreSmall(t *testing.T) {
 		win.next(0)
 		changes, err := k.window(t.Context(), win, &Wanted{Keys: mvcc.Everything})
 		if err != nil || len(changes) != 60 {
-			t.Fatalf("%d changes: %v", len(changes), err)
+			t.Fatalf("window returned %d changes and error %v, want 60 and nil", len(changes), err)
 		}
 		parts, values := 0, 0
 		given := func(sizes ...int) {
@@ -483,7 +483,6 @@ func TestSlicesAreSmall(t *testing.T) {
 	})
 }
 
-// TestEndedInTracksOnlyGivenLeases: endedIn tracks only the leases that it is asked about.
 func TestEndedInTracksOnlyGivenLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())

@@ -49,11 +49,11 @@ func (s *server) refusesAll() {
 		"edit":  func() error { return s.syncLoop(ctx) },
 	} {
 		if err := ask(); !errors.Is(err, drivers.ErrDiverged) || !errors.Is(err, ErrStorage) {
-			s.t.Errorf("%s: %v", name, err)
+			s.t.Errorf("%s: got %v, want ErrDiverged and ErrStorage", name, err)
 		}
 	}
 	if err := s.Failure(); !errors.Is(err, drivers.ErrDiverged) {
-		s.t.Errorf("unexpected Failure() = %v", err)
+		s.t.Errorf("Failure() = %v, want ErrDiverged", err)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestDivergenceIsPermanent(t *testing.T) {
 	s.refusesAll()
 }
 
-// TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log, because the positions in its backlog may be live there.
+// TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log. The positions that it would delete may now hold live entries.
 func TestDivergedLogIsNotScrubbed(t *testing.T) {
 	mem := memory.NewStore()
 	p := &peers{keeper: true}

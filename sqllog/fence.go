@@ -15,7 +15,7 @@ type fence struct {
 	drained atomic.Pointer[chan struct{}]
 }
 
-// ticket says in which epoch a reader is counted: 1 or 2. The zero ticket is none.
+// ticket says in which of the two epochs a reader is counted: 1 or 2. Zero means that the reader has not entered the fence.
 type ticket uint32
 
 func (f *fence) enter() ticket {

@@ -10,16 +10,16 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// contendedBatches is how many batches start with a turn after a conflict. Without a turn they would probably conflict too.
+// contendedBatches is how many batches after a conflict first lock the log (takeTurn). Otherwise they would probably conflict too.
 const contendedBatches = 32
 
-// doubt is an append whose outcome is unknown. It has landed if its batch directly follows the end in the field after. It will
-// never land if another batch follows that end, or if the log confirms that no batch does.
+// doubt describes an append whose outcome is unknown. after is where the log ended before it. The append succeeded ("landed") if its
+// batch is the next one in the log. It can never succeed if another batch is next, or if the log confirms that none follows.
 type doubt struct {
 	after  drivers.End
 	id     drivers.BatchID
 	landed bool
-	// unknowable is set if the log was scrubbed past the batch's position.
+	// unknowable is set if the log was scrubbed past the batch's position, so the outcome can no longer be found out.
 	unknowable bool
 }
 
@@ -34,8 +34,9 @@ func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.
 	return b.Index(ix.End), nil
 }
 
-// load reads the whole log, without values, on one goroutine and builds the index on another. The superseded entries may not fit
-// in memory, so load periodically moves them from the index to freed. Those found after the last move stay in the index.
+// load reads the whole log, without values, on one goroutine and builds the index on another. The superseded entries may not fit in
+// memory, so load periodically removes them from the index and passes them to freed. Entries that are superseded after the last call
+// of freed stay in the index.
 func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -157,8 +158,8 @@ func (s *Store) catchUp(ctx context.Context) error {
 	return s.applyToEnd(ctx, bounds.End)
 }
 
-// applyToEnd applies the log up to end, which must have been read after the last append. An end behind the index means
-// divergence.
+// applyToEnd applies the log to the index, up to end. The caller must have read end after this server's last append. If end is behind
+// the index, the log has lost entries, and the store is marked as diverged.
 func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	seen := s.index.Load().End
 	if behind(end, seen) {
@@ -212,7 +213,7 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", why)
 	old, load := s.index.Load(), s.load
 	if s.opts.Retain > 0 {
-		// The queued entries are still in the log. Keep them out of the index, or they would be queued twice.
+		// The entries in the scrub queue are still in the log. Keep them out of the index, or they would be queued twice.
 		load = s.loadFreed
 	}
 	dropped := false
@@ -224,7 +225,7 @@ func (s *Store) reload(ctx context.Context, why error) error {
 		return err
 	}
 	if dropped {
-		s.dropped.Add(1) // must happen before Prune can see the new index (S3)
+		s.dropped.Add(1) // must happen before Prune can see the new index (rule S3 in survey.go)
 	}
 	if s.doubt != nil {
 		s.doubt.unknowable = true
@@ -240,7 +241,7 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	return nil
 }
 
-// checkContinues marks the store as diverged if the loaded index ix is behind old, the index served when loading began.
+// checkContinues marks the store as diverged if the newly loaded index ix is behind old. old was in use when the load began.
 func (s *Store) checkContinues(old, ix *mvcc.Index) error {
 	if ix.Rev < old.Rev || ix.Compact < old.Compact || behind(ix.End, old.End) {
 		return s.markDiverged(fmt.Errorf("the log ends at %d with revision %d, but this server has seen %d and %d: %w", ix.End.Position, ix.Rev, old.End.Position, old.Rev, drivers.ErrDiverged))
@@ -248,7 +249,8 @@ func (s *Store) checkContinues(old, ix *mvcc.Index) error {
 	return nil
 }
 
-// resolve reports whether the append in doubt is in the log. After an error the outcome is still unknown.
+// resolve is called after an append with an unknown outcome. It reports whether the batch is in the log. If resolve returns an error,
+// the outcome is still unknown.
 func (s *Store) resolve(ctx context.Context) (landed bool, err error) {
 	d := s.doubt
 	switch err := s.catchUp(ctx); {

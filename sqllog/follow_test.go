@@ -68,7 +68,7 @@ func TestFollowFails(t *testing.T) {
 		foreign(t, mem, put("k", "v"))
 		time.Sleep(30 * time.Second)
 		if s.Index().Rev != 1 || s.Failure() == nil {
-			t.Errorf("revision %d, failure %v", s.Index().Rev, s.Failure())
+			t.Errorf("got revision %d and Failure() = %v, want 1 and an error", s.Index().Rev, s.Failure())
 		}
 		time.Sleep(50 * time.Second)
 		if s.Index().Rev != 2 {
@@ -92,7 +92,7 @@ func TestFollowFails(t *testing.T) {
 	})
 }
 
-// TestFollowDoubt: a batch in doubt that has landed is published as soon as the log answers. No further request is needed.
+// TestFollowDoubt: an append succeeds, but returns ErrUncertain. Follow publishes it once the log answers, without a further request.
 func TestFollowDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -115,7 +115,7 @@ func TestFollowDoubt(t *testing.T) {
 	})
 }
 
-// TestReadIndexOvertaken: the server's own appends may overtake a ReadIndex. That is not divergence, and the read sees the appends.
+// TestReadIndexOvertaken: the server appends before a ReadIndex returns. The old result is not divergence. The read sees the appends.
 func TestReadIndexOvertaken(t *testing.T) {
 	for _, n := range []int{1, 5} {
 		mem, r := memory.NewStore(), new(hookedLog)
@@ -131,7 +131,7 @@ func TestReadIndexOvertaken(t *testing.T) {
 		}
 		ix, err := s.Linearizable(t.Context())
 		if err != nil || ix.Rev != int64(n+2) {
-			t.Errorf("%v, %v", ix, err)
+			t.Errorf("Linearizable() = %v, %v, want an index with all appends and no error", ix, err)
 		}
 		if got := s.get("k"); got != fmt.Sprint(n) || s.Failure() != nil {
 			t.Errorf("k is %q, failure %v", got, s.Failure())
@@ -184,7 +184,7 @@ func TestForeignWriteIsRead(t *testing.T) {
 				other, err = a.HashKV(t.Context(), 0)
 			}
 			if got = want; sum != other {
-				t.Errorf("hashes %v and %v", sum, other)
+				t.Errorf("got hashes %v and %v, want them equal", sum, other)
 			}
 		case 4:
 			// A failed compare must see the current state too.
@@ -192,7 +192,7 @@ func TestForeignWriteIsRead(t *testing.T) {
 			got = string(resp.Responses[0].GetResponseRange().Kvs[0].Value)
 		}
 		if err != nil || got != want {
-			t.Fatalf("%d: %q, %v", i, got, err)
+			t.Fatalf("round %d: got %q, %v, want the round's number and no error", i, got, err)
 		}
 	}
 	b.checkPublished()

@@ -34,7 +34,7 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 }
 
 // LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use it to compare their data.
-// Their stored hashes may be of different compactions, so LocalHashKV uses one only if it can no longer compute the hash.
+// Members may have stored hashes for different compactions. So it returns a stored hash only if rev is too old to be hashed again.
 func (s *Store) LocalHashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, true)
 	if err != nil {
@@ -88,7 +88,7 @@ func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause f
 	return h.Sum(), err
 }
 
-// hashes holds the hashes of the last compactions. Like etcd's they are lost at a restart.
+// hashes holds the hashes of the latest compactions. As in etcd, they are lost at a restart.
 type hashes struct {
 	mu     sync.Mutex
 	stored []Hash            // in the order of their revisions
@@ -109,7 +109,7 @@ func (h *hashes) compacted(c []mvcc.Compaction) {
 	h.due = h.due[max(len(h.due)-rememberedHashes, 0):]
 }
 
-// dropDue drops the compactions that are not hashed yet. It is called when entries that they free may be gone from the log.
+// dropDue drops the compactions that are not hashed yet. It is called when the log may lack entries that their hashes need.
 func (h *hashes) dropDue() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -126,7 +126,7 @@ func (h *hashes) next(compact int64) (c mvcc.Compaction, ok bool) {
 	return h.due[0], true
 }
 
-// finish stores the hash of the compaction from next, unless dropDue was called since. After an error it drops the compaction.
+// finish removes c from the queue and, if err is nil, stores its hash. It does nothing if dropDue has already removed c.
 func (h *hashes) finish(c mvcc.Compaction, sum uint32, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -151,7 +151,7 @@ func (h *hashes) at(rev int64) (Hash, bool) {
 	return h.stored[i], true
 }
 
-// hashCompactions hashes the compactions up to ix.Compact. Prune calls it first, because it needs the entries that they free.
+// hashCompactions hashes the compactions up to ix.Compact. Prune calls it first, because the hashes cover entries that Prune deletes.
 //
 // It skips a log that is too large. It also skips a shared log, which another server may scrub at any time. HashKV at the compact
 // revision is then computed on request, as in a restarted etcd.

@@ -22,7 +22,7 @@ import (
 //  3. append writes the entries, provided that the log still ends where the index does. If the batch has no entries, proveCurrent
 //     checks the end of the log instead (I10).
 //  4. publish replaces the index, and passes the events to the watch hub (I8).
-//  5. commit wakes the callers. Each caller fetches the values of its own response, protected by the fence.
+//  5. commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
 // Step 3 fails if another server appended first. decide then applies the new entries and returns to step 2. On a shared log it
 // takes a turn (the sole right to append) first, so that it cannot lose again. If the outcome of an append is unknown, decide
@@ -30,7 +30,7 @@ import (
 //
 // Between batches the loop runs edits. An edit prunes the index, or applies the entries of other servers (follow.go).
 
-// call is a request on its way through the loop.
+// call is a request that is queued for the commit loop, or being committed.
 type call struct {
 	request any
 	caller  *mvcc.Caller
@@ -125,7 +125,7 @@ func (s *Store) enqueue(ctx context.Context, c *call, timedOut, stalled <-chan s
 	}
 }
 
-// abandon stops waiting for a call that the loop still owns. It leaves the fence when the call is done.
+// abandon is called when the caller stops waiting for c. Once the loop has finished c, abandon releases c's fence ticket.
 func (s *Store) abandon(c *call) {
 	go func() {
 		select {
@@ -136,7 +136,7 @@ func (s *Store) abandon(c *call) {
 	}()
 }
 
-// batchTimeout is closed when a batch exceeds Options.Timeout. All callers share it, so no request needs its own timer.
+// batchTimeout has a channel that is closed when a batch exceeds Options.Timeout. All requests share it, so none needs its own timer.
 type batchTimeout struct{ c chan struct{} }
 
 // withTimeout runs fn. If fn takes too long, the waiting callers get ErrTimeout and the health checks fail.
@@ -172,15 +172,15 @@ func (s *Store) Run(ctx context.Context) error {
 const (
 	// maxYields is how often collect yields to other goroutines before it closes a batch.
 	maxYields = 4
-	// maxYieldTime stops the yields early, because a yield takes long on a busy machine.
+	// maxYieldTime limits the total time of these yields, because one yield can take long on a busy machine.
 	maxYieldTime = 200 * time.Microsecond
 	// fewSingles is the number of consecutive one-request batches after which collect stops yielding.
 	fewSingles = 8
 )
 
-// collect adds the queued requests to a batch. An append costs nearly the same for a hundred requests as for one. So collect
-// first yields to goroutines that may be decoding a request. Yielding wakes idle threads, so it is skipped while requests come
-// singly.
+// collect adds the queued requests to a batch. An append costs nearly the same for a hundred requests as for one. So collect first
+// yields to goroutines that may be decoding a request. A yield wakes idle threads, so collect does not yield while requests arrive one
+// at a time.
 func (s *Store) collect(batch []*call) []*call {
 	if len(s.calls) > 0 {
 		s.singles = 0
@@ -204,7 +204,7 @@ func (s *Store) collect(batch []*call) []*call {
 	return batch
 }
 
-// commit runs all steps for one batch. It takes its turn first, so requests that arrive during that wait join the batch.
+// commit runs all steps for one batch. It calls takeTurn before collect, so requests that arrive while takeTurn waits join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	var results []mvcc.Result
 	var err error
@@ -244,13 +244,13 @@ func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 type decision struct {
 	requests []any
 	callers  []*mvcc.Caller // nil if no request has a caller
-	turn     drivers.Turn   // nil if no turn is held
+	turn     drivers.Turn   // the lock on a shared log; nil if it is not held
 	term     uint64         // the term of the last evaluation
 	stale    int            // the number of attempts that found a value scrubbed
 	applying time.Duration  // the time spent evaluating and publishing
 }
 
-// decide tries a batch until its outcome is final, and releases the turn. The results are valid at the end of the log (I10).
+// decide tries to commit a batch until the outcome is final, and releases d.turn. The results are based on the whole log (I10).
 //
 // ctx ends when the server stops. decide then still finishes a running append, but does not resolve an unknown outcome. In a
 // cluster without a quorum, resolving would take long and then fail.
@@ -306,7 +306,7 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 	}
 }
 
-// afterConflict applies the entries of the other server. On a shared log it takes a turn, or that server could win again.
+// afterConflict applies the entries of the server that appended first. It also locks a shared log, to prevent a second conflict.
 func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict error) (drivers.Turn, error) {
 	s.contended = contendedBatches
 	t, err := s.takeTurn(ctx)
@@ -326,8 +326,8 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 // errStale means that another server has scrubbed a value that the evaluation needs.
 var errStale = errors.New("the index is behind the log")
 
-// tryOnce evaluates the batch on the current index and commits it. If a value is still gone after readAttempts retries, only the
-// request that needs the value fails.
+// tryOnce evaluates the batch on the current index and commits it. If another server has scrubbed a needed value, it returns errStale
+// to ask for a retry. After readAttempts retries, only the request that needs the value fails.
 func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	var stale error
 	d.term = s.opts.Term()
@@ -352,7 +352,7 @@ func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error)
 	case len(b.Entries()) > 0:
 		return results, s.append(ctx, ix, b, d)
 	}
-	// The check is needed even during a turn: the turn may have expired before the last request arrived.
+	// Check the end of the log even if d.turn is held: that lock may have expired before the last request arrived.
 	return results, s.proveCurrent(ctx, ix)
 }
 
@@ -387,7 +387,7 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 	return nil
 }
 
-// publish makes the builder's index visible to readers. Then it calls the hooks in Options, which notify the hub.
+// publish makes the builder's index visible to readers. Then it calls the hooks in Options, which notify the watchers.
 func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	events := b.Events()
 	for _, ev := range events {
@@ -469,8 +469,8 @@ func (s *Store) edit(ctx context.Context, e edit) error {
 	}
 }
 
-// syncLoop is a barrier: it waits until the loop has finished its current batch or edit. The loop then catches up with the log,
-// which detects divergence. A replica catches up only if an append is in doubt.
+// syncLoop waits until the commit loop has finished its current batch or edit. The loop then catches up with the log, and so detects
+// lost entries. A replica catches up only if the outcome of its last append is unknown.
 func (s *Store) syncLoop(ctx context.Context) error {
 	return s.edit(ctx, edit{fn: func(*mvcc.Builder) {}})
 }
@@ -487,7 +487,7 @@ func (s *Store) runEdit(ctx context.Context, e edit) error {
 		}
 		return nil
 	}
-	// A replica applies entries as they arrive, and pruning must not wait for other members.
+	// A replica normally skips catchUp: it applies entries as they arrive, and pruning must not wait for other members.
 	if s.replica == nil || s.doubt != nil {
 		if err := s.catchUp(ctx); err != nil {
 			return s.writeFailed(err)

@@ -19,8 +19,7 @@ type Options struct {
 	Server func() uint64
 	// MinLeaseTTL is the shortest TTL in seconds that a lease is granted. Default 2.
 	MinLeaseTTL int64
-	// Term returns the term in which this server is the leader. Lease expiries and checkpoints of other terms are refused. Default:
-	// 0.
+	// Term returns the term in which this server is the leader. Lease expiries and checkpoints of other terms are refused. Default 0.
 	Term func() uint64
 	// CacheBytes bounds the memory for cached values. Default 16 MiB.
 	CacheBytes int
@@ -55,8 +54,9 @@ type Options struct {
 	Compacted func()
 	// Retain is how long a superseded entry stays in the log, even if a compaction has freed it. See retain.go. Default: 0.
 	Retain time.Duration
-	// Pressed reports whether the log is so large that retention must be cut short. needed counts the indexed and retained entries,
-	// and the bytes of their keys and values. needed is slow, and must not be called after Pressed returns. Optional.
+	// Pressed reports whether the log is so large that retained entries must be deleted early. It may call needed, which counts the
+	// indexed and retained entries, and the bytes of their keys and values. needed is slow, and must not be called after Pressed
+	// returns. Optional.
 	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
 	// Peers are the other servers on a shared log. If nil, this server scrubs at once, and assumes that no scrub is lost.
 	Peers Peers
@@ -65,16 +65,16 @@ type Options struct {
 	// Applied is called for every batch whose outcome is final, for metrics. took covers evaluating and publishing, but not the
 	// append. It must not block or keep its arguments. Optional.
 	Applied func(requests []any, results []mvcc.Result, took time.Duration)
-	// Pruned is called with the time that commits waited while a slice of the index was pruned, for metrics. Optional.
+	// Pruned is called after each step of pruning the index, for metrics. took is how long the step blocked commits. Optional.
 	Pruned func(took time.Duration)
 	// Now is the clock for batch times. Default time.Now.
 	Now func() time.Time
 
 	// loadAtOnce is the minimum number of entries that load reads before it drops superseded entries from the index.
 	loadAtOnce int
-	// maxQueueBytes limits the memory of the scrub queue (T4).
+	// maxQueueBytes limits the memory of the scrub queue (rule T4 in retain.go).
 	maxQueueBytes int
-	// maxHashedBytes is the largest log (keys and values) whose compactions are hashed. More would take too long on a slow disk.
+	// maxHashedBytes: compactions are not hashed if the log has more bytes of keys and values. It would take too long on a slow disk.
 	maxHashedBytes int64
 }
 
@@ -138,9 +138,9 @@ func (o *Options) EnsureDefaults() {
 
 // Peers describes the servers that share the store's log.
 type Peers interface {
-	// Keeper reports whether this server is the one that scrubs.
+	// Keeper reports whether this server is the one that scrubs (deletes superseded entries from the shared log).
 	Keeper() bool
-	// Reached waits until every live server has applied the log up to a position. Then none needs entries superseded before it.
+	// Reached waits until every live server has applied the log up to position. Then no server needs entries superseded earlier.
 	Reached(ctx context.Context, position int64) error
 }
 

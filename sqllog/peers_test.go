@@ -42,7 +42,7 @@ func (f *fleet) join() *server {
 	return s
 }
 
-// keeper makes one server the keeper, -1 for none.
+// keeper makes server n the keeper (the server that scrubs). If n is -1, no server is the keeper.
 func (f *fleet) keeper(n int) {
 	for i, p := range f.peers {
 		p.mu.Lock()
@@ -157,7 +157,7 @@ func TestFormerKeeper(t *testing.T) {
 	f.checkClean()
 }
 
-// loads counts the loads of a server's log from now on.
+// loads returns a function that counts how often server n has scanned the log since this call.
 func (f *fleet) loads(n int) (count func() int) {
 	before := 1000
 	for range before {
@@ -166,7 +166,7 @@ func (f *fleet) loads(n int) (count func() int) {
 	return func() int { return before - f.servers[n].log.Pending(memory.OpScan) }
 }
 
-// TestSurveys: a server surveys only when it becomes the keeper, or when the database may have lost scrubs.
+// TestSurveys: a server rereads the log (a survey) only when it becomes the keeper, or when the database may have lost scrubs.
 func TestSurveys(t *testing.T) {
 	f := newFleet(t, 2)
 	counts := []func() int{f.loads(0), f.loads(1)}
@@ -196,7 +196,8 @@ func TestSurveys(t *testing.T) {
 	f.checkClean()
 }
 
-// deleteAfterLostScrub overwrites a key, renews a lease, and loses the scrub of the old entries. Then it deletes key and lease.
+// deleteAfterLostScrub overwrites a key, renews a lease, and scrubs the old entries. It undoes that scrub, as a failover can. Then it
+// deletes the key and the lease.
 func deleteAfterLostScrub(f *fleet) {
 	s := f.servers[0]
 	s.must(&pb.LeaseGrantRequest{ID: 7, TTL: 60})
@@ -229,7 +230,7 @@ func (f *fleet) checkStillDeleted(when string) {
 	f.servers, f.peers = f.servers[:len(f.servers)-1], f.peers[:len(f.peers)-1]
 }
 
-// TestLostScrub: an entry restored by a failover never outlives its tombstone, even if the keeper changes or dies.
+// TestLostScrub: a failover brings back a scrubbed put. The put never outlives the key's tombstone, even if the keeper changes or dies.
 func TestLostScrub(t *testing.T) {
 	for _, keeper := range []int{0, 1} {
 		f := newFleet(t, 2)
@@ -269,14 +270,14 @@ func TestLostWhileScrubbing(t *testing.T) {
 		inject(f, once)
 		before := f.mem.Bounds().Scrubbed
 		if err := f.prune(0); !errors.Is(err, drivers.ErrEpoch) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Prune returned %v, want ErrEpoch", name, err)
 		}
 		if now := f.mem.Bounds().Scrubbed; name == "just before a slice" && now > before {
 			t.Errorf("%s: scrubbed up to %d", name, now)
 		}
 		f.checkStillDeleted(name)
 		if err := f.prune(0); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: the next Prune returned %v, want nil", name, err)
 		}
 		f.checkStillDeleted(name)
 		f.checkClean()
@@ -373,7 +374,7 @@ func TestLosesKeepership(t *testing.T) {
 		}
 		return nil
 	}); err != nil || slices < 5 {
-		t.Errorf("%d slices, %v", slices, err)
+		t.Errorf("Prune paused %d times and returned %v, want at least 5 and nil", slices, err)
 	}
 	f.checkClean()
 }
@@ -407,7 +408,7 @@ func TestKeeperDies(t *testing.T) {
 					return nil
 				})
 				if died := err != nil; died != (at < 3) && fault.Err != nil {
-					t.Errorf("%s at %d: %v", name, at, err)
+					t.Errorf("%s at slice %d: Prune returned %v, want an error exactly for slices 0 to 2", name, at, err)
 				}
 				_ = f.prune(1)
 				next := 1

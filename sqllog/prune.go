@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Limits of one slice of Prune's work. They bound how long commits wait.
+// Prune works in small steps. These limits on one step bound how long commits wait.
 const (
 	prunedKeys     = 512    // keys pruned in the index between two batches
 	prunedAtOnce   = 20_000 // versions pruned between two batches; a single key may exceed this
@@ -63,7 +63,7 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	for total := 0; ; {
 		removed, err := s.pruneOnce(ctx, pause, bound)
 		total += removed
-		// Due entries were evicted from the queue. Survey again, as long as each round removes something.
+		// Some due entries did not fit in the queue. Search the log for them again, as long as each round removes something.
 		if err == nil && removed > 0 && !s.backlog.complete {
 			continue
 		}
@@ -74,12 +74,13 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 }
 
-// pruneOnce runs steps 2 to 5 of Prune up to a bound. It marks the backlog incomplete if the due entries did not fit in memory.
+// pruneOnce runs steps 2 to 5 of Prune. It scrubs the entries superseded at or below the position bound. If they did not all fit in
+// memory, it marks the backlog incomplete.
 func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
 	if s.backlog.queue.evictedDue(bound) {
 		s.backlog.complete = false
 	}
-	// Repeat after a concurrent reload: the backlog may then lack older entries that must be scrubbed first (S3).
+	// Repeat after a concurrent reload: the backlog may then lack older entries that must be scrubbed first (rule S3 in survey.go).
 	for once := true; once || s.backlog.dropped != s.dropped.Load(); once = false {
 		if err := s.survey(ctx, pause); err != nil {
 			return 0, err
@@ -95,7 +96,7 @@ func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error
 	if err := s.waitForReaders(waitCtx); err != nil && ctx.Err() != nil {
 		return 0, err
 	}
-	// A read that takes longer than fenceTimeout finds its values gone. It then retries or fails.
+	// Scrub even if the wait timed out. A read that is still running may find its values gone, and then retries or fails.
 	removed, err := s.scrub(ctx, pause)
 	if s.backlog.queue.evictedDue(bound) {
 		s.backlog.complete = false
@@ -150,7 +151,7 @@ func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) erro
 	return s.edit(ctx, edit{fn: func(b *mvcc.Builder) { fn(b.TakeGarbage()) }})
 }
 
-// prunedTogether returns the leading keys that one edit may prune.
+// prunedTogether returns as many of the first keys as one edit of the index may prune.
 func prunedTogether(ix *mvcc.Index, keys []string) []string {
 	versions := 0
 	for i, key := range keys {
@@ -161,7 +162,7 @@ func prunedTogether(ix *mvcc.Index, keys []string) []string {
 	return keys
 }
 
-// scrub removes the backlog from the log.
+// scrub deletes the entries at backlog.positions from the log, in ascending order.
 func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (removed int, err error) {
 	all := s.backlog.positions
 	slices.Sort(all)
@@ -186,7 +187,7 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	return removed, err
 }
 
-// remove scrubs one slice. On a log that others write too, it fails if earlier scrubs may have been lost (S2).
+// remove deletes entries from the log. If other servers write too, it fails when earlier scrubs may be lost (rule S2 in survey.go).
 func (s *Store) remove(ctx context.Context, positions []int64) error {
 	if s.followed == nil {
 		return s.log.Scrub(ctx, positions)

@@ -19,7 +19,7 @@ func (s *Store) snapshot(ctx context.Context, serializable bool) (*mvcc.Index, e
 	return s.Linearizable(ctx)
 }
 
-// read runs fn inside the fence. If a value was scrubbed anyway, it retries on a newer index, whose values still exist.
+// read runs fn, and makes Prune wait for it. If a value was scrubbed anyway, read retries on a newer index, whose values still exist.
 func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index, mvcc.Values) error) error {
 	for attempt := 0; ; attempt++ {
 		err := s.readOnce(ctx, serializable, fn)
@@ -69,7 +69,7 @@ func (s *Store) Range(ctx context.Context, r *pb.RangeRequest) (sel *mvcc.Select
 	return sel, got, err
 }
 
-// ReadTxn answers a transaction for which mvcc.ReadOnly holds.
+// ReadTxn answers a read-only transaction (see mvcc.ReadOnly).
 func (s *Store) ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResponse, err error) {
 	err = s.read(ctx, mvcc.Serializable(r), func(ix *mvcc.Index, values mvcc.Values) error {
 		env := mvcc.Env{Values: values, Ended: ctx.Err}
@@ -89,8 +89,8 @@ func (s *Store) ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResp
 // RangeStream answers a RangeRequest in chunks of about chunkBytes, all at the same revision. Only the last chunk has Header,
 // More and Count. The request must not ask for another sort order or for bounds on revisions.
 //
-// The stream does not enter the fence, so a client that stops reading cannot delay Prune. Only a compaction above the stream's
-// revision frees its values. Such a compaction ends the stream, as in etcd.
+// Prune does not wait for a stream, so a client that stops reading cannot delay it. Only a compaction above the stream's revision
+// frees the stream's values. Such a compaction ends the stream, as in etcd.
 func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes int, send func(*pb.RangeResponse) error) error {
 	ix, err := s.snapshot(ctx, r.Serializable)
 	if err == nil {
@@ -152,7 +152,7 @@ func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]
 }
 
 // refresh brings the index to the end of the log, if other servers may have appended. A replica uses the end of its own copy.
-// Afterwards the index has the compaction behind every scrub, even if the log was copied from another member.
+// Afterwards the index knows every compaction that has caused a scrub, even if the log was copied from another member.
 func (s *Store) refresh(ctx context.Context) error {
 	switch {
 	case s.replica != nil && s.replica.Known().End.Position > s.index.Load().End.Position:
@@ -164,7 +164,7 @@ func (s *Store) refresh(ctx context.Context) error {
 	return err
 }
 
-// Slices of history are cut at the first end of a revision after this many events or bytes.
+// History collects this many events or bytes, completes the current revision, and then calls its callback.
 const (
 	historyEvents = 1000
 	historyBytes  = 1 << 20
@@ -244,7 +244,7 @@ func (s *Store) fetch(ctx context.Context, positions []int64) ([][]byte, error) 
 	return out, nil
 }
 
-// maxCachedFetch is the most values that one read may bring into the cache.
+// maxCachedFetch: a read that fetches more values than this from the log adds none of them to the cache.
 const maxCachedFetch = 1000
 
 // Values returns values by position. They are shared and must not be modified. If a value is gone, it returns

@@ -84,11 +84,11 @@ func TestReloadFails(t *testing.T) {
 	for range 3 {
 		s.log.Inject(memory.OpScan, memory.Fault{Err: errors.New("no answer")})
 		if _, err := s.do(put("own", "x")); !errors.Is(err, ErrStorage) {
-			t.Errorf("a write: %v", err)
+			t.Errorf("write: got %v, want ErrStorage", err)
 		}
 		s.log.Inject(memory.OpScan, memory.Fault{Apply: true, Err: errors.New("no answer")})
 		if _, _, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("k")}); !errors.Is(err, ErrStorage) {
-			t.Errorf("a read: %v", err)
+			t.Errorf("read: got %v, want ErrStorage", err)
 		}
 	}
 	s.must(put("own", "x"))
@@ -119,7 +119,8 @@ func hookCopied(r *hookedLog, mem *memory.Store) func(*Options) {
 	}
 }
 
-// TestHistoryDuringCompaction: if another server's compaction leaves gaps in the events, the index has that compaction first.
+// TestHistoryDuringCompaction: another server compacts while History runs. If events are missing, the index must already show that
+// compaction.
 func TestHistoryDuringCompaction(t *testing.T) {
 	for _, how := range []string{"shared", "replica"} {
 		for _, when := range []string{"before the scan", "in the scan", "at its end"} {
@@ -173,7 +174,8 @@ func historyDuringCompaction(t *testing.T, replica bool, when string) {
 	}
 }
 
-// TestHistoryOfEmptyIndex: an empty index has no history, even if others have appended since. It lacks the previous versions.
+// TestHistoryOfEmptyIndex: History returns no events for an empty index, even if other servers have appended since. The index could
+// not supply the previous versions for such events.
 func TestHistoryOfEmptyIndex(t *testing.T) {
 	for _, how := range []string{"shared", "replica"} {
 		t.Run(how, func(t *testing.T) {
@@ -290,7 +292,7 @@ func TestReadsDuringForeignPrune(t *testing.T) {
 	cancel()
 	wg.Wait()
 	if err := s.Failure(); err != nil {
-		t.Errorf("unexpected Failure() = %v", err)
+		t.Errorf("Failure() = %v, want nil", err)
 	}
 	s.get("k")
 	s.checkSame(other)

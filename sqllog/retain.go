@@ -26,25 +26,25 @@ import (
 //	    A scrub removes the entries that a compaction at the bound would free. Above the bound the log is complete.
 //	T2  An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
 //	    So a version never outlives the tombstone after it.
-//	T3  The bound is where the log ended one period ago, by this process's monotonic clock. Before the process started, batch times
-//	    are used. Each is capped at the times of later batches, and one step counts as at most 1/24 of the period. So clocks that
-//	    jump or differ between servers do no harm. Long pauses count too little, and the log then retains more.
+//	T3  The bound is where the log ended one period ago, by this process's monotonic clock. For entries older than the process, the
+//	    times stored in the batches are used. A batch never counts as newer than a later batch, and the gap between two times counts
+//	    as at most 1/24 of the period. So clocks that jump or differ between servers do no harm. A long time without writes is
+//	    underestimated, and the log then retains more.
 //	T4  The queue takes a few bytes per entry, up to maxQueueBytes. When full, it evicts the entries superseded last, and keeps
-//	    only their totals. A survey finds them again when they are due. A restarted server or a new keeper finds them in the log
-//	    too.
+//	    only their totals. A survey finds them again when they are due. A restarted server or a new keeper finds them in the log too.
 //	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
 //	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due, counting evicted entries.
 //	T6  Leases, renewals, compactions and barriers are retained too, although Changes never shows them. Scrubbing them would raise
 //	    the scrub mark, and Extent could not tell where the complete history starts. Also, load needs the compactions to drop
 //	    superseded entries as it reads, and Rewound needs the revocations to find ended leases.
 //
-// On a shared log the keeper scrubs, so its retention applies. Each Raft member scrubs its own log. Give all servers the same
-// value.
+// On a shared log only one server (the keeper) scrubs, so its setting applies. Each Raft member scrubs its own log. Give all servers
+// the same Options.Retain.
 
 const (
-	initialStamps = 64  // batch times that loadTimes reads at equal distances
-	maxStamps     = 512 // batch times that loadTimes reads at most
-	clockSteps    = 24  // a step between batch times counts as at most period/clockSteps (T3)
+	initialStamps = 64  // how many batch times loadTimes reads first, at evenly spaced positions
+	maxStamps     = 512 // how many batch times loadTimes reads at most
+	clockSteps    = 24  // the gap between two batch times counts as at most period/clockSteps (T3)
 	samplesKept   = 64  // approximate number of samples per period
 )
 
@@ -56,7 +56,7 @@ type retention struct {
 	samples []sample // ascending
 }
 
-// sample records that the log had reached a position at a time. The time is by this process's clock, and may precede its start.
+// sample records that the log had reached a position at a time. The time is by the local clock, and may be before the process started.
 type sample struct {
 	position int64
 	at       time.Time
@@ -88,10 +88,10 @@ func (r *retention) bound() int64 {
 	return r.samples[0].position
 }
 
-// stamp records that the entries up to a position were written by a batch time, in Unix milliseconds.
+// stamp records that the entries up to position were written no later than at. at is the time of a batch, in Unix milliseconds.
 type stamp struct{ position, at int64 }
 
-// begin builds the samples from stamps in ascending order of position. The last stamp counts as now (T3).
+// begin builds the first samples from stamps, which must be sorted by position. It treats the last stamp as written just now (T3).
 func (r *retention) begin(stamps []stamp) {
 	now, step := time.Now(), int64(r.period/clockSteps/time.Millisecond)
 	samples := make([]sample, 0, len(stamps))
@@ -150,7 +150,7 @@ type timeSampler struct {
 	stamps []stamp
 }
 
-// ask appends the stamp of a position. The entries up to the position are no newer than the first batch that ends after it.
+// ask reads the stamp of a position, and appends it to *to. The stamp has the time of the first batch that ends after the position.
 func (r *timeSampler) ask(to *[]stamp, position int64) error {
 	r.left--
 	at, err := r.s.writtenAfter(r.ctx, position)
@@ -200,7 +200,8 @@ func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err
 	return at, err
 }
 
-// scrubBound returns the current bound (T1). early is true if Options.Pressed has moved the bound forward (T5).
+// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (T1). early is true if the position was
+// raised because the log is too large (Options.Pressed, T5).
 func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	ix := s.index.Load()
 	if s.opts.Retain <= 0 || ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
@@ -246,7 +247,7 @@ type Kept struct {
 	Others int64
 }
 
-// entryWeight is the assumed overhead of an entry in bytes. It is used to find the oldest quarter (T5).
+// entryWeight is the assumed overhead of an entry in bytes. scrubQueue.quarter uses it to estimate the size of the entries (T5).
 const entryWeight = 96
 
 func (k *Kept) count(f mvcc.Freed) {

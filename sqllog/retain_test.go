@@ -48,12 +48,12 @@ func (k *retainingServer) record() {
 		return nil
 	})
 	if err != nil || int64(len(k.ever)) != k.mem.Bounds().End.Position {
-		k.t.Fatalf("%d of %d entries: %v", len(k.ever), k.mem.Bounds().End.Position, err)
+		k.t.Fatalf("recorded %d entries, want %d; scan error: %v", len(k.ever), k.mem.Bounds().End.Position, err)
 	}
 }
 
-// check verifies the log after a Prune. Live entries must exist. A superseded entry must exist until the age retained-early, and
-// must be gone after the age retained+late.
+// check verifies the log after a Prune. Live entries must exist. A superseded entry must be scrubbed when its retention period ends.
+// early and late are the tolerances before and after that time.
 func (k *retainingServer) check(early, late time.Duration) {
 	k.t.Helper()
 	k.record()
@@ -229,7 +229,7 @@ func TestRetainIsInvisible(t *testing.T) {
 	})
 }
 
-// TestRetainNearQuota: near the quota the oldest quarter is due. With NOSPACE all freed entries are due.
+// TestRetainNearQuota: near the quota, Prune scrubs the oldest quarter of the retained entries. During a NOSPACE alarm it scrubs all.
 func TestRetainNearQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pressed := false
@@ -249,7 +249,7 @@ func TestRetainNearQuota(t *testing.T) {
 		}
 		// The bytes are 100 times the key k, and the values 0 to 99.
 		if got := k.RetentionStats(); got != (Kept{Entries: 100, Bytes: 100 + 10 + 2*90}) {
-			t.Errorf("unexpected RetentionStats() = %+v", got)
+			t.Errorf("RetentionStats() = %+v, want 100 entries of 290 bytes", got)
 		}
 		pressed = true
 		if n := k.prune(); n != 26 {
@@ -271,7 +271,7 @@ func TestRetainNearQuota(t *testing.T) {
 			t.Errorf("%d entries were scrubbed, want the 74 left", n)
 		}
 		if got := k.RetentionStats(); got != (Kept{}) {
-			t.Errorf("unexpected RetentionStats() = %+v", got)
+			t.Errorf("RetentionStats() = %+v, want all zero", got)
 		}
 		if k.Due(t.Context()) {
 			t.Error("Due() = true with an empty queue")
@@ -280,7 +280,7 @@ func TestRetainNearQuota(t *testing.T) {
 	})
 }
 
-// TestRetainNearQuotaEvicted: near the quota, evicted entries are scrubbed too, until none is left.
+// TestRetainNearQuotaEvicted: near the quota, Prune also scrubs the entries that were evicted from the queue, until none is left.
 func TestRetainNearQuotaEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Pressed = func(context.Context, func() (int64, int64)) bool { return true } })
@@ -338,7 +338,7 @@ func TestRetainCountsOthers(t *testing.T) {
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 		k.prune()
 		if got := k.RetentionStats(); got != (Kept{Entries: 4, Bytes: 2, Others: 3}) {
-			t.Errorf("unexpected RetentionStats() = %+v", got)
+			t.Errorf("RetentionStats() = %+v, want Entries 4, Bytes 2, Others 3", got)
 		}
 		k.stop()
 	})
@@ -391,7 +391,7 @@ func TestLoadMuchKept(t *testing.T) {
 	}
 }
 
-// TestScrubOrderAfterEviction: while an old version of a key is evicted, its newer versions and its tombstone are not scrubbed.
+// TestScrubOrderAfterEviction: the scrub queue evicts an old version of a key. Newer versions and the tombstone must wait for its scrub.
 func TestScrubOrderAfterEviction(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
@@ -428,7 +428,7 @@ func TestScrubOrderAfterEviction(t *testing.T) {
 				return nil
 			})
 			if err != nil {
-				t.Errorf("retention %v: %v", retain, err)
+				t.Errorf("retention %v: Prune returned %v, want nil", retain, err)
 			}
 			s.stop()
 		})
@@ -548,7 +548,7 @@ func TestRetainKeeperChanges(t *testing.T) {
 	})
 }
 
-// TestRetainEvicted: evicted entries are found again when they are due.
+// TestRetainEvicted: entries evicted from the scrub queue are found again when their retention ends.
 func TestRetainEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())

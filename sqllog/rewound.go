@@ -109,7 +109,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 type changed struct {
 	first, now, then mvcc.Version
 	written          int64
-	known            bool // whether the field then is valid; it is zero if the key did not exist
+	known            bool // whether the field "then" is valid; a valid zero Version means that the key did not exist
 }
 
 // changedIn returns the keys that match w and that changed at a position in (after, upTo].
@@ -128,7 +128,7 @@ func (s *Store) changedIn(ctx context.Context, w *Wanted, after, upTo int64) (ke
 				if len(keys) == MaxRewoundKeys {
 					return ErrTooMany
 				}
-				// The first put of a generation says that there was nothing.
+				// If the first change created the key (Count is 1), the earlier state is known: the key did not exist.
 				c = &changed{first: ev.Version, known: ev.Count == 1}
 				keys[ev.Key] = c
 			}
@@ -176,7 +176,8 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 			if k == nil || k.known || k.then.Main > 0 {
 				continue
 			}
-			// The Count of a put shows whether a version before it is missing. A tombstone is scrubbed after the versions before it.
+			// c must be the version directly before k.first. If k.first is a put, its Count shows whether a version between them is missing.
+			// If k.first is a tombstone, none is missing, because older versions are scrubbed first.
 			k.then, k.written = c.Version, c.Written
 			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
 				unknown--

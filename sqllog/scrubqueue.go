@@ -15,9 +15,9 @@ const defaultQueueBytes = 32 << 20
 // blockEntries is the maximum number of entries in a block.
 const blockEntries = 64 << 10
 
-// scrubQueue holds freed entries until they are due, in a few bytes each (T4). The zero value is an empty queue.
+// scrubQueue holds freed entries until it is time to scrub them. Each takes a few bytes (T4 in retain.go). The zero value is empty.
 type scrubQueue struct {
-	blocks   []block // sorted by first
+	blocks   []block // sorted by block.first
 	bytes    int
 	inMemory Kept // totals of the entries in blocks
 	// Entries superseded at or after evictedFrom were dropped from memory; 0 means none. evicted has their totals.
@@ -32,7 +32,7 @@ type block struct {
 	data        []byte
 }
 
-// add queues entries, and overwrites the slice. A delete may be listed once for each of its keys, but counts as one entry.
+// add queues entries, and overwrites the slice freed. A delete may be listed once for each of its keys, but counts as one entry.
 func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
 	slices.SortFunc(freed, func(a, b mvcc.Freed) int {
 		return cmp.Or(cmp.Compare(a.By, b.By), cmp.Compare(a.Position, b.Position))
@@ -84,7 +84,7 @@ func (q *scrubQueue) insert(b block) {
 	q.inMemory.add(b.kept)
 }
 
-// shrink evicts the entries superseded last, until the queue fits in limit bytes. The queue stays complete below evictedFrom.
+// shrink evicts the most recently superseded entries until the queue fits in limit bytes. All entries with By < evictedFrom stay.
 func (q *scrubQueue) shrink(limit int) {
 	for q.bytes > limit && len(q.blocks) > 0 {
 		q.evictedFrom = q.blocks[len(q.blocks)-1].first
@@ -152,8 +152,8 @@ func (q *scrubQueue) all() Kept {
 	return k
 }
 
-// quarter returns the bound that makes about the oldest quarter of the queue due, or 0 if the queue is empty (T5). If less than a
-// quarter is in memory, it returns evictedFrom, which causes a survey.
+// quarter returns the bound at which popDue removes about the oldest quarter of the queue (T5 in retain.go), or 0 for an empty queue.
+// If less than a quarter is in memory, it returns evictedFrom. Prune then searches the log for the evicted entries.
 func (q *scrubQueue) quarter() int64 {
 	left := q.all().weight() / 4
 	for i := range q.blocks {

@@ -31,7 +31,7 @@ func TestScrubQueue(t *testing.T) {
 			all = append(all, some...)
 			w.add(some, limit)
 			if w.bytes > limit {
-				t.Fatalf("seed %d: %d bytes", seed, w.bytes)
+				t.Fatalf("seed %d: the queue takes %d bytes, more than its limit", seed, w.bytes)
 			}
 			var inMemory Kept
 			for _, b := range w.blocks {
@@ -69,7 +69,7 @@ func TestScrubQueue(t *testing.T) {
 			}
 			got := w.popDue(bound)
 			if lacks := w.evictedDue(bound); lacks {
-				// A survey would find everything.
+				// The store would now rebuild the queue from the log. The test continues with an empty queue.
 				w, all = scrubQueue{}, nil
 			}
 			count = w.all()

@@ -97,7 +97,7 @@ func (c *workload) answered(err error) bool {
 		defer c.mu.Unlock()
 		c.failed++
 	default:
-		c.t.Errorf("unexpected result: %v", err)
+		c.t.Errorf("got %v, want nil, ErrStorage or ErrUncertain", err)
 	}
 	return false
 }

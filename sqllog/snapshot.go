@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// snapshotAttempts limits how often a snapshot starts when the log is compacted or replaced during the read.
+// snapshotAttempts limits the attempts of Snapshot. An attempt can fail if the log is compacted or replaced while it is read.
 const snapshotAttempts = 5
 
 // Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It passes the rows of
@@ -78,7 +78,7 @@ func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Inde
 	case err != nil:
 		return nil, fmt.Errorf("%w: snapshot: %w", ErrStorage, err)
 	}
-	if err := begin(); err != nil { // an empty log has not called begin yet
+	if err := begin(); err != nil { // if the log is empty, the scan has not called begin
 		return nil, err
 	}
 	state, ok := d.State()

@@ -137,13 +137,13 @@ func testSnapshot(t *testing.T, start starter) {
 	<-stopped
 }
 
-// TestSnapshotRestarts: a snapshot starts again if a concurrent compaction passes the revision that it reads.
+// TestSnapshotRestarts: a snapshot starts again if the store is compacted beyond the revision that the snapshot reads.
 func TestSnapshotRestarts(t *testing.T) {
 	s := start(t, memory.NewStore())
 	for range 10 {
 		s.must(&pb.PutRequest{Key: []byte("k")})
 	}
-	// The log is read as it was before the compaction, and the index after it.
+	// Compact between the snapshot's read of the log and its read of the index. The snapshot must retry.
 	s.log.Inject(memory.OpReadIndex, memory.Fault{Before: func() {
 		for range 10 {
 			s.must(&pb.PutRequest{Key: []byte("k")})

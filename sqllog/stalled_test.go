@@ -62,7 +62,7 @@ func TestStalledReplica(t *testing.T) {
 			"waits for the index": {arrives, ErrStalled},
 		} {
 			if err := <-test.answer; !errors.Is(err, test.want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("request (%s) got the wrong error from the stalled server: %v", name, err)
 			}
 		}
 		if err := s.Failure(); err != nil {
@@ -73,7 +73,7 @@ func TestStalledReplica(t *testing.T) {
 		s.must(put("after", "1"))
 		for key, want := range map[string]string{"taken": "1", "waits": "1", "refused": "", "new": ""} {
 			if got := s.get(key); got != want {
-				t.Errorf("%s is %q", key, got)
+				t.Errorf("key %s is %q, want 1 if its put was accepted, and otherwise no value", key, got)
 			}
 		}
 		s.checkPublished()

@@ -49,7 +49,7 @@ func testStop(t *testing.T, start starter) {
 	}
 }
 
-// TestStopInDoubt: a stopping store does not wait to resolve an append on a log without a quorum.
+// TestStopInDoubt: an append has an unknown outcome, and the log hangs as it does without a quorum. The store still stops at once.
 func TestStopInDoubt(t *testing.T) { bothWays(t, testStopInDoubt) }
 
 func testStopInDoubt(t *testing.T, start starter) {
@@ -93,11 +93,11 @@ func testStopIsNoFailure(t *testing.T, start starter) {
 		}
 		for range cap(edited) {
 			if err := <-edited; err != nil && !errors.Is(err, ErrStopped) {
-				t.Errorf("an edit: %v", err)
+				t.Errorf("edit: got %v, want nil or ErrStopped", err)
 			}
 		}
 		if err := s.Failure(); err != nil {
-			t.Fatalf("unexpected Failure() = %v", err)
+			t.Fatalf("Failure() = %v, want nil", err)
 		}
 	}
 }

@@ -28,7 +28,7 @@ var (
 type Store struct {
 	opts Options
 	log  drivers.Log
-	// followed, shared and replica are log, or nil if log does not implement the interface.
+	// followed, shared and replica hold log as one of its optional interfaces. Each is nil if log does not implement that interface.
 	followed drivers.Followed
 	shared   drivers.Shared
 	replica  drivers.Replica
@@ -51,7 +51,7 @@ type Store struct {
 	diverged atomic.Pointer[error]
 	// Only the commit loop uses these three fields.
 	doubt     *doubt // the last append, while its outcome is unknown
-	contended int    // the number of batches that must still start with a turn
+	contended int    // how many more batches must first lock the log (takeTurn)
 	singles   int    // the number of consecutive batches with one request
 
 	arrivals arrivals
@@ -60,7 +60,7 @@ type Store struct {
 	backlog backlog       // guarded by pruning
 	freeing int64         // the compact revision up to which Prune frees the index; guarded by pruning
 	kept    atomic.Pointer[Kept]
-	// dropped counts the reloads that left superseded entries out of both the index and the backlog (S3).
+	// dropped counts the reloads that left superseded entries out of both the index and the backlog (rule S3 in survey.go).
 	dropped   atomic.Uint64
 	retention retention
 }
@@ -85,7 +85,7 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 	if err := s.open(ctx); err != nil {
 		return nil, fmt.Errorf("load the log: %w", err)
 	}
-	// Every superseded entry is now in the index or in the backlog (S1).
+	// Every superseded entry is now in the index or in the backlog (rule S1 in survey.go).
 	s.backlog.complete, s.backlog.epoch = s.epoch() == epoch, epoch
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	return s, nil
@@ -139,12 +139,12 @@ func (s *Store) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	return s.index.Load(), nil
 }
 
-// behind reports whether a log that ends at end has lost the batch that ended at seen.
+// behind reports whether the log has lost entries. end is the log's current end, and seen is an end that was read earlier.
 func behind(end, seen drivers.End) bool {
 	return end.Position < seen.Position || end.Position == seen.Position && end.Batch != seen.Batch
 }
 
-// divergedErr returns the error for all requests once the log has diverged, and nil before.
+// divergedErr normally returns nil. Once the log has lost or replaced served entries, it returns the error that all requests get.
 func (s *Store) divergedErr() error {
 	if p := s.diverged.Load(); p != nil {
 		return *p
@@ -189,10 +189,10 @@ func (s *Store) readFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrStorage, err)
 }
 
-// probeRoom is the size of a probe. A smaller probe might fit on a disk that is too full for the writes of clients.
+// probeRoom is how many bytes Probe appends. A smaller write might fit on a disk that is too full for the writes of clients.
 const probeRoom = 64 << 10
 
-// Probe returns an error if the log still fails. It appends a barrier entry. After a failed read it also reads an entry.
+// Probe tests whether the log works again. It appends an entry that changes no data. If the last read failed, it also reads an entry.
 func (s *Store) Probe(ctx context.Context) error {
 	switch _, err := s.Do(ctx, &mvcc.Barrier{Room: probeRoom}, probeRoom); {
 	case errors.Is(err, drivers.ErrNotLeader):

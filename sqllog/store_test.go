@@ -104,7 +104,7 @@ func (s *server) must(request any) any {
 	s.t.Helper()
 	resp, err := s.do(request)
 	if err != nil {
-		s.t.Fatalf("%v: %v", request, err)
+		s.t.Fatalf("request %v failed: %v", request, err)
 	}
 	return resp
 }
@@ -152,7 +152,8 @@ func testConflictIsDecidedAgain(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestAnswerWithoutAppendIsProven: a failed compare, a refused revocation and a read-only transaction all see the end of the log.
+// TestAnswerWithoutAppendIsProven: requests that append nothing must still see the latest writes of other servers. The test uses a
+// failed compare, a refused revocation and a read-only transaction.
 func TestAnswerWithoutAppendIsProven(t *testing.T) {
 	mem := memory.NewStore()
 	s := start(t, mem)
@@ -186,7 +187,7 @@ func TestAnswerWithoutAppendIsProven(t *testing.T) {
 	s.checkPublished()
 }
 
-// TestUncertain: the store resolves an uncertain append from the log, and the client gets the true result.
+// TestUncertain: after an append with an unknown outcome, the store looks for the batch in the log. The client gets the true result.
 func TestUncertain(t *testing.T) { bothWays(t, testUncertain) }
 
 func testUncertain(t *testing.T, start starter) {
@@ -202,7 +203,7 @@ func testUncertain(t *testing.T, start starter) {
 			p := put("k", "new")
 			p.PrevKv = true
 			if resp := s.must(p).(*pb.PutResponse); string(resp.PrevKv.GetValue()) != "old" || resp.Header.Revision != 3 {
-				t.Errorf("unexpected result: %v", resp)
+				t.Errorf("put returned %v, want the old value and revision 3", resp)
 			}
 			if s.Failure() != nil {
 				t.Errorf("Failure() = %v, want nil", s.Failure())
@@ -221,7 +222,7 @@ func testUncertain(t *testing.T, start starter) {
 	}
 }
 
-// TestUncertainAndUnreachable: if the store cannot resolve an uncertain append at once, it does so later.
+// TestUncertainAndUnreachable: if the log is unreachable after an append with an unknown outcome, the store finds the outcome later.
 func TestUncertainAndUnreachable(t *testing.T) { bothWays(t, testUncertainAndUnreachable) }
 
 func testUncertainAndUnreachable(t *testing.T, start starter) {
@@ -265,11 +266,11 @@ func testNoSpace(t *testing.T, start starter) {
 		t.Error(err)
 	}
 	if !errors.Is(s.Failure(), drivers.ErrNoSpace) {
-		t.Errorf("unexpected Failure() = %v", s.Failure())
+		t.Errorf("Failure() = %v, want ErrNoSpace", s.Failure())
 	}
 	s.must(put("k", "3"))
 	if s.Failure() != nil || s.Index().Rev != 3 {
-		t.Errorf("failure %v, revision %d", s.Failure(), s.Index().Rev)
+		t.Errorf("got Failure() = %v and revision %d, want nil and 3", s.Failure(), s.Index().Rev)
 	}
 	s.checkPublished()
 }
@@ -290,7 +291,7 @@ func testRewoundLog(t *testing.T, start starter) {
 			foreign(t, mem, put("c", fmt.Sprint(i)))
 		}
 		if _, err := s.do(put("d", "4")); !errors.Is(err, drivers.ErrDiverged) {
-			t.Errorf("%d other writes: %v", writes, err)
+			t.Errorf("after %d other writes: got %v, want ErrDiverged", writes, err)
 		}
 		if ix := s.Index(); ix.Get("b", ix.Rev) == nil || ix.Rev != 3 {
 			t.Errorf("%d other writes: the index mixes two histories", writes)
@@ -348,7 +349,7 @@ func testReadsDuringPrune(t *testing.T, start starter) {
 					continue
 				}
 				if err != nil || len(resp) != keys {
-					t.Errorf("%v: %d keys, %v", r, len(resp), err)
+					t.Errorf("range %v: got %d keys and error %v, want all keys and nil", r, len(resp), err)
 					return
 				}
 				for i, v := range resp {
@@ -482,7 +483,7 @@ func testWriteAfterUncertainScrub(t *testing.T, start starter) {
 	s.must(put("a", "v"))
 	s.log.Inject(memory.OpScrub, memory.Fault{Err: drivers.ErrUncertain})
 	if _, err := s.Prune(t.Context(), func(context.Context) error { return nil }); !errors.Is(err, drivers.ErrUncertain) {
-		t.Fatalf("prune: %v", err)
+		t.Fatalf("Prune returned %v, want ErrUncertain", err)
 	}
 	for range 2 {
 		if _, err := s.do(put("a", "w")); err != nil {
@@ -500,7 +501,7 @@ func testFailureEnds(t *testing.T, start starter) {
 	s.must(put("a", "v"))
 	s.log.Inject(memory.OpReadIndex, memory.Fault{Err: errors.New("the disk is away")})
 	if _, err := s.Linearizable(t.Context()); err == nil || s.Failure() == nil {
-		t.Fatalf("%v, failure %v", err, s.Failure())
+		t.Fatalf("Linearizable returned %v and Failure() = %v, want two errors", err, s.Failure())
 	}
 	s.log.Inject(memory.OpValues, memory.Fault{Err: errors.New("the disk is still away")})
 	if err := s.Probe(t.Context()); err == nil {

@@ -31,14 +31,14 @@ type backlog struct {
 	queue     scrubQueue   // entries not yet found to be due
 	fresh     []mvcc.Freed // entries just pruned from the index, and not yet queued
 	complete  bool         // rule S1
-	epoch     uint64       // of the log
+	epoch     uint64       // the log's epoch when the backlog was built
 	dropped   uint64       // rule S3
 }
 
 // freshEntries is the approximate limit of backlog.fresh.
 const freshEntries = 1 << 20
 
-// add runs in the commit loop.
+// add records entries that were just pruned from the index. It runs in the commit loop.
 func (b *backlog) add(freed []mvcc.Freed) { b.fresh = append(b.fresh, freed...) }
 
 // enqueueFresh moves the fresh entries to the queue. Every entry must pass through the queue, even without retention. If the
@@ -48,12 +48,12 @@ func (b *backlog) enqueueFresh(limit int) {
 	b.fresh = nil
 }
 
-// backlogComplete reports whether the rules S1 and S3 hold.
+// backlogComplete reports whether this server knows of every superseded entry in the log (rules S1 and S3).
 func (s *Store) backlogComplete() bool {
 	return s.backlog.complete && s.backlog.epoch == s.epoch() && s.backlog.dropped == s.dropped.Load()
 }
 
-// epoch returns the log's epoch, or 0 if the log has no epochs.
+// epoch returns a counter that rises when the database may have lost commits. It returns 0 if the log has no such counter.
 func (s *Store) epoch() uint64 {
 	if s.followed == nil {
 		return 0

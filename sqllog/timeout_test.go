@@ -33,7 +33,7 @@ func testSlowAppend(t *testing.T, start starter) {
 			}
 		}
 		if _, got, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("first"), Serializable: true}); err != nil || len(got) != 0 {
-			t.Errorf("reads meanwhile: %v, %v", got, err)
+			t.Errorf("read during the append: got %v, %v, want no values and no error", got, err)
 		}
 		if err := s.Failure(); !errors.Is(err, ErrTimeout) {
 			t.Errorf("Failure() during the append = %v, want ErrTimeout", err)

@@ -15,14 +15,14 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// contend causes a conflict, so that the server's next batches start with a turn.
+// contend causes an append conflict, so that the server's next batches first take a turn (lock the log).
 func contend(s *server) {
 	s.t.Helper()
 	foreign(s.t, s.mem, put("contended", "theirs"))
 	s.must(put("contended", "ours"))
 }
 
-// TestTurnsEnd: after a conflict, contendedBatches batches start with a turn, even if they append nothing. Later ones do not.
+// TestTurnsEnd: after a conflict, the next contendedBatches batches lock the log, even if they append nothing. Later batches do not.
 func TestTurnsEnd(t *testing.T) {
 	mem, r := memory.NewStore(), new(hookedLog)
 	s := start(t, mem, hook(r))
@@ -44,7 +44,7 @@ func TestTurnsEnd(t *testing.T) {
 			foreign(t, mem, put("j", "theirs"))
 			some(2)
 		},
-		func() { // a turn detects the conflict
+		func() { // the server finds the other server's entry when it locks the log
 			contend(s)
 			some(contendedBatches / 2)
 			foreign(t, mem, put("j", "theirs"))
@@ -66,7 +66,7 @@ func TestTurnsEnd(t *testing.T) {
 	s.checkPublished()
 }
 
-// TestTurnExpires: a turn may expire unnoticed. Requests that arrive afterwards must not be answered from the old index.
+// TestTurnExpires: a turn (the lock on the log) may expire unnoticed. Later requests must not be answered from the old index.
 func TestTurnExpires(t *testing.T) {
 	for name, ask := range map[string]func(*server) error{
 		"a lease granted since": func(s *server) error {
@@ -79,7 +79,7 @@ func TestTurnExpires(t *testing.T) {
 				Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put("k", "ours")}}},
 			}
 			if resp, err := s.do(txn); err != nil || !resp.(*pb.TxnResponse).Succeeded {
-				return fmt.Errorf("%v, %w", resp, err)
+				return fmt.Errorf("got %v, %w, want a successful transaction", resp, err)
 			}
 			return nil
 		},
@@ -114,7 +114,7 @@ func TestTurnExpires(t *testing.T) {
 	}
 }
 
-// TestTurnFails: a batch fails if it cannot get its turn. The next batch tries again.
+// TestTurnFails: a batch fails if it cannot lock the log. The next batch tries again.
 func TestTurnFails(t *testing.T) {
 	mem, r := memory.NewStore(), new(hookedLog)
 	s := start(t, mem, hook(r))
@@ -149,7 +149,7 @@ func TestNobodyStarves(t *testing.T) {
 		wg.Go(func() {
 			for n := range 200 {
 				if resp := s.must(create(fmt.Sprint(i, n), "x")).(*pb.TxnResponse); !resp.Succeeded {
-					t.Errorf("%d %d failed", i, n)
+					t.Errorf("server %d, create %d: the compare failed, want success", i, n)
 				}
 			}
 		})

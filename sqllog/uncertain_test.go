@@ -82,7 +82,7 @@ func (s *server) prune() int {
 	return removed
 }
 
-// TestUncertainAndOthers: the client gets the true result when other servers append before or after a batch in doubt.
+// TestUncertainAndOthers: other servers append before or after an append with an unknown outcome. The client gets the true result.
 func TestUncertainAndOthers(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault     memory.Fault
@@ -109,7 +109,7 @@ func TestUncertainAndOthers(t *testing.T) {
 			s.log.Inject(memory.OpAppend, c.fault)
 			resp := s.must(create("k", "ours")).(*pb.TxnResponse)
 			if resp.Succeeded != c.succeeded {
-				t.Errorf("succeeded %v", resp.Succeeded)
+				t.Errorf("Succeeded = %v, want the opposite", resp.Succeeded)
 			}
 			ix := s.Index()
 			v := ix.Get("k", ix.Rev)
@@ -147,7 +147,8 @@ func (s *server) checkSame(other *server) {
 	}
 }
 
-// TestUncertainAndScrubbed: if the position of a batch in doubt is scrubbed, the client gets ErrUncertain. The server recovers.
+// TestUncertainAndScrubbed: the log is scrubbed past an append with an unknown outcome. The client gets ErrUncertain, and the server
+// recovers.
 func TestUncertainAndScrubbed(t *testing.T) {
 	for name, fault := range map[string]memory.Fault{
 		"landed":     {Apply: true, Err: drivers.ErrUncertain},
@@ -162,14 +163,14 @@ func TestUncertainAndScrubbed(t *testing.T) {
 			s.log.Inject(memory.OpAppend, fault)
 			s.log.Inject(memory.OpReadIndex, memory.Fault{Before: func() { overtake(other) }})
 			if _, err := s.do(put("overtaken", "new")); !errors.Is(err, drivers.ErrUncertain) {
-				t.Errorf("unexpected result: %v", err)
+				t.Errorf("put returned %v, want ErrUncertain", err)
 			}
 			if ix := reloaded.Load(); ix == nil || ix != s.Index() {
 				t.Errorf("reloaded to %p, the index is %p", ix, s.Index())
 			}
 			s.must(put("after", "x"))
 			if s.get("last") != "x" || s.get("after") != "x" || s.get("overtaken") != "x" || s.get("k") != "old" || s.Failure() != nil {
-				t.Errorf("afterwards: failure %v", s.Failure())
+				t.Errorf("afterwards a key has the wrong value, or Failure() = %v, want nil", s.Failure())
 			}
 			other.must(put("more", "x"))
 			s.checkSame(other)
@@ -177,7 +178,7 @@ func TestUncertainAndScrubbed(t *testing.T) {
 	}
 }
 
-// TestUncertainAndReadMeanwhile: a read may be the first to find a batch in doubt. The batch is published once.
+// TestUncertainAndReadMeanwhile: after an append with an unknown outcome, a read may find the batch first. It is published only once.
 func TestUncertainAndReadMeanwhile(t *testing.T) {
 	for name, fault := range map[string]memory.Fault{
 		"landed":     {Apply: true, Err: drivers.ErrUncertain},
@@ -253,7 +254,7 @@ func TestUnresolved(t *testing.T) {
 			}
 		}
 		if contended != (s.contended > 0) {
-			t.Errorf("contended %d", s.contended)
+			t.Errorf("contended = %d, want it above 0 exactly if there was a conflict", s.contended)
 		}
 		s.checkPublished()
 	}

@@ -12,7 +12,7 @@ type windows struct {
 
 const (
 	minWindow     = 1 << 10 // minimum positions in a window
-	maxWindow     = 1 << 20 // maximum positions; a dense part of the log may follow a scrubbed one
+	maxWindow     = 1 << 20 // maximum positions; needed because many entries may follow a long scrubbed gap
 	windowEntries = 1 << 15 // windows grow until they have about this many entries
 	windowChanges = 1000    // windows shrink when they have this many results
 	windowBytes   = 4 << 20 // a window ends early when its results take this much memory

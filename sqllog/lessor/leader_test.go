@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// member is a server that is the leader of its term. Term 0 makes it a follower.
+// member is a fake Raft member. It is the leader while its term is above 0, and a follower otherwise.
 type member struct {
 	*fakeStore
 	hook atomic.Pointer[func(request any) error]
@@ -75,7 +75,7 @@ func TestReelectedLeader(t *testing.T) {
 	})
 }
 
-// TestRenewalOfADeposedLeader: a deposed leader refuses renewals, even before Demote and although Linearizable succeeds.
+// TestRenewalOfADeposedLeader: a former leader refuses renewals, even if Demote was not called yet and Linearizable succeeds.
 func TestRenewalOfADeposedLeader(t *testing.T) {
 	for _, then := range []uint64{0, 7} {
 		synctest.Test(t, func(t *testing.T) {
@@ -83,7 +83,7 @@ func TestRenewalOfADeposedLeader(t *testing.T) {
 			s.becomeLeader(5)
 			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 			if ttl, err := s.lessor.Renew(t.Context(), 1); ttl != 10 || err != nil {
-				t.Fatalf("%d, %v", ttl, err)
+				t.Fatalf("Renew() = %d, %v, want 10, nil", ttl, err)
 			}
 			s.intercept(func(request any) error {
 				if request == nil {
@@ -136,7 +136,7 @@ func TestRenewalWaitsForNoDeposedLeader(t *testing.T) {
 			select {
 			case err := <-renewed:
 				if !errors.Is(err, c.want) {
-					t.Errorf("%s: %v", what, err)
+					t.Errorf("%s: Renew returned %v, want ErrNoLeader after a stall, and otherwise ErrNotLeader", what, err)
 				}
 			default:
 				t.Fatalf("%s: the renewal waits for a lease that this server does not count any more", what)

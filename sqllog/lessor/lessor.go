@@ -1,5 +1,5 @@
-// Package lessor is the clock of leases. The log and the index hold the leases and their keys. The deadlines are only here, in
-// memory, by the monotonic clock. A lease goes through these steps:
+// Package lessor tracks when leases expire. The log and the index hold the leases and their keys. Only this package holds the
+// deadlines, in memory and by the monotonic clock. A lease goes through these steps:
 //
 //  1. Grant. The store calls Changed, which sets the deadline.
 //  2. Checkpoint. Run periodically writes the remaining time to the log, unless a client keeps the lease alive. A restarted
@@ -55,7 +55,7 @@ const (
 
 	// For a shared log:
 	pingEvery      = time.Second     // the interval of pings
-	minOutage      = 2 * time.Second // a longer time without an answer is an outage
+	minOutage      = 2 * time.Second // if the log does not answer for longer than this, leases are extended
 	nonKeeperDelay = time.Second     // how much later than the keeper the other servers expire a lease
 )
 
@@ -63,16 +63,16 @@ const (
 type Lessor struct {
 	opts       Options
 	store      Store
-	wake       chan struct{} // the earliest deadline may have changed
+	wake       chan struct{} // signals Run that the earliest deadline may have changed
 	lastAnswer time.Time     // when the log last answered; only Run uses it
 
 	mu     sync.Mutex
 	leases map[int64]*lease
 	queue  queue
-	// idle is set while another server counts down. term is the last term in which this server did.
+	// idle is set while another server counts down the leases. term is the last term in which this server counted them down.
 	idle bool
 	term uint64
-	// termEnded is closed when this server stops counting down in term. Blocked renewals then fail, and go to the new leader.
+	// termEnded is closed when this server stops counting down. Blocked renewals then fail, so they can be sent to the new leader.
 	termEnded chan struct{}
 }
 
@@ -90,8 +90,8 @@ type lease struct {
 	gone     chan struct{}
 	// recording is closed when the running checkpoint of this lease is done. It is nil if none is running.
 	recording <-chan struct{}
-	// doubtful is the last failed checkpoint of this lease, until it is cleared. It may still reach the log, ahead of later
-	// requests.
+	// doubtful is the last checkpoint of this lease that returned an error. That checkpoint may still reach the log, ahead of later
+	// requests. A renewal or a new term resets the field.
 	doubtful *mvcc.Checkpoint
 	at       int // the index in the queue
 }
@@ -135,7 +135,7 @@ func (l *Lessor) Promote(term uint64) {
 	l.idle, l.term = false, term
 	now := time.Now()
 	for _, le := range l.leases {
-		// The store ignores checkpoints of earlier terms, so none is in doubt.
+		// Reset doubtful too: the store ignores checkpoints of earlier terms.
 		le.deadline, le.renewed, le.expiring, le.doubtful = now.Add(le.recorded), false, false, nil
 	}
 	heap.Init(&l.queue)
@@ -165,7 +165,7 @@ func (l *Lessor) Counting() bool {
 	return l.countingLocked()
 }
 
-// countingLocked checks leadership each time. Demote may come late, or not at all if leadership was lost and won again.
+// countingLocked calls Options.Lead each time, because Demote may be called late, or never if leadership was lost and won again.
 func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Lead == nil {
 		return !l.idle
@@ -196,7 +196,8 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 			renewed := granted.Renewal() != le.renewal
 			le.recorded, le.entry, le.renewal = recordedTTL(granted), granted.Entry(), granted.Renewal()
 			if renewed {
-				// A pending expiry names an older entry, so it will be refused. A checkpoint after the renewal sets the remaining time.
+				// Reset expiring: the store will refuse a pending expiry, which names an older entry. Use le.recorded instead of the full TTL,
+				// because a checkpoint may have followed the renewal.
 				le.renewed, le.expiring = true, false
 				if deadline := time.Now().Add(le.recorded); deadline.After(le.deadline) {
 					le.deadline = deadline
@@ -301,7 +302,7 @@ func (l *Lessor) Run(ctx context.Context) error {
 
 func (l *Lessor) keeper() bool { return l.Counting() && (!l.shared() || l.opts.Keeper()) }
 
-// ping checks that the log answers. After an outage it extends all leases by that time, because clients could not renew them.
+// ping checks that the log answers. Clients cannot renew during an outage, so ping then extends all leases by the outage's length.
 func (l *Lessor) ping(ctx context.Context) error {
 	if l.count() == 0 {
 		l.lastAnswer = time.Now()
@@ -402,8 +403,8 @@ func (l *Lessor) Stop(ctx context.Context) {
 	}
 }
 
-// checkpoint records the remaining time of leases that have much less left than the log says. Unless all is set, it skips the
-// leases that clients keep alive.
+// checkpoint writes the remaining time of leases to the log, where it is much shorter than the time last written. Unless all is set,
+// it skips the leases that clients keep alive.
 func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	for {
 		done := make(chan struct{})
@@ -437,7 +438,7 @@ func (l *Lessor) finishCheckpoint(c *mvcc.Checkpoint, done chan struct{}, err er
 	}
 }
 
-// beginCheckpoint builds the next checkpoint. Its leases are marked as recording until done is closed.
+// beginCheckpoint builds the next checkpoint request. Renewals of the leases in that request wait until done is closed.
 func (l *Lessor) beginCheckpoint(all bool, done <-chan struct{}) *mvcc.Checkpoint {
 	l.mu.Lock()
 	defer l.mu.Unlock()

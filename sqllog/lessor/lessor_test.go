@@ -16,12 +16,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// fakeStore evaluates at once, on an index without a log.
+// fakeStore evaluates each request immediately. It has an index, but no log.
 type fakeStore struct {
 	mu     sync.Mutex
 	ix     *mvcc.Index
 	lessor *Lessor
-	before func(request any) error // may fail a request or hold it
+	before func(request any) error // runs before a request, and may fail or block it
 	term   atomic.Uint64           // the term of its leadership; 0 for a follower or a single server
 }
 

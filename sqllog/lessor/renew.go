@@ -42,7 +42,7 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 		case <-termEnded:
 			return 0, drivers.ErrNotLeader // the new leader may have extended the lease
 		case <-stalled:
-			return 0, drivers.ErrNoLeader // likewise
+			return 0, drivers.ErrNoLeader // a new leader may exist, and may have extended the lease
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
@@ -55,7 +55,7 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	if checkpointed || recording != nil {
 		if err := l.clearCheckpoint(ctx, le, term, recording); err != nil {
 			l.mu.Lock()
-			// Another renewal may have succeeded since.
+			// Restore the old deadline, unless another renewal has moved the deadline since.
 			if le.deadline.Equal(renewed) {
 				l.setDeadline(le, old)
 			}

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// expiry is a lease with a blocked revocation, and a renewal that waits for it.
+// expiry is a test setup: the revocation of an expired lease is blocked, and a renewal waits for that revocation.
 type expiry struct {
 	*fakeStore
 	revoking chan error // send nil to let the revocation proceed, or an error to fail it
@@ -80,7 +80,7 @@ func TestRenewalDuringExpiry(t *testing.T) {
 			t.Error("the lease was not revoked")
 		}
 		if _, err := e.lessor.Renew(t.Context(), 1); !errors.Is(err, mvcc.ErrLeaseNotFound) {
-			t.Errorf("renewed again: %v", err)
+			t.Errorf("second renewal: got %v, want ErrLeaseNotFound", err)
 		}
 	})
 }
@@ -142,7 +142,7 @@ func TestGrantedAgainDuringExpiry(t *testing.T) {
 	})
 }
 
-// checkpointed grants a lease of 100 s and checkpoints it at 50 s. Then it starts a renewal, which blocks on hold.
+// checkpointed grants a lease of 100 s and checkpoints it at 50 s. Then it starts a renewal, which waits on the channel hold.
 func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan error) {
 	t.Helper()
 	s = begin(mvcc.NewIndex())

@@ -132,13 +132,13 @@ func (s *sharedServer) Do(_ context.Context, request any, _ int) (any, error) {
 func (s *sharedServer) must(request any) {
 	s.t.Helper()
 	if _, err := s.Do(context.Background(), request, 0); err != nil {
-		s.t.Fatalf("%v: %v", request, err)
+		s.t.Fatalf("request %v failed: %v", request, err)
 	}
 }
 
 func (s *sharedServer) alive() bool { return s.Index().Lease(1) != nil }
 
-// lasts checks that lease 1 is revoked after a time between least and most.
+// lasts waits for the revocation of lease 1, and checks that the wait is in the range [least, most].
 func (s *sharedServer) lasts(least, most time.Duration) {
 	s.t.Helper()
 	begun := time.Now()
@@ -159,18 +159,18 @@ func TestRenewalCountsOnAll(t *testing.T) {
 		for range 10 {
 			time.Sleep(9 * time.Second)
 			if ttl, err := b.Renew(t.Context(), 1); ttl != 10 || err != nil {
-				t.Fatalf("%d, %v", ttl, err)
+				t.Fatalf("Renew() = %d, %v, want 10, nil", ttl, err)
 			}
 			for _, s := range []*sharedServer{keeper, b, c} {
 				if left, ok := s.Remaining(1); left != 10*time.Second || !ok {
-					t.Errorf("%v left, %v", left, ok)
+					t.Errorf("Remaining() = %v, %v, want 10s, true", left, ok)
 				}
 			}
 		}
 		c.lasts(10*time.Second, 10*time.Second+nonKeeperDelay/2)
 		time.Sleep(time.Minute)
 		if l.revokes != 1 {
-			t.Errorf("revoked %d times", l.revokes)
+			t.Errorf("got %d revocations, want 1", l.revokes)
 		}
 		if _, err := c.Renew(t.Context(), 1); !errors.Is(err, mvcc.ErrLeaseNotFound) {
 			t.Errorf("a renewal afterwards: %v", err)
@@ -186,7 +186,7 @@ func TestGrantedElsewhere(t *testing.T) {
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 20})
 		time.Sleep(5 * time.Second)
 		if left, ok := b.Remaining(1); left != 15*time.Second || !ok {
-			t.Errorf("%v left, %v", left, ok)
+			t.Errorf("Remaining() = %v, %v, want 15s, true", left, ok)
 		}
 		c := l.join(t, false).start()
 		a.kill()
@@ -211,7 +211,7 @@ func TestKeeperDead(t *testing.T) {
 		b.lasts(10*time.Second+nonKeeperDelay, 10*time.Second+nonKeeperDelay+time.Second/2)
 		time.Sleep(time.Minute)
 		if l.revokes != 50 {
-			t.Errorf("revoked %d times", l.revokes)
+			t.Errorf("got %d revocations, want 50", l.revokes)
 		}
 	})
 }
@@ -252,7 +252,7 @@ func TestRenewalAndExpiry(t *testing.T) {
 			}
 			b.lasts(10*time.Second, 10*time.Second+nonKeeperDelay)
 			if l.revokes != 1 {
-				t.Errorf("revoked %d times", l.revokes)
+				t.Errorf("got %d revocations, want 1", l.revokes)
 			}
 		})
 	}
@@ -320,7 +320,7 @@ func TestRenewalBeforeCheckpoint(t *testing.T) {
 		a, b := l.join(t, true), l.join(t, false).start()
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 20})
 		time.Sleep(17 * time.Second)
-		// b is a little slow, and the keeper stops.
+		// Server b lags while the keeper renews the lease and then writes its last checkpoint.
 		b.lagging.Store(true)
 		hold := make(chan struct{})
 		b.intercept(func(any) error { <-hold; return nil })
@@ -361,7 +361,7 @@ func TestOnlyKeeperRecords(t *testing.T) {
 	})
 }
 
-// silent makes the log fail for this server during d.
+// silent makes all of this server's calls to the log fail for the duration d.
 func (s *sharedServer) silent(d time.Duration) {
 	until := time.Now().Add(d)
 	s.intercept(func(any) error {
@@ -456,8 +456,8 @@ func TestStoppedProcess(t *testing.T) {
 	}
 }
 
-// TestSharedAtRandom: servers grant, renew, revoke, pause, lose the log, lag and become the keeper at random. Every lease
-// expires, but never within its TTL after an acknowledged renewal.
+// TestSharedAtRandom: at random, servers grant, renew, revoke, pause, disconnect from the log, lag and become the keeper. Every lease
+// must expire in the end. After an acknowledged renewal it must last for its full TTL.
 func TestSharedAtRandom(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -46,7 +46,7 @@ func (*Role) weight() int { return 1 }
 // Authentication says whether users must log in. It is immutable.
 type Authentication struct {
 	Enabled bool
-	// Key signs tokens. A restored store has none until a server serves it.
+	// Key signs tokens. After a restore it is empty, until a server starts on the store.
 	Key []byte
 	AuthChange
 }

@@ -20,7 +20,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// authModel is a naive store of users and roles. Scripts recorded from etcd test the order of permissions with the same key.
+// authModel is a naive store of users and roles. It does not model the order of permissions with the same key. Scripts recorded from
+// etcd test that order.
 type authModel struct {
 	rev   int64
 	users map[string]modelUser
@@ -150,7 +151,7 @@ func (m *authModel) grantPermission(r *pb.AuthRoleGrantPermissionRequest) error 
 	if !ok {
 		return ErrRoleNotFound
 	}
-	// randomAuth grants one range per key.
+	// randomAuth grants only one range per start key, so the model need not copy etcd's duplicate permissions.
 	if i := slices.IndexFunc(perms, func(q modelPermission) bool { return q.key == p.key && q.end == p.end }); i >= 0 {
 		perms[i] = p
 	} else {
@@ -352,7 +353,7 @@ func TestRoleDeletedIsOneChange(t *testing.T) {
 	}
 	b, _ = Evaluate(ix, Env{}, []any{&pb.AuthRoleDeleteRequest{Role: "r"}})
 	if len(b.Entries()) != n/2+1 {
-		t.Errorf("%d entries", len(b.Entries()))
+		t.Errorf("got %d entries, want one for the role and one for each of its users", len(b.Entries()))
 	}
 	after := b.Index(l.append(b.Entries()))
 	if after.AuthRev != ix.AuthRev+1 || after.Role("r") != nil {
@@ -360,7 +361,7 @@ func TestRoleDeletedIsOneChange(t *testing.T) {
 	}
 	for name, u := range after.Users() {
 		if !reflect.DeepEqual(u.Roles, []string{"s"}) {
-			t.Errorf("%s has %q", name, u.Roles)
+			t.Errorf("user %s has roles %q, want only s", name, u.Roles)
 		}
 		if !ix.User(name).Has("s") {
 			t.Errorf("user %s changed in the old index", name)
@@ -383,11 +384,11 @@ func TestAuthUnderAlarms(t *testing.T) {
 	b, results := Evaluate(NewIndex(), Env{}, requests)
 	for i, res := range results {
 		if res.Err != nil {
-			t.Errorf("%T: %v", requests[i], res.Err)
+			t.Errorf("%T returned %v, want nil", requests[i], res.Err)
 		}
 	}
 	if u := b.Index(drivers.End{}).User("u"); u == nil || !u.Has("r") {
-		t.Errorf("user %v", u)
+		t.Errorf("got user %v, want a user with role r", u)
 	}
 }
 

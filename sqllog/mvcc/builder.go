@@ -16,8 +16,8 @@ type Builder struct {
 	own     *owner
 	entries []drivers.Entry
 	events  []*Event
-	leases  []int64 // granted, checkpointed or revoked
-	garbage []Freed // not in ix yet
+	leases  []int64 // the ids of the leases that were granted, checkpointed or revoked
+	garbage []Freed // superseded entries that are not in ix.garbage yet
 	record  Record  // the decoded entry being loaded
 	loading int64   // the position of that entry
 	collect bool    // whether to record events and compactions
@@ -51,7 +51,7 @@ func (b *Builder) snapshot() *Index {
 	return &ix
 }
 
-// End returns the end last passed to Index, or else the end of the original index.
+// End returns the log end that was last passed to Index. Before the first call of Index, it returns the end of the original index.
 func (b *Builder) End() drivers.End { return b.ix.End }
 
 // Keys is the number of live keys as built so far.
@@ -131,7 +131,7 @@ func (b *Builder) load(e *drivers.Entry) error {
 	return nil
 }
 
-// Settle is called after a whole log is loaded. It drops the leases that are still provisional (see attach).
+// Settle is called after a whole log is loaded. It drops the leases that a key referred to, but that have no entry (see attach).
 func (b *Builder) Settle() {
 	var gone []int64
 	for l := range b.ix.Leases() {
@@ -184,7 +184,7 @@ func (b *Builder) change(key string, old *record, v Version, value []byte) {
 	}
 }
 
-// advance raises the current revision to main, and adds a mark every markEvery revisions.
+// advance raises the current revision to main. Every markEvery revisions, it records the revision's log position in marks.
 func (b *Builder) advance(main, pos int64) {
 	if main <= b.ix.Rev {
 		return
@@ -236,7 +236,7 @@ func (b *Builder) applyCompaction(rev, pos int64) {
 	}
 	b.ix.Compact, b.ix.compactPos = rev, pos
 	b.compactMarkers(rev)
-	// The last changes before a compaction may be tombstones that are gone by now.
+	// Rev may be too low during a load: the last changes before the compaction may be deletes that were scrubbed since.
 	b.ix.Rev = max(b.ix.Rev, rev)
 }
 

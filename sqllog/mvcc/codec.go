@@ -15,8 +15,8 @@ import (
 const (
 	// KindPut is one put: a version of a key, and its value.
 	KindPut uint8 = 1
-	// KindDelete holds tombstones of one revision, with ascending keys and consecutive subs. So deleting a million keys takes only a
-	// few hundred entries.
+	// KindDelete holds many tombstones of one revision, with ascending keys and consecutive sub revisions. So deleting a million keys
+	// takes only a few hundred entries.
 	KindDelete uint8 = 2
 	// KindLease holds the whole state of a lease after a grant, a checkpoint or a renewal.
 	KindLease uint8 = 3
@@ -35,13 +35,13 @@ const (
 	KindUser uint8 = 9
 	// KindRole is like KindUser, for a role.
 	KindRole uint8 = 10
-	// KindJoined holds the whole state of a member other than the founder, or the permanent removal of any member. Servers without
-	// cluster support would mistake any member for themselves. They do not know this kind, so they refuse the log.
+	// KindJoined holds the whole state of a member other than the founder, or the permanent removal of any member. It is a separate kind
+	// so that Keelson versions without cluster support refuse the log. They would mistake any member for themselves.
 	KindJoined uint8 = 11
 	// KindMarker raises the revision and changes no key.
 	KindMarker uint8 = 12
-	// KindAuth turns authentication on or off. Servers without authentication would show all data to every client. They do not know
-	// this kind, so they refuse the log.
+	// KindAuth turns authentication on or off. Keelson versions without authentication do not know this kind, so they refuse the log.
+	// Otherwise they would show all data to every client.
 	KindAuth uint8 = 13
 	// KindPutBy and KindDeleteBy are KindPut and KindDelete with the name of the user who made the change.
 	KindPutBy    uint8 = 14
@@ -134,7 +134,7 @@ func withUser(user string, kind uint8, meta []byte) (uint8, []byte) {
 	return by, append(named, meta...)
 }
 
-// withoutUser undoes withUser. It returns all other entries as they are.
+// withoutUser undoes withUser. For an entry without a user name, it returns the kind and the meta unchanged.
 func withoutUser(e *drivers.Entry) (user string, kind uint8, meta []byte, err error) {
 	switch e.Kind {
 	case KindPutBy:

@@ -18,7 +18,7 @@ type Record struct {
 	Compact int64
 	// Marker is a revision at which no key changed.
 	Marker int64
-	// Alarm is an alarm that was raised, or disarmed if not Raised.
+	// Alarm is an alarm that changed. Raised is true if it was raised, and false if it was disarmed.
 	Alarm  *Alarm
 	Raised bool
 	// Member is the new state of a member, or its removal.
@@ -26,7 +26,7 @@ type Record struct {
 	// User or Role is a user or role that was changed or removed.
 	User *User
 	Role *Role
-	// Auth says whether authentication is on from then on.
+	// Auth is set if the entry turns authentication on or off.
 	Auth *Authentication
 	// By is the name of the user who made Changes, "" if authentication was off or the server made them.
 	By string

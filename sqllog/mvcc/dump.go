@@ -6,7 +6,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Row is a row of etcd's key bucket. KeyValue is a marshalled mvccpb.KeyValue: only the key for a tombstone, empty for a marker.
+// Row is a row of etcd's key bucket. KeyValue is a marshalled mvccpb.KeyValue. For a tombstone it has only the key. For a KindMarker
+// entry it is empty.
 type Row struct {
 	Main      int64
 	Sub       int32
@@ -82,7 +83,7 @@ func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error)
 	return fn(&d.row)
 }
 
-// dumped is like Kept, but also accepts a tombstone at the compact revision, because a watch may start there.
+// dumped reports whether a dump includes v. Unlike Kept, it accepts a tombstone at the compact revision, as a watch may start there.
 func (ix *Index) dumped(key string, v *Version) bool {
 	if v.Main > ix.Compact {
 		return true

@@ -9,8 +9,8 @@ import (
 const (
 	// maxEffort is how many keys the compares and ranges of a transaction may visit, not counting the largest operation.
 	maxEffort = 2_000_000
-	// A compared value must be read, so it counts as valueEffort keys, plus one for every bytesEffort bytes. etcd's default maximum,
-	// 128 compares of 1.5 MiB values, stays below maxEffort.
+	// A compared value must be read, so it counts as valueEffort keys, plus one key for every bytesEffort bytes. The most that etcd
+	// allows by default is 128 compares of 1.5 MiB values. That stays below maxEffort.
 	valueEffort = 8
 	bytesEffort = 128
 	// maxKeptBytes limits the total size of the values that a transaction rewrites for puts with ignore_value. etcd's default maximum
@@ -39,7 +39,7 @@ func (ix *Index) effort(r *pb.RangeRequest) int64 {
 	}
 	n := ix.Count(rng, ix.Rev)
 	switch {
-	case r.Revision > 0 && r.Revision < ix.Rev: // a read of the past visits every key, even for a count, including deleted keys
+	case r.Revision > 0 && r.Revision < ix.Rev: // a read of an old revision visits every key, even deleted keys and even with CountOnly
 		return n + deferEffort
 	case r.CountOnly:
 		return 1
@@ -49,15 +49,15 @@ func (ix *Index) effort(r *pb.RangeRequest) int64 {
 	return n
 }
 
-// Read is a transaction's range that is deferred to Result.Finish, so that a large range does not delay other writes. It is
-// answered from the state that the transaction saw.
+// Read is a range request of a transaction. It is answered later, by Result.Finish, so that a large range does not delay other writes.
+// The answer comes from the state that the transaction saw.
 type Read struct {
 	ix   *Index
 	r    *pb.RangeRequest
 	resp *pb.RangeResponse
 }
 
-// deferEffort is the number of keys above which a range is deferred, if Env.Later is set. Sorting by value also defers it.
+// deferEffort: with Env.Later, a range is left to Result.Finish if it visits more keys than this, or if it sorts by value.
 const deferEffort = 1000
 
 // read answers a range of a transaction, or leaves it to Result.Finish.

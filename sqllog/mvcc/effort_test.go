@@ -44,8 +44,8 @@ func evaluateOne(ix *Index, l *testLog, r *pb.TxnRequest) error {
 	return results[0].Err
 }
 
-// Checking each put with ignore_value against every earlier delete would take hours here. The last operation is invalid, so only
-// the check runs.
+// The check of a transaction must not compare each ignore_value put with every earlier delete: that would take hours here. The last
+// operation is invalid, so the transaction is checked but does not run.
 func TestDeletesBeforeKeptValues(t *testing.T) {
 	ix, l := filled(t, 1, []byte("v"))
 	const n = 1_000_000
@@ -56,7 +56,7 @@ func TestDeletesBeforeKeptValues(t *testing.T) {
 	}
 }
 
-// A put with ignore_value is refused if any earlier delete without an end covers its key.
+// A put with ignore_value is refused if the transaction has already deleted its key with a range that has no upper bound.
 func TestDeleteFromKeyOnBeforeKeptValue(t *testing.T) {
 	ix, l := filled(t, 3, []byte("v"))
 	for _, c := range []struct {
@@ -151,7 +151,7 @@ func TestLargeValuesCost(t *testing.T) {
 	}
 }
 
-// The values that puts with ignore_value rewrite have a size limit. It is checked before any value is read.
+// Puts with ignore_value write the old values again. The total size of these values is limited, and is checked before any is read.
 func TestKeptBytes(t *testing.T) {
 	ix, _ := filled(t, maxKeptBytes>>20+1, make([]byte, 1<<20))
 	var ops []*pb.RequestOp
@@ -171,7 +171,7 @@ func TestKeptBytes(t *testing.T) {
 	}
 }
 
-// A transaction reads the values that it compares or keeps in groups.
+// A transaction reads many values in one call, both for compares and for puts with ignore_value.
 func TestValuesAreReadTogether(t *testing.T) {
 	const keys = 1000
 	ix, l := filled(t, keys, []byte("v"))
@@ -196,7 +196,7 @@ func TestValuesAreReadTogether(t *testing.T) {
 	}
 }
 
-// A deferred range sees the transaction's earlier operations, and no later change.
+// A range that is deferred to Result.Finish sees the transaction's earlier operations, and no later change.
 func TestDeferredRanges(t *testing.T) {
 	ix, l := filled(t, 3*deferEffort, []byte("v"))
 	every := func(r *pb.RangeRequest) *pb.RequestOp {

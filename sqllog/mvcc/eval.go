@@ -15,7 +15,7 @@ type Checkpoint struct {
 	Term   uint64
 }
 
-// Remaining is the time in seconds that a lease has left. It is ignored if a nonzero Grant or Entry differs from the lease's.
+// Remaining is the time in seconds that a lease has left. If Grant or Entry is set, it must match the lease, or the time is ignored.
 type Remaining struct{ ID, Remaining, Grant, Entry int64 }
 
 // Expire is an internal request that revokes an expired lease. Entry is the last Lease.Entry that the sender saw. The request is
@@ -68,7 +68,7 @@ func (env *Env) ended() error {
 	return env.Ended()
 }
 
-// Result is the outcome of one request: Err, or a response. The response lacks Fills and Reads until Finish is called.
+// Result is the outcome of one request: Err, or a response. Fills and Reads list the missing parts of the response. Finish adds them.
 type Result struct {
 	Response any
 	Fills    []Fill
@@ -158,6 +158,8 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 	case *pb.LeaseRevokeRequest:
 		return ev.revoke(r)
 	case *Expire:
+		// An outdated expiry (see Expire) gets ErrLeaseNotFound even if the lease exists. For the sender, package lessor, this error
+		// means that there is nothing to revoke. The lessor would log any other error as a failure, and retry.
 		if l := ev.b.ix.Lease(r.ID); l == nil || l.position != r.Entry || r.Term != ev.env.Term {
 			return nil, ErrLeaseNotFound
 		}

@@ -88,7 +88,7 @@ func (ev *evaluator) writeAuthentication(a *Authentication) {
 	ev.b.applyAuthentication(a)
 }
 
-// protected reports whether name is root while authentication is on. Only root can turn authentication off again.
+// protected reports whether name is root and authentication is on. Root must then stay, as only root can turn authentication off.
 func (ev *evaluator) protected(name string) bool { return name == RootName && ev.b.ix.AuthEnabled() }
 
 func (ev *evaluator) nextAuth() AuthChange { return AuthChange{AuthRev: ev.b.ix.AuthRev + 1} }
@@ -255,8 +255,9 @@ func (ps byKey) Len() int           { return len(ps) }
 func (ps byKey) Less(i, j int) bool { return bytes.Compare(ps[i].Key, ps[j].Key) < 0 }
 func (ps byKey) Swap(i, j int)      { ps[i], ps[j] = ps[j], ps[i] }
 
-// roleGrantPermission copies two quirks of etcd that clients can see. It replaces a permission with the same range only if that is
-// the first with its start key; otherwise it adds a duplicate. It also sorts permissions with an unstable sort.
+// roleGrantPermission copies two quirks of etcd that clients can see. First, it looks only at the first permission with the same start
+// key. It replaces that permission if the range is equal, and otherwise adds the new one, even as a duplicate. Second, it sorts
+// permissions with an unstable sort.
 func (ev *evaluator) roleGrantPermission(r *pb.AuthRoleGrantPermissionRequest) error {
 	switch {
 	case r.Perm == nil:

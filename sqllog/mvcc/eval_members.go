@@ -19,11 +19,11 @@ import (
 //
 // Each response is the new list of members, a []*Member.
 
-// Founding is an internal request that records the founder. If the log already has a member, the server joins that member's cluster
-// instead. The response is the founder, a *Member.
+// Founding is an internal request that records the cluster's first member, the founder. If the log already has a member, the server
+// joins that member's cluster instead. The response is the founder, a *Member.
 type Founding struct{ *Member }
 
-// Bootstrap founds a cluster of several members at once, unless the log has a member already. The first of them is the founder.
+// Bootstrap creates a cluster of several members, with Members[0] as the founder. It does nothing if the log already has a member.
 type Bootstrap struct {
 	ClusterID uint64
 	Members   []*pb.Member
@@ -84,7 +84,7 @@ func checkQuorum(all, started int) error {
 	return nil
 }
 
-// Ready checks, as etcd's strict mode does, that the started voters remain a quorum. A single member may always add a second.
+// Ready is etcd's strict check: the started voters must still be a quorum afterwards. A cluster of one may always add a second member.
 func (r *AddMember) Ready(members []*pb.Member) error {
 	all, started := voters(members)
 	if r.IsLearner || all == 1 && started == 1 {
@@ -253,7 +253,7 @@ func (ev *evaluator) removeMember(r *RemoveMember) error {
 	if err != nil {
 		return err
 	}
-	// Without the strict check, etcd crashes in this case.
+	// Never remove the last voter. etcd crashes in this case if its strict check is off.
 	if all, _ := voters(members); all == 1 && !m.IsLearner {
 		return ErrNotEnoughStarted
 	}

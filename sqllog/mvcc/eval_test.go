@@ -104,7 +104,7 @@ func TestUnreadableValue(t *testing.T) {
 	}
 	for i, j := range []int{0, 2, 5} {
 		if !proto.Equal(results[j].Response.(proto.Message), alone[i].Response.(proto.Message)) || len(results[j].Fills) != len(alone[i].Fills) {
-			t.Errorf("neighbour %d: %v, alone %v", i, results[j].Response, alone[i].Response)
+			t.Errorf("other request %d: got %v, want %v as in a batch without the failing requests", i, results[j].Response, alone[i].Response)
 		}
 	}
 	if dump(b.Index(ix.End)) != dump(c.Index(ix.End)) {
@@ -140,11 +140,11 @@ func TestManyDeletes(t *testing.T) {
 	ix = b.Index(l.append(b.Entries()))
 	b, results := Evaluate(ix, Env{Values: l.values}, []any{&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}})
 	if got := results[0].Response.(*pb.DeleteRangeResponse); got.Deleted != n || got.Header.Revision != n+2 {
-		t.Fatalf("%v", got)
+		t.Fatalf("got %v, want all keys deleted in one revision", got)
 	}
 	for i, ev := range b.Events() {
 		if ev.Main != n+2 || int(ev.Sub) != i || ev.Prev.Main == 0 {
-			t.Fatalf("event %d: %+v", i, ev)
+			t.Fatalf("event %d is %+v, want the delete's revision, the event's number as Sub, and a Prev", i, ev)
 		}
 	}
 	entries := b.Entries()

@@ -10,12 +10,12 @@ import (
 // revisions and KeyValues that etcd holds up to a revision, once its compaction has finished. The index decides which versions the
 // compaction keeps, so scrubbing does not affect the hash.
 //
-// Up to the compact revision, etcd also skips the versions that a compaction at the hashed revision would free. It skips none if
-// that compaction would free every key.
+// etcd also skips a version at or below the compact revision if a compaction at the hashed revision would free it. There is one
+// exception: if that compaction would free every key, etcd skips nothing.
 type Hasher struct {
 	ix    *Index
 	rev   int64
-	empty bool // no key lives at rev, and there is no marker
+	empty bool // no key exists at rev, and there is no KindMarker entry up to rev
 	sum   uint32
 	buf   []byte
 }

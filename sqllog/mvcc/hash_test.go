@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// modelRow is a row of the key bucket of an etcd.
+// modelRow is a row of etcd's key bucket.
 type modelRow struct {
 	key string
 	v   modelVersion
@@ -58,8 +58,8 @@ func (w modelRow) encode(t *testing.T) (name, value []byte) {
 	return name, value
 }
 
-// modelHash computes HashKV as etcd 3.7 does after a compaction. Up to the compact revision, it skips tombstones. There it also
-// skips the rows that a compaction at rev would free, unless that compaction would free all keys.
+// modelHash computes HashKV as etcd 3.7 does after a compaction. At or below the compact revision it skips two kinds of rows:
+// tombstones, and rows that a compaction at rev would free. It keeps the second kind if that compaction would free all keys.
 func modelHash(t *testing.T, m *model, rev int64) uint32 {
 	t.Helper()
 	keep := map[[2]int64]bool{}
@@ -120,7 +120,7 @@ func TestHash(t *testing.T) {
 				ix = pruned
 				check()
 			}
-			// With everything deleted a compaction would keep nothing.
+			// Also check the hash after all keys are deleted. A compaction then keeps no entry.
 			all := &pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}
 			for _, req := range []any{&pb.CompactionRequest{Revision: m.rev - 3}, all} {
 				b, _ := Evaluate(ix, Env{Values: l.values}, []any{req})
@@ -147,10 +147,10 @@ func TestHashOfEtcd(t *testing.T) {
 	put := func(k, v string) any { return &pb.PutRequest{Key: []byte(k), Value: []byte(v)} }
 	do(put("a", "1"), put("b", "1"), &pb.CompactionRequest{Revision: 3}, put("a", "2"), put("c", "3"))
 	if got := logHash(t, ix, l, 5); got != 1000227552 {
-		t.Errorf("at revision 5: %d", got)
+		t.Errorf("hash at revision 5 = %d, want 1000227552", got)
 	}
 	if got := logHash(t, ix, l, 4); got != 2393049859 {
-		t.Errorf("at revision 4: %d", got)
+		t.Errorf("hash at revision 4 = %d, want 2393049859", got)
 	}
 	do(&pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
 	if got := logHash(t, ix, l, 6); got != 3438234829 {

@@ -33,7 +33,7 @@ type Index struct {
 	auth   *Authentication // nil if authentication is off
 	rights *rightsCache
 	alarms []Alarm
-	// markers are ascending.
+	// markers are the entries that only raise the revision (marker.go), in ascending order.
 	markers []marker
 
 	// members and removed are the current and the former members (invariant I12), sorted by id.
@@ -41,7 +41,7 @@ type Index struct {
 	removed []*Member
 	cluster uint64
 
-	// authRemoval is the position of the newest entry of a user or role, if that is a removal, and otherwise 0.
+	// authRemoval is the position of the newest entry about a user or role, if that entry is a removal. Otherwise it is 0.
 	authRemoval int64
 
 	// compactPos is the position of the entry that set Compact.

@@ -25,7 +25,7 @@ func (*Lease) weight() int { return 1 }
 // Entry returns the log position of the lease's latest grant, checkpoint or renewal. It is the same on every server.
 func (l *Lease) Entry() int64 { return l.position }
 
-// Renewal is like Entry, but ignores checkpoints. It returns 0 if the entry was scrubbed before the log was loaded.
+// Renewal returns the log position of the latest grant or renewal. It returns 0 if that entry was scrubbed before the log was loaded.
 func (l *Lease) Renewal() int64 { return l.renewal }
 
 // attached marks a key as attached to a lease.

@@ -92,7 +92,7 @@ func compareLeases(t *testing.T, what string, ix *Index, m leaseModel, scrubbed 
 	}
 }
 
-// A writer, a follower and a server that loads the scrubbed log all see the same leases, at the same positions.
+// Three servers see the same leases at the same positions: one writes the log, one applies its new entries, one loads it after scrubs.
 func TestLeasesOnSeveralServers(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -239,10 +239,10 @@ func TestRenewUnderAlarms(t *testing.T) {
 		ix, results := sequence(t, NewIndex(), &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: alarm},
 			&Renew{ID: 7}, &Expire{ID: 7, Entry: 3}, &Renew{ID: 7})
 		if results[2].Err != nil || results[2].Response != int64(60) {
-			t.Errorf("%v: a renewal: %v", alarm, results[2])
+			t.Errorf("alarm %v: Renew returned %v, want TTL 60", alarm, results[2])
 		}
 		if corrupt := alarm == pb.AlarmType_CORRUPT; (ix.Lease(7) != nil) != corrupt || corrupt != errors.Is(results[3].Err, ErrCorrupt) {
-			t.Errorf("%v: an expiry: %v", alarm, results[3].Err)
+			t.Errorf("alarm %v: Expire returned %v, want ErrCorrupt and a live lease under CORRUPT, and otherwise a revoked lease", alarm, results[3].Err)
 		}
 	}
 }

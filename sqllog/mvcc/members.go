@@ -16,7 +16,7 @@ import (
 type Member struct {
 	ClusterID uint64
 	*pb.Member
-	// Removed marks a permanent removal. Only the id and the peer URLs remain; Raft may still need the member's vote.
+	// Removed marks a permanent removal. Only the id and the peer URLs are kept, because Raft may still need the member's vote.
 	Removed bool
 
 	founder  bool
@@ -93,7 +93,7 @@ func (b *Builder) applyMember(m *Member) {
 	}
 	b.ix.members = slices.Clone(b.ix.members)
 	if old := b.ix.Member(); m.founder && old != nil && old.founder && old.ID != m.ID {
-		b.dropMember(old.ID) // a log has one founder, the newest
+		b.dropMember(old.ID) // a log has only one founder, so the newer one replaces the older
 	}
 	b.dropMember(m.ID)
 	if m.Removed {

@@ -28,7 +28,7 @@ func TestMemberRoundTrip(t *testing.T) {
 		}
 		got, err := decodeMember(&drivers.Entry{Position: 3, Kind: kind, Meta: meta})
 		if err != nil || got.ClusterID != m.ClusterID || !proto.Equal(got.Member, m.Member) || got.Removed != m.Removed || got.founder != m.founder || got.position != 3 {
-			t.Errorf("got %+v, %v", got, err)
+			t.Errorf("decodeMember() = %+v, %v, want the encoded member at position 3", got, err)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestFounderEncoding(t *testing.T) {
 	b, results := Evaluate(NewIndex(), Env{}, []any{m, m})
 	for i, e := range b.Entries() {
 		if results[i].Err != nil || e.Kind != 8 || string(e.Meta) != string(old) {
-			t.Errorf("%v, kind %d, %x", results[i].Err, e.Kind, e.Meta)
+			t.Errorf("got error %v, kind %d, meta %x, want nil, 8 and the old encoding", results[i].Err, e.Kind, e.Meta)
 		}
 	}
 	loaded := NewIndex().Edit(false)
@@ -90,7 +90,7 @@ func TestBootstrap(t *testing.T) {
 	for _, twins := range [][]*pb.Member{{{ID: 1}, {ID: 1}}, {{ID: 1, PeerURLs: []string{"u"}}, {ID: 2, PeerURLs: []string{"u"}}}} {
 		b, results := Evaluate(NewIndex(), Env{}, []any{&Bootstrap{ClusterID: 1, Members: twins}})
 		if results[0].Err == nil || len(b.Entries()) != 0 {
-			t.Errorf("twins: %v, %d entries", results[0].Err, len(b.Entries()))
+			t.Errorf("duplicate members: got %v and %d entries, want an error and no entries", results[0].Err, len(b.Entries()))
 		}
 	}
 }
@@ -183,7 +183,7 @@ func TestMembersChange(t *testing.T) {
 	)
 	want := &pb.Member{ID: 25, Name: "d", PeerURLs: []string{"http://dd"}, ClientURLs: []string{"http://dc"}}
 	if got := ix.MemberByID(25); got.ClusterID != 9 || got.Founder() || !proto.Equal(got.Member, want) {
-		t.Errorf("%v", got)
+		t.Errorf("member 25 is %v, want voter d of cluster 9 with the updated URLs, and not the founder", got)
 	}
 	if got := results[1].Response.([]*Member)[2]; !got.IsLearner || got.Name != "d" || got.PeerURLs[0] != "http://d" {
 		t.Errorf("an earlier answer is now %v", got)
@@ -249,7 +249,7 @@ func randomMember(r *rand.Rand) any {
 	return &PublishMember{ID: id, Name: fmt.Sprint("m", id), ClientURLs: urls}
 }
 
-// After random requests, the members match the model and include a voter. A loaded log agrees, even after scrubbing.
+// After random requests, the members match the model and include a voter. Loading the log gives the same members, even after a scrub.
 func TestMembersModel(t *testing.T) {
 	for seed := range uint64(30) {
 		r := rand.New(rand.NewPCG(seed, 12))
@@ -320,7 +320,7 @@ func (m membersModel) compare(t *testing.T, ix *Index) {
 		}
 	}
 	if all, _ := voters(Messages(ix.Members())); all == 0 && len(m.members) > 0 || founders > 1 || (ix.Member() == nil) != (len(m.members) == 0) {
-		t.Fatalf("%d vote, %d founders, %v", all, founders, ix.Member())
+		t.Fatalf("got %d voters, %d founders, Member() = %v; a cluster needs a voter, at most one founder and a Member", all, founders, ix.Member())
 	}
 }
 
@@ -335,11 +335,11 @@ func TestFounding(t *testing.T) {
 	for range 3 {
 		for i, r := range results {
 			if m := r.Response.(*Member); r.Err != nil || m.ClusterID != 1 || m.ID != 1 || m.Name != "server 1" {
-				t.Errorf("%d: %v, %v", i, m, r.Err)
+				t.Errorf("request %d: got %v, %v, want server 1 and no error", i, m, r.Err)
 			}
 		}
 		if len(log.entries) != 1 || ix.Member().ClusterID != 1 {
-			t.Errorf("%d entries, cluster %d", len(log.entries), ix.Member().ClusterID)
+			t.Errorf("got %d entries and cluster %d, want 1 and 1", len(log.entries), ix.Member().ClusterID)
 		}
 		ix = log.load(t)
 		b, results = Evaluate(ix, Env{}, []any{founder(3)})
@@ -348,6 +348,6 @@ func TestFounding(t *testing.T) {
 	// Founding also joins a cluster whose first member was recorded by a *Member request.
 	ix, _ = sequence(t, NewIndex(), founder(1).Member)
 	if _, results := sequence(t, ix, founder(2)); results[0].Response.(*Member).ClusterID != 1 {
-		t.Errorf("%v", results[0])
+		t.Errorf("Founding returned %v, want a member of cluster 1", results[0])
 	}
 }

@@ -19,7 +19,7 @@ import (
 type model struct {
 	rev, compact int64
 	keys         map[string][]modelVersion
-	leases       map[int64]int64 // TTL
+	leases       map[int64]int64 // the TTL of each lease, by id
 	auth         authModel
 }
 
@@ -155,7 +155,7 @@ func (m *model) attached(id int64) (keys []string) {
 	return keys
 }
 
-// testLog is a log in memory with holes.
+// testLog is an in-memory log. Scrubs leave gaps in its positions.
 type testLog struct {
 	entries map[int64]drivers.Entry
 	end     drivers.End
@@ -450,8 +450,7 @@ func checkPositions(t *testing.T, ix *Index, l *testLog) {
 	}
 }
 
-// TestModel runs random batches against the model, with compactions, prunes, crashes in the
-// middle of a scrub, and restarts.
+// TestModel runs random batches against the model, with compactions, prunes, crashes in the middle of a scrub, and restarts.
 func TestModel(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

@@ -114,7 +114,7 @@ func (b *Builder) Prune(keys []string, rev int64) (freed []Freed) {
 	return freed
 }
 
-// chain makes a record of versions, newest first.
+// chain builds a record from versions, which must be sorted newest first.
 func chain(versions []Version) *record {
 	var older *past
 	for _, v := range slices.Backward(versions[1:]) {
@@ -123,7 +123,7 @@ func chain(versions []Version) *record {
 	return &record{Version: versions[0], older: older}
 }
 
-// TakeGarbage removes and returns the superseded entries other than puts and deletes. It also drops compacted marks.
+// TakeGarbage removes and returns the superseded entries other than puts and deletes. It also trims compacted revisions from ix.marks.
 func (b *Builder) TakeGarbage() []Freed {
 	g := b.garbage
 	for h := b.ix.garbage; h != nil; h = h.below {

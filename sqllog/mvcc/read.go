@@ -120,7 +120,7 @@ func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection
 		if passes(r, v) {
 			sel.items = append(sel.items, item{k, v})
 		}
-		if sel.Count > limit { // one key beyond the limit is sorted with the others
+		if sel.Count > limit { // as in etcd, one key beyond the limit stays in the list and takes part in the sort
 			if total {
 				sel.Count = ix.Count(rng, rev)
 			}
@@ -136,7 +136,7 @@ func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection
 	return sel, nil
 }
 
-// Range answers a RangeRequest. The response lacks the values that the returned fills name.
+// Range answers a RangeRequest without the values. Pass the returned fills to Fetch to add them.
 func (ix *Index) Range(r *pb.RangeRequest, values Values) (*pb.RangeResponse, []Fill, error) {
 	sel, err := ix.Select(r, values)
 	if err != nil {
@@ -325,7 +325,7 @@ func sortItems(items []item, r *pb.RangeRequest, values Values) error {
 const firstChunk = 10
 
 // Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More.
-// Each chunk has as many keys as etcd's, because a sort target without a sort order sorts within each chunk.
+// Chunks must end at the same keys as in etcd: with a sort target but no sort order, each chunk is sorted on its own.
 func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send func(*pb.RangeResponse, []Fill) error) error {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {

@@ -132,7 +132,7 @@ func TestRestoreRefuses(t *testing.T) {
 		var err error
 		for i := range rows {
 			if err = r.Add(&rows[i]); err != nil && i < len(rows)-1 {
-				t.Errorf("%s: row %d: %v", what, i, err)
+				t.Errorf("%s: row %d was refused with %v, want only the last row refused", what, i, err)
 			}
 		}
 		if !errors.Is(err, ErrBadEntry) {
@@ -163,6 +163,6 @@ func TestMarkers(t *testing.T) {
 		}
 	}
 	if len(ix.markers) != 3 || len(compacted.markers) != 2 {
-		t.Errorf("%v became %v", ix.markers, compacted.markers)
+		t.Errorf("got markers %v before the compaction and %v after it, want 3 markers and 2", ix.markers, compacted.markers)
 	}
 }

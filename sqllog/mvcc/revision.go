@@ -32,14 +32,14 @@ func (r Range) single() bool {
 
 // Version describes one version of a key, without its value. etcd calls this a revision of the key. It is immutable.
 type Version struct {
-	// Main and Sub are the revision: etcd's mod_revision and the number of the change in it.
+	// Main is etcd's mod_revision. Sub numbers the changes within that revision, from 0.
 	Main int64
 	Sub  int32
 	// Size is the length of the value in bytes.
 	Size int32
-	// Create is the create_revision of the key's generation.
+	// Create is etcd's create_revision: the revision of the put that created the key.
 	Create int64
-	// Count is etcd's version: 1 for the first put of a generation, 0 for a tombstone.
+	// Count is etcd's version: 1 for the put that creates the key, 0 for a tombstone.
 	Count int64
 	// Lease is the id of the lease that the key is attached to, or 0.
 	Lease int64

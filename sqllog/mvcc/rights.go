@@ -11,7 +11,7 @@ import (
 // rights are the keys that a user may read and write, by all of the user's roles.
 type rights struct{ read, write ranges }
 
-// ranges are ascending, and neither overlap nor touch.
+// ranges is a sorted list of key ranges that neither overlap nor touch.
 type ranges []Range
 
 // rightsCache keeps the rights of users, by name, as long as no user or role changes.
@@ -26,7 +26,7 @@ func (ix *Index) rightsOf(u *User) *rights {
 	for _, name := range u.Roles {
 		role := ix.Role(name)
 		if role == nil {
-			continue // root needs no entry
+			continue // a user can have the role root even if that role was never created
 		}
 		for _, p := range role.KeyPermission {
 			keys := NewRange(p.Key, p.RangeEnd)

@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/pkg/v3/adt"
 )
 
-// etcdCovers answers as etcd does (server/auth/range_perm_cache.go): by an interval tree of the permissions.
+// etcdCovers reports whether perms cover a key range. It uses an interval tree, as etcd does (server/auth/range_perm_cache.go).
 func etcdCovers(perms []*authpb.Permission, key, end []byte) bool {
 	tree := adt.NewIntervalTree()
 	for _, p := range perms {
@@ -195,7 +195,7 @@ func TestUserOfChange(t *testing.T) {
 	for i, e := range b.Entries() {
 		r, err := Decode(&e)
 		if err != nil || r.By != want[i] || len(r.Changes) != 1 || r.Changes[0].Key != "u1" {
-			t.Errorf("entry %d: by %q, %v, %v", i, r.By, r.Changes, err)
+			t.Errorf("entry %d: got user %q, changes %v, error %v, want the caller's name and one change of u1", i, r.By, r.Changes, err)
 		}
 	}
 	after := b.Index(l.append(b.Entries()))

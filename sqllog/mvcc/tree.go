@@ -9,7 +9,7 @@ const (
 	minItems = maxItems / 4
 )
 
-// weighted is a value in a tree. Each node stores the total weight of its subtree, so a rank or a count costs one descent.
+// weighted is a value in a tree. Each node stores the total weight of its subtree, so rank follows only one path from root to leaf.
 type weighted interface{ weight() int }
 
 // tree is a copy-on-write B+tree from strings to V, ordered by bytes. A tree value is a snapshot, safe for concurrent reads. A
@@ -26,7 +26,7 @@ type node[V weighted] struct {
 	total int // sum of the weights below
 	keys  []string
 	vals  []V        // leaves only, parallel to keys
-	kids  []*node[V] // inner nodes only; keys[i] is a lower bound of kids[i] and above all of kids[i-1]
+	kids  []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
 }
 
 func (n *node[V]) leaf() bool { return n.kids == nil }
@@ -295,7 +295,7 @@ func (n *node[V]) del(o *owner, key string) (delta int) {
 	return delta
 }
 
-// rebalance drops the small child i if it is empty, or joins it with a neighbour if both fit in one.
+// rebalance is called when child i is too small. It drops an empty child, or merges the child with a neighbour if both fit in one node.
 func (n *node[V]) rebalance(o *owner, i int) {
 	if len(n.kids[i].keys) == 0 {
 		n.keys, n.kids = removeAt(n.keys, i), removeAt(n.kids, i)

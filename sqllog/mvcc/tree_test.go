@@ -60,7 +60,7 @@ func checkTree(t *testing.T, r *rand.Rand, tr tree[heavy], want map[string]heavy
 			t.Fatalf("live of %q: %q, want %q", rng, got, live)
 		}
 		if v, ok := tr.get(a); ok != (slices.Contains(keys, a)) || v != want[a] {
-			t.Fatalf("get %q: %v %v", a, v, ok)
+			t.Fatalf("get(%q) = %v, %v, want the same as in the map", a, v, ok)
 		}
 	}
 	if tr.root != nil {
@@ -174,7 +174,7 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// TestPast finds every version of a key that was written very often, in few steps.
+// TestPast writes a key very often. A lookup must find each version in few steps.
 func TestPast(t *testing.T) {
 	const n = 100_000
 	rec := &record{Version: Version{Main: 2, Count: 1}}
@@ -186,7 +186,7 @@ func TestPast(t *testing.T) {
 		want := min(rev/2*2, 2*n)
 		if rev < 2 {
 			if v != nil {
-				t.Fatalf("at %d: %+v", rev, v)
+				t.Fatalf("at(%d) = %+v, want nil", rev, v)
 			}
 			continue
 		}

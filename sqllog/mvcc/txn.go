@@ -106,8 +106,8 @@ func (ev *evaluator) choose(r *pb.TxnRequest) (*branch, error) {
 	return br, nil
 }
 
-// compare reports whether c holds for every key of its range. An empty range counts as one key whose fields are all zero, except
-// that a compare of its value always fails.
+// compare reports whether c is true for every key of its range. If the range has no keys, a compare of the value fails. Any other
+// compare then runs against a key whose fields are all zero.
 func (ev *evaluator) compare(c *pb.Compare) (holds bool, err error) {
 	var effort int64
 	if c.Target == pb.Compare_VALUE {
@@ -194,7 +194,7 @@ func (ev *evaluator) prefetchCompares(compares []*pb.Compare) error {
 	return ev.prefetch(g.positions)
 }
 
-// prefetch reads values in one call, because each read of a remote log costs a round trip. It replaces the last prefetch.
+// prefetch replaces ev.prefetched with the values at positions. It reads them in one call, as each read may cost a round trip.
 func (ev *evaluator) prefetch(positions []int64) error {
 	ev.prefetched = nil
 	if len(positions) < 2 {
@@ -272,8 +272,8 @@ func (ev *evaluator) checkNestedPut(r *pb.PutRequest, c *checked) error {
 	return nil
 }
 
-// checkRange checks a range's revision against the state before the transaction. Unlike in CheckRevision, a negative revision can
-// count as compacted.
+// checkRange checks a range's revision against the state before the transaction. Unlike CheckRevision, it can return ErrCompacted for
+// a negative revision.
 func (ev *evaluator) checkRange(r *pb.RangeRequest) error {
 	switch {
 	case r.Revision > ev.b.ix.Rev:

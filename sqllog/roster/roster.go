@@ -1,8 +1,8 @@
 // Package roster tracks the servers that share a log. Every few seconds each server announces itself in the database, with the
 // position that it has applied. A server that stops announcing itself counts as dead after a while.
 //
-// The server that has run longest is the keeper. It does the shared work, such as scrubbing. That work is safe to repeat, so two
-// keepers, or none, for a moment do no harm.
+// The server that has run longest is the keeper. It does the shared work, such as scrubbing. That work is safe to repeat. So it does
+// no harm if for a moment there are two keepers, or none.
 //
 // The package knows neither SQL nor etcd: a server's description is opaque bytes. Roster.Run is called once. All other methods
 // are safe for concurrent use.
@@ -175,7 +175,7 @@ func (r *Roster) Servers() []drivers.Server {
 	return r.servers
 }
 
-// Keeper reports whether this server is the keeper. It returns false after drivers.PresenceTTL without an announcement.
+// Keeper reports whether this server is the keeper. It returns false if no announcement has succeeded for drivers.PresenceTTL.
 func (r *Roster) Keeper() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -30,7 +30,7 @@ func (s *server) Announce(ctx context.Context, self drivers.Server) ([]drivers.S
 	return s.log.Announce(ctx, self)
 }
 
-// join starts a server, in a synctest bubble.
+// join starts a server. It must be called inside synctest.Test.
 func join(t *testing.T, mem *memory.Store, id uint64) *server {
 	t.Helper()
 	s := &server{t: t, log: mem.Open()}
@@ -188,7 +188,7 @@ func TestReached(t *testing.T) {
 		e.leave()
 		begun := time.Now()
 		if err := <-done; err != nil || time.Since(begun) > time.Second {
-			t.Errorf("%v after %v", err, time.Since(begun))
+			t.Errorf("Reached returned %v after %v, want nil within a second", err, time.Since(begun))
 		}
 		if asked := a.announced.Load() - asked; asked > 3 {
 			t.Errorf("asked %d times in a second", asked)
@@ -264,7 +264,7 @@ func TestTwoInstances(t *testing.T) {
 			}
 		}
 		if b.Keeper() == c.Keeper() {
-			t.Errorf("keepers: %v, %v", b.Keeper(), c.Keeper())
+			t.Errorf("Keeper() is %v on b and %v on c, want exactly one keeper", b.Keeper(), c.Keeper())
 		}
 	})
 }
@@ -293,7 +293,7 @@ func TestJoinFails(t *testing.T) {
 		BecameKeeper: func() { t.Error("BecameKeeper was called") },
 	})
 	if err := r.Join(t.Context(), 1, nil); err == nil || r.Keeper() || len(r.Servers()) != 0 {
-		t.Errorf("%v, keeper %v, %v", err, r.Keeper(), r.Servers())
+		t.Errorf("Join() = %v, Keeper() = %v, Servers() = %v, want an error, false and none", err, r.Keeper(), r.Servers())
 	}
 }
 
@@ -305,7 +305,7 @@ func TestLeavingIsBounded(t *testing.T) {
 		begun := time.Now()
 		a.leave()
 		if took := time.Since(begun); took > leaveTimeout {
-			t.Errorf("leaving took %v", took)
+			t.Errorf("leaving took %v, want at most leaveTimeout", took)
 		}
 	})
 }

@@ -57,7 +57,7 @@ func (w *walk) compaction(position, rev int64) {
 	w.compact = max(w.compact, rev)
 }
 
-// marker checks that a marker raises the revision (rule I2).
+// marker checks that an mvcc.KindMarker entry raises the revision (rule I2).
 func (w *walk) marker(position, rev int64) {
 	if before := max(w.main, w.compact, 1); rev <= before {
 		w.report("I2", position, "a marker of revision %d follows revision %d", rev, before)

@@ -159,7 +159,7 @@ func TestMuchSuperseded(t *testing.T) {
 func TestValidLog(t *testing.T) {
 	all, s := walkLog(t, logOf(t, sampleEntries(t)))
 	if len(all) > 0 {
-		t.Errorf("found %v", all)
+		t.Errorf("got findings %v, want none", all)
 	}
 	want := Summary{Entries: 18, Position: 18, Revision: 9, Compact: -1, Revisions: 8, Keys: 3, Leases: 1, Users: 1, Roles: 1, AuthRevision: 4, Members: 2, Removed: 1}
 	if s != want {
@@ -201,7 +201,7 @@ func TestBroken(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		edit func(log) log
-		want []string // the rules found, in order
+		want []string // the rule names of the expected findings, in order
 		text string   // part of the first finding
 	}{
 		{"a value too short", func(l log) log { l[2].Value = l[2].Value[:1]; return l }, []string{"I7"}, `position 3: the value of key "a" has 1 bytes, but its entry says 2`},
@@ -263,7 +263,7 @@ func expectRules(t *testing.T, all []Finding, want []string, text string) {
 	}
 }
 
-// TestPositions violates the driver's guarantees about positions.
+// TestPositions: Walk reports a log that violates the driver's guarantees about positions.
 func TestPositions(t *testing.T) {
 	keep := func(l []drivers.Entry) []drivers.Entry { return l }
 	for _, c := range []struct {
@@ -335,7 +335,7 @@ func TestErrors(t *testing.T) {
 	for _, op := range []memory.Op{memory.OpReadIndex, memory.OpScan} {
 		log := logOf(t, sampleEntries(t))
 		log.Inject(op, memory.Fault{Err: broken})
-		s, err := Walk(t.Context(), log, Options{Report: func(f Finding) { t.Errorf("found %v", f) }})
+		s, err := Walk(t.Context(), log, Options{Report: func(f Finding) { t.Errorf("got finding %v, want none", f) }})
 		if !errors.Is(err, broken) || s.Findings != 0 {
 			t.Errorf("error %v, want %v", err, broken)
 		}
@@ -380,7 +380,7 @@ func testStore(t *testing.T, r *rand.Rand) {
 	}
 	all, s := walkLog(t, db.Open())
 	if len(all) > 0 {
-		t.Errorf("found %q", all)
+		t.Errorf("got findings %q, want none", all)
 	}
 	ix := store.Index()
 	if s.Revision != ix.Rev || s.Keys != ix.Keys() || s.Compact != ix.Compact || s.Position != ix.End.Position || s.AuthRevision != ix.AuthRev || s.Members != int64(len(ix.Members())) {

@@ -28,7 +28,7 @@ func (f Finding) String() string {
 
 // Summary describes the contents of a log.
 type Summary struct {
-	// Entries is the number of entries present, Position the log's last position, Scrubbed its scrub mark.
+	// Entries is the number of entries present. Position is the log's last position, and Scrubbed the highest deleted position.
 	Entries  int64 `json:"entries"`
 	Position int64 `json:"position"`
 	Scrubbed int64 `json:"scrubbed"`
