@@ -49,7 +49,8 @@ func (n *node) updateTicker(tick *time.Ticker) {
 	tick.Reset(n.log.opts.HeartbeatInterval)
 }
 
-// refuse empties entries that could not be persisted, and fails their appends. It does nothing if other members may have them.
+// refuse removes the data from entries that could not be persisted, so that a retry writes them as no-ops. It fails their appends with
+// the given error. It does nothing unless this member is alone, because other members may have received the entries.
 func (n *node) refuse(entries []*raftpb.Entry, why error) {
 	if !n.alone() {
 		return

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// TestAloneNeedsNoTick hangs if the only member waits for a tick, at its first start or at a later one.
+// A single member must start and restart without waiting for a tick. A tick takes an hour here, so a failure makes the test hang.
 func TestAloneNeedsNoTick(t *testing.T) {
 	dir := t.TempDir()
 	o := Options{

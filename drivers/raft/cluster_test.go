@@ -172,7 +172,7 @@ func TestForceNew(t *testing.T) {
 	end = c.put(10)
 	s, err := c.log(2).Status(t.Context())
 	if err != nil || len(s.Members) != 1 {
-		t.Fatalf("status %+v, %v", s, err)
+		t.Fatalf("Status = %+v, %v, want one member", s, err)
 	}
 	if err := Join(c.options(4), Identity{Cluster: 7, Member: 4}); err != nil {
 		t.Fatal(err)
@@ -215,7 +215,7 @@ func TestForceNewRefused(t *testing.T) {
 	}
 }
 
-// A forced member ignores the old leader, and does not disturb the old cluster.
+// After ForceNew a member ignores the old leader, and does not disturb the old cluster.
 func TestForceNewWhileOthersRun(t *testing.T) {
 	c := newCluster(t)
 	var forced, sent atomic.Int64 // sent counts the messages to the forced member
@@ -299,7 +299,7 @@ func TestForceNewFromDatabase(t *testing.T) {
 	c.same(1, 4, c.put(10))
 }
 
-// After an interrupted ForceNew or ForceNewFromDatabase, Start fails until the forcing is completed.
+// After an interrupted ForceNew or ForceNewFromDatabase, Start fails until ForceNew is repeated and EndForcing is called.
 func TestForceNewInterrupted(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -373,7 +373,7 @@ func TestTransfer(t *testing.T) {
 	}
 }
 
-// RotateLeadership visits all fit voters in turn, and skips a voter that is down.
+// RotateLeadership makes each voter the leader in turn. It skips a voter that the callback rejects, or that is down.
 func TestRotateLeadership(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -492,7 +492,7 @@ func TestConfigureLate(t *testing.T) {
 		t.Error(err)
 	}
 	if s, err := now.Status(t.Context()); err != nil || len(s.Members) != 3 {
-		t.Errorf("%v, %v", s.Members, err)
+		t.Errorf("members = %v, error = %v, want three members", s.Members, err)
 	}
 }
 
@@ -516,7 +516,7 @@ func TestAppendOfATerm(t *testing.T) {
 	}
 }
 
-// One of two members is removed. The other is killed before its next write. After a restart it must not need the removed vote.
+// One of two members is removed. The other is killed before its next write. After a restart it must become the leader on its own.
 func TestKilledAfterTheOtherLeft(t *testing.T) {
 	c := newCluster(t)
 	c.found(2)
@@ -534,6 +534,6 @@ func TestKilledAfterTheOtherLeft(t *testing.T) {
 	c.dirs[id] = killed
 	c.open(id)
 	if leader, _ := c.leader(0); leader != id {
-		t.Errorf("%d leads", leader)
+		t.Errorf("%d leads, want the remaining member", leader)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// command is the payload of a Raft entry. It asks to append batch if the log still ends at after.
+// command is the payload of a Raft entry. It asks to append the batch, but only if the end of the log still equals "after".
 type command struct {
 	after drivers.End
 	batch *drivers.Batch

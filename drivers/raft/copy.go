@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Part is one message of a database copy. The first part has only Stand, the next parts have Rows, and the last has Last.
+// Part is one message of a database copy. The first part sets only Stand (the header), the next ones Rows, and the last one Last.
 type Part struct {
 	Stand *CopyHeader
 	Rows  []sqlite.Row
@@ -33,7 +33,7 @@ type CopyHeader struct {
 // copies tracks the database copies that other members fetch from this member.
 type copies struct {
 	mu sync.Mutex
-	// now counts the running copies by member. since is the set of members that fetched during the current leadership.
+	// now counts the running copies by member. since is the set of members that have fetched since this member became the leader.
 	now   map[uint64]int
 	since map[uint64]bool
 }
@@ -79,8 +79,8 @@ func (c *copies) resetBegun() {
 
 var errCopyTimeout = errors.New("no data arrived for too long")
 
-// ServeCopy streams a copy of the current database to fn, for the member id. It blocks only scrubs. If a call of fn takes longer
-// than Options.CopyTimeout, ServeCopy returns an error, and that call may still be running.
+// ServeCopy streams a copy of the current database to fn, for the member id. Scrubs wait until it returns, but other work continues.
+// If a call of fn takes longer than Options.CopyTimeout, ServeCopy returns an error, and that call may still be running.
 func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) error {
 	release, err := l.lockForCopy(ctx)
 	if err != nil {
@@ -162,13 +162,13 @@ type fetched struct {
 	snap *raftpb.Snapshot
 	// later is the newest marker that a leader offered during the fetch.
 	later *raftpb.Snapshot
-	// given is set once Raft has received the marker or no longer needs it. installed is set once the copy is the database.
+	// given is set once Raft has received snap or no longer needs it. installed is set once the copy has replaced the database.
 	given, installed bool
 	// dropped is set while the copy is being deleted.
 	dropped bool
 }
 
-// offer records another marker from a leader.
+// offer records a marker (a Raft snapshot without rows) that a leader sent after the fetch began.
 func (f *fetched) offer(snap *raftpb.Snapshot) {
 	index := snap.GetMetadata().GetIndex()
 	switch {
@@ -191,7 +191,7 @@ func (f *fetched) arrived(header *CopyHeader) {
 }
 
 // covers reports whether the copy has all batches up to the marker snap. If both end at the same batch, their hashes must match. The
-// marker may then be later than the copy's mark, because some Raft entries append nothing.
+// marker's Raft index may then be higher than the copy's, because some Raft entries append no batch.
 func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {
@@ -200,7 +200,7 @@ func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	entry, hash := decodeMark(s.Mark)
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if s.End == markerEnd {
-		// A database without a mark is older than its Raft log.
+		// Index 0 means that the database has no mark to compare: it was written before its Raft log was created.
 		return entry.index == 0 || entry.index <= index && entry.term <= term && hash == chained
 	}
 	return s.End.Position > markerEnd.Position && entry.index > index && entry.term >= term
@@ -298,7 +298,7 @@ func (l *Log) removeCopy() {
 }
 
 // checkNotBehind rejects a copy that ends before this member's log. That can happen after a crash during install, which leaves the
-// database ahead of the Raft log. The source's database lags behind its commit index, and may be older.
+// database ahead of the Raft log. The sender's database may then be older, because it lags behind the sender's commit index.
 func (l *Log) checkNotBehind(header *CopyHeader) error {
 	if end, _ := l.tail.ends(); header.End.Position < end.Position {
 		return fmt.Errorf("the copy ends at %d, but this member has the log up to %d", header.End.Position, end.Position)
@@ -429,8 +429,8 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 // stuckTicks is how long the leader waits for a member to start fetching a copy.
 const stuckTicks = 50
 
-// retrySnapshots makes Raft probe each member that has needed a copy for stuckTicks, because the member's answer may be lost. It
-// skips members that are fetching from this leader.
+// retrySnapshots makes Raft probe each member that has needed a database copy for stuckTicks. The member's answer to MsgSnap may have
+// been lost. Members that are fetching from this leader are skipped.
 func (n *node) retrySnapshots() {
 	if n.state != raft.StateLeader {
 		clear(n.stuck)

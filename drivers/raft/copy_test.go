@@ -63,7 +63,7 @@ func TestInstallAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b := n.log.Known(); b.End != c.log(1).Known().End {
-		t.Errorf("the log ends at %v", b.End)
+		t.Errorf("the log ends at %v, want the end of member 1's log", b.End)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestFollowEndsWhenReplaced(t *testing.T) {
 			return errSeen
 		})
 		if !errors.Is(err, errSeen) || calls != 1 {
-			t.Fatalf("%v after %d calls", err, calls)
+			t.Fatalf("Follow = %v after %d calls, want errSeen after 1", err, calls)
 		}
 	}
 }
@@ -310,7 +310,8 @@ func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	return begun, hold, copies
 }
 
-// behind makes one of three members lag behind both other Raft logs, and waits until it starts to fetch a copy.
+// behind isolates one of three members until the other two have removed the Raft entries that it needs. It then reconnects the member,
+// and waits until the member starts to fetch a copy.
 func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 	c.t.Helper()
 	leader, l := c.leader(0)
@@ -535,7 +536,7 @@ func TestCovers(t *testing.T) {
 		"another batch there":        {marker(entryID{7, 3}, nil, drivers.End{Position: 20}, 99), false},
 	} {
 		if header.covers(test.marker) != test.covers {
-			t.Errorf("%s: covered: %v", name, !test.covers)
+			t.Errorf("%s: covers = %v, want the opposite", name, !test.covers)
 		}
 	}
 }

@@ -24,7 +24,7 @@ func TestCounts(t *testing.T) {
 		c.same(first, id+1, end)
 		counts, clustered := c.log(id + 1).Counts()
 		if !clustered || counts.LeaderChanges == 0 || counts.Applied == 0 || counts.Committed < counts.Applied || counts.Installing {
-			t.Errorf("member %d: %+v", id+1, counts)
+			t.Errorf("member %d: Counts = %+v, want a leader change, 0 < Applied <= Committed, and no install", id+1, counts)
 		}
 	}
 	s, err := l.Status(t.Context())
@@ -32,7 +32,7 @@ func TestCounts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if counts, _ := l.Counts(); counts.Committed != s.Commit || counts.Applied != s.Applied {
-		t.Errorf("%+v, and the status is %+v", counts, s)
+		t.Errorf("Counts = %+v, Status = %+v, want the same indexes", counts, s)
 	}
 	follower := first%3 + 1
 	before, _ := c.log(follower).Counts()
@@ -56,7 +56,7 @@ func TestCountsAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if counts, clustered := l.Counts(); !clustered || counts.LeaderChanges < 1 {
-		t.Errorf("%v %+v", clustered, counts)
+		t.Errorf("after Grow: ok = %v, counts = %+v, want true and a leader change", clustered, counts)
 	}
 }
 
@@ -108,7 +108,7 @@ func TestLateHeartbeats(t *testing.T) {
 	} {
 		n.state, now = c.state, now.Add(c.after)
 		if n.counts.tick(n, now); n.counts.late.Load() != c.want {
-			t.Errorf("%v after %v: %d, want %d", c.state, c.after, n.counts.late.Load(), c.want)
+			t.Errorf("%v after %v: %d late heartbeats, want %d", c.state, c.after, n.counts.late.Load(), c.want)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// requestCut asks the loop to cut the Raft log, if that log is long enough.
+// requestCut asks the Raft loop to remove old entries from the Raft log, if that log is long enough.
 func (l *Log) requestCut(n *node) {
 	_, mark := l.saved()
 	entry, _ := decodeMark(mark)
@@ -31,14 +31,14 @@ func (l *Log) requestCut(n *node) {
 	n.post(n.cut)
 }
 
-// cut advances the marker and removes the Raft entries before it, except those retained for other members.
+// cut advances the marker (Raft's snapshot) and removes the Raft entries before it, except those retained for other members.
 func (n *node) cut() {
 	if size, err := n.wal.Size(); err == nil && size < 2*raftLogBytes && n.log.held() {
 		return
 	}
 	index, err := n.moveMarker()
 	if err == nil && index > 0 {
-		// Operators search for this message of etcd.
+		// The message is the same as etcd's, because operators search for it.
 		n.logger.Info("saved snapshot to disk", "snapshot-index", index)
 		keep := n.keepFrom(index)
 		if err = n.wal.Compact(keep); err == nil {
@@ -50,9 +50,10 @@ func (n *node) cut() {
 	}
 }
 
-// moveMarker advances the marker to the end of the saved database, and returns the new index. It returns 0 if the marker cannot
-// move. A marker needs the configuration and the end of the log as of its entry. The configuration is unknown before confIndex. The
-// end is unknown while the database is ahead of the applied index, after a start or a copy.
+// moveMarker advances the marker to the end of the saved database, and returns the new index. It returns 0 if the marker cannot move.
+// A marker records the configuration and the end of the log at its index, so both must be known. The configuration is unknown before
+// confIndex. The end is unknown while the database is ahead of the applied index, which can happen after a start or after a copy was
+// installed.
 func (n *node) moveMarker() (uint64, error) {
 	end, mark := n.log.saved()
 	entry, hash := decodeMark(mark)
@@ -97,7 +98,7 @@ func (n *node) keepFrom(marked uint64) uint64 {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {
 			case !n.active(id) && !n.log.copies.fetches(id):
-				// The member is down. A returning member may start a fetch before the next tick marks it active.
+				// The member is down, so retain nothing for it. A member that fetches is up, even if no tick has marked it active yet.
 			case pr.State == tracker.StateSnapshot && !n.log.copies.begun(id):
 				// The member may be fetching from the previous leader, and need the entries after an older marker.
 				index = 0

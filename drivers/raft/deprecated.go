@@ -12,7 +12,7 @@ import (
 // unnamed is the identity of a server that startAlone has started.
 var unnamed = Identity{Member: 1}
 
-// whileStarted calls fn. For programs that never call Start, it starts the log first and keeps Grow waiting.
+// whileStarted calls fn, and blocks Grow until fn returns. If the program has not called Start, it first calls startAlone.
 func (l *Log) whileStarted(fn func() error) error {
 	if l.node.Load() == nil {
 		if err := l.startAlone(l.ctx); err != nil {

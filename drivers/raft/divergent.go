@@ -7,9 +7,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Members that lost their data can found the cluster again while a member with data is down. That member returns with a different
-// log. Raft does not notice, because it assumes that committed entries are equal everywhere. Two checks detect it: the member has
-// more committed entries than the leader (isDivergent), or a command expects an unknown end (applyToTail).
+// Members that lost their data can bootstrap the cluster again while a member with data is down. That member returns with a different
+// log. Raft does not notice, because it assumes that committed entries are equal everywhere. Two checks detect it: the member has more
+// committed entries than the leader (isDivergent), or a command expects an end that the member's log never had (applyToTail).
 
 // isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.
 func (n *node) isDivergent(m *raftpb.Message) bool {

@@ -10,10 +10,10 @@
 //   - loop: the goroutine that drives Raft (node.run).
 //   - persist: write and sync the Raft log.
 //   - flush: move batches from the tail into the database, which keeps them in memory.
-//   - save: write the database to its file. The database decides when. The flusher also asks for it after a delay.
+//   - save: write the database to its file. The database decides when. The flusher also asks for a save after a delay.
 //   - mark: the index and term of a batch's Raft entry, and the hash of the log. It is stored in the database.
-//   - marker: Raft's snapshot, without data. The Raft log is not needed before it.
-//   - alone: there is no other member. In contrast, "the only voter" may have learners.
+//   - marker: Raft's snapshot, without data. The Raft entries up to it may be removed.
+//   - alone: there is no other member. In contrast, a cluster with an "only voter" may also have learners.
 //
 // # The path of a write
 //

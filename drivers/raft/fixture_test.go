@@ -184,7 +184,7 @@ func (c *cluster) close(id uint64) {
 	delete(c.stop, id)
 }
 
-// found makes and opens a cluster of n members.
+// found bootstraps and opens a cluster of n members.
 func (c *cluster) found(n int) {
 	c.t.Helper()
 	var voters []uint64

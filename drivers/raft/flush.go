@@ -14,7 +14,7 @@ const (
 	// The tail is flushed when flushBytes are pending. It is flushed and saved when a batch has waited for flushDelay.
 	flushDelay = 30 * time.Second
 	flushBytes = 1 << 20
-	// burstDelay replaces flushDelay while flushBytes arrive within burstDelay. This frees memory soon after a burst.
+	// burstDelay replaces flushDelay during a burst, when flushBytes arrive in less than burstDelay. So memory is freed soon afterwards.
 	burstDelay = time.Second
 	// maxPending limits the unflushed bytes. At the limit the loop stops applying entries.
 	maxPending = 64 << 20
@@ -81,7 +81,7 @@ func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 	return nil
 }
 
-// awaitFlush waits until a flush is due. If delay is nil, flushDelay starts with the first batch.
+// awaitFlush waits until a flush is due. If delay is nil, it starts a timer of flushDelay once a batch is pending.
 func (l *Log) awaitFlush(ctx context.Context, delay <-chan time.Time) flushReason {
 	for {
 		filled := l.tail.filled.Next()

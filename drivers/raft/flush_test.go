@@ -36,7 +36,7 @@ func TestNoFile(t *testing.T) {
 	l.file = file
 	l.fileMu.Unlock()
 	if err := l.flush(t.Context()); err != nil || l.tail.pending() > 0 {
-		t.Errorf("%v, %d bytes wait", err, l.tail.pending())
+		t.Errorf("flush = %v with %d bytes pending, want nil and 0", err, l.tail.pending())
 	}
 }
 
@@ -109,8 +109,8 @@ func TestKeptForActive(t *testing.T) {
 	}
 }
 
-// A single server can stop while its disk is full. An append that does not fit in the Raft log is refused. A persisted append that
-// waits for the database is uncertain, and is present after a restart.
+// A single server can stop while its disk is full. An append that does not fit in the Raft log is refused. An append that is in the
+// Raft log, but waits for room in the database, returns ErrUncertain. Its batch is present after a restart.
 func TestStopWithoutRoom(t *testing.T) {
 	const raftLog, database = "for the Raft log", "for the database"
 	for full, want := range map[string]error{raftLog: drivers.ErrNoSpace, database: drivers.ErrUncertain} {
@@ -150,7 +150,7 @@ func TestStopWithoutRoom(t *testing.T) {
 			c.open(1)
 			_, l = c.leader(0)
 			if b, err := l.ReadIndex(t.Context()); err != nil || (b.End.Batch == batch.ID) != (full == database) {
-				t.Errorf("the log ends at %v: %v", b.End, err)
+				t.Errorf("ReadIndex = %v, %v, want the batch only if it reached the Raft log", b.End, err)
 			}
 		})
 	}
@@ -186,7 +186,7 @@ func testTwoDisks(t *testing.T, failure error) {
 	for _, database := range []error{nil, errFull, nil} {
 		l.setDiskError(&l.database, database)
 		if err := l.Failure(); !errors.Is(err, failure) {
-			t.Errorf("%v", err)
+			t.Errorf("Failure = %v, want the Raft log's error", err)
 		}
 	}
 	room.Store(true)
@@ -213,7 +213,7 @@ func TestDatabaseAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	last := newBatch(1, 10)
-	if err := l.Append(t.Context(), end, last); err != nil { // the Raft log's file is open
+	if err := l.Append(t.Context(), end, last); err != nil { // succeeds, because the Raft log's file is already open
 		t.Fatal(err)
 	}
 	l.requestSave()

@@ -16,11 +16,11 @@ import (
 )
 
 // ForceNew makes this member the only member of its cluster, after the majority is permanently lost. It treats every Raft entry as
-// committed, because the entry may have been acknowledged. Call it before Start. It changes nothing if may returns an error, or if
-// the Raft log shows that the member was removed (ErrRemoved).
+// committed, because the entry may have been acknowledged. Call it before Start. It changes nothing if the callback "may" returns an
+// error, or if the Raft log shows that the member was removed (ErrRemoved).
 //
-// Until EndForcing, Start fails in any process that has not called ForceNew. The database may have batches that the other members
-// never committed, while the log still lists those members.
+// Until EndForcing, Start fails in any process that has not called ForceNew. The reason is that the log still lists the other members,
+// but the database may have batches that they never committed.
 func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	id := l.wal.Identity()
 	if l.known.removed {
@@ -35,7 +35,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	if err := l.replay(ctx, &l.known, func() bool { return true }); err != nil {
 		return err
 	}
-	if err := l.saveAll(ctx); err != nil { // the new Raft log has none of the entries (R2)
+	if err := l.saveAll(ctx); err != nil { // save first: the new Raft log will not have these entries (R2)
 		return err
 	}
 	hs, _, err := l.wal.InitialState()
@@ -65,7 +65,7 @@ func (l *Log) EndForcing() error {
 	return syncdir.Strict(filepath.Dir(l.opts.Dir))
 }
 
-// HadRaftLog reports whether the database has a mark. If so, the newest acknowledged writes may be only in its Raft log.
+// HadRaftLog reports whether the database was used with a Raft log. If so, the newest acknowledged writes may be only in that log.
 func (l *Log) HadRaftLog() bool {
 	_, mark := l.fileEnd()
 	return mark != sqlite.Mark{}

@@ -5,16 +5,17 @@ import "sort"
 // Hash is the hash of all commands up to a position. Members with the same log have the same hashes.
 type Hash struct {
 	Position int64
-	// Sum is 0 if no command ends there.
+	// Sum is 0 if no command ends at Position.
 	Sum uint64
 }
 
-// Hashes returns up to most hashes from the tail, in ascending order and at even distances. The last one is that of the log's end.
+// Hashes returns evenly spaced hashes of the batches in memory, in ascending order. The parameter most limits their number. The last
+// hash is that of the log's end.
 func (l *Log) Hashes(most int) []Hash {
 	return l.tail.hashes(most)
 }
 
-// HashesAt returns the hashes at the given positions. It omits positions outside the tail.
+// HashesAt returns the hashes at the given positions. It omits positions that are not in memory.
 func (l *Log) HashesAt(positions []int64) []Hash {
 	return l.tail.hashesAt(positions)
 }

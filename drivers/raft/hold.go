@@ -11,7 +11,7 @@ import (
 // While another program copies the data directory, the database is not saved and the Raft log only grows. So the copy looks like the
 // result of a crash. See DESIGN.md, "A copy of a running directory".
 
-// watchOutsiders starts to detect such programs. The database and the Raft log must be open.
+// watchOutsiders starts to detect programs that copy the data directory. The database and the Raft log must be open.
 func (l *Log) watchOutsiders() {
 	err := l.withFileLocked(func(f *sqlite.Log) error {
 		name := filepath.Base(f.Path())

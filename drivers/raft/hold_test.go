@@ -26,7 +26,7 @@ func putBack(t *testing.T, from, to string) {
 	}
 }
 
-// kill closes a member, and leaves its files as they were before that.
+// kill simulates a crash: it closes a member, but keeps the member's files as they were before the close.
 func (c *cluster) kill(id uint64) {
 	c.t.Helper()
 	dir := copied(c.t, c.dirs[id])
@@ -82,7 +82,7 @@ func TestOldRaftLog(t *testing.T) {
 	}
 	err = l.Start(func(Identity) (Network, error) { return noNetwork{}, nil })
 	if err = errors.Join(err, l.Close()); !errors.Is(err, errOldRaftLog) {
-		t.Fatalf("start: %v", err)
+		t.Fatalf("Start = %v, want errOldRaftLog", err)
 	}
 	c.forceAndKill(1)
 	c.open(1)
@@ -113,7 +113,7 @@ func TestHold(t *testing.T) {
 	}
 	defer f.Close()
 	before, _ := l.saved()
-	c.put(10) // waits for a running cut
+	c.put(10) // returns only after a running node.cut has finished
 	names, err := filepath.Glob(filepath.Join(c.options(1).Dir, "*"))
 	if err != nil || len(names) == 0 {
 		t.Fatal(names, err)
@@ -134,7 +134,7 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// A program reads past the last frame, pauses during many writes, and reads on.
+// A program that copies a segment reads past the last frame, pauses during many writes, and reads the rest. Its copy must be valid.
 func TestReaderPauses(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -179,7 +179,7 @@ func TestFailedSaveIsRepeated(t *testing.T) {
 	}
 }
 
-// kubeadm puts a backup in place before it stops the server. The server must not change those files.
+// kubeadm replaces the data directory with a backup before it stops the server. The server must not change those files.
 func TestBackupUnderRunningServer(t *testing.T) {
 	c := newCluster(t)
 	c.dirs[1] = t.TempDir()

@@ -32,7 +32,7 @@ func TestInboxOverflow(t *testing.T) {
 		}
 	}
 	if busy < 3*inboxBytes/maxMessage {
-		t.Errorf("%d messages were dropped", busy)
+		t.Errorf("%d messages were dropped, want at least three quarters", busy)
 	}
 	for range 2 * inboxSize {
 		if err := l.Deliver(message(raftpb.MsgHeartbeat)); err != nil {
@@ -40,7 +40,7 @@ func TestInboxOverflow(t *testing.T) {
 		}
 	}
 	if err := l.Deliver(message(raftpb.MsgSnap)); !errors.Is(err, ErrBusy) {
-		t.Errorf("a snapshot: %v", err)
+		t.Errorf("Deliver(MsgSnap) = %v, want ErrBusy", err)
 	}
 	n.inbox.mu.Lock()
 	if n.inbox.bytes > inboxBytes || len(n.inbox.messages) > inboxSize {
@@ -62,7 +62,7 @@ func TestInboxLarge(t *testing.T) {
 		t.Error(err)
 	}
 	if got := b.takeAll(); len(got) != 1 {
-		t.Errorf("%d messages", len(got))
+		t.Errorf("takeAll returned %d messages, want 1", len(got))
 	}
 	if err := b.push(m); err != nil {
 		t.Error(err)

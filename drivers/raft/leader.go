@@ -37,7 +37,8 @@ func (l *Log) AwaitLeader(ctx context.Context) error {
 	}
 }
 
-// Transfer makes another voter the leader. It returns drivers.ErrNoQuorum if that takes longer than an election timeout.
+// Transfer moves the leadership to the given voter, and waits until that voter leads. It returns drivers.ErrNoQuorum if that takes
+// longer than an election timeout. Resign and RotateLeadership call Transfer, but choose the voter themselves.
 func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	n := l.node.Load()
 	if n == nil {
@@ -63,7 +64,8 @@ func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	}
 }
 
-// Resign transfers the leadership to the most up-to-date voter that fit accepts, if any. On a follower it does nothing.
+// Resign transfers the leadership to the best successor: the most up-to-date voter for which fit returns true. Active voters are
+// preferred. Unlike RotateLeadership, it tries only one voter. It does nothing on a follower, or if no voter fits.
 func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {
@@ -85,9 +87,9 @@ func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	return l.Transfer(ctx, to)
 }
 
-// RotateLeadership transfers the leadership to the next voter that fit accepts, in cyclic order of IDs. If that fails, it tries
-// the voter after it. Use RotateLeadership for a problem that other members may share: every fit voter gets a turn. On a follower
-// it does nothing.
+// RotateLeadership transfers the leadership to the next voter, in cyclic order of IDs, for which fit returns true. If the transfer
+// times out, it tries the following voter. Use it for a problem that other members may share: every such voter gets a turn, whereas
+// Resign could pass the leadership back and forth between two. On a follower it does nothing.
 func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {

@@ -62,9 +62,9 @@ type Log struct {
 	unresolved atomic.Bool
 	copies     copies
 	forced     bool        // ForceNew or ForceNewFromDatabase was called; not used after Start
-	unbegun    atomic.Bool // set by Start before it creates the network
+	unbegun    atomic.Bool // see AwaitsFirstEntry; set by Start before it creates the network
 
-	// outsiders are programs that copy the data directory, and holding is the last answer of held.
+	// outsiders detects other programs that copy the data directory. holding is the last result of Log.held.
 	outsiders copywatch.Watcher
 	holding   atomic.Bool
 
@@ -109,7 +109,7 @@ func (l *Log) withFileLocked(fn func(*sqlite.Log) error) error {
 	return fn(l.file)
 }
 
-// allCopies is a scrub's weight in Log.copying. A copy has weight 1.
+// allCopies is the full capacity of the semaphore Log.copying. A scrub acquires all of it, and a copy or a load acquires 1.
 const allCopies = math.MaxInt64
 
 // lockForCopy waits for a running scrub, and blocks scrubs until release is called.
@@ -121,7 +121,7 @@ func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 }
 
 // lockForScrub waits for running copies and loads, and blocks them until release is called. Copies can be slow, so a scrub that is
-// still waiting does not block new ones.
+// still waiting does not block new copies.
 func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()
@@ -151,7 +151,7 @@ func (l *Log) fileEnd() (end drivers.End, mark sqlite.Mark) {
 	return end, mark
 }
 
-// saved returns where the database ends on its disk.
+// saved returns the end and the mark of the database file, without the changes that are only in memory.
 func (l *Log) saved() (end drivers.End, mark sqlite.Mark) {
 	_ = l.withFileLocked(func(f *sqlite.Log) error {
 		end, mark = f.Saved()
@@ -419,7 +419,7 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	return l.ScrubIn(ctx, l.Epoch(), positions)
 }
 
-// Epoch implements drivers.Followed: it rises when the file is replaced.
+// Epoch implements drivers.Followed: it increases each time a fetched copy replaces the database.
 func (l *Log) Epoch() uint64 { return l.epoch.Load() }
 
 // ScrubIn implements drivers.Followed.
@@ -467,7 +467,7 @@ func (l *Log) Moved(ctx context.Context, than drivers.End) error {
 	}
 }
 
-// Size implements drivers.Sizer. It counts the database and the batches that wait for it. Like etcd, it leaves out the Raft log.
+// Size implements drivers.Sizer. It counts the database and the unflushed batches. Like etcd, it leaves out the Raft log.
 func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	err = l.withFileLocked(func(f *sqlite.Log) error {
 		total, inUse, err = f.Size(ctx)
@@ -488,7 +488,7 @@ func (l *Log) Reading() (n int) {
 
 // Check implements drivers.Checker.
 func (l *Log) Check(ctx context.Context, report func(string)) error {
-	defer l.outsiders.Reset() // the check opens the database once more
+	defer l.outsiders.Reset() // Check opens the database file again, which must not count as a copy by another program
 	return l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Check(ctx, report) })
 }
 

@@ -130,7 +130,8 @@ func (l *Log) Removed() <-chan struct{} {
 	return nil
 }
 
-// Failed returns a channel that is closed when the Raft log fails and the member needs a restart. It is nil before Start.
+// Failed returns a channel that is closed when the Raft loop ends with a permanent error. The member then needs a restart, and Failure
+// returns the error. A disk error that is being retried does not close the channel. The channel is nil before Start.
 func (l *Log) Failed() <-chan struct{} {
 	if n := l.node.Load(); n != nil {
 		return n.failed
@@ -150,7 +151,8 @@ func (l *Log) ConfigMatches(want []Member) bool {
 	return n != nil && nextChange(n.conf.Load(), n.id, want) == nil
 }
 
-// Failure returns the error that ended the loop or that prevents writes to a disk, if any.
+// Failure returns the error that currently prevents writes, or nil. The error is permanent if it has ended the Raft loop, which also
+// closes the channel of Failed. Otherwise it is a disk error, such as a full disk, and is cleared when a retry succeeds.
 func (l *Log) Failure() error {
 	if n := l.node.Load(); n != nil {
 		if p := n.failure.Load(); p != nil {
@@ -160,11 +162,11 @@ func (l *Log) Failure() error {
 	return l.unwritable()
 }
 
-// Configure changes the configuration to want, one member at a time, and waits until this member has applied it. On a follower it
-// returns drivers.ErrNotLeader.
+// Configure makes Raft's configuration match the list want, one member at a time, and waits until this member has applied it. On a
+// follower it returns drivers.ErrNotLeader.
 //
 // A leader does not remove itself. It makes the other changes, and then transfers the leadership. If it left before all members had
-// learned of the commit, the rest might lack a majority.
+// learned that its removal is committed, the rest might lack a majority.
 func (l *Log) Configure(ctx context.Context, want []Member) error {
 	_, term, _, _ := l.Leader()
 	return l.ConfigureIn(ctx, term, want)
@@ -212,7 +214,7 @@ const configureRetryDelay = 500 * time.Millisecond
 // errLeaves means that the only remaining change removes the leader. The next leader must make it.
 var errLeaves = errors.New("raft: the leader is to leave")
 
-// change proposes the next change towards want.
+// change proposes one change that brings the configuration closer to want. It returns true if no change is needed.
 func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	cc := nextChange(n.conf.Load(), n.id, want)
 	if cc == nil {
@@ -277,8 +279,8 @@ func (l *Log) Unreachable(id uint64) {
 	}
 }
 
-// SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching from this one.
-// Otherwise the leader would stop retaining the entries that follow the copy.
+// SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching a copy from this
+// leader. A report would then make the leader stop retaining the entries that follow the copy.
 func (l *Log) SnapshotLost(id uint64) {
 	n := l.node.Load()
 	if n == nil {

@@ -152,7 +152,7 @@ func (n *node) run(ctx context.Context) error {
 		}
 		n.dropCopy()
 		n.updateTicker(tick)
-		// The loop waits last: the only voter has begun its election before run, and must not wait for a tick.
+		// Wait only at the end of an iteration. A sole voter starts its election before run, and must finish it without a tick.
 		select {
 		case <-ctx.Done():
 			return n.persistCommitIndex()
@@ -182,8 +182,8 @@ func (n *node) drain() {
 
 // step handles a message from another member. Raft sees a MsgSnap only after the copy was fetched.
 //
-// The only voter ignores senders outside its configuration. They exist if a new cluster was forced while the old one runs. The old
-// leader must not take this member back, and this member's answers must not disturb the old cluster.
+// If this member is the only voter, it ignores senders outside its configuration. Such senders exist after ForceNew, if the old
+// cluster still runs. The old leader must not take this member back, and this member's answers must not disturb the old cluster.
 func (n *node) step(m *raftpb.Message) {
 	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) {
 		return

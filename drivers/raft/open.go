@@ -42,7 +42,8 @@ func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	return create(o.withDefaults(), id, beginning(voters, end, 0))
 }
 
-// origin identifies a cluster's initial log, and is 0 for an empty one. A restored batch's ID is a hash of all data before it.
+// origin identifies a cluster's initial log, and is 0 for an empty one. It uses the ID of the last batch. After a restore, that ID is
+// a hash of all data before the batch.
 func origin(end drivers.End) uint64 {
 	if end == (drivers.End{}) {
 		return 0
@@ -110,8 +111,8 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	return err
 }
 
-// Found creates a Raft log for the open database, with this server as the only member. Call it before Start. If dir is not empty, it
-// overrides Options.Dir.
+// Found founds a cluster with this server as the only member: it creates a Raft log for the open database. Call it before Start. If
+// dir is not "", it overrides Options.Dir.
 func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	l.opts.Dir = cmp.Or(dir, l.opts.Dir)
 	end, mark := l.fileEnd()
@@ -156,7 +157,8 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 // valid once Start calls net. After it turns false, it stays false across restarts.
 func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
-// isUnbegun reports whether w has no entries since Bootstrap; votes do not count. Found also starts at entry 1, but with one voter.
+// isUnbegun reports whether w has received no entry since Bootstrap. A stored vote does not count as an entry. It returns false if
+// this member is the only voter, as after Log.Found.
 func isUnbegun(w *wal.WAL) (bool, error) {
 	snap, err := w.Snapshot()
 	if err != nil {
@@ -217,7 +219,7 @@ func (l *Log) launch(n *node) {
 	l.started.All()
 }
 
-// Run does the database's background work until ctx ends. After Run returns, an append that waits for a full disk fails with
+// Run does the database's background work until ctx ends. After Run returns, an append that waits for disk space fails with
 // drivers.ErrUncertain, so that the server can stop.
 func (l *Log) Run(ctx context.Context) error {
 	defer l.cancelDiskWait()

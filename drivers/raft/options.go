@@ -20,8 +20,8 @@ type Options struct {
 	HeartbeatInterval, ElectionTimeout time.Duration
 	// PreVote makes a member check that it could win before it starts an election.
 	PreVote bool
-	// The Raft log is cut after SnapshotCount entries. CatchUpEntries of them are retained for slow members. A member that is further
-	// behind fetches a copy of the database. Defaults, as in etcd: 10,000 and 5,000.
+	// Old entries are removed from the Raft log every SnapshotCount entries. CatchUpEntries entries are retained for slow members. A
+	// member that is further behind fetches a copy of the database. Defaults, as in etcd: 10,000 and 5,000.
 	SnapshotCount, CatchUpEntries uint64
 	// Timeout limits how long ReadIndex waits for a majority. Default: 7 s.
 	Timeout time.Duration
@@ -29,8 +29,8 @@ type Options struct {
 	CopyTimeout time.Duration
 	// Synced is called after each fsync of the Raft log, and Flushed after each database save. Optional; they must not block.
 	Synced, Flushed func(took time.Duration)
-	// Written is called after each write to the Raft log, and Marked after a marker is recorded. Copied is called after a fetched copy
-	// is on disk. Optional; they must not block.
+	// Written is called after each write to the Raft log, and Marked after a Raft snapshot (marker) is recorded. Copied is called after
+	// a fetched copy is on disk. Optional; they must not block.
 	Written        func(bytes int, took time.Duration)
 	Marked, Copied func(took time.Duration)
 	// Logger receives messages for operators. Default: slog.Default().

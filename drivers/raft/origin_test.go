@@ -48,7 +48,8 @@ func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	return unbegun
 }
 
-// A founder is unbegun until it persists an entry, despite restarts and votes. Joining members and single servers never are.
+// AwaitsFirstEntry is true for a founding member until it persists an entry, even after restarts and votes. It is always false for
+// joining members and single servers.
 func TestAwaitsFirstEntry(t *testing.T) {
 	c := newCluster(t)
 	c.restored(3)
@@ -134,7 +135,7 @@ func TestOrigin(t *testing.T) {
 	}
 	away, _ := c.leader(0)
 	c.close(away)
-	for range 120 { // which cuts the Raft log twice
+	for range 120 { // enough entries to cut the Raft log twice
 		end = c.putWithout(away, 10)
 	}
 	is("after an absence", c.open(away))

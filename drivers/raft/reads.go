@@ -31,11 +31,11 @@ import (
 // A round is repeated if it gets no answer or the leader changes (retry). No step trusts a clock, so reads stay correct after a
 // process was suspended.
 //
-// There are two shortcuts. The only voter skips all steps (updateLocalReads). And the leader skips the heartbeats if it forms a
-// majority with the asking follower, and both are in the same term (answerDirectly). Neither had voted in a later term when the
-// follower asked, so no newer leader existed. CLUSTER.md has the proof.
+// There are two shortcuts. A member that is the only voter skips all steps (updateLocalReads). And the leader skips the heartbeats if
+// it forms a majority with the asking follower, and both are in the same term (answerDirectly). Neither had voted in a later term when
+// the follower asked, so no newer leader existed. CLUSTER.md has the proof.
 
-// reads is the state of the rounds. mu guards next, and the loop owns all other fields.
+// reads is the state of the ReadIndex rounds. mu guards next, and the loop owns all other fields.
 type reads struct {
 	mu sync.Mutex
 	// next is the queue for the next round.
@@ -92,8 +92,8 @@ func (r *reads) beginIfIdle(n *node) {
 	}
 }
 
-// Each round costs every member some messages, however many readers share it. So rounds are spaced by roundPause for every
-// roundCrowd readers, up to maxPause. A round with fewer readers causes no pause.
+// Each round costs every member some messages, however many readers share it. So the next round is delayed by roundPause for every
+// roundCrowd readers of the previous round, up to maxPause. Fewer than roundCrowd readers cause no delay.
 const (
 	roundPause = 500 * time.Microsecond
 	roundCrowd = 8

@@ -78,7 +78,7 @@ func TestFollowersRead(t *testing.T) {
 	}
 }
 
-// The leader answers directly only if the request is from a voter in the same term.
+// The leader answers a read request without heartbeats only if the request is from a voter in the same term.
 func TestAnswerDirectly(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -146,7 +146,7 @@ func TestIsMajority(t *testing.T) {
 	} {
 		conf := &raftpb.ConfState{Voters: c.voters, VotersOutgoing: c.outgoing, Learners: c.learners}
 		if got := isMajority(conf, c.ids...); got != c.want {
-			t.Errorf("%v of %v: %v", c.ids, conf, got)
+			t.Errorf("members %v of %v: isMajority = %v, want the opposite", c.ids, conf, got)
 		}
 	}
 }

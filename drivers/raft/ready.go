@@ -80,7 +80,7 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 		}
 	}
 	if len(rd.Entries) == 0 && !rd.MustSync {
-		// A lost commit index can be learned again, so it waits for the next write.
+		// At most the commit index has changed. It can be learned again after a crash, so persist it with the next write.
 		return nil
 	}
 	return n.retryWrite(ctx, func() error {
@@ -126,8 +126,8 @@ func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 	}
 }
 
-// retryable reports whether a failed write may be retried. A full disk always allows that. A member that is alone has no substitute,
-// so it also retries after any error that certainly wrote nothing.
+// retryable reports whether a failed write may be retried. A full disk always allows that. A member that is alone also retries any
+// write that certainly changed nothing, because no other member can take over.
 func (n *node) retryable(err error) bool {
 	certain := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
 	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
@@ -227,8 +227,8 @@ func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) e
 
 func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 	n.setConf(n.rn.ApplyConfChange(cc), index)
-	// Persist the commit now. Otherwise a restart would use the old configuration, and might need a removed member's vote. A removed
-	// member must also find its removal in its own Raft log. On a full disk, rely on the other members instead.
+	// Persist the commit index now. Otherwise a restart would use the old configuration, and might need a removed member's vote. A
+	// removed member must also find its removal in its own Raft log. On a full disk, rely on the other members instead.
 	if err := n.persistCommitIndex(); err != nil && !errors.Is(err, drivers.ErrNoSpace) {
 		return err
 	}

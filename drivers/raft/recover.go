@@ -53,7 +53,8 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 
 var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To go on with the data of the database, start the server once with --force-new-cluster", drivers.ErrCorrupt)
 
-// aheadOf reports whether the database has a batch from after the last entry of a Raft log. Only another member could have sent it.
+// aheadOf reports whether the database has a batch that is newer than the last Raft entry. Such a batch is legitimate only if it came
+// from another member.
 func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	end, mark := l.file.LastMark()
 	entry, _ := decodeMark(mark)
@@ -61,7 +62,7 @@ func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	return err == nil && end != markerEnd && entry.index > last.index
 }
 
-// replay applies the Raft entries after r.last. It calls more before each entry, and stops on false.
+// replay applies the Raft entries after r.last. It stops as soon as more(), called before each entry, returns false.
 func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error {
 	last, err := l.wal.LastIndex()
 	if err != nil {

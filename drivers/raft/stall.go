@@ -39,7 +39,8 @@ func (n *node) progressed() {
 	}
 }
 
-// runWatchdog detects stalls until the loop ends. It counts ticks, not time, so a slow or suspended process is not stalled.
+// runWatchdog detects stalls until the loop ends. It counts ticks instead of time, so that a slow or suspended process does not count
+// as stalled.
 func (n *node) runWatchdog() {
 	tick := time.NewTicker(n.log.opts.HeartbeatInterval)
 	defer tick.Stop()
@@ -82,7 +83,7 @@ func (p *stallDetector) tick(n *node) {
 	}
 }
 
-// replaceable reports whether the others can elect a leader without this member. If they cannot, callers should wait for it.
+// replaceable reports whether the others can elect a leader without this member. If they cannot, callers should wait out a stall.
 func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
 
 // markStalled marks the loop as stalled, unless its progress count has moved past seen.
@@ -119,7 +120,9 @@ func (n *node) resume() {
 	}
 }
 
-// Halted implements drivers.Replica.
+// Halted implements drivers.Replica. "Halted" means stalled, not stopped: the channel is closed when the Raft loop has been blocked
+// for too long, for example by a hanging disk. Once the loop runs again, Halted returns a new, open channel. With fewer than three
+// voters no stall is reported. The channel is nil before Start.
 func (l *Log) Halted() <-chan struct{} {
 	if n := l.node.Load(); n != nil {
 		return *n.watchdog.closed.Load()

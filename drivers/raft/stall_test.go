@@ -12,14 +12,14 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A leader whose disk hangs is replaced, reports the stall and refuses reads. It resumes when the disk does.
+// A leader whose disk hangs is replaced, reports the stall and refuses reads. It resumes when the disk works again.
 func TestStalledLeader(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	end := c.put(10)
 	id, l := c.leader(0)
 	n, hang := l.node.Load(), make(chan struct{})
-	l.opts.Timeout = time.Hour // a read that is not refused waits
+	l.opts.Timeout = time.Hour // so a read must end by refusal, not by timeout
 	if err := n.do(t.Context(), func() {
 		n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 			<-hang

@@ -42,7 +42,7 @@ type tail struct {
 	pendingBytes int // of the unflushed batches
 	end          drivers.End
 	chain        uint64
-	// foreign is the end of the last batch that was foreign.
+	// foreign is the end of the last batch for which no Append call of this process waited.
 	foreign drivers.End
 
 	moved  wake.Signal // a batch was added
@@ -98,7 +98,7 @@ func (t *tail) ends() (drivers.End, uint64) {
 	return t.end, t.chain
 }
 
-// unflushed returns the oldest pending batches, up to about most bytes, and the size of all pending batches.
+// unflushed returns the oldest pending batches, and the size of all pending batches. most is a soft limit on the returned bytes.
 func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -136,7 +136,7 @@ func (t *tail) pending() int {
 	return t.pendingBytes
 }
 
-// since returns the batches that follow after. ok is false if the tail does not reach back that far. The error is
+// since returns the batches that follow the given end. ok is false if the tail does not reach back that far. The error is
 // drivers.ErrDiverged if the log never had that end.
 func (t *tail) since(after drivers.End) (batches []*applied, ok bool, err error) {
 	t.mu.RLock()
@@ -192,8 +192,8 @@ func (t *tail) cut() {
 	t.flushed = 0
 }
 
-// cloned returns a deep copy of entries. The metas are short-lived and share one allocation. Each value has its own, so a caller
-// that keeps one value does not pin the others.
+// cloned returns a deep copy of entries. The metas are short-lived and share one allocation. Each value has its own allocation, so a
+// caller that keeps one value does not pin the others.
 func cloned(entries []drivers.Entry, values bool) []drivers.Entry {
 	size := 0
 	for i := range entries {

@@ -29,7 +29,7 @@ func (n *Network) withUnbegun(who caller) caller {
 	return who
 }
 
-// checkRefusal decodes a refusal in err. It also triggers the Removed or Begun callback.
+// checkRefusal decodes a refusal in err. For ErrRemoved and ErrBegun, it also schedules the matching callback of NetworkOptions.
 func (n *Network) checkRefusal(to uint64, err error) error {
 	if err == nil {
 		return nil

@@ -26,8 +26,8 @@ const (
 	firstBackoff, lastBackoff = 100 * time.Millisecond, time.Second
 	// defaultDialTimeout is short because the kernel doubles its pauses between SYNs. A new attempt finds a repaired network sooner.
 	defaultDialTimeout = 1500 * time.Millisecond
-	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It exceeds maxSilence, so a silent member
-	// always causes the same error.
+	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It exceeds maxSilence, so a connection to a
+	// silent member always fails with the same error, the read timeout.
 	greetTimeout = defaultDialTimeout + maxSilence + time.Second
 )
 

@@ -12,16 +12,17 @@
 // of silence; gRPC's own pings would take fifteen. Messages that cannot be sent soon are dropped and reported, because Raft repairs
 // losses and old messages are useless. An optional Counter records bytes, dropped messages and round trip times.
 //
-// Only the control connection dials a member that is down. The other two follow when the member answers (presence.go). The reason
-// for an outage is logged once a minute, in etcd's words (healthlog.go).
+// Only the control connection dials a member that is down. The other two connections dial once the member answers (presence.go). The
+// reason for an outage is logged once a minute, in etcd's words (healthlog.go).
 //
 // When a member's URLs change, the old connections are used until they break. A member that was down may have missed such a change.
 // It cannot catch up until it knows where to send its answers. So each member announces its own URLs on the calls connection, with
 // the log position that set them.
 //
-// Every call names its cluster, sender, recipient and origin (metadata.go). A founder also states if it has never had a Raft entry.
-// The Guard refuses calls that contradict its own knowledge. This protects against mistakes, such as an address that now belongs to
-// another cluster. Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
+// Every call names its cluster, sender, recipient and origin (metadata.go). A founding member that has never had a Raft entry also
+// marks its calls as "unbegun". The Guard refuses calls that contradict its own knowledge. This protects against mistakes, such as an
+// address that now belongs to another cluster. Only TLS authenticates: without client certificates a caller can claim to be any
+// member, as in etcd.
 //
 // Invariants:
 //

@@ -21,7 +21,8 @@ type GuardOptions struct {
 	// Removed reports whether a member was removed from the cluster. It is called concurrently, for every call and message. It must
 	// return false for an unknown member, which may have just been added.
 	Removed func(id uint64) bool
-	// Begun reports whether a member is known to have had Raft entries. It is called if that member claims to have had none. Optional.
+	// Begun reports whether a member is known to have had Raft entries. It is called if that member claims to have had none (see
+	// NetworkOptions.Unbegun). If it returns true, the member has lost its data, and its call is refused with ErrBegun. Optional.
 	Begun func(id uint64) bool
 	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter

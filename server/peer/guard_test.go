@@ -25,7 +25,7 @@ func awaitCall(t *testing.T, c peerpb.PeerClient) {
 	defer cancel()
 	resp, err := c.Renew(ctx, &peerpb.RenewRequest{Lease: 3}, grpc.WaitForReady(true))
 	if err != nil || resp.GetTtl() != 30 || resp.GetPosition() != self {
-		t.Fatalf("%v, %v", resp, err)
+		t.Fatalf("Renew = %v, %v, want TTL 30 and the caller's ID as position", resp, err)
 	}
 }
 
@@ -44,7 +44,7 @@ func TestCalls(t *testing.T) {
 	c := client(t, n)
 	awaitCall(t, c)
 	if _, err := c.Renew(t.Context(), &peerpb.RenewRequest{}); status.Code(err) != codes.NotFound {
-		t.Errorf("Renew: %v", err)
+		t.Errorf("Renew = %v, want NotFound", err)
 	}
 	hashes, err := c.Hashes(t.Context(), &peerpb.HashesRequest{})
 	if err != nil || len(hashes.GetHashes()) != 1 || hashes.GetHashes()[0].GetHash() != 1<<63 {
@@ -66,7 +66,7 @@ func TestCalls(t *testing.T) {
 		chunks = append(chunks, chunk)
 	}
 	if len(chunks) != 3 || chunks[0].GetHeader().GetEndPosition() != 5 || len(chunks[1].GetRows().GetRows()[0].GetValue()) != 8<<20 || chunks[2].GetEnd() == nil {
-		t.Errorf("%d chunks", len(chunks))
+		t.Errorf("got %d chunks, want 3: the header, a row of 8 MiB and the end", len(chunks))
 	}
 }
 
@@ -124,7 +124,7 @@ func TestRemovedLater(t *testing.T) {
 	n, r := network(t, nil, m.url)
 	reach(t, n, m, 1)
 	if id := await(t, seen, "the member to be seen"); id != self {
-		t.Errorf("seen %x", id)
+		t.Errorf("Seen was called with %x, want the caller's ID", id)
 	}
 	removed.Store(true)
 	n.Send([]*raftpb.Message{heartbeat(2)})
@@ -150,7 +150,7 @@ func TestOrigin(t *testing.T) {
 	}
 }
 
-// A caller is refused with ErrBegun only if it claims to be unbegun and the peer knows otherwise.
+// A caller is refused with ErrBegun only if it claims that it never had a Raft entry, and the peer knows that it had some.
 func TestUnbegun(t *testing.T) {
 	var unbegun, begun atomic.Bool
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Begun: func(id uint64) bool { return id == self && begun.Load() }}})
@@ -163,7 +163,7 @@ func TestUnbegun(t *testing.T) {
 		begun.Store(c.begun)
 		_, err := client(t, n).Hashes(t.Context(), &peerpb.HashesRequest{}, grpc.WaitForReady(true))
 		if refused := c.unbegun && c.begun; refused && !errors.Is(err, ErrBegun) || !refused && err != nil {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("%+v: Hashes = %v, want ErrBegun if both are set, else nil", c, err)
 		} else if refused && await(t, reported, "the report") != other {
 			t.Error("Begun was called with the wrong member")
 		}
@@ -236,7 +236,7 @@ func TestForgedMetadata(t *testing.T) {
 	ctx := metadata.AppendToOutgoingContext(t.Context(), keyFrom, "ff", keyCluster, "1", "token", "kept")
 	resp, err := client(t, n).Renew(ctx, &peerpb.RenewRequest{Lease: 1}, grpc.WaitForReady(true))
 	if err != nil || resp.GetPosition() != self {
-		t.Errorf("%v, %v", resp, err)
+		t.Errorf("Renew = %v, %v, want the real caller's ID as position", resp, err)
 	}
 }
 
@@ -278,7 +278,7 @@ func TestMessages(t *testing.T) {
 			err = nil
 		}
 		if c.ok != (err == nil) || !c.ok && status.Code(err) != codes.InvalidArgument {
-			t.Errorf("%s: %v", c.what, err)
+			t.Errorf("%s: the stream ended with %v, want nil for a valid message, else InvalidArgument", c.what, err)
 		}
 		if got := len(m.got); (got > 0) != c.ok {
 			t.Errorf("%s: %d delivered", c.what, got)

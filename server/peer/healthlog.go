@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// defaultRepeat is the pause between two lines with the same reason.
+	// defaultRepeat is the pause between two log lines that give the same reason for an outage.
 	defaultRepeat = time.Minute
-	// maxReasons limits the different reasons that are logged during that pause.
+	// maxReasons limits the different reasons that are logged within one repeat interval.
 	maxReasons = 8
 )
 
@@ -75,7 +75,7 @@ func (j *healthLog) streamUp(stream string) {
 	}
 }
 
-// troubled reports whether the last line said that the member cannot be reached.
+// troubled reports whether the last log line said that the member cannot be reached.
 func (j *healthLog) troubled() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()

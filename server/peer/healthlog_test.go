@@ -72,7 +72,7 @@ func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 	}
 }
 
-// A lasting reason is logged once a minute, a new reason at once, and the recovery once.
+// An unchanged reason for an outage is logged once a minute. A new reason is logged immediately. The recovery is logged one time.
 func TestHealthLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLines()

@@ -31,11 +31,11 @@ type link struct {
 	isControl   bool   // the control link probes the member for all three links
 	back        func() // called by the control link when the member answers again
 	onStreamEnd func() // called after a stream has ended
-	// at returns this member's URLs. They are sent when a stream opens and after announce. Only the calls link sets it.
+	// at returns this member's URLs. They are sent when a stream opens and when announce is called. Only the calls link sets it.
 	at            func() *peerpb.Whereabouts
 	announcements chan struct{}
 
-	// active is a copy of the field since for other goroutines, in Unix nanoseconds. It is 0 without a stream.
+	// active is link.since in Unix nanoseconds, for other goroutines to read. It is 0 without a stream.
 	active atomic.Int64
 
 	// Only run's goroutine uses these fields.
@@ -111,7 +111,7 @@ func (l *link) tried(err error) {
 }
 
 // await waits before the next attempt to open a stream. With a working connection, it backs off exponentially. Otherwise it waits up
-// to a second for a connection. If none comes, the next attempt fails at once and yields the current reason.
+// to a second for a connection. If there is still none, the next attempt fails at once with the current connection error.
 func (l *link) await(ctx context.Context) error {
 	if state := l.conn.GetState(); state == connectivity.TransientFailure {
 		// gRPC stays in this state, through all attempts, until it has a connection.

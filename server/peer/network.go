@@ -33,15 +33,18 @@ type NetworkOptions struct {
 	Count func(id uint64) Counter
 	// Logger receives connection events. Optional.
 	Logger *slog.Logger
-	// Unreachable is called when messages to a member are lost. Each connection reports once until it sends again. Optional.
+	// Unreachable is called when messages to a member are lost. After a report, a connection reports no further loss until it has sent a
+	// message. Optional.
 	Unreachable func(id uint64)
 	// SnapshotLost is called when a MsgSnap was dropped, or its stream broke later. Raft would otherwise keep waiting. Optional.
 	SnapshotLost func(id uint64)
 	// Removed is called whenever another member refuses a call with ErrRemoved. Optional.
 	Removed func(by uint64)
-	// Unbegun reports whether this member has never had a Raft entry. It is called for each outgoing call. Optional.
+	// Unbegun reports whether this member is a founding member that has no Raft entry yet. Such a member is new, or has lost its data.
+	// Each outgoing call carries the result, and the receiver checks it with GuardOptions.Begun. Optional.
 	Unbegun func() bool
-	// Begun is called when another member refuses a call with ErrBegun. Optional.
+	// Begun is a notification, not the opposite of Unbegun. It is called when another member refuses a call with ErrBegun. That member
+	// knows that this member once had Raft entries, so this member has lost its data. Optional.
 	Begun func(by uint64)
 	// DialTimeout bounds one attempt to connect to one address; 0 means 1.5 s.
 	DialTimeout time.Duration
@@ -159,7 +162,7 @@ func (n *Network) add(id uint64, urls []string) {
 	n.peers[id] = p
 }
 
-// switchURLs connects to a member's new URLs once all old connections are broken. A single broken one redials the old URLs.
+// switchURLs connects to a member's new URLs once all old connections are broken. Until then, broken ones redial the old URLs.
 func (n *Network) switchURLs(id uint64, p *peer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

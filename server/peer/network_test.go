@@ -40,7 +40,7 @@ func TestOrder(t *testing.T) {
 			case got.GetType() == raftpb.MsgHeartbeat && got.GetTerm() == beats+1:
 				beats++
 			case got.GetType() == raftpb.MsgHeartbeat && got.GetTerm() == 1:
-				continue // from reach
+				continue // a leftover heartbeat that reach() sent
 			default:
 				t.Fatalf("%v after index %d and term %d", got, apps, beats)
 			}
@@ -97,17 +97,17 @@ func TestSendToUnreachable(t *testing.T) {
 			n.Send([]*raftpb.Message{appendOf(uint64(i), 1<<20), heartbeat(1)})
 		}
 		if id := await(t, r.unreachable, what); id != other {
-			t.Errorf("%s: %x", what, id)
+			t.Errorf("%s: member %x was reported, want the recipient", what, id)
 		}
 		n.Send([]*raftpb.Message{{Type: raftpb.MsgSnap.Enum(), From: new(uint64(self)), To: new(uint64(other))}})
 		if id := await(t, r.snapshots, what); id != other {
-			t.Errorf("%s: %x", what, id)
+			t.Errorf("%s: member %x was reported, want the recipient", what, id)
 		}
 		n.Close()
 	}
 }
 
-// A member that stays away is not reported for each message.
+// A member that stays down is reported as unreachable once per stream, not once per message.
 func TestReportedOnce(t *testing.T) {
 	n, r := network(t, nil, closedPort(t))
 	await(t, r.unreachable, "a report")
@@ -116,7 +116,7 @@ func TestReportedOnce(t *testing.T) {
 	}
 	n.Close()
 	if got := len(r.unreachable); got > 1 { // the second stream may report too
-		t.Errorf("%d reports", got)
+		t.Errorf("got %d more reports, want at most 1", got)
 	}
 }
 
@@ -180,13 +180,13 @@ func TestSnapshotOnBrokenStream(t *testing.T) {
 	n, r := network(t, nil, m.url)
 	n.Send([]*raftpb.Message{{Type: raftpb.MsgSnap.Enum(), From: new(uint64(self)), To: new(uint64(other)), Snapshot: &raftpb.Snapshot{Data: []byte("s")}}})
 	if got := await(t, m.got, "the snapshot"); string(got.GetSnapshot().GetData()) != "s" {
-		t.Errorf("got %v", got)
+		t.Errorf("got %v, want the snapshot that was sent", got)
 	}
 	m.stop()
 	await(t, r.snapshots, "a report")
 }
 
-// One of a member's URLs is enough.
+// A member is reachable if just one of its URLs works.
 func TestTwoURLs(t *testing.T) {
 	m := start(t, memberOptions{})
 	for what, urls := range map[string][]string{
@@ -267,7 +267,7 @@ func TestSetPeers(t *testing.T) {
 	n.Send([]*raftpb.Message{heartbeat(9)})
 	await(t, r.unreachable, "a report of a member that is gone")
 	if _, err := n.Conn(other); !errors.Is(err, ErrUnknownPeer) {
-		t.Errorf("Conn: %v", err)
+		t.Errorf("Conn = %v, want ErrUnknownPeer", err)
 	}
 }
 
@@ -320,6 +320,6 @@ func TestClose(t *testing.T) {
 	n.Send([]*raftpb.Message{heartbeat(1)})
 	n.Retry(other)
 	if _, err := n.Conn(other); !errors.Is(err, ErrUnknownPeer) {
-		t.Errorf("Conn: %v", err)
+		t.Errorf("Conn = %v, want ErrUnknownPeer", err)
 	}
 }

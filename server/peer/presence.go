@@ -24,7 +24,7 @@ func (p *presence) set(err error) (back bool) {
 	back = p.away != nil && err == nil
 	p.away = nil
 	if err != nil {
-		p.away = errors.New(reasonOf(err)) // without the gRPC status, which would end calls that wait for the connection
+		p.away = errors.New(reasonOf(err)) // drop the gRPC status: it would fail the calls that wait for the connection
 	}
 	if !p.decided {
 		p.decided = true
@@ -49,8 +49,8 @@ func (p *presence) answers() bool {
 	return p.decided && p.away == nil
 }
 
-// wait returns nil if the member may be dialed, or else the reason why it is unreachable. It blocks only during the first attempt
-// after a break. So calls to a member that is down fail at once.
+// wait returns nil if the member may be dialed, or else the reason why it is unreachable. It blocks only during the first attempt to
+// connect or reconnect. So calls to a member that is down fail at once.
 func (p *presence) wait(ctx context.Context) error {
 	p.mu.Lock()
 	known := p.known

@@ -61,7 +61,7 @@ func TestOutageReasonsAreLogged(t *testing.T) {
 	}
 }
 
-// A member that ends a stream at its first message is logged, even if the other streams work.
+// If a member ends one stream at its first message, the failure is logged even though the other streams work.
 func TestFailingStreamIsLogged(t *testing.T) {
 	t.Parallel()
 	for stream, message := range map[string]*raftpb.Message{"control": heartbeat(1), "appends": appendOf(1, 1)} {
@@ -86,7 +86,7 @@ func TestFailingStreamIsLogged(t *testing.T) {
 	}
 }
 
-// Only one connection dials a member that is down. The others follow when it answers, and its return is logged.
+// Only one connection dials a member that is down. The other two connect once it answers, and its return is logged.
 func TestOnlyControlLinkProbes(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -18,7 +18,7 @@ func TestQueueBounds(t *testing.T) {
 		t.Error("a loss was reported twice")
 	}
 	if batch := q.nextBatch(nil); len(batch) != 1 || q.bytes != 0 {
-		t.Errorf("%d messages, %d bytes left", len(batch), q.bytes)
+		t.Errorf("%d messages, %d bytes left, want 1 and 0", len(batch), q.bytes)
 	}
 	q.sent()
 	for i := range maxQueued {
@@ -42,7 +42,7 @@ func TestQueueBounds(t *testing.T) {
 		}
 	}
 	if next != maxQueued || q.bytes != 0 {
-		t.Errorf("%d messages, %d bytes left", next, q.bytes)
+		t.Errorf("%d messages, %d bytes left, want maxQueued and 0", next, q.bytes)
 	}
 }
 
@@ -65,10 +65,10 @@ func TestQueueBreak(t *testing.T) {
 		t.Errorf("drop = %+v, want both losses", l)
 	}
 	if l := q.push(&raftpb.Message{Type: raftpb.MsgSnap.Enum()}); l != (loss{snapshot: true}) {
-		t.Errorf("%+v while there is no stream", l)
+		t.Errorf("push without a stream = %+v, want only the snapshot loss", l)
 	}
 	if l := q.drop(); l != (loss{}) {
-		t.Errorf("%+v at the second failure", l)
+		t.Errorf("second drop = %+v, want no loss", l)
 	}
 	q.accept()
 	if l := q.push(heartbeat(1)); l != (loss{}) || len(q.nextBatch(nil)) != 1 {

@@ -43,8 +43,8 @@ type Locator interface {
 	Located(ctx context.Context, urls []string, position int64)
 }
 
-// Register registers svc with g, which must have a Guard's interceptors. Closing stopping ends the open streams. If stopping is nil,
-// message streams end only with their connections.
+// Register registers svc with g, which must have a Guard's interceptors. Closing the channel stopping ends the open streams. If
+// stopping is nil, message streams end only with their connections.
 func Register(g *grpc.Server, svc Service, stopping <-chan struct{}) {
 	peerpb.RegisterPeerServer(g, &server{svc: svc, stopping: stopping})
 }
@@ -58,7 +58,7 @@ const (
 	// The server sends a pulse every pulseTime. The client closes a connection that is silent for maxSilence.
 	pulseTime  = time.Second
 	maxSilence = 5 * time.Second
-	// The server receives no pulses, so it relies on gRPC's pings. gRPC allows clients no shorter pingTime.
+	// The server receives no pulses, so it relies on gRPC's pings. pingTime is the minimum that gRPC allows a client.
 	pingTime    = 10 * time.Second
 	pingTimeout = 5 * time.Second
 )
@@ -87,7 +87,7 @@ type server struct {
 
 var errStopping = status.Error(codes.Unavailable, "the member is stopping")
 
-// Messages delivers on the handler's goroutine, so that a stopping gRPC server waits for it. Another goroutine reads ahead.
+// Messages calls Deliver on the handler's goroutine, so that a stopping gRPC server waits for the call. Another goroutine reads ahead.
 func (s *server) Messages(stream messages) error {
 	c, ok := stream.Context().Value(callerKey{}).(caller)
 	if !ok || c.from == 0 {

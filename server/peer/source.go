@@ -10,7 +10,7 @@ import (
 // certified returns a connection whose source address is in this member's certificate. If that is impossible, it returns raw.
 //
 // Members refuse a certificate that lacks the source address, and a machine with several addresses may choose the wrong one. etcd
-// tolerates that in one direction, because it answers on connections from either side. Keelson needs both directions.
+// works if just one of two members can connect, because it answers on connections from either side. In Keelson both must connect.
 func (o dialOptions) certified(ctx context.Context, raw net.Conn, config *tls.Config) net.Conn {
 	from, ok := raw.LocalAddr().(*net.TCPAddr)
 	if !ok || o.local.IsValid() || config.GetClientCertificate == nil {

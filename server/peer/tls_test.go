@@ -245,7 +245,7 @@ func TestMembers(t *testing.T) {
 	config := clientTLS(t, a.options("server"), false)
 	known, err := Members(t.Context(), []string{"nonsense", closedPort(t), silent(t), m.url}, config)
 	if err != nil || known.Cluster != testCluster || known.Origin != 0xd1 || len(known.Members) != 1 || known.Members[0].ID != other {
-		t.Errorf("%+v, %v", known, err)
+		t.Errorf("Members = %+v, %v, want the test cluster with origin d1 and one member", known, err)
 	}
 	if _, err := Members(t.Context(), []string{closedPort(t), m.url}, nil); err == nil {
 		t.Error("no error where nobody answers")

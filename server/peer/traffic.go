@@ -90,7 +90,7 @@ type countedAuth struct {
 	conn *countedConn
 }
 
-// count attributes the call's connection to the member from.
+// count assigns the traffic of the call's connection to the Counter of the calling member.
 func (g *Guard) count(ctx context.Context, from uint64) {
 	p, ok := grpcpeer.FromContext(ctx)
 	if !ok || g.o.Count == nil {

@@ -68,7 +68,7 @@ func TestTraffic(t *testing.T) {
 	}
 	// Package listen sends an uncounted, empty SETTINGS frame on each of the three connections.
 	const greetings = 3 * 9
-	// A write counts when it has returned. The other side may have read it by then.
+	// Poll, because bytes are counted as sent only after Write returns. The other side may have counted them as received before that.
 	until(t, "no more bytes received than sent", func() bool {
 		return there.received.Load() <= here.sent.Load() && here.received.Load() <= there.sent.Load()+greetings
 	})

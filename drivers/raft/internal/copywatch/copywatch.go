@@ -6,9 +6,9 @@ import (
 )
 
 const (
-	// Pause is the longest time between two files of one copy.
+	// Pause is the longest time that a copying program may take between closing one file and opening the next.
 	Pause = 10 * time.Second
-	// Longest is the longest time for one file. A program that keeps a file open for longer is not copying it.
+	// Longest is the longest time that copying one file may take. A program that keeps a file open for longer is not copying it.
 	Longest = time.Hour
 )
 

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is an inotify instance. Libraries deliver its events through a goroutine, which is too late for Active.
+// kernel is an inotify instance. It is read directly: libraries deliver events through a goroutine, so Active would see them late.
 type kernel struct {
 	fd  int
 	buf [4096]byte

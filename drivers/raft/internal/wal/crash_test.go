@@ -60,7 +60,7 @@ func (l *simulation) actOn(act action) error {
 		return fmt.Errorf("unexpected error: %w", err)
 	}
 	if l.d.off {
-		return errPower // while a segment was cut or deleted
+		return errPower // the power failed while a segment was truncated or deleted
 	}
 	got, oerr := observe(l.w)
 	if oerr != nil && !l.d.off || got.String() != l.m.String() {
@@ -223,7 +223,7 @@ func TestManyFaults(t *testing.T) {
 		}
 	}
 	if broken < int(*seedsFlag/100) || failed < int(*seedsFlag/10) {
-		t.Errorf("just %d calls failed, and %d broke the log", failed, broken)
+		t.Errorf("only %d calls failed and %d broke the log, want more injected faults", failed, broken)
 	}
 }
 

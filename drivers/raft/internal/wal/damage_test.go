@@ -52,12 +52,12 @@ func (l *simulation) files() map[string]*node {
 // copyOf returns a copy with its own disk.
 func (l *simulation) copyOf() *simulation {
 	c := *l
-	c.d = l.d.afterPowerLoss() // nothing is pending
+	c.d = l.d.afterPowerLoss() // everything is synced, so this is an exact copy
 	c.o.fs = c.d
 	return &c
 }
 
-// tailOf returns the byte range of the unproven frames in the last segment.
+// tailOf returns the byte range of the last segment's final frames, which no later frame records as synced.
 func (l *simulation) tailOf(t *testing.T, name string) (from, end int64) {
 	t.Helper()
 	data := l.files()[name].data
@@ -79,7 +79,7 @@ func TestFlippedBits(t *testing.T) {
 		l := damaged(t, seed)
 		names := slices.Sorted(maps.Keys(l.files()))
 		if len(names) < 4 {
-			t.Fatalf("%d segments", len(names))
+			t.Fatalf("got %d segments, want at least 4", len(names))
 		}
 		for _, name := range names {
 			size := int64(len(l.files()[name].data))
@@ -94,10 +94,10 @@ func TestFlippedBits(t *testing.T) {
 				w, err := Open(c.o)
 				if err != nil {
 					if !errors.Is(err, drivers.ErrCorrupt) || !strings.Contains(err.Error(), name) || !strings.Contains(err.Error(), "offset") {
-						t.Fatalf("%s offset %d: %v", name, off, err)
+						t.Fatalf("%s offset %d: Open = %v, want ErrCorrupt with the file and offset", name, off, err)
 					}
 					if fmt.Sprint(c.contents()) != before {
-						t.Fatalf("%s offset %d: changed", name, off)
+						t.Fatalf("%s offset %d: the failed Open changed the files", name, off)
 					}
 					continue
 				}
@@ -157,7 +157,7 @@ func TestMissingSegments(t *testing.T) {
 	c := l.copyOf()
 	clear(c.d.find(c.o.Dir).entries)
 	if _, err := Open(c.o); !errors.Is(err, drivers.ErrCorrupt) {
-		t.Errorf("nothing is left: %v", err)
+		t.Errorf("empty directory: Open = %v, want ErrCorrupt", err)
 	}
 }
 

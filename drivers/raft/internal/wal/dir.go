@@ -15,7 +15,8 @@ const (
 	oldSuffix = ".old" // the previous log; valid only while the log's own directory is missing
 )
 
-// Exists reports whether there is a log at dir. An interrupted Create leaves none, and an interrupted Replace leaves one.
+// Exists reports whether there is a log at dir. There is no log after an interrupted Create, but there is one after an interrupted
+// Replace.
 func Exists(dir string) (bool, error) { return exists(osFS{}, dir) }
 
 func exists(fsys fsys, dir string) (bool, error) {
@@ -124,7 +125,7 @@ func moveDir(fsys fsys, from, to string) error {
 	return fsys.syncDir(filepath.Dir(to))
 }
 
-// undo reverts a rename, if it happened. The log is intact even if this is not durable, and Open syncs it.
+// undo reverts a rename, if it happened. The log is intact even if the revert is not durable. Open syncs the directory.
 func undo(fsys fsys, from, to string) error {
 	renamed, err := fsys.exists(from)
 	if err != nil || !renamed {

@@ -17,8 +17,8 @@
 //
 // W1. Each call writes one frame, which is atomic. Sequence numbers increase by one per frame, across segments.
 //
-// W2. Frames are written in order. Save with sync returns only after an fsync has covered its frame and all earlier ones. No fsync
-// may have failed since those frames were last written. Each frame records which earlier frames were proven.
+// W2. Frames are written in order. Save with sync returns only after an fsync has covered its frame and all earlier ones. That fsync
+// counts only if no fsync has failed since those frames were last written. Each frame records which earlier frames were proven.
 //
 // W3. A failed call leaves nothing in the log, now or later. If the WAL cannot ensure that, it is broken and refuses writes. The
 // next Open then decides the outcome of the call.
@@ -34,8 +34,8 @@
 // directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
 // W7. All segments from the mark's segment on exist. All their frames are valid, except for torn frames at the end. An invalid frame
-// counts as torn if it lies after the last segment's initial content, and no later frame proves it. Any other defect is an error,
-// and never shortens the log. Two defects go unnoticed: a damaged unproven frame, and a deleted last segment.
+// counts as torn if it lies after the last segment's initial content, and no later frame records it as proven. Any other defect is an
+// error, and never shortens the log. Two defects go unnoticed: a damaged unproven frame, and a deleted last segment.
 //
 // W8. A segment is deleted only after a mark that excludes it is on disk. Segments before the mark's segment are garbage.
 //
@@ -54,7 +54,8 @@
 //
 // A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each is atomic. After a
 // failed fsync the data is marked clean. It may or may not be on disk, and reads may return the old or the new bytes. Metadata (file
-// lengths, directories) is different: a file system stops if it cannot write it. So a later successful fsync covers it.
+// lengths, directories) is different: a file system stops if it cannot write metadata. So a later successful fsync covers the
+// metadata.
 //
 // # Concurrency
 //

@@ -46,7 +46,7 @@ func script(l *simulation, r *rand.Rand) []func() error {
 	return steps
 }
 
-// ready wraps do. If the model does not allow do yet, a snapshot or a Save runs instead.
+// ready wraps an action generator. If the model does not allow that action yet, the wrapper returns a snapshot or a Save instead.
 func (a *actor) ready(do func(m model) action) func(m model) action {
 	return func(m model) action {
 		if m.snap >= m.last() || m.compacted >= m.snap {
@@ -88,7 +88,7 @@ func TestOneFault(t *testing.T) {
 	}
 	for _, what := range []string{"create", "mkdir", "rename", "remove", "syncdir", "write", "truncate", "allocate", "sync", "datasync"} {
 		if reached[what] < 3 {
-			t.Errorf("%s failed %d times", what, reached[what])
+			t.Errorf("%s failed %d times, want at least 3", what, reached[what])
 		}
 	}
 }
@@ -211,7 +211,7 @@ func TestCreate(t *testing.T) {
 						t.Fatalf("op %d: %v", at, err)
 					}
 					if m, err := observe(w); err != nil || m.snap != 5 || m.last() != 5 || m.commit != 5 {
-						t.Fatalf("op %d: %v %v", at, m, err)
+						t.Fatalf("op %d: observe = %v, %v, want snapshot, last index and commit at 5", at, m, err)
 					}
 				} else if err := Create(o, Identity{1, 2, 3}, nil); err != nil {
 					t.Fatalf("op %d: again: %v", at, err)

@@ -148,7 +148,7 @@ func (h header) scan(segment []byte, until uint64) []frame {
 	return frames
 }
 
-// proof searches from off for a frame that proves the frame seq.
+// proof searches from offset off for a later frame which records that the frame with number seq was on disk.
 func (h header) proof(segment []byte, off int64, seq uint64) (frame, bool) {
 	for ; off+frameHeader <= int64(len(segment)); off += frameAlign {
 		if binary.LittleEndian.Uint32(segment[off:]) != h.seal.magic {

@@ -43,7 +43,7 @@ func (m model) String() string {
 	return b.String()
 }
 
-// observe reads a log into a model, by raft.Storage only.
+// observe reads a log into a model, using only the log's exported methods.
 func observe(w *WAL) (model, error) {
 	m := model{id: w.Identity()}
 	hard, conf, err := w.InitialState()

@@ -38,9 +38,9 @@ func TestPad(t *testing.T) {
 	}
 	defer w.Close()
 	if end, err := w.LastIndex(); err != nil || end != last {
-		t.Fatalf("%d entries, %v", end, err)
+		t.Fatalf("LastIndex = %d, %v, want the last saved index", end, err)
 	}
 	if entries, err := w.Entries(1, last+1, 1<<40); err != nil || len(entries) != last {
-		t.Errorf("%d entries, %v", len(entries), err)
+		t.Errorf("Entries returned %d entries, %v, want all saved entries", len(entries), err)
 	}
 }

@@ -60,7 +60,7 @@ type recovery struct {
 type tail struct {
 	end      int64  // offset after the last valid frame
 	seq      uint64 // of the next frame
-	unproven []byte // the final frames that no later frame proves
+	unproven []byte // the final frames, which no later frame records as synced
 	garbage  int    // bytes after end, if a torn frame begins there
 }
 
@@ -265,7 +265,7 @@ func (r *recovery) replay(s *segment, frames []frame) error {
 	return nil
 }
 
-// sameLog checks the identity that a segment begins with.
+// sameLog checks that the identity in a segment's first frame is the identity of this log.
 func (r *recovery) sameLog(frame int, kind byte, body []byte) error {
 	if kind != recIdentity || frame > 0 {
 		return nil
@@ -289,7 +289,7 @@ func (r *recovery) check(last *segment) error {
 	return nil
 }
 
-// finish makes the recovered frames durable (W4) and deletes garbage. The next frame starts a new segment (W5).
+// finish makes the recovered frames durable (W4) and deletes unneeded files. The next frame starts a new segment (W5).
 func (r *recovery) finish(last *segment) (*WAL, error) {
 	t, o := r.tail, r.o
 	if o.ReadOnly {

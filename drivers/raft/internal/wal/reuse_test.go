@@ -52,7 +52,7 @@ func TestReuse(t *testing.T) {
 	first, err := w.FirstIndex()
 	end, lerr := w.LastIndex()
 	if err != nil || lerr != nil || first != last-4 || end != last {
-		t.Errorf("entries %d to %d, %v, %v", first, end, err, lerr)
+		t.Errorf("the log has entries %d to %d (errors: %v, %v), want the last five", first, end, err, lerr)
 	}
 	must(w.Close())
 }

@@ -88,7 +88,7 @@ func (s *state) checkHardState(hard *raftpb.HardState) error {
 // SetSnapshot durably records that the state machine has saved everything up to the snapshot's index. It raises the commit index to
 // that index if needed, and removes no entries.
 //
-// It fails like Save. It returns raft.ErrSnapOutOfDate unless the index increases, and raft.ErrUnavailable above LastIndex.
+// It returns Save's errors, raft.ErrSnapOutOfDate unless the index increases, and raft.ErrUnavailable if the index exceeds LastIndex.
 func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -123,7 +123,7 @@ func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 // Compact drops the entries up to and including index, and deletes unneeded segments. Term(index) remains available. A crash may
 // undo a compaction that deleted no segment.
 //
-// It fails like Save. It returns raft.ErrCompacted if index is already compacted, and raft.ErrUnavailable above the snapshot.
+// It returns Save's errors, raft.ErrCompacted if index is already compacted, and raft.ErrUnavailable if index is above the snapshot.
 func (w *WAL) Compact(index uint64) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -161,7 +161,7 @@ func (w *WAL) Compact(index uint64) error {
 // Install atomically replaces all entries with a snapshot from another member. FirstIndex becomes the snapshot's index+1. If hs is
 // nil or empty, the current hard state is kept and advanced to the snapshot.
 //
-// It fails like Save. It returns raft.ErrSnapOutOfDate if the index is below the current snapshot's.
+// It returns Save's errors, and raft.ErrSnapOutOfDate if the index is below the current snapshot's.
 func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -189,7 +189,7 @@ func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	// Pending frames need no sync, because the new segment makes all older ones garbage.
+	// Pending frames need no sync, because the new segment makes all older segments obsolete.
 	if err := w.rotate(im); err != nil {
 		return err
 	}

@@ -46,7 +46,8 @@ func segmentPath(dir string, number uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%016x%s", number, segmentSuffix))
 }
 
-// IsSegment reports whether name is a segment or the spare file. After Open, the WAL opens files only under other names.
+// IsSegment reports whether name is a segment or the spare file. After Open, the WAL opens files only under temporary names. So if a
+// file is opened under a name that IsSegment accepts, another program has opened it.
 func IsSegment(name string) bool {
 	_, ok := segmentNumber(name)
 	return ok || name == spareName
@@ -92,7 +93,8 @@ func newImage(number, first uint64, head, body *batch) (image, error) {
 // errUndoFailed means that creating a segment failed, but the segment may exist after a crash.
 var errUndoFailed = errors.New("a failed write could not be undone")
 
-// make durably creates the segment (W6), in the file reuse if that is set. Only errUndoFailed may leave the segment on disk.
+// make durably creates the segment (W6). If reuse is not "", it is the path of an old file to overwrite. After an error the segment
+// does not exist, unless the error is errUndoFailed.
 func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segment, error) {
 	path := segmentPath(dir, im.number)
 	temp := path + tempSuffix
@@ -131,7 +133,7 @@ func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.Uncache() // earlier large writes have left large folios, and a small write would make a whole one dirty
+	f.Uncache() // earlier large writes left large page cache units (folios), and a small write would dirty a whole unit
 	if _, err = f.WriteAt(im.bytes, 0); err == nil {
 		err = f.Sync()
 	}

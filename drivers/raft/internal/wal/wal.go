@@ -73,7 +73,7 @@ type WAL struct {
 	// seq and end are the sequence number and the offset of the next frame.
 	seq uint64
 	end int64
-	// pending has the unproven frames, which lie between the offsets synced and end.
+	// pending has the frames that are not yet known to be on disk, which lie between the offsets synced and end.
 	pending  []byte
 	synced   int64
 	unproven uint32
@@ -87,7 +87,7 @@ type WAL struct {
 
 	mu       sync.RWMutex
 	state    state
-	segments []*segment // from the mark's to the current one
+	segments []*segment // from the first needed segment (state.mark.segment) to the current one
 	closed   bool
 }
 
@@ -143,7 +143,7 @@ func (w *WAL) usable() error {
 	return w.broken
 }
 
-// segmentAt requires mu.
+// segmentAt returns the open segment with the given number. w.mu must be held.
 func (w *WAL) segmentAt(number uint32) *segment {
 	return w.segments[uint64(number)-w.segments[0].number]
 }

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestModel runs random actions and reopens on a real file system, and compares the log with the model.
+// TestModel runs random actions on a real file system, and sometimes reopens the log. It compares the log with the model.
 func TestModel(t *testing.T) {
 	for seed := range uint64(40) {
 		r := rand.New(rand.NewPCG(seed, 2))
@@ -89,7 +89,7 @@ func TestConcurrent(t *testing.T) {
 				}
 				for i, e := range es {
 					if e.GetIndex() != first+uint64(i) {
-						t.Errorf("entry %d is %d", first+uint64(i), e.GetIndex())
+						t.Errorf("the entry read at index %d has index %d", first+uint64(i), e.GetIndex())
 					}
 				}
 				_, _ = w.Size()
@@ -157,7 +157,7 @@ func TestRefusals(t *testing.T) {
 	}
 	must(w.Save(&raftpb.HardState{}, nil, true)) // an empty hard state is ignored
 	if hs, _, _ := w.InitialState(); hs.GetTerm() != 2 || hs.GetVote() != 1 || hs.GetCommit() != 2 {
-		t.Errorf("hard state %v", hs)
+		t.Errorf("hard state = %v, want term 2, vote 1, commit 2", hs)
 	}
 	must(w.Close())
 	must(w.Close())

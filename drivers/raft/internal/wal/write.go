@@ -13,8 +13,8 @@ import (
 // maxPending limits the unsynced bytes, because they stay in memory for a possible rewrite (W4).
 const maxPending = 1 << 20
 
-// write writes one frame, and starts a new segment if the current one would exceed room. It returns the locations of the entries,
-// which are valid until the next write. For errors see W3.
+// write writes one frame, and starts a new segment if the current one would grow beyond room bytes. It returns the locations of the
+// entries, which are valid until the next write. For the state after an error, see W3 in doc.go.
 func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	size := b.size()
 	if size > maxRecords {
@@ -77,8 +77,8 @@ func (w *WAL) wholeBlocks(frame []byte) []byte {
 	return append(frame, make([]byte, rest)...)
 }
 
-// pad extends a frame to the end of its block if another frame of the same size would not fit there. This saves writing the block
-// twice. The padding is an identity record with trailing zeros, which every version ignores.
+// pad extends a frame to the end of its block if another frame of the same size would not fit in the rest of the block. This avoids
+// writing the block twice. The padding is an identity record with trailing zeros, which every Keelson version ignores.
 func (w *WAL) pad(buf []byte, start int) []byte {
 	size := frameSize(uint64(len(buf) - start - frameHeader))
 	end := w.end + size
@@ -126,7 +126,7 @@ func (w *WAL) syncPending() error {
 // rollback undoes a failed write or fsync, and returns the error for the caller. It truncates the segment after the last good frame,
 // rewrites the unproven frames (W4), and syncs. If that also fails, the outcome is unknown and the log is broken.
 //
-// The next frame starts a new segment (W5). This one has lost its preallocated space, and the truncated bytes might reappear.
+// The next frame starts a new segment (W5). The current one has lost its preallocated space, and the truncated bytes might reappear.
 func (w *WAL) rollback(cause error) error {
 	w.pending = w.pending[:w.end-w.synced]
 	if err := rewrite(w.current.f, w.pending, w.synced); err != nil {
@@ -220,7 +220,7 @@ func (w *WAL) dropBefore(number uint64) {
 // sparePath returns the path of the file that is kept for reuse. Open deletes it with the other temporary files.
 func (w *WAL) sparePath() string { return filepath.Join(w.o.Dir, spareName) }
 
-// collect deletes the garbage segments, but keeps one reusable file as the spare. The next call or Open retries failures.
+// collect deletes the unneeded segments, but keeps one file for reuse. A failed deletion is retried by the next call, or by Open.
 func (w *WAL) collect(reusable []uint64) {
 	w.garbage = slices.DeleteFunc(w.garbage, func(number uint64) bool {
 		path := segmentPath(w.o.Dir, number)
