@@ -9,8 +9,8 @@
 //
 // # Rules for every driver
 //
-// D1. The end of a log is the pair (position, batch ID), never a position alone. A standby that was promoted without its
-// primary's last commits may reuse positions, but never a batch ID.
+// D1. The end of a log is the pair (position, batch ID), never a position alone. A standby database may be promoted without its
+// primary's last commits. It then reuses positions, but never a batch ID.
 //
 // D2. A batch is in the log completely or not at all. Its positions are contiguous, and directly follow the previous end.
 //
@@ -19,10 +19,10 @@
 // D4. An unknown outcome is not a failure. Append returns [ErrUncertain] if the batch may be in the log, now or later. Any
 // other error, including [ErrConflict], means that the batch is not in the log and never will be.
 //
-// D5. Only Scrub creates holes. All holes are at or below the scrub mark, [Bounds.Scrubbed]. The last position is never
-// scrubbed, so the end is always known.
+// D5. Only Scrub creates holes, which are positions without an entry. All holes are at or below the scrub mark, [Bounds.Scrubbed]. The
+// last position is never scrubbed, so the end is always known.
 //
-// D6. Readers see whole batches. A scan or a follower stops at a batch's last entry, or at the requested bound.
+// D6. Readers see whole batches. Scan and Follow stop at a batch's last entry, or at the requested bound.
 //
 // # Concurrency
 //

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// BatchID identifies a batch, even across servers and histories. It is random.
+// BatchID identifies a batch, even across servers and across logs that have diverged. It is random.
 type BatchID [16]byte
 
 // End is the position of a log's last entry, and the ID of that entry's batch. An empty log has the zero End.
@@ -102,8 +102,8 @@ type Log interface {
 	// batches until ctx ends. It uses the database's notifications if there are any.
 	//
 	// Errors:
-	//   - ErrScrubbed: the follower is below the scrub mark, or at the mark and the entry there is gone. This can also happen
-	//     later, when the mark reaches the follower. The caller must reload the log.
+	//   - ErrScrubbed: after.Position is below the scrub mark, or is at the mark and its entry is gone. This can also happen
+	//     later, when the mark reaches Follow's current position. The caller must reload the log.
 	//   - ErrDiverged: the log ends before after.Position, or the entry there is not the last one of after.Batch.
 	//   - fn's error, the context's error, ErrClosed, or a storage error.
 	Follow(ctx context.Context, after End, fn func(*Batch) error) error
@@ -130,7 +130,7 @@ type Sizer interface {
 
 // Estimator is a Sizer that cannot measure its free space. It usually reports its whole size as in use.
 type Estimator interface {
-	// Needs estimates the disk size of a log without avoidable free space. bytes is the total size of keys and values.
+	// Needs estimates the disk space that this many entries take after defragmentation. bytes is the total size of keys and values.
 	Needs(entries, bytes int64) int64
 }
 
@@ -164,10 +164,10 @@ var (
 	ErrEpoch = errors.New("the database may have lost what was scrubbed")
 	// ErrNotLeader: this server is not the leader, or the batch is from another term. Nothing was appended.
 	ErrNotLeader = errors.New("this server does not lead")
-	// ErrNoQuorum: too few servers answered in time. The request was not started, or changes nothing.
+	// ErrNoQuorum: too few servers answered in time. The request has no effect: it was not started, or does not write.
 	ErrNoQuorum = errors.New("no majority of the members answers")
-	// ErrNoLeader: this server is stalled (Replica.Halted) and knows no leader. The request was not started, or changes
-	// nothing.
+	// ErrNoLeader: this server is stalled (Replica.Halted) and knows no leader. The request has no effect: it was not started, or does
+	// not write.
 	ErrNoLeader = errors.New("this server knows no leader")
 	// ErrNoSpace: the disk or a database quota is full. Nothing was appended. A retry may succeed without a restart.
 	ErrNoSpace = errors.New("no space left for the log")

@@ -8,8 +8,8 @@ import (
 // PresenceTTL is how long a server counts as alive after it has announced itself.
 const PresenceTTL = 15 * time.Second
 
-// Followed is a Log that other servers may append to, and whose whole content may be replaced by a newer state. Correctness
-// depends only on Append's comparison, and on Load, Epoch and ScrubIn.
+// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state. Correctness depends
+// only on Append's check of the log's end, and on Load, Epoch and ScrubIn.
 type Followed interface {
 	Log
 
@@ -31,20 +31,20 @@ type Followed interface {
 	Moved(ctx context.Context, than End) error
 }
 
-// Replica is a Followed with a full local copy of the log. Its entries were acknowledged, or may be at any time.
+// Replica is a Followed with a full local copy of the log. Each local entry is acknowledged, or may be acknowledged at any time.
 type Replica interface {
 	Followed
 
-	// Known returns the bounds of the local copy. Other servers may have more.
+	// Known returns the bounds of the local copy. Other servers may have newer entries.
 	Known() Bounds
 
-	// Halted returns a channel that is closed when this server stalls for longer than the others wait, as when its disk
-	// hangs. Requests to this server then block, and another server may become leader. After the stall Halted returns a new
-	// channel. It returns nil for a single server.
+	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only if it
+	// exceeds the other servers' timeout. Requests to this server then block, and another server may become leader. After the stall
+	// Halted returns a new channel. It returns nil for a single server.
 	Halted() <-chan struct{}
 }
 
-// Shared is a Log that several servers have open at once, all equal: each of them may append at any time.
+// Shared is a Log that several servers have open at once. There is no leader: each server may append at any time.
 type Shared interface {
 	Followed
 

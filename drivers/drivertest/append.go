@@ -120,7 +120,7 @@ func testConflictOverHoles(f *fixture) {
 func testByteOwnership(f *fixture) {
 	b := f.batch(5, 100)
 	for i := range b.Entries {
-		b.Entries[i].Position = 77 // ignored
+		b.Entries[i].Position = 77 // Append must ignore this field
 	}
 	kept := cloneBatch(b)
 	f.append(b)
@@ -199,7 +199,8 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a cancelled context whose Done first completes a second ReadIndex. By then the first one has its answer too.
+// belated is a cancelled context for a ReadIndex call. Its Done method runs a second ReadIndex before it returns. So the first call
+// finds both its answer and the cancellation ready.
 type belated struct {
 	context.Context
 	f *fixture

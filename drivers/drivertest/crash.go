@@ -18,13 +18,13 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// childEnv passes the log's place to the child process.
+// childEnv is the environment variable that passes the log's location to the child process.
 const childEnv = "KEELSON_DRIVERTEST_PLACE"
 
 // linePrefix distinguishes the child's reports from other output.
 const linePrefix = "drivertest: "
 
-// crashRounds is how often a child is killed on one log.
+// crashRounds is how many times a child is killed on one log.
 const crashRounds = 12
 
 // testCrash kills a writing process at random moments. Every acknowledged batch must survive. The batch in flight may survive
@@ -50,7 +50,7 @@ func testCrash(t *testing.T, h Harness) {
 // runAndKill starts a child, kills it after the given number of reports, and returns all its reports.
 func (f *fixture) runAndKill(after int) []string {
 	f.Helper()
-	// The test function that called Run.
+	// The child runs only the test function that called Run.
 	root := f.Name()[:strings.LastIndexByte(f.Name(), '/')]
 	parts := strings.Split(root, "/")
 	for i := range parts {
@@ -117,11 +117,11 @@ func (f *fixture) replay(lines []string) {
 	if doing == "" || f.same(&f.want) {
 		return
 	}
-	// The unacknowledged operation changed the log, so it must be complete.
+	// The unacknowledged operation changed the log, so it must have taken effect completely.
 	f.apply(&f.want, doing)
 }
 
-// replayLazy applies the reports up to the last save, and then continues until the model matches the log.
+// replayLazy applies the child's reports up to the last save. It then applies more of them until the model matches the log.
 func (f *fixture) replayLazy(lines []string) {
 	f.Helper()
 	saved := 0
@@ -257,7 +257,7 @@ func (w *childWriter) scrub(ctx context.Context) error {
 	return w.report("scrub "+line, func() error { return w.l.Scrub(ctx, positions) })
 }
 
-// report prints what, calls do, and prints "done".
+// report prints the operation's description, calls do, and prints "done".
 func (w *childWriter) report(what string, do func() error) error {
 	if _, err := fmt.Fprintln(w.out, linePrefix+what); err != nil {
 		return err

@@ -110,7 +110,7 @@ func (f *fixture) append(b *drivers.Batch) drivers.End {
 	return f.want.end()
 }
 
-// grow appends n batches of up to rows entries.
+// grow appends n batches with a random number of entries, from 1 to rows.
 func (f *fixture) grow(n, rows int) {
 	f.Helper()
 	for range n {
@@ -311,7 +311,7 @@ func (m *model) followTo(ctx context.Context, l drivers.Log, after drivers.End, 
 	return err
 }
 
-// A callback returns errEnough to stop a scan or a follower.
+// A callback returns errEnough to stop Scan or Follow.
 var errEnough = errors.New("enough")
 
 func scan(ctx context.Context, l drivers.Log, opts drivers.ScanOptions) ([]drivers.Entry, error) {

@@ -23,7 +23,7 @@ func testFollowFromEverywhere(f *fixture) {
 	f.wantError("follow at the end", f.l.Follow(ctx, f.want.end(), noBatch), context.Canceled)
 }
 
-// A follower's callback may use the log, and blocks no other call.
+// Follow's callback may call the log's methods. A running callback blocks no other call.
 func testFollowCallback(f *fixture) {
 	f.grow(1, 3)
 	n := 0
@@ -35,7 +35,7 @@ func testFollowCallback(f *fixture) {
 			return errEnough
 		}
 		f.grow(1, 3)
-		// Scrub just before the current batch. The follower needs this batch's last entry.
+		// Scrub the entry just before the current batch. Follow still needs the current batch's last entry to resume.
 		if p := b.Entries[0].Position - 1; p > 0 {
 			f.scrub(p)
 		}
@@ -60,7 +60,7 @@ func testFollowCallback(f *fixture) {
 	f.wantError("follow", err, context.Canceled)
 }
 
-// Concurrent followers get all batches, and scrubs behind them do not disturb them.
+// Concurrent Follow calls each get all batches, even while entries that they have already read are scrubbed.
 func testFollowDuringAppends(f *fixture) {
 	const followers, batches = 4, 200
 	todo := make([]*drivers.Batch, batches)
@@ -90,7 +90,7 @@ func testFollowDuringAppends(f *fixture) {
 	}
 	for _, b := range todo {
 		f.append(b)
-		// Do not scrub p: the slowest follower may still need that entry.
+		// Do not scrub p: the slowest Follow call may still need that entry.
 		if p := seen.least(followers); p > 2 && f.rand.IntN(3) == 0 {
 			f.scrub(1+f.rand.Int64N(p-2), p-1)
 		}
@@ -100,7 +100,7 @@ func testFollowDuringAppends(f *fixture) {
 	}
 }
 
-// progress records the position of each follower.
+// progress records how far each Follow call has read.
 type progress struct {
 	mu  sync.Mutex
 	pos map[int]int64
@@ -115,7 +115,7 @@ func (p *progress) set(who int, position int64) {
 	p.pos[who] = position
 }
 
-// least returns the lowest position of n followers.
+// least returns the lowest position of n Follow calls, or 0 if one of them has not reported yet.
 func (p *progress) least(n int) int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -135,7 +135,7 @@ func testFollowBelowTheMark(f *fixture) {
 	for range 10 {
 		f.append(f.batch(4, 20))
 	}
-	f.scrub(2, 3, 20) // 20 closes the fifth batch
+	f.scrub(2, 3, 20) // 20 is the last position of the fifth batch
 	for n := range 6 {
 		f.wantError(fmt.Sprintf("follow after batch %d", n), f.l.Follow(f.Context(), f.want.endOf(n), noBatch), drivers.ErrScrubbed)
 	}
@@ -148,8 +148,8 @@ func testFollowBelowTheMark(f *fixture) {
 	f.want.compareFollow(f, f.want.endOf(7))
 }
 
-// If scrubbing overtakes a follower, the follower may still deliver whole batches that it has read. It must then fail with
-// ErrScrubbed.
+// If the scrub mark passes Follow's position, Follow may still deliver the whole batches that it has already read. It must then fail
+// with ErrScrubbed.
 func testFollowOvertaken(f *fixture) {
 	for range 300 {
 		f.append(f.batch(20, 3000))
@@ -174,7 +174,7 @@ func testFollowOvertaken(f *fixture) {
 		})
 	}()
 	<-entered
-	// Copy the model before scrubbing it: the follower still reads the entries through all.
+	// Copy the model before scrubbing it. The goroutine above still reads the original entries, through the variable all.
 	f.want = model{firsts: all.firsts, scrubbed: all.scrubbed}
 	for _, b := range all.batches {
 		f.want.batches = append(f.want.batches, cloneBatch(b))

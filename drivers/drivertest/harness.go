@@ -35,7 +35,7 @@ type Harness struct {
 	// Shared is set if the log is a drivers.Shared. Otherwise a second Open of one place must fail with ErrLocked.
 	Shared bool
 
-	// Durable is set if a place outlives the process.
+	// Durable is set if the log's data survives the end of the process.
 	Durable bool
 
 	// Lazy is set if the log is a Saver, and a crash may lose unsaved changes.
@@ -58,8 +58,8 @@ type Doubt struct {
 	Done bool
 }
 
-// Run tests the contract. The test function must call it right away, because the crash test reruns that function in child
-// processes.
+// Run tests the contract. The test function must call Run before it does other work, because the crash test reruns that function in
+// child processes.
 func Run(t *testing.T, h Harness) {
 	if place := os.Getenv(childEnv); place != "" {
 		child(t, h, place)

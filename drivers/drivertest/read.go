@@ -13,7 +13,7 @@ import (
 // errRefused stands for any error without a special meaning in the contract.
 var errRefused = errors.New("refused")
 
-// asRefusal maps an ordinary error to errRefused, and nil to a different error.
+// asRefusal maps an ordinary error to errRefused, and nil to the error "accepted". It returns special errors unchanged.
 func asRefusal(err error) error {
 	if err == nil {
 		return errors.New("accepted")
@@ -102,7 +102,7 @@ func testScanCallback(f *fixture) {
 	f.wantError("scan", err, context.Canceled)
 }
 
-// A scan may miss entries that are scrubbed concurrently, but no others.
+// A scan may miss entries that are scrubbed concurrently. It must return all other entries.
 func testScanDuringScrub(f *fixture) {
 	f.grow(40, 400)
 	end := f.want.end().Position
@@ -209,7 +209,7 @@ func testScrubRefused(f *fixture) {
 		}
 	}
 	f.examine()
-	// Other entries of the last batch may be scrubbed.
+	// Only the last entry is protected. The other entries of its batch may be scrubbed.
 	f.scrub(end - 1)
 }
 
@@ -227,7 +227,7 @@ func testDefragment(f *fixture) {
 	if s, ok := f.l.(drivers.Sizer); ok {
 		total, inUse, err := s.Size(f.Context())
 		if err != nil || inUse <= 0 || total < inUse {
-			f.Errorf("a size of %d, %d in use, %v", total, inUse, err)
+			f.Errorf("got total size %d, %d in use, error %v, want 0 < in use <= total", total, inUse, err)
 		}
 	}
 }

@@ -41,7 +41,7 @@ func (f *fixture) shared(l Log) drivers.Shared {
 	return s
 }
 
-// second opens the log as another server.
+// second opens the same log again, as a second server would.
 func (f *fixture) second() drivers.Shared {
 	f.Helper()
 	l := f.open()
@@ -160,12 +160,12 @@ func testEpoch(f *fixture) {
 	}
 }
 
-// The holder of a turn can append. Other servers wait, and then get a conflict.
+// After Hold, only the server that holds the turn can append. Appends of other servers wait, and then get a conflict.
 func testHold(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()
 	for _, rows := range []int{1, 20, 20_000} {
-		// The holder has not seen the last batch.
+		// Another server appends first, so l has not seen the last batch when it calls Hold.
 		foreign := f.batch(2, 10)
 		if err := other.Append(f.Context(), f.want.end(), foreign); err != nil {
 			f.Fatal(err)
@@ -201,7 +201,7 @@ func (f *fixture) batchOf(id byte) *drivers.Batch {
 	return &drivers.Batch{ID: drivers.BatchID{id}, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}
 }
 
-// A turn that ends by Release or by a conflict leaves no trace.
+// A turn that ends by Release or by a conflict leaves the log unchanged, and blocks no later write.
 func testHoldReleased(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()
@@ -227,7 +227,7 @@ func testHoldReleased(f *fixture) {
 	}
 }
 
-// Servers that take turns all complete their appends.
+// If every server calls Hold before it appends, all appends succeed.
 func testHoldInTurns(f *fixture) {
 	const servers, each = 3, 20
 	logs := []drivers.Shared{f.shared(f.l)}
@@ -277,7 +277,7 @@ func testHoldInTurns(f *fixture) {
 	}
 }
 
-// Moved returns for other servers' appends, but not for the log's own.
+// Moved returns when another server appends. The caller's own appends do not wake it.
 func testMoved(f *fixture) {
 	f.grow(1, 3)
 	l, other := f.shared(f.l), f.second()
@@ -317,9 +317,9 @@ func testAnnounce(f *fixture) {
 		{a, first, []drivers.Server{first}},
 		{b, second, []drivers.Server{first, second}},
 		{a, drivers.Server{ID: first.ID, Instance: first.Instance, Info: []byte("c"), Position: 9}, []drivers.Server{{ID: first.ID, Instance: first.Instance, Info: []byte("c"), Position: 9}, second}},
-		// A restarted server is the youngest.
+		// A restarted server moves to the end of the list, which is ordered oldest first.
 		{a, drivers.Server{ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}, []drivers.Server{second, {ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}}},
-		// The old process leaves late. That must not remove the new process with the same ID.
+		// The old process announces Leaving after the restart. That must not remove the new process with the same ID.
 		{a, drivers.Server{ID: first.ID, Instance: first.Instance, Leaving: true}, []drivers.Server{second, {ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}}},
 		{b, drivers.Server{ID: 2, Instance: second.Instance, Leaving: true}, []drivers.Server{{ID: first.ID, Instance: drivers.BatchID{3}, Info: []byte("d")}}},
 		{a, drivers.Server{ID: first.ID, Instance: drivers.BatchID{3}, Leaving: true}, nil},
@@ -367,7 +367,7 @@ func testDoubtWithOtherWriters(f *fixture) {
 		if (first == b.ID) != done {
 			f.Errorf("the batch after the end is %x", first)
 		}
-		// The other server does not know that the append was resolved.
+		// The other server can still write, although it does not know that the uncertain append was resolved.
 		foreign = f.batch(1, 20)
 		if err := other.Append(f.Context(), f.want.end(), foreign); err != nil {
 			f.Fatal(err)

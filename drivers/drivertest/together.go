@@ -89,7 +89,7 @@ func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bound
 	return nil
 }
 
-// readOne reads with the method that how selects, and compares the result with the model.
+// readOne calls one read method, chosen by the parameter how, and compares the result with the model.
 func readOne(ctx context.Context, l drivers.Log, want *model, r *rand.Rand, how int) error {
 	end := want.end().Position
 	if end == 0 {

@@ -8,7 +8,7 @@ import (
 
 // Datastore is the log of one server. It frees scrubbed entries at once.
 type Datastore struct {
-	drivers.Log // hides the methods for shared logs
+	drivers.Log // embedded as an interface, to hide the methods of drivers.Shared
 	log         *Log
 }
 
@@ -20,7 +20,7 @@ func NewDatastore() *Datastore {
 	return &Datastore{log, log}
 }
 
-// Size implements drivers.Sizer. It estimates the memory of the entries.
+// Size implements drivers.Sizer. It estimates how much memory the entries use.
 func (d *Datastore) Size(ctx context.Context) (total, inUse int64, err error) {
 	s := d.log.store
 	s.mu.Lock()

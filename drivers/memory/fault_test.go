@@ -121,7 +121,7 @@ func TestRewindMakesFollowersDiverge(t *testing.T) {
 	mustAppend(t, l, first, batch(3, 1))
 	err := l.Follow(t.Context(), second, func(*drivers.Batch) error { return errors.New("a batch") })
 	if !errors.Is(err, drivers.ErrDiverged) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("follow: got %v, want ErrDiverged", err)
 	}
 	if err := l.Append(t.Context(), second, batch(4, 1)); !errors.Is(err, drivers.ErrConflict) {
 		t.Fatalf("got %v, want ErrConflict", err)

@@ -22,10 +22,10 @@ type Log struct {
 
 	mu     sync.Mutex // guards the fields below
 	faults map[Op][]Fault
-	// uncertain is set from an ErrUncertain until the next ReadIndex. late is the delayed append, if any.
+	// uncertain is set by an ErrUncertain, and cleared by the next ReadIndex. late runs the append that Fault.Late delayed.
 	uncertain bool
 	late      func()
-	// own is the end of this log's last acknowledged append. turn is the turn that it holds, if any.
+	// own is the end of this log's last acknowledged append. turn is its active turn from Hold, or nil.
 	own  drivers.End
 	turn *turn
 }
@@ -191,7 +191,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// next returns the batch after the end, or nil. The channel is closed at the next change.
+// next returns the batch that follows the given end, or nil. The returned channel is closed when the log next changes.
 func (l *Log) next(after drivers.End) (*drivers.Batch, <-chan struct{}, error) {
 	s := l.store
 	s.mu.Lock()
@@ -232,7 +232,7 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	return l.scrub(ctx, func() error { return l.store.scrubLocked(positions) })
 }
 
-// scrub runs fn, which scrubs, with the store locked.
+// scrub runs fn with the store locked. fn must remove the entries.
 func (l *Log) scrub(ctx context.Context, fn func() error) error {
 	if l.isUncertain() {
 		return fmt.Errorf("scrub: %w", drivers.ErrUnresolved)

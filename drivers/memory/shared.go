@@ -56,7 +56,7 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	})
 }
 
-// turn is held by one log at a time.
+// turn is the sole right to append. Only one Log of a Store holds it at a time.
 type turn struct {
 	log    *Log
 	bounds drivers.Bounds
@@ -98,7 +98,7 @@ func (t *turn) Release() {
 	})
 }
 
-// takeTurn waits for the turn, unless this log already holds it. end releases the turn.
+// takeTurn waits for the sole right to append, unless this log already has it from Hold. The returned function releases it.
 func (l *Log) takeTurn(ctx context.Context) (end func(), err error) {
 	l.mu.Lock()
 	t := l.turn

@@ -18,7 +18,7 @@ type Store struct {
 	records []record
 	gone    int   // the number of scrubbed records
 	bytes   int64 // the size of the remaining records
-	// undoable keeps the content of scrubbed records, for Unscrub.
+	// If undoable is set, scrubbed records keep their content, so that Unscrub can restore them.
 	undoable bool
 	scrubbed int64
 	// scrubs is the undo history for Unscrub.
@@ -157,7 +157,7 @@ func (s *Store) wakeLocked() {
 	s.moved = make(chan struct{})
 }
 
-// checkLocked returns an error if a follower cannot continue after the given end.
+// checkLocked returns an error if Follow cannot resume after the given end.
 func (s *Store) checkLocked(after drivers.End) error {
 	switch {
 	case after.Position < s.scrubbed:
@@ -243,7 +243,7 @@ func (s *Store) scrubLocked(positions []int64) error {
 	return nil
 }
 
-// free releases scrubbed records. It rebuilds the slice when half of it is gone.
+// free releases the memory of scrubbed records. It rebuilds s.records when more than half of the records are scrubbed.
 func (s *Store) free(positions []int64) {
 	for _, p := range positions {
 		r := &s.records[s.indexAfter(p-1)]

@@ -16,10 +16,9 @@ const (
 	// A role may default to REPEATABLE READ, but each statement must see all earlier commits (rule P1).
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
-	// insertSQL inserts entries if the log's last row has position $1 and batch ID $2. A large batch is inserted in parts,
-	// and $2 is NULL after the first part. $3 is the number of the entry that ends the batch, or 0. That entry gets the batch
-	// columns $4, $5 and $6. All conditions use primary keys, whatever the statistics, and are checked before the first
-	// insert.
+	// insertSQL inserts entries if the log's last row has position $1 and batch ID $2. A large batch is inserted in parts, and $2 is
+	// NULL after the first part. $3 is the number of the entry that ends the batch, or 0. That entry gets the batch columns $4, $5 and
+	// $6. All conditions are checked before the first row is inserted. They use primary keys, regardless of the planner's statistics.
 	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
 SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value
 FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[])) WITH ORDINALITY AS e (kind, meta, value, n)
@@ -34,8 +33,8 @@ const (
 	insertBytes = 1 << 20
 )
 
-// Append implements drivers.Log. A batch that fits into one statement takes one round trip, including COMMIT: the database
-// checks the conditions. The same holds in a turn, where the lock is already held.
+// Append implements drivers.Log. A batch that fits into one statement takes one round trip, including COMMIT, because the database
+// itself checks the log's end. An append after Hold, which has already taken the lock, also takes one.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if err := batch.Validate(); err != nil {
 		return fmt.Errorf("append: %w: %w", errRefused, err)
@@ -99,7 +98,7 @@ type appender struct {
 	parts [][]drivers.Entry
 }
 
-// run appends the batch, in turn t if that is not nil. It retries only if certainly nothing was written.
+// run appends the batch. t is the turn from Hold, or nil. run retries only if it is certain that nothing was written.
 func (a *appender) run(ctx context.Context, t *turn) error {
 	l := a.log
 	if a.after.Position < 0 || a.after.Position == 0 && a.after.Batch != (drivers.BatchID{}) ||
@@ -129,7 +128,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		})
 		switch {
 		case errors.Is(err, drivers.ErrConflict) && found != fence:
-			l.fence.Store(found) // the fence was raised, but the log may be unchanged
+			l.fence.Store(found) // the cached fence (rule P3) was stale; retry, because the log's end may still match
 			continue
 		case err == nil, errors.Is(err, drivers.ErrConflict), errors.Is(err, drivers.ErrUncertain), !retry.again(ctx, err):
 			return err
@@ -137,7 +136,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 	}
 }
 
-// withoutTurn locks the head row and appends. It returns the fence that it read.
+// withoutTurn locks the head row and appends. It returns the fence (rule P3) that it read from that row.
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)
@@ -159,7 +158,7 @@ func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int6
 	return found, a.finish(ctx, c, touched[2], fence)
 }
 
-// inTurn appends with the lock held already.
+// inTurn appends in the turn's transaction, which has already locked the head row.
 func (a *appender) inTurn(ctx context.Context, t *turn) error {
 	if t.bounds.End != a.after {
 		t.rollback()
@@ -181,7 +180,7 @@ func (a *appender) inTurn(ctx context.Context, t *turn) error {
 	})
 }
 
-// insert makes the statement for one part.
+// insert returns the INSERT statement for part i of the batch.
 func (a *appender) insert(i int, fence int64) statement {
 	base := a.after.Position
 	for _, p := range a.parts[:i] {
@@ -231,7 +230,7 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 	return nil
 }
 
-// failed maps err to a conflict, a certain failure or an unknown outcome. committing is set if COMMIT was sent.
+// failed maps err to a conflict, a definite failure or an unknown outcome. committing is set if COMMIT was sent.
 func (a *appender) failed(err error, committing bool) error {
 	switch {
 	case code(err) == codeUniqueViolation:
@@ -253,7 +252,7 @@ func (l *Log) committed(end drivers.End) {
 	}
 }
 
-// turnTime is how long a turn may last; the database ends it a little later (see settings).
+// turnTime is how long a turn from Hold may last. The database's own timeout ends the transaction a little later (see settings).
 const turnTime = 1500 * time.Millisecond
 
 // turn is a transaction that holds the head row's lock.
@@ -331,7 +330,7 @@ func (t *turn) Bounds() drivers.Bounds { return t.bounds }
 // Release implements drivers.Turn.
 func (t *turn) Release() {
 	if !t.log.turn.CompareAndSwap(t, nil) {
-		return // already used by Append, or released
+		return // Append or an earlier Release has already ended the turn
 	}
 	t.rollback()
 	<-t.log.appending

@@ -9,18 +9,18 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// tailBytes bounds the entries kept in memory for followers.
+// tailBytes limits the total size of the entries that are cached for Follow.
 const tailBytes = 8 << 20
 
-// tailCache holds the last known end of the log, and the newest entries of other servers. A headQuery fills it, so that
-// followers need no query of their own.
+// tailCache holds the last known end of the log, and the newest entries that other servers appended. A headQuery fills the cache, so
+// that Follow needs no query of its own.
 type tailCache struct {
 	mu sync.Mutex
 	// end is the newest known end. own is the end of this log's last append.
 	end, own drivers.End
 	scrubbed int64
-	// version counts this log's appends and other servers' notifications. A query from an older version is stale, unless it
-	// found a later end.
+	// version counts this log's appends and other servers' notifications. If it changes while a query runs, the query's result is
+	// dropped, unless the query found a later end.
 	version uint64
 	// tail holds the consecutive whole batches from tailFrom to tailEnd.
 	tail              []*drivers.Batch
@@ -32,7 +32,7 @@ type tailCache struct {
 
 func (s *tailCache) init() { s.changed = make(chan struct{}) }
 
-// snapshot returns the starting point for a headQuery.
+// snapshot returns the end of the cached batches and the cache's version. A headQuery starts from them.
 func (s *tailCache) snapshot() (known drivers.End, version uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,7 +95,7 @@ func (s *tailCache) update(q *headQuery, batches []*drivers.Batch) {
 	s.end = end
 	s.feed(q.known, batches)
 	if end.Position < s.tailEnd.Position || end.Position == s.tailEnd.Position && end.Batch != s.tailEnd.Batch || q.entries && !q.follows {
-		s.reset(end) // the log has diverged; followers detect that when they read
+		s.reset(end) // the log has diverged; Follow detects that when it queries the database
 	}
 	if s.end != before || s.scrubbed != mark {
 		s.wakeLocked()
@@ -159,7 +159,7 @@ func (s *tailCache) next(after drivers.End) (b *drivers.Batch, changed <-chan st
 	return nil, s.changed, s.end != after || s.scrubbed >= after.Position && s.scrubbed > 0
 }
 
-// moved reports whether the known end differs from than, ignoring this log's own appends. It also returns a channel to wait
+// moved reports whether the known end differs from the given end, ignoring this log's own appends. It also returns a channel to wait
 // on.
 func (s *tailCache) moved(than drivers.End) (bool, <-chan struct{}) {
 	s.mu.Lock()

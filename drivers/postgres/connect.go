@@ -19,8 +19,8 @@ import (
 // tcpUserTimeout is how long sent data may stay unacknowledged before the connection counts as dead.
 const tcpUserTimeout = 10 * time.Second
 
-// connecting is the context key that distinguishes real connections from cancel requests. pgconn sends a cancel request when
-// it abandons a connection. That would end the wait for a synchronous standby, and expose an unconfirmed commit.
+// connecting is the context key that distinguishes real connections from cancel requests. pgconn sends a cancel request when it
+// abandons a connection. A cancel request would end the wait for a synchronous standby, and expose an unconfirmed commit.
 type connecting struct{}
 
 func markConnecting(ctx context.Context) context.Context {
@@ -29,7 +29,7 @@ func markConnecting(ctx context.Context) context.Context {
 
 var errNoCancel = errors.New("nothing that was sent is cancelled")
 
-// noCancels returns a DialFunc that blocks cancel requests.
+// noCancels returns a DialFunc that refuses to connect for cancel requests.
 func noCancels(dial pgconn.DialFunc) pgconn.DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		if ctx.Value(connecting{}) == nil {
@@ -93,14 +93,14 @@ func (l *Log) configure(cc *pgconn.Config) {
 			l.logWarning(n)
 		}
 	}
-	// pgconn recognizes a fatal error by its localized severity, which depends on lc_messages.
+	// pgconn recognizes a fatal error by its localized severity, which depends on lc_messages. So check the unlocalized one too.
 	keepOpen := cc.OnPgError
 	cc.OnPgError = func(c *pgconn.PgConn, e *pgconn.PgError) bool {
 		return keepOpen(c, e) && e.SeverityUnlocalized != "FATAL"
 	}
 }
 
-// logWarning logs a database warning, once a minute for each routine that raises it. Some warnings come with every append,
+// logWarning logs a database warning, once a minute for each Postgres function that raises it. Some warnings come with every append,
 // for example near transaction ID wraparound.
 func (l *Log) logWarning(n *pgconn.Notice) {
 	if l.warningDue(n.Routine, n.Message) {
@@ -232,8 +232,8 @@ func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, 
 // for a tiny table after the table has grown.
 const prepareThreshold = 10_000
 
-// setUpSession enables session settings and prepared statements if sessions are private. Planning takes a third of the time
-// of an append.
+// setUpSession enables session settings and prepared statements if no pooler shares the sessions. Without prepared statements,
+// planning takes a third of the time of an append.
 func (l *Log) setUpSession(ctx context.Context, c *pgconn.PgConn) {
 	p, has := c.CustomData()[preparedKey].(*prepared)
 	if !has {
@@ -243,13 +243,13 @@ func (l *Log) setUpSession(ctx context.Context, c *pgconn.PgConn) {
 	own := l.privateSessions.Load()
 	p.used = own && l.cache.position() >= prepareThreshold
 	if own && !p.tuned {
-		// Skip this inside a turn. If the connection is broken, the next statement reports it.
+		// Apply the settings only outside a transaction. If the connection is broken, the next statement reports it.
 		own = c.TxStatus() == 'I' && run(ctx, c, tuneSessionSQL) == nil
 	}
 	p.tuned = own
 }
 
-// recordResult updates the outage and session state after an exchange.
+// recordResult updates the outage and session state with the result of a database call.
 func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 	switch {
 	case err == nil || !isTransient(err):

@@ -122,17 +122,17 @@ func TestInspection(t *testing.T) {
 	n := 0
 	count := func(e []drivers.Entry) error { n += len(e); return nil }
 	if err := r.Scan(t.Context(), drivers.ScanOptions{Values: true}, count); err != nil || n != 1 {
-		t.Errorf("%d entries, %v", n, err)
+		t.Errorf("Scan: got %d entries, error %v, want 1 entry", n, err)
 	}
 	if _, err := r.Load(t.Context(), false, count); err != nil || n != 2 {
-		t.Errorf("%d entries, %v", n, err)
+		t.Errorf("Scan and Load together: got %d entries, error %v, want 2 entries", n, err)
 	}
 	for what, err := range map[string]error{
 		"append": r.Append(t.Context(), before, batch(9)),
 		"scrub":  r.Scrub(t.Context(), []int64{1}),
 	} {
 		if err == nil || !strings.Contains(err.Error(), drivers.ErrReadOnly.Error()) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want ErrReadOnly", what, err)
 		}
 	}
 	if err := r.Check(t.Context(), func(f string) { t.Error(f) }); err != nil {
@@ -167,7 +167,7 @@ func TestCheck(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(strings.Join(found, "\n"), finding) {
-			t.Errorf("%s: found %q", sql, found)
+			t.Errorf("after %s: Check reported %q, without the expected finding", sql, found)
 		}
 	}
 }
@@ -192,7 +192,7 @@ func TestDefragment(t *testing.T) {
 	}
 	before, _, err := l.Size(t.Context())
 	if err != nil || before < 40<<20 {
-		t.Fatalf("a size of %d, %v", before, err)
+		t.Fatalf("got size %d, error %v, want at least 40 MiB", before, err)
 	}
 	var gone []int64
 	for p := int64(1); p < after.Position; p++ {
@@ -208,7 +208,7 @@ func TestDefragment(t *testing.T) {
 	}
 	now, inUse, err := l.Size(t.Context())
 	if err != nil || now > before/4 || inUse > now {
-		t.Errorf("a size of %d, %d in use, was %d, %v", now, inUse, before, err)
+		t.Errorf("got size %d with %d in use, want at most a quarter of %d (error %v)", now, inUse, before, err)
 	}
 	put(t, l, 99)
 	if err := l.Check(t.Context(), func(f string) { t.Error(f) }); err != nil {

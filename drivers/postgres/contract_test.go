@@ -115,7 +115,7 @@ func TestContractBouncer(t *testing.T) {
 	}, childrenThere+" AND state <> 'idle'") // pgbouncer keeps idle connections open
 }
 
-// runContract runs the suite. left is a query that counts the remaining sessions of killed processes.
+// runContract runs the suite. The parameter left is a query that counts the remaining sessions of killed processes.
 func runContract(t *testing.T, place func(*testing.T) Options, left string) {
 	drivertest.Run(t, drivertest.Harness{
 		Durable: true,
@@ -159,7 +159,7 @@ type fault struct {
 	forward bool // deliver that write, but drop the response
 }
 
-// faults make connections fail on request.
+// faults is a dialer. After a call of arm, one of its connections fails.
 type faults struct{ next atomic.Pointer[fault] }
 
 func (f *faults) arm(next fault) { f.next.Store(&next) }

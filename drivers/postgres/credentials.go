@@ -61,8 +61,8 @@ func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 	return err
 }
 
-// keepCertificate caches the client certificate. Otherwise pgx reads it at each handshake, with no fallback. pgx still does
-// so for encrypted keys, and for files found through a service or the home directory.
+// keepCertificate caches the client certificate. Otherwise pgx reads it at each handshake, with no fallback. The cache does not cover
+// encrypted keys, or files that pgx finds through a service file or the home directory.
 func (l *Log) keepCertificate(cc *pgconn.Config) {
 	// The files may have become unusable since the URL was parsed. Then the last certificate stays.
 	if pair, err := tls.LoadX509KeyPair(l.opts.parameter("sslcert"), l.opts.parameter("sslkey")); err == nil {

@@ -30,14 +30,14 @@ func install(t *testing.T, dir string, from pg.TLSFiles) {
 // reconnects closes all connections of a log, and appends through a new one.
 func reconnects(t *testing.T, s *pg.Server, l *running, id byte) {
 	t.Helper()
-	if _, err := s.TerminateBackends(t.Context()); err != nil { // including the listener
+	if _, err := s.TerminateBackends(t.Context()); err != nil { // including the LISTEN connection
 		t.Fatal(err)
 	}
 	l.pool.Reset() // an append on a broken connection would have an unknown outcome
 	put(t, l, id)
 }
 
-// After the CA and all certificates are rotated, new connections use the new files, in every mode and for every host.
+// After the CA and all certificates are rotated, new connections use the new files, in every sslmode and for every host.
 func TestRenewedCertificates(t *testing.T) {
 	s := pg.Run(t, pg.Options{TLS: true})
 	gone, err := pg.StartProxy(s)
@@ -94,7 +94,7 @@ func TestRenewedCertificates(t *testing.T) {
 	if n := strings.Count(log.String(), "stays in use"); n < len(logs) {
 		t.Errorf("%d warnings of files that cannot be used:\n%s", n, log.String())
 	}
-	// The key is emptied just after the URL was parsed.
+	// Empty the key file just after the URL is parsed. The previous certificate must stay in use.
 	l := logs[0]
 	parsed, _, err := l.opts.parse()
 	if err = errors.Join(err, os.Truncate(dir+"/client.key", 0)); err != nil {
@@ -159,7 +159,7 @@ func TestRenewedPassword(t *testing.T) {
 	for _, l := range logs {
 		reconnects(t, s, l, 2)
 	}
-	// A file is briefly empty while it is rewritten.
+	// A file is briefly empty while it is rewritten. The previous password must stay in use.
 	for _, path := range []string{own, home, passfile, service} {
 		write(path, "")
 	}

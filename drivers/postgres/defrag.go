@@ -24,8 +24,8 @@ func (l *Log) Defragment(ctx context.Context) error {
 	// Use the caller's ctx: vacuuming takes longer than Options.Answer.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
 		if !l.privateSessions.Load() {
-			// VACUUM cannot run in a transaction, and session settings would leak into a shared session. So the role's
-			// timeouts apply. Skip VACUUM FULL, which needs a lock timeout.
+			// A pooler may share this session, so its settings must not change. VACUUM cannot run in a transaction with local settings
+			// either, so the role's timeouts apply. Skip VACUUM FULL, which needs a lock timeout.
 			return run(ctx, c, l.sql.vacuum)
 		}
 		defer c.Close(context.WithoutCancel(ctx))
@@ -57,7 +57,7 @@ func (l *Log) Defragment(ctx context.Context) error {
 // shrinkWait is how long VACUUM FULL may wait for its lock. All reads and appends queue behind it.
 const shrinkWait = "2s"
 
-// shrink rewrites the table. It fails during a long read, such as a dump. The connection must not be reused.
+// shrink rewrites the table. It fails if another session reads for long, as a dump does. The connection must not be reused.
 func (l *Log) shrink(ctx context.Context, c *pgconn.PgConn) error {
 	err := run(ctx, c, "SET lock_timeout = '"+shrinkWait+"'")
 	if err == nil {

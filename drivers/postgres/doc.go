@@ -19,9 +19,9 @@
 // P5. The scrub mark is committed together with its deletions. A reader reads the rows first and then the mark, so all holes
 // among these rows are at or below the mark.
 //
-// P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every exchange is one transaction
-// that applies its own settings. The driver uses LISTEN only if its own notification comes back, which proves that its
-// sessions are private. Only then does it prepare statements, under names derived from their text.
+// P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
+// applies its own settings. The driver uses LISTEN only if its own notification comes back. That proves that its sessions are private:
+// no pooler shares them. Only then does it prepare statements, under names derived from their text.
 //
 // # Concurrency
 //

@@ -34,11 +34,11 @@ type Draft struct {
 // draftSuffix ends the name of a draft's schema. A log's name cannot contain a dot.
 const draftSuffix = ".restoring"
 
-// claimSQL begins the transaction that reserves a draft's name. It has no snapshot and no ID, so it never holds back vacuum.
-// A pooler in transaction mode pins a connection for a transaction, but not for a session lock.
+// claimSQL begins the transaction that reserves a draft's name. It has no snapshot and no transaction ID, so it never delays vacuum. A
+// session lock would not work: a pooler in transaction mode keeps a client on one connection only during a transaction.
 var claimSQL = beginSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL + "; SELECT set_config('lock_timeout', '10s', true)"
 
-// NewDraft starts a log for Options.Name, which must not exist. The caller must call Discard, even after Publish.
+// NewDraft starts a log for Options.Name. No log with that name may exist yet. The caller must call Discard, even after Publish.
 //
 // Errors: ErrExists, ErrBusy, and those of Open.
 func NewDraft(ctx context.Context, opts Options) (*Draft, error) {
@@ -109,7 +109,7 @@ func (d *Draft) checkVacant(ctx context.Context) error {
 	})
 }
 
-// claimed runs fn in the claim's transaction. It does not retry, because that transaction cannot be restarted.
+// claimed runs fn in the transaction that reserves the name. It does not retry, because that transaction cannot be restarted.
 func (d *Draft) claimed(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.opts.Answer)
 	defer cancel()
@@ -220,11 +220,11 @@ func (d *Draft) readLastRow(ctx context.Context) error {
 	})
 }
 
-// published reports whether the draft was published, after the claim's connection was lost. The target schema may instead
-// hold another process's log. A server may also have appended since.
+// published is called after the connection d.claim was lost. It reports whether the draft was published. It must handle two cases: the
+// target schema holds another process's log, or a server has already appended to the published draft.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Taking the lock waits for the claim's transaction to end.
+		// Take the name's lock, to wait until the transaction of d.claim has ended.
 		if err := run(ctx, c, claimSQL+"; SELECT pg_advisory_xact_lock("+d.lock()+")"); err != nil {
 			return err
 		}
@@ -258,7 +258,7 @@ func (d *Draft) Discard() error {
 	return nil
 }
 
-// holds reports whether the claim still reserves the name.
+// holds reports whether the transaction of d.claim still reserves the name.
 func (d *Draft) holds() bool {
 	if d.claim == nil {
 		return false
@@ -268,7 +268,7 @@ func (d *Draft) holds() bool {
 		d.claimed(context.Background(), func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, "ROLLBACK TO SAVEPOINT held") }) == nil
 }
 
-// end ends the claim and closes the connections.
+// end releases the reserved name and closes the connections.
 func (d *Draft) end() {
 	if d.claim != nil {
 		if c := d.claim.pg; !c.IsClosed() && c.TxStatus() != 'I' {

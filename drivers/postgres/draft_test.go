@@ -75,7 +75,7 @@ func testDraft(t *testing.T, o Options) {
 		t.Errorf("schemas before Publish: got %s, want X.restoring|3", got)
 	}
 	if _, err := NewDraft(t.Context(), o); !errors.Is(err, ErrBusy) {
-		t.Errorf("a second draft: %v", err)
+		t.Errorf("a second draft: got %v, want ErrBusy", err)
 	}
 	inspected, err := d.Open(t.Context(), true)
 	if err != nil {
@@ -102,7 +102,7 @@ func testDraft(t *testing.T, o Options) {
 		t.Error(err)
 	}
 	if _, err := NewDraft(t.Context(), o); !errors.Is(err, ErrExists) {
-		t.Errorf("where there is a log: %v", err)
+		t.Errorf("a draft for an existing log: got %v, want ErrExists", err)
 	}
 	if got := schemas(t, o); got != "X|3" {
 		t.Errorf("final schemas: got %s, want X|3", got)
@@ -194,7 +194,7 @@ func TestPublishRacesWithOpen(t *testing.T) {
 	}
 }
 
-// A draft can use a schema that the operator has created. It leaves a schema with foreign tables alone.
+// A draft can use a schema that the operator has created. It leaves a schema with another program's tables alone.
 func TestDraftPlaces(t *testing.T) {
 	query := func(sql string) {
 		t.Helper()
@@ -231,7 +231,7 @@ func TestDraftPlaces(t *testing.T) {
 	}
 }
 
-// published recognizes its draft after a server has appended to it, and does not mistake another log for the draft.
+// Draft.published recognizes its draft even after a server has appended to it. It does not mistake another log for the draft.
 func TestDraftIsRecognized(t *testing.T) {
 	for _, own := range []bool{false, true} {
 		o := place(t)
@@ -266,12 +266,12 @@ func TestDraftIsRecognized(t *testing.T) {
 			}
 		}
 		if done, err := d.published(t.Context()); err != nil || done != own {
-			t.Errorf("own %v: published %v, %v", own, done, err)
+			t.Errorf("published: want %v, got %v, error %v", own, done, err)
 		}
 	}
 }
 
-// Default timeouts do not apply to the long transactions: a draft's claim and the snapshot of Load.
+// Default timeouts do not apply to the long transactions: the one that reserves a draft's name, and the snapshot of Load.
 func TestTimeouts(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	if err := s.CreateDatabase(t.Context(), "impatient"); err != nil {
@@ -302,7 +302,7 @@ func TestTimeouts(t *testing.T) {
 	for _, name := range names {
 		zero := func(ctx context.Context, c *pgconn.PgConn) error {
 			if row, err := queryRow(ctx, c, "SELECT current_setting('"+name+"')"); err != nil || row[0] != "0" {
-				t.Errorf("%s is %v, %v", name, row, err)
+				t.Errorf("%s is %v (error %v), want 0", name, row, err)
 			}
 			return nil
 		}
@@ -312,7 +312,7 @@ func TestTimeouts(t *testing.T) {
 	}
 }
 
-// A draft that has lost its claim is not published. If the response to COMMIT is lost, Publish looks up the outcome.
+// Publish fails if the draft's name is no longer reserved. If the response to COMMIT is lost, Publish looks up the outcome.
 func TestDraftLost(t *testing.T) {
 	o := place(t)
 	d := draft(t, o)
@@ -334,7 +334,7 @@ func TestDraftLost(t *testing.T) {
 		at := fill(t, d, 2)
 		f.arm(fault{at: []byte("SET SCHEMA"), forward: done})
 		if err := d.Publish(t.Context()); (err == nil) != done {
-			t.Errorf("done %v: %v", done, err)
+			t.Errorf("Publish: want success = %v, got error %v", done, err)
 		}
 		want := "X.restoring|3"
 		if done {

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// timelineSQL is the timeline on which a primary writes. Each promotion begins another one.
+	// timelineSQL returns the ID of the WAL timeline on which a primary writes. Each promotion of a standby starts a new timeline.
 	timelineSQL = `substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)`
 
 	// stateSQL returns whether a server is read-only, and its timeline. The timeline is "" for a standby.
@@ -58,7 +58,7 @@ func (l *Log) Epoch() uint64 {
 	return n
 }
 
-// validate refuses a read-only server, and records the timeline of a writable one. It is called for each new connection,
+// validate refuses a read-only database server, and records the timeline of a writable one. It is called for each new connection,
 // because a host name may point to another server after a failover.
 func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	row, err := queryRow(ctx, c, stateSQL)
@@ -68,7 +68,7 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	case err != nil:
 		return err
 	case row[0] == "on" && row[1] != "":
-		// Do not override this setting. Operators use it to fence off a server, or to keep a disk from filling up.
+		// Do not override this setting. Operators use it to stop writes to a server, or to keep a disk from filling up.
 		return fmt.Errorf("%w: default_transaction_read_only is on, for the role, the database or the server", pgconn.ErrReadOnlyConnection)
 	case row[0] == "on":
 		return pgconn.ErrReadOnlyConnection
@@ -87,8 +87,8 @@ func timelineUnavailable(err error) bool {
 	return false
 }
 
-// readTimeline records the timeline of the snapshot's server. Behind a pooler, the server can change while the connection
-// stays open.
+// readTimeline records the timeline of the database server that runs the transaction f. Behind a pooler, the server can change while
+// the connection stays open.
 func (l *Log) readTimeline(ctx context.Context, f *snapshotTx) error {
 	if _, known := l.epochs.current(); !known {
 		return nil

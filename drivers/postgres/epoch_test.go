@@ -47,17 +47,17 @@ func TestLostScrub(t *testing.T) {
 		t.Errorf("scrub: got %v, want ErrEpoch", err)
 	}
 	if got, err := standby.Query(t.Context(), rows); err != nil || got != "5" {
-		t.Errorf("%s rows are left, %v", got, err)
+		t.Errorf("%s rows are left (error %v), want 5", got, err)
 	}
 	if now := l.Epoch(); now <= epoch {
-		t.Errorf("the epoch was %d and is %d", epoch, now)
+		t.Errorf("the epoch was %d and is %d, want an increase", epoch, now)
 	}
 	if err := l.ScrubIn(t.Context(), l.Epoch(), []int64{1, 2, 3, 4}); err != nil {
 		t.Error(err)
 	}
 }
 
-// Load and ScrubIn detect a new server behind an existing connection.
+// Load and ScrubIn detect that a pooler has switched to another database server, although the connection stayed open.
 func TestTimelineBehindPooler(t *testing.T) {
 	for name, notice := range map[string]func(*running, uint64) error{
 		"load": func(l *running, _ uint64) error {
@@ -76,7 +76,7 @@ func TestTimelineBehindPooler(t *testing.T) {
 				t.Error(err)
 			}
 			if now := l.Epoch(); now <= epoch {
-				t.Errorf("the epoch was %d and is %d", epoch, now)
+				t.Errorf("the epoch was %d and is %d, want an increase", epoch, now)
 			}
 			if err := l.ScrubIn(t.Context(), l.Epoch(), []int64{1}); err != nil {
 				t.Error(err)
@@ -105,14 +105,14 @@ func TestNoTimelines(t *testing.T) {
 	put(t, l, 1)
 	put(t, l, 2)
 	if n := l.Epoch(); n != 0 {
-		t.Errorf("epoch %d", n)
+		t.Errorf("got epoch %d, want 0", n)
 	}
 	if err := l.ScrubIn(t.Context(), 0, []int64{1}); err != nil {
 		t.Error(err)
 	}
 	got := 0
 	if _, err := l.Load(t.Context(), false, func(e []drivers.Entry) error { got += len(e); return nil }); err != nil || got != 1 {
-		t.Errorf("%d entries, %v", got, err)
+		t.Errorf("Load: got %d entries, error %v, want 1 entry", got, err)
 	}
 	if _, err := Open(t.Context(), Options{URL: url + "&default_transaction_read_only=on", Logger: l.logger}); !errors.Is(err, drivers.ErrReadOnly) || !strings.Contains(err.Error(), "primary") {
 		t.Errorf("a server that cannot be written: %v", err)

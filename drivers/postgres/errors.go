@@ -39,13 +39,13 @@ func isTransient(err error) bool {
 	switch c := code(err); {
 	case c == "":
 		return err != nil && !isPermanent(err)
-	case strings.HasPrefix(c, "08"), // connection
+	case strings.HasPrefix(c, "08"), // connection errors
 		strings.HasPrefix(c, "40"), // serialization failure, deadlock
-		c == "53200", c == "53300", // memory, connections
-		c == "55P03", c == "55006", // a lock, an object in use
+		c == "53200", c == "53300", // out of memory, too many connections
+		c == "55P03", c == "55006", // lock not available, object in use
 		strings.HasPrefix(c, "57"), // cancelled, shutting down, starting
 		c == "25P03", c == "25P04", // idle in transaction, transaction timeouts
-		c == codeNoStatement, c == codeStatementExists, // sessions are shared after all
+		c == codeNoStatement, c == codeStatementExists, // a pooler shares the sessions
 		c == codeReadOnlyTransaction: // a primary that has become a standby
 		return true
 	}
@@ -71,8 +71,8 @@ func isPermanent(err error) bool {
 }
 
 // aborted reports whether err proves that the transaction did not commit: the database said so on an intact connection.
-// pgconn.SafeToRetry is no proof. When a batch's results are closed, it is also true if the connection broke after everything
-// was sent.
+// pgconn.SafeToRetry is no proof. For an error from closing a pgconn batch's results, it can return true even if the connection broke
+// after everything was sent.
 func aborted(err error) bool {
 	var e *pgconn.PgError
 	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && e.Code != codeCompletionUnknown && e.Code != codeTransactionUnknown

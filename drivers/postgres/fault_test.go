@@ -82,7 +82,7 @@ func TestRestarts(t *testing.T) {
 		if got := end(t, l); got != before {
 			t.Fatalf("fault %d: the log ends at %v, want %v", i, got, before)
 		}
-		// Fail again, so that Append is the first to use the broken connections.
+		// Cause the fault again, so that Append is the first to use the broken connections.
 		if err := fail(); err != nil {
 			t.Fatal(err)
 		}
@@ -236,7 +236,7 @@ func TestRefused(t *testing.T) {
 			_ = l.Close()
 		}
 		if err == nil || c.want != nil && !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "xyzzy") {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want this case's error and advice, without the password", what, err)
 		}
 	}
 }
@@ -360,7 +360,7 @@ func TestUnconfirmed(t *testing.T) {
 	}
 }
 
-// An append that times out must not cancel the wait for a synchronous standby. Other servers would see the unconfirmed
+// An append that times out must not cancel the wait for a synchronous standby. Otherwise other servers would see the unconfirmed
 // commit.
 func TestNothingIsCancelled(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
@@ -380,7 +380,7 @@ func TestNothingIsCancelled(t *testing.T) {
 	}
 	waiting, err := s.Query(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
 	if err != nil || waiting == "0" {
-		t.Errorf("%s commits wait, %v", waiting, err)
+		t.Errorf("%s commits wait for the standby (error %v), want at least 1", waiting, err)
 	}
 	if err := s.Set(t.Context(), "synchronous_standby_names", ""); err != nil {
 		t.Fatal(err)
@@ -393,7 +393,7 @@ func TestNothingIsCancelled(t *testing.T) {
 	}
 }
 
-// A server that stops in the middle of its turn does not block other servers' appends.
+// A server that freezes after Hold does not block other servers' appends.
 func TestFrozenHolder(t *testing.T) {
 	o := place(t)
 	a, b := open(t, o), open(t, o)
@@ -444,7 +444,7 @@ func TestConnections(t *testing.T) {
 		put(t, l, byte(i+2))
 		got, err := s.Query(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'keelson'")
 		if n, aerr := strconv.Atoi(got); err != nil || aerr != nil || n > 5 {
-			t.Fatalf("%s connections are open, %v", got, err)
+			t.Fatalf("%s connections are open (error %v), want at most 5", got, err)
 		}
 	}
 	close(stop)

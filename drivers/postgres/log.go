@@ -39,16 +39,16 @@ type Log struct {
 	// frozen serves all reads if the log was opened with ReadOnly.
 	frozen *snapshotTx
 
-	// reading bounds the connections that reads of values and history use.
+	// reading is a semaphore. It limits how many connections read values and history at once.
 	reading chan struct{}
 
-	// appending is a semaphore, held during an Append and during a turn.
+	// appending is a semaphore, held during an Append and from Hold until its turn ends.
 	appending chan struct{}
 	turn      atomic.Pointer[turn]
-	// uncertainCount counts the writes with an unknown outcome. unresolved is the number of the latest one, or 0 once
-	// resolved.
+	// uncertainCount counts the writes with an unknown outcome. unresolved is the sequence number of the latest such write, or 0 after
+	// its outcome is known.
 	unresolved, uncertainCount atomic.Int64
-	warnings                   sync.Map // a reminder.Reminder for each routine of the database that has warned
+	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
 	// fence is the last known value of the head row's fence (rule P3).
 	fence atomic.Int64
 
@@ -58,7 +58,7 @@ type Log struct {
 	busy atomic.Bool
 	// privateSessions is set while notifications arrive. That proves that no pooler shares this log's sessions (rule P6).
 	privateSessions atomic.Bool
-	// answeredAt is when the last headQuery returned, in nanoseconds since opened.
+	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened.
 	answeredAt atomic.Int64
 	opened     time.Time
 	// hasPeers is set while other servers are known. Only then does an append cause a notification.
@@ -126,7 +126,7 @@ func (l *Log) open(ctx context.Context) error {
 	return err
 }
 
-// markUncertain records that a write's outcome is unknown, and wraps why in ErrUncertain.
+// markUncertain records that a write's outcome is unknown, and returns ErrUncertain with the given cause.
 func (l *Log) markUncertain(why error) error {
 	l.unresolved.Store(l.uncertainCount.Add(1))
 	return fmt.Errorf("%w: %w", drivers.ErrUncertain, why)

@@ -57,7 +57,7 @@ func (l *Log) Run(ctx context.Context) error {
 type background struct {
 	log       *Log
 	listening atomic.Bool
-	nudge     chan struct{} // tells poll that listening has changed
+	nudge     chan struct{} // tells poll that the field listening has changed
 }
 
 // channel returns the channel name for LISTEN and NOTIFY.
@@ -135,7 +135,7 @@ func (b *background) listenOnce(ctx context.Context) error {
 		select {
 		case <-echo:
 			if !b.listening.Load() {
-				// The session is private and may be idle for long, so turn off its timeouts.
+				// The session is not shared and may be idle for a long time, so turn off its timeouts.
 				if err := run(cctx, pc, tuneSessionSQL); err != nil {
 					return err
 				}
@@ -183,7 +183,7 @@ func (l *Log) notified(payload string, echo chan<- struct{}) {
 	l.cache.signal(end)
 }
 
-// notifySQL runs in a separate transaction after the append, because committing a NOTIFY takes a lock of the whole Postgres
+// notifySQL runs in a separate transaction after the append, because committing a NOTIFY takes a lock that is global to the Postgres
 // instance. The commit does not wait for the disk.
 const notifySQL = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)"
 
@@ -239,7 +239,7 @@ func (b *background) poll(ctx context.Context) error {
 			continue
 		}
 		if _, err := l.ReadIndex(ctx); err != nil {
-			sleep(ctx, every) // callers that need the database report the outage
+			sleep(ctx, every) // ignore the error: other calls that need the database report the outage
 		}
 	}
 }

@@ -43,8 +43,8 @@ type Options struct {
 	// Lifetime is the age at which any connection is replaced. Default: 1 hour.
 	IdleTime, Lifetime time.Duration
 
-	// Patience is how long calls retry while the database is unreachable, starting or temporarily refusing. It counts from
-	// the first failure of an outage. Default: 5 s.
+	// Patience is how long calls retry while the database is unreachable, starting or temporarily refusing requests. The time counts
+	// from the first failure of an outage. Default: 5 s.
 	Patience time.Duration
 
 	// Answer is the timeout for one response of the database. After a timeout the connection is closed. Default: 15 s.

@@ -15,14 +15,14 @@ import (
 type pool struct {
 	*puddle.Pool[session]
 	opts Options
-	// A connection is replaced after lifetime, plus a random part of jitter. A lifetime of 0 is unlimited.
+	// A connection is replaced after lifetime, plus a random duration of up to jitter. A lifetime of 0 is unlimited.
 	lifetime, jitter time.Duration
 	sweepEvery       time.Duration
 }
 
 type session struct {
 	pg   *pgconn.PgConn
-	ends time.Time // zero: never
+	ends time.Time // when the connection expires; zero means never
 }
 
 func (s session) expired() bool { return !s.ends.IsZero() && time.Now().After(s.ends) }
@@ -72,7 +72,7 @@ func (p *pool) get(ctx context.Context) (*pooled, error) {
 			return nil, err
 		}
 		c := &pooled{r.Value().pg, r}
-		if r.Value().expired() && tries < p.opts.Connections { // with a tiny lifetime even new ones have expired
+		if r.Value().expired() && tries < p.opts.Connections { // with a tiny lifetime even new connections have expired
 			r.Destroy()
 		} else if r.IdleDuration() <= pingAfter || p.ping(ctx, r) {
 			return c, nil
@@ -118,7 +118,7 @@ func (p *pool) sweepUntil(closed <-chan struct{}) {
 	}
 }
 
-// sweep closes idle connections that are too old or too many.
+// sweep closes the idle connections that are too old, and those that exceed Options.IdleConnections.
 func (p *pool) sweep() {
 	for i, r := range p.AcquireAllIdle() {
 		if i >= p.opts.IdleConnections || r.Value().expired() || r.IdleDuration() > p.opts.IdleTime {
@@ -135,7 +135,7 @@ type pooled struct {
 	resource *puddle.Resource[session] // nil after Release
 }
 
-// Release returns the connection to the pool, or closes it if it is not idle. It may be called again.
+// Release returns the connection to the pool, or closes it if it is not idle. Further calls do nothing.
 func (c *pooled) Release() {
 	r := c.resource
 	c.resource = nil

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// announceSQL records that a server is alive. A new instance with the same ID resets the column since.
+	// announceSQL records that a server is alive. A new instance with the same ID resets the start time in the column "since".
 	announceSQL = `INSERT INTO {schema}.servers AS s (id, instance, info, position, since, seen)
 VALUES ($1, $2, $3, $4, clock_timestamp(), clock_timestamp())
 ON CONFLICT (id) DO UPDATE SET instance = excluded.instance, info = excluded.info, position = excluded.position,

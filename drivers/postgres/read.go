@@ -27,10 +27,10 @@ func (l *Log) read(ctx context.Context, fn func(context.Context, *pgconn.PgConn)
 	return l.exchange(ctx, fn)
 }
 
-// Reading returns how many reads are open.
+// Reading returns how many reads are in progress.
 func (l *Log) Reading() int { return len(l.reading) }
 
-// Follow implements drivers.Log. It serves batches from the cache if possible, and reads the others in slices.
+// Follow implements drivers.Log. It serves batches from the cache if possible, and otherwise queries the database, part by part.
 func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
 	for first := true; ; first = false {
 		if err := l.usable(ctx); err != nil {
@@ -220,8 +220,8 @@ func (s *slice) wanted() (upTo, most int64) {
 	return s.opts.After + n, min(metaRows, n)
 }
 
-// advance sets the start and the span of the next slice. After a full slice, the span is the range that its rows covered.
-// After a sparse slice the span doubles, so that large holes take few reads.
+// advance sets the start and the span of the next slice. If the read reached its row limit, the span becomes the range that its rows
+// covered. If it returned less than half the limit, the span doubles, so that large holes take few reads.
 func (s *slice) advance(upTo, most int64) {
 	n := int64(len(s.entries))
 	s.next = upTo
@@ -362,9 +362,9 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	return total, max(inUse, min(total, 8192)), nil
 }
 
-// Needs implements drivers.Estimator. It adds a fifth for unfilled pages and dead rows. In measurements it was a fifth too
-// high for values of 300 bytes, and a seventh too high for 1000 bytes. It was an eighth too low for 3000 bytes, where two
-// values fill a page.
+// Needs implements drivers.Estimator. It adds 20% for unfilled pages and dead rows. In measurements the estimate was a fifth too high
+// for values of 300 bytes, and a seventh too high for values of 1000 bytes. It was an eighth too low for values of 3000 bytes, because
+// only two of them fit into a page.
 func (l *Log) Needs(entries, bytes int64) int64 { return (bytes + rowBytes*entries) * 6 / 5 }
 
 // rowBytes is the overhead of a row: its header, the other columns and its index entry.

@@ -30,7 +30,7 @@ const (
 	sliceBytes = 2 << 20
 )
 
-// headQuery reads the log's bounds and, if entries is set, the entries after known.
+// headQuery reads the log's bounds. If the field entries is set, it also reads the entries after known.Position.
 type headQuery struct {
 	log     *Log
 	entries bool
@@ -59,7 +59,7 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 	statements := before
 	check, slice := -1, -1
 	if q.entries {
-		// The mark is read after the rows: rule P5.
+		// The scrub mark must be read after the rows (rule P5).
 		check, slice = len(statements), len(statements)+1
 		statements = append(statements, l.checkStatement(q.known), l.sliceStatement(q.known.Position))
 	}
@@ -96,7 +96,7 @@ func (l *Log) sliceStatement(after int64) statement {
 	return statement{l.sql.slice, []param{int8Param(after), int8Param(sliceRows), int8Param(sliceBytes)}}
 }
 
-// publish stores the result in the cache, and wakes followers.
+// publish stores the result in the cache, and wakes the waiting Follow calls.
 func (q *headQuery) publish() {
 	l := q.log
 	l.answeredAt.Store(int64(time.Since(l.opened)))
@@ -143,7 +143,7 @@ type flight struct {
 	err    error
 }
 
-// join returns the flight that starts next.
+// join returns the next shared query, which has not started yet.
 func (f *flights) join(l *Log) *flight {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -159,7 +159,7 @@ func (f *flights) join(l *Log) *flight {
 	return joined
 }
 
-// run executes flights until no caller is waiting.
+// run executes one shared query after another, until no caller is waiting.
 func (f *flights) run(l *Log) {
 	defer l.calls.Done()
 	for {
@@ -204,8 +204,8 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 	return bounds, err
 }
 
-// resolve raises the fence, so that no uncertain write can take effect later (rule P3). The update is durable. When a
-// synchronous standby confirms it, the standby has also confirmed all earlier commits.
+// resolve increments the fence in the head row, so that no uncertain write can take effect later (rule P3). The update is durable.
+// When a synchronous standby confirms it, the standby has also confirmed all earlier commits.
 func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx)()
 	doubt := l.unresolved.Load()

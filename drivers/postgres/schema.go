@@ -16,14 +16,14 @@ import (
 // migrations[n] upgrades version n to n+1. There are no downgrades, and a released migration must not change. {schema} stands
 // for the quoted name of the log's Postgres schema. The tables are:
 //
-// log has one row per entry, and no index except the primary key. Only a batch's last row sets batch, written and server (a
-// NULL costs one bit). Values over 2 kB go to TOAST, so reads without values skip them. They are not compressed, which would
-// take longer than the rest of an append. Metas of up to 64 kB must fit too. Rows are never updated but often deleted, so
+// The table log has one row per entry, and no index except the primary key. Only a batch's last row sets the columns batch, written
+// and server (a NULL costs one bit). Values over 2 kB go to TOAST, so reads without values skip them. They are not compressed, because
+// that would take longer than the rest of an append. Metas of up to 64 kB must fit too. Rows are never updated but often deleted, so
 // autovacuum is tuned to start early and run fast.
 //
-// head has one row, with the scrub mark and the fence (rule P3). Appends only lock it, so they leave no dead row versions.
+// The table head has one row, with the scrub mark and the fence (rule P3). Appends only lock it, so they leave no dead row versions.
 //
-// servers lists the servers that have the log open. It needs neither durability nor replication.
+// The table servers lists the servers that have the log open. It needs neither durability nor replication.
 var migrations = [...]string{
 	`CREATE TABLE {schema}.log (
 	position bigint PRIMARY KEY,

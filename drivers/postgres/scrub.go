@@ -13,7 +13,7 @@ import (
 // scrubSQL raises the scrub mark to $2 and deletes the positions $1, using primary keys. It does so only if:
 //   - the fence is $3, and the timeline is $6;
 //   - the log ends after $2;
-//   - batch $5 ends at position $4, or that position is scrubbed. In another history, the rows at $1 may be live.
+//   - batch $5 ends at position $4, or that position is scrubbed. If the log has diverged, the rows at $1 may still be needed.
 //
 // It returns whether it scrubbed, the number of deleted rows, the fence, the last position and the timeline.
 const scrubSQL = `WITH mark AS (
@@ -37,7 +37,8 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	return l.scrubWhere(ctx, positions, func() (string, error) { return l.epochs.timeline(epoch) })
 }
 
-// scrubWhere scrubs only on the timeline that the callback returns before each attempt. "" matches any timeline.
+// scrubWhere calls its callback before each attempt, and scrubs only if the database is on the returned timeline. "" matches any
+// timeline.
 func (l *Log) scrubWhere(ctx context.Context, positions []int64, where func() (string, error)) error {
 	if len(positions) == 0 {
 		return l.usable(ctx)
@@ -82,7 +83,7 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 	}
 }
 
-// errFence means that the cached fence was stale. Nothing was scrubbed.
+// errFence means that the cached fence (rule P3) was stale. Nothing was scrubbed.
 var errFence = errors.New("the fence was raised")
 
 func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64, timeline string) error {

@@ -2,9 +2,9 @@ package postgres
 
 import "strings"
 
-// settings lists the Postgres settings that the driver relies on. A role, a database, postgresql.conf or another client of a
-// pooler may have changed them. So every transaction sets them for itself (rule P6). Only reads in a private session rely on
-// the session's settings, because a read cannot lose data.
+// settings lists the Postgres settings that the driver relies on. A role, a database, postgresql.conf or another client of a pooler
+// may have changed them. So every transaction sets them for itself (rule P6). Only reads in an unshared session rely on the session's
+// settings, because a read cannot lose data.
 //
 // These settings are omitted on purpose:
 //   - client_encoding, DateStyle, IntervalStyle, TimeZone, bytea_output, standard_conforming_strings: all data is binary or
@@ -21,9 +21,9 @@ var settings = [...]struct{ name, value string }{
 	// A timeout would end the wait for a standby, and leave the commit unconfirmed. Options.Answer applies instead.
 	{"statement_timeout", "'0'"},
 	{"transaction_timeout", "'0'"},
-	{"idle_session_timeout", "'0'"}, // matters only in a private session
-	// An idle or vanished client must not keep a lock; see also Log.unblock. Only writes have a lock timeout, because reads
-	// must outlast a VACUUM FULL.
+	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
+	// An idle or vanished client must not keep a lock; see also Log.unblock. Only writes have a lock timeout, because reads must be
+	// able to wait until a VACUUM FULL ends.
 	{"lock_timeout", "'0'"},
 	{"idle_in_transaction_session_timeout", "'2s'"},
 	{"tcp_keepalives_idle", "'5'"},
@@ -40,8 +40,8 @@ var settings = [...]struct{ name, value string }{
 	{"jit", "'off'"},
 }
 
-// conditions guards the settings that some servers lack. The first two are new in versions 14 and 17. Only Linux has
-// tcp_user_timeout; elsewhere the server would log a complaint in every transaction.
+// conditions has an SQL test for each setting that some servers lack. The first two settings are new in Postgres 14 and 17. Only Linux
+// has tcp_user_timeout; elsewhere the server would log a complaint in every transaction.
 var conditions = map[string]string{
 	"idle_session_timeout": "pg_catalog.current_setting('idle_session_timeout', true) IS NOT NULL",
 	"transaction_timeout":  "pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL",
@@ -49,10 +49,10 @@ var conditions = map[string]string{
 }
 
 var (
-	// tuneSQL sets the settings for one transaction, tuneWriteSQL for one that writes.
+	// tuneSQL sets the settings for one transaction. tuneWriteSQL does so for a write, and adds a lock timeout.
 	tuneSQL      = setSQL("true")
 	tuneWriteSQL = tuneSQL + ", pg_catalog.set_config('lock_timeout', '5s', true)"
-	// tuneSessionSQL sets them for a session, which must not be shared.
+	// tuneSessionSQL sets the settings for a whole session, which must not be shared.
 	tuneSessionSQL = setSQL("false")
 )
 

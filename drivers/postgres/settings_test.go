@@ -130,7 +130,7 @@ func TestSettings(t *testing.T) {
 			t.Error(err)
 		}
 		if servers, err := l.Announce(t.Context(), drivers.Server{ID: 2}); err != nil || len(servers) != 2 {
-			t.Errorf("%s: %d servers, %v", name, len(servers), err)
+			t.Errorf("%s: Announce returned %d servers, error %v, want 2 servers", name, len(servers), err)
 		}
 		if err := errors.Join(l.Scrub(t.Context(), []int64{1, 2}), l.Defragment(t.Context()), l.Check(t.Context(), func(f string) { t.Error(f) })); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -143,6 +143,6 @@ func TestSettingsOutsideLinux(t *testing.T) {
 	sql := strings.ReplaceAll(tuneSQL, "pg_catalog.version()", "'PostgreSQL 18.1 on aarch64-apple-darwin24.6.0, compiled by Apple clang, 64-bit'")
 	got, err := sharedServer(t).Query(t.Context(), "BEGIN; "+sql+"; SELECT 'timeout ' || current_setting('tcp_user_timeout') || ', keepalives ' || current_setting('tcp_keepalives_count'); COMMIT")
 	if err != nil || !strings.Contains(got, "timeout 0, keepalives ") {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("got settings %q, error %v, want tcp_user_timeout 0", got, err)
 	}
 }

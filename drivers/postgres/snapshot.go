@@ -14,10 +14,10 @@ type snapshotTx struct {
 	conn *pooled
 }
 
-// snapshotSQL begins a snapshotTx. The first statement fixes the snapshot. The reader may pause between statements.
+// snapshotSQL begins a snapshotTx. The first statement takes the snapshot. The reader may pause between statements.
 var snapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; " + tuneSQL + "; " + noIdleTimeoutSQL
 
-// snapshot begins a transaction that must be closed.
+// snapshot begins a read-only transaction. The caller must close it.
 func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {
 	if l.frozen != nil {
 		return &snapshotTx{log: l, conn: l.frozen.conn}, nil

@@ -12,11 +12,11 @@ const (
 	// counts as stopped. The time must suffice for insertBytes on a slow network, and must be below the writers'
 	// lock_timeout.
 	stoppedAfter = 3 * time.Second
-	// probeInterval is the time between probes. A connection is terminated only if two probes see no progress.
+	// probeInterval is the time between probes (runs of unblockSQL). A connection is terminated only if two probes see no progress.
 	probeInterval = 300 * time.Millisecond
 
-	// ownRoleSQL switches to the login role, which may terminate its own connections. A role from ALTER ROLE … SET role may
-	// not.
+	// ownRoleSQL switches to the login role, which may terminate its own connections. A role that was set by ALTER ROLE … SET role
+	// lacks that right.
 	ownRoleSQL = "SELECT set_config('role', 'none', true)"
 
 	// unblockSQL finds a connection that holds the head row's lock, blocks another transaction, and waits for its client. It
@@ -33,9 +33,9 @@ AND a.state_change < clock_timestamp() - $1 * interval '1 millisecond'
 AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.transactionid = h.xmax AND NOT w.granted)`
 )
 
-// watchLockHolder is called before an exchange that waits for the head row's lock. After a long wait, it terminates the
-// connection of a server that stopped while holding the lock. No database timeout applies in the middle of a pipeline. The
-// stopped server's append is rolled back, which that server learns when it resumes (rule P3).
+// watchLockHolder is called before a database call that waits for the head row's lock. After a long wait, it terminates the connection
+// of a server that stopped while holding the lock. No database timeout applies in the middle of a pipeline. The stopped server's
+// append is rolled back. That server learns this when it resumes (rule P3).
 //
 // The caller must call stop, and cancel ctx soon afterwards. Once probing has started, it continues until ctx ends.
 func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {
@@ -47,13 +47,13 @@ func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {
 	}).Stop
 }
 
-// suspect is the connection that a probe has found.
+// suspect is a connection that holds the head row's lock and seems to have stopped.
 type suspect struct {
 	pid   int64
 	since int64 // when its last message began, in the database's microseconds
 }
 
-// unblock probes once. It terminates the suspect if that has made no progress since the previous probe.
+// unblock runs unblockSQL once. It terminates the connection s if s has made no progress since the previous call.
 func (l *Log) unblock(ctx context.Context, s *suspect) {
 	if l.begin(ctx) != nil {
 		return
@@ -76,7 +76,7 @@ func (l *Log) unblock(ctx context.Context, s *suspect) {
 		return err
 	})
 	if err != nil && isTransient(err) {
-		return // the waiting exchange gets the same error, and reports it
+		return // the call that waits for the lock gets the same error, and reports it
 	}
 	if err != nil {
 		if l.warningDue(unblockSQL, err.Error()) {

@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// stopping is a dialer that simulates a stopped process. By default it stops in the middle of the first large write. It can
-// instead stop in the first large response (reading), or before it sends a text (before).
+// stopping is a dialer that simulates a stopped process. By default it stops in the middle of the first large write. If the field
+// reading is set, it stops in the first large response. If the field before is set, it stops before sending that text.
 type stopping struct {
 	reading bool
 	before  string
@@ -145,7 +145,7 @@ func TestStoppedHolder(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
-			if s.reading { // Hold's response includes new entries, so this makes it large
+			if s.reading { // Hold's response includes new entries, so a large batch makes the response large
 				if err := other.Append(t.Context(), after, big); err != nil {
 					t.Fatal(err)
 				}
@@ -154,7 +154,7 @@ func TestStoppedHolder(t *testing.T) {
 			wrote := make(chan error, 1)
 			go func() { wrote <- write(l, after) }()
 			<-s.stopped
-			// This append waits for the lock, and fails after 5 s.
+			// This append waits for the lock. It would fail after 5 s, unless the stopped server's connection is terminated.
 			if err := other.Append(t.Context(), after, batch(2)); err != nil {
 				t.Errorf("append beside a server that has stopped: %v", err)
 			}

@@ -121,8 +121,8 @@ const commitSQL = "COMMIT"
 // prepared is the session state of a connection. See Log.privateSessions.
 type prepared struct {
 	names map[string]string // statement names by SQL text
-	used  bool              // prepared statements are enabled; names is kept either way
-	tuned bool              // the session is private and has the settings
+	used  bool              // prepared statements are enabled; the map names is kept even while they are not
+	tuned bool              // the session is not shared, and tuneSessionSQL has run in it
 }
 
 // preparedKey is the CustomData key for a *prepared. A connection without one prepares nothing.
@@ -136,7 +136,7 @@ func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32)
 	}
 	name, ok := p.names[s.sql]
 	if !ok {
-		// Derive the name from the text. Even in a shared session, it then cannot mean a different statement.
+		// Derive the name from the SQL text. Then one name always means the same statement, even in a shared session.
 		sum := sha256.Sum256([]byte(s.sql))
 		name = fmt.Sprintf("keelson_%x", sum[:12])
 		if _, err := c.Prepare(ctx, name, s.sql, oids); err != nil {
@@ -158,9 +158,9 @@ func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]b
 	return err
 }
 
-// pipeline sends statements in one round trip, and returns the number of rows that each one affected. Without a BEGIN they
-// form one transaction. fn receives the rows of statement i. A new transaction applies the settings first, unless it only
-// reads and the session already has them.
+// pipeline sends statements in one round trip, and returns the number of rows that each one affected. Without a BEGIN they form one
+// transaction. fn receives the rows of statement i. A new transaction applies the driver's settings first, unless it only reads and
+// the session already has them.
 func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn func(i int, row [][]byte) error) ([]int64, error) {
 	tune := -1 // the index of the statement that applies the settings
 	p, _ := c.CustomData()[preparedKey].(*prepared)
@@ -213,7 +213,7 @@ func run(ctx context.Context, c *pgconn.PgConn, sql string) error {
 
 var errNoRow = errors.New("the database gave no row")
 
-// queryRow returns the first row of a statement as strings. A new transaction applies the settings first.
+// queryRow returns the first row of a statement as strings. A new transaction applies the driver's settings first.
 func queryRow(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, error) {
 	if c.TxStatus() == 'I' {
 		sql = tuneSQL + "; " + sql
@@ -232,7 +232,7 @@ func queryRow(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, erro
 	return row, nil
 }
 
-// columns decodes the columns of a row in order. A missing or malformed column sets bad.
+// columns decodes the columns of a row in order. A missing or malformed column sets the field bad.
 type columns struct {
 	row [][]byte
 	bad bool

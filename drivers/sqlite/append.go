@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// writer is the only connection that writes. The caller must hold the token.
+// writer is the only connection that writes. The caller must hold Log.token.
 type writer struct {
 	conn *conn
 
@@ -17,7 +17,7 @@ type writer struct {
 	inserter      inserter
 
 	deleteOne, deleteRange, mark *stmt
-	// rows and pages serve defragmentation.
+	// Defragment uses these statements: rows reads a range of rows, and pages counts the pages in use.
 	rows, pages *stmt
 	// frames returns the size of the WAL. checkpoint runs a checkpoint, and truncate also frees the WAL's memory.
 	frames, checkpoint, truncate *stmt
@@ -25,7 +25,7 @@ type writer struct {
 	cache int64 // the present limit of the page cache, in bytes
 }
 
-// appendCache is enough page cache for appends, which never revisit a full page. Vacuuming needs more to search the free
+// appendCache is enough page cache for appends, which never revisit a full page. Vacuuming needs a larger cache to search the free
 // list.
 const appendCache = 256 << 10
 
@@ -101,7 +101,7 @@ func (l *Log) AppendAll(ctx context.Context, after drivers.End, batches []Marked
 	return nil
 }
 
-// writable returns an error if nothing can be committed now. The caller must hold the token.
+// writable returns an error if nothing can be committed now. The caller must hold Log.token.
 func (l *Log) writable() error {
 	if l.unresolved.Load() {
 		return drivers.ErrUnresolved
@@ -146,8 +146,8 @@ func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
 	return nil
 }
 
-// undoAppend deletes the rows after a position, because their save failed. This needs only memory. After a crash, the journal
-// undoes the partial save on disk.
+// undoAppend deletes the rows after a position, because their save failed. The deletion needs no disk write. After a crash, the
+// journal undoes the partial save on disk.
 func (l *Log) undoAppend(after int64, why error) error {
 	if errors.Is(why, errUndecided) {
 		return l.markUncertain(why)
@@ -166,7 +166,7 @@ func (l *Log) undoAppend(after int64, why error) error {
 	return why
 }
 
-// advance publishes a new end.
+// advance makes the log's new end visible to readers, and wakes Follow.
 func (l *Log) advance(last markedEnd) {
 	s := *l.state.Load()
 	s.markedEnd = last
@@ -199,7 +199,7 @@ func (w *writer) insert(after int64, batches []Marked) (markedEnd, error) {
 	return markedEnd{End: end, mark: last.Mark}, w.inserter.flush()
 }
 
-// beginClean begins a transaction. If an earlier rollback failed, it retries that first.
+// beginClean begins a transaction. If an earlier rollback failed, it retries the rollback first.
 func (w *writer) beginClean() error {
 	if err := w.conn.rollback(); err != nil {
 		return err

@@ -11,12 +11,12 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// errCheckInterrupted ends a page check that would block commits.
+// errCheckInterrupted is the error of an SQLite integrity check that was cancelled because it would block commits.
 var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
 // Check implements drivers.Checker. It checks the rows in slices, and then runs SQLite's page check. The page check reads one
-// snapshot, so it delays saves. If too many changes accumulate or Save is called, Check returns an error instead of a
-// finding.
+// snapshot, so it delays saves. If too many changes accumulate or Save is called, the page check is interrupted. Check returns that as
+// an error, and does not report it as a finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	c := rowCheck{report: report, after: math.MinInt64}
 	for !c.done {
@@ -35,7 +35,7 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	return nil
 }
 
-// rowCheck walks the rows.
+// rowCheck holds the state of a check of all rows, in position order.
 type rowCheck struct {
 	report func(string)
 	// after is the last position checked, initially math.MinInt64. open is set if that row does not end a batch.

@@ -15,8 +15,8 @@ import (
 
 // conn is a database connection that bypasses database/sql. Running a prepared statement takes one cgo call.
 //
-// SQLite's mutex is off (_mutex=no), so two threads must never use a conn at once. The token guards the writer, and the pool
-// guards the readers. Finalizers run on another thread, so every statement stays reachable until it is closed.
+// SQLite's mutex is off (_mutex=no), so two threads must never use a conn at once. Log.token guards the writer, and the pool guards
+// the readers. A finalizer would close a statement from another thread. So every statement must stay reachable until it is closed.
 type conn struct {
 	c     *sqlite3.SQLiteConn
 	stmts []*stmt
@@ -54,7 +54,7 @@ func (o connOptions) dsn() string {
 		q.Set("mode", "rw")
 		q.Set("vfs", o.vfs)
 	}
-	// A plain path may hold '?', '#' and '%'.
+	// Escape the path, which may contain '?', '#' and '%'.
 	u := url.URL{Scheme: "file", OmitHost: true, Path: o.path, RawQuery: q.Encode()}
 	return u.String()
 }

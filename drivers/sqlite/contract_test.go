@@ -67,7 +67,7 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// doubts returns the possible unknown outcomes. A Lazy log has none. Otherwise an uncertain write always takes effect.
+// doubts returns the possible unknown outcomes. A Lazy log has none. In other logs an uncertain write always takes effect.
 func doubts(o Options) []drivertest.Doubt {
 	if o.Lazy {
 		return []drivertest.Doubt{}
@@ -94,7 +94,7 @@ func (d *lastSyncFails) syncDir(path string) error {
 	return d.disk.syncDir(path)
 }
 
-// setHook sets the hook until the test ends.
+// setHook installs h as the faultfs hook until the test ends.
 func setHook(t *testing.T, h faultfs.Hook) {
 	t.Helper()
 	faultfs.Set(h)

@@ -31,7 +31,7 @@ type Copy struct {
 
 	last     int64   // the position of the last row written
 	hole     int64   // the highest missing position below last
-	batch    closing // the last row's closing, or zero
+	batch    closing // the batch metadata in the last row; zero if that row does not end a batch
 	pending  int     // bytes in the open transaction
 	unsynced int     // bytes since the last sync
 	err      error   // the first error; only Abort works after it

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 )
 
-// marked appends n batches with marks.
+// marked appends n batches that each have a Mark.
 func marked(t *testing.T, l *Log, n, rows, size int) drivers.End {
 	t.Helper()
 	end, _ := l.LastMark()
@@ -76,7 +76,7 @@ func TestCopy(t *testing.T) {
 	if err := l.AppendAll(t.Context(), drivers.End{}, sizedBatches()); err != nil {
 		t.Fatal(err)
 	}
-	marked(t, l, 100, 30, 700) // more than one read slice, and more than one transaction of the copy
+	marked(t, l, 100, 30, 700) // enough rows for several reads of the log and several transactions of the copy
 	end := marked(t, l, 10, 3, 10)
 	scrubExcept(t, l, drivers.End{Position: end.Position - 20}, 7)
 	bounds, err := l.ReadIndex(t.Context())
@@ -177,7 +177,7 @@ func TestCopyOfNothing(t *testing.T) {
 	}
 	made := openLog(t, Options{Path: path})
 	if bounds, err := made.ReadIndex(t.Context()); err != nil || bounds != (drivers.Bounds{}) {
-		t.Errorf("the bounds are %v, %v", bounds, err)
+		t.Errorf("got bounds %v, error %v, want those of an empty log", bounds, err)
 	}
 	appendBatches(t, made, 1, 1, 1)
 }

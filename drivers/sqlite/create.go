@@ -17,7 +17,7 @@ import (
 
 // create creates an empty log, unless the path exists.
 //
-// It builds the file under a temporary name, and then links it to the path. So even a crash never leaves a partial database
+// It builds the file under a temporary name, and then hard-links it to the path. So even a crash never leaves a partial database
 // there. A link never replaces a file, so two racing processes end up with the same file.
 func create(o Options) error {
 	if _, err := os.Lstat(o.Path); err == nil || !errors.Is(err, fs.ErrNotExist) {
@@ -68,7 +68,7 @@ func makeLog(path string, o Options) error {
 		return err
 	}
 	if err = initialise(c, o); err == nil {
-		// Switch to WAL mode last, so that the application ID is in the file itself.
+		// Switch to WAL mode last, so that the application ID is in the database file and not in its WAL.
 		err = c.exec("PRAGMA journal_mode=WAL")
 	}
 	return errors.Join(err, c.close())

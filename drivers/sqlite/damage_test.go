@@ -124,7 +124,7 @@ func TestInvalidFilesStayUnchanged(t *testing.T) {
 			}
 			for _, readOnly := range []bool{true, false} {
 				if err := readAll(t, path, readOnly); !errors.Is(err, c.want) {
-					t.Errorf("read-only %v: got %v, want got %v, want want", readOnly, err, c.want)
+					t.Errorf("read-only %v: got %v, want %v", readOnly, err, c.want)
 				}
 				after, err := os.ReadFile(path)
 				if err != nil || !bytes.Equal(before, after) {
@@ -166,7 +166,7 @@ func TestOrphanedWALIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(t.Context(), Options{Path: path}); err == nil || !strings.Contains(err.Error(), path+"-wal") {
-		t.Errorf("got %v", err)
+		t.Errorf("Open returned %v, want an error that names the -wal file", err)
 	}
 	if data, err := os.ReadFile(path + "-wal"); err != nil || string(data) != "commits" {
 		t.Errorf("the write-ahead log has changed: %q, %v", data, err)
@@ -183,7 +183,7 @@ func TestLeftoversOfCreationAreRemoved(t *testing.T) {
 	}
 	openLog(t, Options{Path: path})
 	if names, err := filepath.Glob(filepath.Join(filepath.Dir(path), "*"+tmpInfix+"*")); err != nil || len(names) > 0 {
-		t.Errorf("left: %q, %v", names, err)
+		t.Errorf("temporary files: got %q, error %v, want none", names, err)
 	}
 	if _, err := os.Stat(other); err != nil {
 		t.Error(err)
@@ -242,6 +242,6 @@ func TestReadOnlyDirectory(t *testing.T) {
 	})
 	names, err := os.ReadDir(dir)
 	if err != nil || len(names) != 1 {
-		t.Errorf("%v, %v", names, err)
+		t.Errorf("files in the directory: got %v, error %v, want only the database", names, err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// pack rewrites this many bytes or rows per slice. An append waits for at most one slice.
+	// pack rewrites this many bytes or rows per transaction. An append waits for at most one such transaction.
 	packBytes = 256 << 10
 	packRows  = 2048
 	// rowOverhead is the approximate size of a row without its meta and value.
@@ -19,8 +19,8 @@ const (
 	packGain = 8
 )
 
-// Defragment implements drivers.Defragmenter. It repacks sparse pages, releases free pages, and truncates the file. It works
-// in slices, so appends and reads continue. See "Space" in DESIGN.md.
+// Defragment implements drivers.Defragmenter. It repacks sparse pages, releases free pages, and truncates the file. It works in short
+// transactions, so appends and reads continue. See "Space" in DESIGN.md.
 func (l *Log) Defragment(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("defragment: %w: it was opened for inspection", drivers.ErrReadOnly)
@@ -38,7 +38,7 @@ func (l *Log) Defragment(ctx context.Context) error {
 	return nil
 }
 
-// vacuum releases as many pages as are free at its start. Concurrent scrubs may free more.
+// vacuum releases as many pages as are free when it is called. Concurrent scrubs may free more.
 func (l *Log) vacuum(ctx context.Context) error {
 	total, inUse, err := l.Size(ctx)
 	if err != nil {
@@ -72,7 +72,7 @@ func (l *Log) pack(ctx context.Context) error {
 // run describes the rows at the positions from first to last.
 type run struct{ first, last, rows, bytes int64 }
 
-// nextRun measures the next run after a position. It stops at the scrub mark, because there are no holes above it.
+// nextRun measures the next range of rows after a position. It stops at the scrub mark, because there are no holes above it.
 func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	var n run
 	err := l.read(ctx, func(r *reader) error {
@@ -90,12 +90,12 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	return n, err
 }
 
-// mayBeSparse reports whether repacking may help. A run without holes is already packed, and large rows share few pages.
+// mayBeSparse reports whether repacking may help. A range of rows without holes is already packed, and large rows share few pages.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }
 
-// packRun deletes and reinserts the rows of a run. If that frees too little, it rolls back, which costs no disk writes.
+// packRun deletes and reinserts a range of rows. If that frees too few pages, it rolls back, which costs no disk writes.
 func (l *Log) packRun(ctx context.Context, r run) error {
 	if err := l.lockWriter(ctx); err != nil {
 		return err
@@ -118,7 +118,7 @@ func (l *Log) packRun(ctx context.Context, r run) error {
 	return nil
 }
 
-// rewrite begins a transaction and rewrites the run. It returns the pages freed and the bytes inserted.
+// rewrite begins a transaction and rewrites the rows of r. It returns the numbers of pages freed and of bytes inserted.
 func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err := w.beginClean(); err != nil {
 		return 0, 0, err
@@ -127,7 +127,7 @@ func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	// A scrub may have removed rows since the run was measured.
+	// A scrub may have removed rows since nextRun measured the range.
 	var rows []Row
 	err = w.rows.query(func(columns []driver.Value) error {
 		row, err := rowOf(columns)
@@ -153,7 +153,7 @@ func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	return before - after, written, err
 }
 
-// pagesInUse counts pages as the transaction sees them.
+// pagesInUse returns the number of pages in use, including the changes of the open transaction.
 func (w *writer) pagesInUse() (int64, error) {
 	ok, err := w.pages.queryRow()
 	if err != nil {

@@ -23,22 +23,23 @@
 //
 // S4. A file appears at the log's path only when it is complete. Its header identifies it as Keelson's.
 //
-// S5. Before a save overwrites a page in use, the old content is in the journal. The journal and its name are durable by
+// S5. Before a save overwrites a page in use, the old content is in the journal. The journal and its directory entry are durable by
 // then.
 //
 // S6. SQLite may reset the WAL only after a save has succeeded. Until then, each save writes the whole WAL.
 //
 // S7. The scrub mark in Bounds is at or above every hole that a reader can see. A missing row above the mark is corruption.
 //
-// S8. Before a journal is created, the log's directory entry is durable. So is the removal of any older file's journal.
+// S8. Before a journal is created, the log's directory entry is durable. If the log replaced an older file, the removal of that file's
+// journal is durable too.
 //
 // S9. No read transaction stays open during a callback or a wait. So a save waits only briefly for readers.
 //
-// S10. A save writes its stamp into the trailer before any page, and into the header after all pages.
+// S10. A save writes its stamp (a sequence number) into the file's trailer before any page, and into the header after all pages.
 //
 // # Concurrency
 //
-// One connection writes, guarded by the token. Appends, scrubs, vacuum slices and saves get the token in order of arrival.
-// Options.Readers connections read. The lock order is token, checking, gate. A reader connection is acquired before the gate,
-// and never while the token is held.
+// One connection writes, guarded by the semaphore Log.token. Appends, scrubs, vacuum slices and saves get the token in order of
+// arrival. Options.Readers connections read. The lock order is Log.token, Log.checking, Log.gate. A reader connection is acquired
+// before the gate, and never while the token is held.
 package sqlite

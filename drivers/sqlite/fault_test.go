@@ -173,7 +173,7 @@ type work struct {
 	rand   *rand.Rand
 	ledger ledger
 	failed int
-	// past has the ledgers since the last save.
+	// past holds each state that the log has had since the last save.
 	past []past
 
 	imageRand *rand.Rand
@@ -246,7 +246,7 @@ func (w *work) outcome(err error) (doubt bool, bounds drivers.Bounds) {
 	return
 }
 
-// append appends some batches at once, with marks and without.
+// append appends some batches in one call. About half of them have a Mark.
 func (w *work) append() {
 	w.t.Helper()
 	var batches []Marked
@@ -325,7 +325,7 @@ func TestOneFault(t *testing.T) {
 	}
 }
 
-// newWork opens a log whose saves go through h. The hook must forward them to disk.
+// newWork opens a log whose saves go through h. The hook must forward each operation to the given faultfs.Disk.
 func newWork(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, lazy bool) *work {
 	t.Helper()
 	l, err := Open(t.Context(), Options{
@@ -362,7 +362,7 @@ func (w *work) finish() {
 	}
 }
 
-// image holds the files after a power loss, and their acceptable contents.
+// image holds the files after a power loss, and the states of the log that they may contain.
 type image struct {
 	dir     string
 	ledgers []*ledger
@@ -391,7 +391,7 @@ func (w *work) checkImages() {
 	w.images = nil
 }
 
-// interloper calls look before each disk operation except reads, without holding the disk's lock.
+// interloper is a hook that calls its function look before each disk operation except reads. The disk is not locked then.
 type interloper struct {
 	*faultfs.Disk
 	look func(op faultfs.Op)

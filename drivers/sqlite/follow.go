@@ -29,11 +29,11 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// follower walks the log batch by batch.
+// follower holds the state of one Follow call, which reads the log batch by batch.
 type follower struct {
 	log *Log
 	fn  func(*drivers.Batch) error
-	// position is the last position read. The entries up to it were passed to fn, or are in part.
+	// position is the last position read. The entries up to it were passed to fn, or wait in the field part.
 	position int64
 	// part holds the entries of a partly read batch.
 	part  []drivers.Entry
@@ -90,7 +90,7 @@ func (f *follower) readAll(ctx context.Context) error {
 	}
 }
 
-// deliver checks the slice for holes, and then delivers its batches. upTo is the bound that the slice was read with.
+// deliver checks f.slice for missing positions, and then delivers its batches. upTo is the bound that the slice was read with.
 func (f *follower) deliver(ctx context.Context, upTo int64) error {
 	last := f.position
 	for i := range f.slice.entries {
@@ -114,7 +114,7 @@ func (f *follower) hole(position, upTo int64) error {
 	return fmt.Errorf("follow: position %d: %w", position, drivers.ErrScrubbed)
 }
 
-// deliverBatches passes the slice's complete batches to fn, and keeps the remaining entries in part.
+// deliverBatches passes the slice's complete batches to fn, and keeps the remaining entries in f.part.
 func (f *follower) deliverBatches(ctx context.Context) error {
 	from := 0
 	for _, c := range f.slice.closings {

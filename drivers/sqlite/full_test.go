@@ -143,7 +143,7 @@ func testFullDisk(t *testing.T, l *Log, disk small) {
 		}
 	}
 	if len(want.entries) < 100 {
-		t.Errorf("only %d entries", len(want.entries))
+		t.Errorf("%d entries fit on the disk, want at least 100", len(want.entries))
 	}
 	if err := want.compare(l); err != nil {
 		t.Error(err)
@@ -163,7 +163,7 @@ func testFullDisk(t *testing.T, l *Log, disk small) {
 		try()
 	}
 	if refused != before {
-		t.Errorf("%d refused with room", refused-before)
+		t.Errorf("%d appends were refused after space was freed, want 0", refused-before)
 	}
 	if err := l.Defragment(t.Context()); err != nil {
 		t.Error(err)
@@ -195,7 +195,7 @@ func TestSavesFailForLong(t *testing.T) {
 		}
 	}
 	if errors.Is(err, drivers.ErrUncertain) {
-		t.Errorf("got %v", err)
+		t.Errorf("Append returned %v, want a definite failure", err)
 	}
 	if size := l.wal.Size(); size < hardLimit*checkpointBytes || size > (stopLimit+1)*checkpointBytes {
 		t.Errorf("the write-ahead log has %d bytes", size)
@@ -204,7 +204,7 @@ func TestSavesFailForLong(t *testing.T) {
 		t.Error(err)
 	}
 	if end, _ := l.Saved(); end != (drivers.End{}) {
-		t.Errorf("%v is saved", end)
+		t.Errorf("Saved returned %v while saves fail, want the zero End", end)
 	}
 	failing = false
 	for range 10 {
@@ -218,7 +218,7 @@ func TestSavesFailForLong(t *testing.T) {
 		t.Error(err)
 	}
 	if end, mark := l.Saved(); end != want.end || mark != want.mark {
-		t.Errorf("%v is saved", end)
+		t.Errorf("Saved returned %v, want the end and Mark of the last append", end)
 	}
 }
 

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// inserter inserts rows in its connection's current transaction. It buffers them, because a statement costs more than a row.
+// inserter inserts rows in its connection's current transaction. It buffers them, because running a statement costs more than adding a
+// row to it.
 type inserter struct {
 	conn  *conn
 	stmts [len(insertRows)]*stmt
@@ -20,8 +21,8 @@ var insertRows = [...]int{16, 4, 1}
 
 const (
 	rowColumns = 5
-	// insertBytes limits the parameters of one prepared statement, because the statement keeps that much memory. A larger row
-	// gets a temporary statement.
+	// insertBytes limits the total size of the parameters of one prepared statement, because the statement keeps that much memory. A
+	// larger row gets a temporary statement.
 	insertBytes = 256 << 10
 )
 
@@ -41,7 +42,7 @@ func (in *inserter) prepare(c *conn) error {
 	return nil
 }
 
-// put adds a row. Its bytes are held until the next flush.
+// put adds a row. The caller must not change the row's bytes until the next flush.
 func (in *inserter) put(r Row) error {
 	size := len(r.Meta) + len(r.Value)
 	if in.bytes+size > insertBytes {
@@ -80,7 +81,7 @@ func (in *inserter) flush() error {
 	return nil
 }
 
-// putLarge inserts one row with a temporary statement, so that the buffer is freed.
+// putLarge inserts one row with a temporary statement, so that the statement's copy of the row is freed.
 func (in *inserter) putLarge(r *Row) error {
 	s, err := in.conn.prepareOnce(insertSQL(1), 0)
 	if err != nil {

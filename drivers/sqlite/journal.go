@@ -27,8 +27,8 @@ type journal struct {
 	nonce   uint32          // the checksum seed
 	pages   map[uint32]bool // pages that are journaled, or need no journaling
 	headers []segment       // headers that may not be durable yet
-	// stamp is the database's old stamp, plus one per segment. Once the database's header has used it, a retry needs a new
-	// segment.
+	// stamp is the sequence number of this save: the database's old stamp, plus one per segment. stampUsed is set when the stamp is
+	// written to the database's header. A retry of the save then needs a new segment, to get a new stamp.
 	stamp     uint32
 	stampUsed bool
 }
@@ -41,12 +41,12 @@ type segment struct {
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
-	// ioBytes is how much a save reads or writes at once. Linux caches each write as one unit, and counts the whole unit as
-	// written when any part changes later. With 1 MiB, a put of 1 KiB counted half a kB more.
+	// ioBytes is how much a save reads or writes at once. Linux caches each write as one unit, and counts the whole unit as written
+	// when any part changes later. With units of 1 MiB, Linux counted half a kB more for each put of 1 KiB.
 	ioBytes = 64 << 10
 )
 
-// begin creates the journal for a database with the given stamp and page count. The unneeded pages are never journaled.
+// begin creates the journal for a database with the given stamp and page count. Pages in the set unneeded are never journaled.
 func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	f, err := j.disk.create(j.path)
 	if err != nil {
@@ -56,7 +56,8 @@ func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	return nil
 }
 
-// add durably journals the current content of the pages, skipping those that it has. On success they may be overwritten.
+// add durably copies the current content of the pages into the journal, unless they are already there. After it succeeds, the caller
+// may overwrite these pages in the database.
 func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 	var missing []uint32
 	for _, p := range pages {

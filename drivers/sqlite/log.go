@@ -39,26 +39,26 @@ type Log struct {
 	writer *writer
 	saver  *saver
 
-	// Readers hold gate shared for one slice. A save briefly holds it exclusively, to wait for readers of older snapshots.
-	// Acquire it after the token, and after a reader connection.
+	// Each short read holds gate's read lock. A save briefly takes the write lock, to wait for readers of older snapshots. Acquire
+	// gate after token, and after taking a connection from readers.
 	gate    sync.RWMutex
 	readers chan *reader
 
-	// checking is a semaphore, held by a page check or a save. Acquire it after the token. A send on interruptCheck cancels
-	// the running page check.
+	// checking is a semaphore, held by a page check (checkPages) or by a save. Acquire it after the token. A send on interruptCheck
+	// cancels the running page check.
 	checking       chan struct{}
 	interruptCheck chan struct{}
 	freed          chan struct{} // signals new free pages; capacity 1
-	// For a ReadOnly log, immutable is set if there is no -wal file. leftover is set if SQLite creates a -shm file for the
-	// -wal, which Close must remove.
+	// For a ReadOnly log, immutable is set if there is no -wal file. leftover is set if SQLite creates a -shm file for the -wal. Close
+	// must then remove the -shm file.
 	immutable, leftover bool
 
-	// state is the committed state. Changing it requires the token.
+	// state is the committed state. Changing it requires holding Log.token.
 	state atomic.Pointer[state]
 	// unresolved is set while the outcome of a write is unknown.
 	unresolved atomic.Bool
 
-	wake   wake.Signal                              // wakes followers
+	wake   wake.Signal                              // wakes Follow
 	saving atomic.Pointer[func(took time.Duration)] // see OnSave
 	hold   atomic.Pointer[func() bool]              // see HoldWhile
 
@@ -120,7 +120,8 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	return l, nil
 }
 
-// damagedOrForeign reports whether the files must stay unchanged after err, and closing the connection would change them.
+// damagedOrForeign reports whether the connection must stay open after err. A damaged, foreign or newer database must not be changed,
+// but closing the connection would copy its -wal into it.
 func (l *Log) damagedOrForeign(err error) bool {
 	if !errors.Is(err, drivers.ErrCorrupt) && !errors.Is(err, drivers.ErrForeign) && !errors.Is(err, drivers.ErrNewer) {
 		return false
@@ -139,7 +140,7 @@ func (l *Log) open() error {
 	if l.opts.ReadOnly {
 		return l.openReadOnly()
 	}
-	// The file's name must be durable before a journal is created (S8).
+	// The file's directory entry must be durable before a journal is created (S8).
 	if err := syncdir.Strict(filepath.Dir(l.opts.Path)); err != nil {
 		return err
 	}
@@ -245,7 +246,7 @@ func (l *Log) usable(ctx context.Context) error {
 	}
 }
 
-// lockWriter takes the token.
+// lockWriter acquires l.token, the sole right to use the write connection.
 func (l *Log) lockWriter(ctx context.Context) error {
 	if err := l.usable(ctx); err != nil {
 		return err
@@ -280,7 +281,7 @@ func (l *Log) Close() error {
 	return l.closeErr
 }
 
-// closeAll saves and releases all resources. It closes the locked file last.
+// closeAll saves the log, and then releases all resources. It closes the locked file last.
 func (l *Log) closeAll() error {
 	var errs []error
 	if !l.opts.ReadOnly && l.state.Load() != nil {
@@ -295,7 +296,7 @@ func (l *Log) closeAll() error {
 			errs = append(errs, r.conn.close())
 		default:
 			if l.state.Load() != nil {
-				// Open succeeded, so all readers exist. Wait for a busy one to finish its slice.
+				// Open succeeded, so all readers exist. Wait for a busy one to finish its read.
 				errs = append(errs, (<-l.readers).conn.close())
 			}
 		}

@@ -80,7 +80,7 @@ func TestAppendAllIsAppendOfEach(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	// A follower gets the batches one by one.
+	// Follow delivers the batches one by one.
 	enough := errors.New("enough")
 	next := 0
 	err := all.Follow(t.Context(), drivers.End{}, func(b *drivers.Batch) error {
@@ -121,7 +121,7 @@ func TestAppendAllRefuses(t *testing.T) {
 		t.Errorf("got %v, want Canceled", err)
 	}
 	if bounds, err := l.ReadIndex(t.Context()); err != nil || bounds.End != end {
-		t.Errorf("the log ends at %v, %v", bounds.End, err)
+		t.Errorf("the log ends at %v (error %v), want its end unchanged", bounds.End, err)
 	}
 }
 
@@ -217,7 +217,7 @@ func schema1(t *testing.T) (path string, want *ledger) {
 		}
 		want.append(b)
 	}
-	// No batch has a Mark, so only the version number differs.
+	// No batch has a Mark, so only the version number differs from schema 1.
 	if err := errors.Join(l.writer.conn.exec("PRAGMA user_version=1"), l.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -265,7 +265,7 @@ func TestSchema1(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := version(t, path); n != schemaVersion {
-		t.Errorf("the log has schema %d", n)
+		t.Errorf("the log has schema %d, want schemaVersion", n)
 	}
 	if err := want.compareFiles(t, path); err != nil {
 		t.Error(err)
@@ -289,7 +289,7 @@ func TestDamageIsNotMigrated(t *testing.T) {
 		t.Errorf("got %v, want ErrCorrupt", err)
 	}
 	if n := version(t, path); n != 1 {
-		t.Errorf("the log has schema %d", n)
+		t.Errorf("the log has schema %d, want 1", n)
 	}
 	if got := files(t, path); got != fmt.Sprintf("log.db %d ", fileSize(t, path)) {
 		t.Errorf("unexpected files: %s", got)

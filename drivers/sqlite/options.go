@@ -16,9 +16,9 @@ type Options struct {
 	// Path is the database file, which is created if needed. Its directory must exist. Saves also create Path + "-journal".
 	Path string
 
-	// Lazy makes appends and scrubs visible at once, but durable only with the next save. A crash loses the unsaved changes.
-	// The caller must keep its own durable copy of the entries after Saved. By default, each append and scrub saves before it
-	// returns.
+	// Lazy makes appends and scrubs visible at once, but durable only with the next save. A crash loses the unsaved changes. The
+	// caller must keep its own durable copy of the entries after the end that Log.Saved returns. By default, each append and scrub
+	// saves before it returns.
 	Lazy bool
 
 	// ReadOnly opens a stopped server's log for inspection. Nothing is created or migrated, and writes return ErrReadOnly.

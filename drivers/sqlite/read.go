@@ -60,7 +60,7 @@ const (
 	sliceBytes = 1 << 20
 )
 
-// read runs fn with a reader while holding the gate. fn must be short, and must not run the caller's callbacks.
+// read runs fn with a read connection, under l.gate's read lock. fn must be short, and must not run the caller's callbacks.
 func (l *Log) read(ctx context.Context, fn func(*reader) error) error {
 	if err := l.usable(ctx); err != nil {
 		return err
@@ -79,7 +79,7 @@ func (l *Log) read(ctx context.Context, fn func(*reader) error) error {
 	return classify(fn(r))
 }
 
-// Reading returns how many reads are open.
+// Reading returns how many reads are in progress.
 func (l *Log) Reading() int { return cap(l.readers) - len(l.readers) }
 
 // Scan implements drivers.Log.
@@ -153,7 +153,7 @@ type scanSlice struct {
 	// closings lists the entries that end a batch. Only scans with values or times fill it.
 	closings []closingAt
 	bytes    int
-	times    bool // set Entry.Written
+	times    bool // whether to set Entry.Written
 	full     bool // more rows may follow
 }
 

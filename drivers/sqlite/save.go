@@ -15,12 +15,13 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// saver writes committed pages from the in-memory WAL to the database file. All methods except run and report need the token.
+// saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except run
+// and report.
 type saver struct {
 	log      *Log
 	pageSize int64
 	file     diskFile // the database
-	length   uint32   // the number of pages before the trailer; the last ones may be unused
+	length   uint32   // the number of pages before the file's trailer (see stamp.go); the last pages may be unused
 	journal  journal
 
 	// saved is the latest state that is certainly durable.
@@ -29,7 +30,7 @@ type saver struct {
 	size    atomic.Int64
 	due     chan struct{} // signals that size has reached CheckpointBytes; capacity 1
 	changed chan struct{} // signals unsaved changes; capacity 1
-	// retryAt is the size at which an append retries a failed save. It is 0 if the last save succeeded.
+	// retryAt is the WAL size at which an append retries a failed save. It is 0 if the last save succeeded.
 	retryAt atomic.Int64
 
 	mu       sync.Mutex // guards the fields below
@@ -38,13 +39,13 @@ type saver struct {
 }
 
 const (
-	// These limits for the WAL are multiples of CheckpointBytes. At hardLimit, the append itself saves. At stopLimit, appends
-	// fail unless a save succeeds. A page check can delay saves until stopLimit.
+	// These limits for the WAL's size are multiples of CheckpointBytes. At hardLimit, Append runs the save and does not leave it to
+	// Run. At stopLimit, appends fail unless a save succeeds. Check can delay saves until the WAL reaches stopLimit.
 	hardLimit = 4
 	stopLimit = 16
 	// An append retries a failed save when the WAL has grown by CheckpointBytes/retryAfter.
 	retryAfter = 4
-	// writesPerSync bounds the scattered writes in the disk's queue. A sync of the Raft log waits behind them.
+	// A save syncs after writesPerSync writes to keep the disk's queue short. A sync of the Raft log waits in the same queue.
 	writesPerSync = 512
 
 	walHeader   = 32
@@ -75,7 +76,7 @@ func newSaver(l *Log) (*saver, error) {
 // OnSave registers fn to receive the duration of each save that writes something. fn must not block.
 func (l *Log) OnSave(fn func(took time.Duration)) { l.saving.Store(&fn) }
 
-// Save makes all earlier commits durable. A running page check ends with an error.
+// Save makes all earlier commits durable. If Check is checking the pages, Save interrupts it, and Check returns an error.
 func (l *Log) Save(ctx context.Context) error { return l.save(ctx, never) }
 
 // HoldWhile pauses the saves of a Lazy log while held returns true, so that another program can copy the files. Changes
@@ -95,7 +96,7 @@ func (l *Log) held() bool {
 
 func never() bool { return false }
 
-// errHeld interrupts a save. The files are left as after a failed save.
+// errHeld ends a running save when HoldWhile pauses saves. The files are left as after a failed save.
 var errHeld = errors.New("another program copies the database")
 
 func (l *Log) save(ctx context.Context, held func() bool) error {
@@ -167,7 +168,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 	}
 	numbers := slices.Sorted(maps.Keys(frames))
 	if _, changed := frames[1]; !changed {
-		numbers = slices.Insert(numbers, 0, 1) // for the stamp
+		numbers = slices.Insert(numbers, 0, 1) // page 1 always changes, because it holds the save's stamp
 	}
 	if s.journal.file == nil {
 		if err := s.beginJournal(frames, size); err != nil {
@@ -193,7 +194,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 		return 0, err
 	}
 	if held() {
-		return 0, errHeld // the copy may have some of these pages, and needs the journal
+		return 0, errHeld // the other program's copy may have some of these pages, and needs the journal
 	}
 	if err := s.journal.remove(); err != nil {
 		return 0, fmt.Errorf("end the journal: %w", err)
@@ -261,8 +262,8 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 
 // freeLeaves returns the changed pages that are leaves of the free list on disk. They need no journaling.
 //
-// SQLite allocates from the first trunk page, which changes that trunk. So the walk stops at the first unchanged trunk.
-// Trunks after page packed, the future end of the file, do not stop it: vacuuming skips them.
+// SQLite allocates from the first trunk page, which changes that trunk. So the walk stops at the first unchanged trunk. The parameter
+// packed is the file's page count after vacuuming. Vacuuming skips trunks beyond it, so they do not stop the walk.
 func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)
@@ -349,7 +350,7 @@ func (s *saver) afterCommit() {
 		limit = stopLimit * l.opts.CheckpointBytes
 	}
 	if size >= max(limit, s.retryAt.Load()) {
-		// Run is not running, or cannot keep up: writers must wait.
+		// Log.Run was not started, or cannot keep up. So save here, which makes the writers wait.
 		_ = s.saveUnless(l.held) // saveUnless logs its errors
 	}
 }
@@ -366,7 +367,7 @@ func signal(c chan<- struct{}) {
 func (s *saver) ensureRoom() error {
 	size, limit := s.size.Load(), stopLimit*s.log.opts.CheckpointBytes
 	if !s.log.opts.Lazy {
-		limit = 1 // any unsaved change is unacknowledged
+		limit = 1 // without Lazy, an unsaved change was never acknowledged; save it before the next write
 	}
 	if size < limit {
 		return nil
@@ -380,7 +381,7 @@ func (s *saver) ensureRoom() error {
 	return nil
 }
 
-// run saves at CheckpointBytes, and SaveEvery after the first change, until ctx ends.
+// run saves when the unsaved changes reach CheckpointBytes, or when the oldest one has waited for SaveEvery. It ends with ctx.
 func (s *saver) run(ctx context.Context) error {
 	l := s.log
 	var timer <-chan time.Time

@@ -18,8 +18,8 @@ const applicationID = 0x4b65656c
 //
 // So the last row identifies the end of the log, and a commit writes no extra page for that.
 //
-// The table head has one row, which only scrubs update. changes counts them; an older Keelson uses it to resolve an uncertain
-// scrub.
+// The table head has one row, which only scrubs update. Its column changes counts the scrubs. An older Keelson uses that count to
+// resolve an uncertain scrub.
 var migrations = [...]string{
 	`CREATE TABLE log (
 	position INTEGER PRIMARY KEY,
@@ -34,7 +34,7 @@ CREATE TABLE head (
 	changes INTEGER NOT NULL
 ) STRICT;
 INSERT INTO head (id, scrubbed, changes) VALUES (1, 0, 0)`,
-	// Schema 2 changes no table. It allows a Mark in batch, which an older Keelson would report as corruption.
+	// Schema 2 changes no table. It allows a Mark in the column batch, which an older Keelson would report as corruption.
 	``,
 }
 

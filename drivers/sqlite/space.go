@@ -10,14 +10,14 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// vacuumBytes is roughly how much one vacuum slice moves. An append waits for at most one slice.
+// vacuumBytes is roughly how many bytes one call of vacuumSlice moves. An append waits for at most one such call.
 const vacuumBytes = 256 << 10
 
-// vacuumRest is the pause after a background vacuum slice, as a multiple of the slice's duration.
+// vacuumRest is the pause after a background call of vacuumSlice, as a multiple of the call's duration.
 const vacuumRest = 4
 
-// Run saves and releases free pages in the background. It logs and retries failures, and returns ctx's error or ErrClosed.
-// The log works without Run, but then appends wait for saves, and the file does not shrink.
+// Run saves changes and releases free pages in the background. It logs and retries failures, and returns ctx's error or ErrClosed. The
+// log works without Run, but then appends wait for saves, and the file does not shrink.
 func (l *Log) Run(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("run: %w", drivers.ErrReadOnly)
@@ -58,7 +58,7 @@ func (l *Log) releaseFreePages(ctx context.Context) error {
 		if excess < vacuumBytes {
 			return nil
 		}
-		if l.held() { // saves are paused, so keep the memory for appends
+		if l.held() { // saves are paused, so leave the WAL's limited memory for appends
 			if err := sleep(ctx, time.Second); err != nil {
 				return err
 			}

@@ -136,11 +136,11 @@ func TestDefragmentLeavesFullPagesAlone(t *testing.T) {
 	}
 	r, err := l.nextRun(t.Context(), 0)
 	if err != nil || !l.mayBeSparse(r) {
-		t.Fatalf("the first run is %v, %v", r, err)
+		t.Fatalf("nextRun returned %v, error %v, want a range that may be sparse", r, err)
 	}
 	gained, written, err := l.writer.rewrite(r)
 	if err != nil || written < packBytes {
-		t.Fatalf("%d bytes rewritten, %v", written, err)
+		t.Fatalf("%d bytes rewritten, error %v, want at least packBytes", written, err)
 	}
 	if gained*packGain >= written/l.saver.pageSize {
 		t.Errorf("rewriting %d bytes again gains %d pages", written, gained)
@@ -180,7 +180,7 @@ func TestCheckFindsBadRows(t *testing.T) {
 				t.Fatal(err)
 			}
 			if len(found) != 1 {
-				t.Errorf("found: %q", found)
+				t.Errorf("Check reported %q, want exactly one finding", found)
 			}
 		})
 	}
@@ -213,7 +213,7 @@ func TestCheckFindsADamagedPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(found) == 0 {
-		t.Error("nothing found")
+		t.Error("Check did not report the damaged page")
 	}
 }
 
@@ -265,7 +265,7 @@ func TestNoVacuumDuringCheck(t *testing.T) {
 	}
 }
 
-// Defragment moves pages into free pages, whose old content must stay out of the journal.
+// Defragment moves pages into free pages. The old content of a free page must not be written to the journal.
 func TestDefragmentWritesPagesOnce(t *testing.T) {
 	const rows, size = 2000, 10_000
 	l := openLog(t, Options{Lazy: true, CheckpointBytes: 256 << 10})

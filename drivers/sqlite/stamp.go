@@ -22,7 +22,7 @@ const (
 	trailerMagic = "keelson save"
 	trailerBytes = 16
 
-	// Offsets in SQLite's header. The page count is valid only if the other two fields are equal.
+	// Offsets in SQLite's header. The page count is valid only if the values at counterAt and validForAt are equal.
 	counterAt  = 24
 	pagesAt    = 28
 	validForAt = 92
@@ -35,8 +35,8 @@ func (s *saver) writeTrailer(pages uint32) error {
 	return writeAt(s.file, binary.BigEndian.AppendUint32([]byte(trailerMagic), s.journal.stamp), int64(pages)*s.pageSize)
 }
 
-// stampEnd writes the trailer before any page is saved. It also stamps the old end, because tar reads only up to the file's
-// initial size.
+// stampEnd writes the trailer before any page is saved. If the file grows, it writes a trailer at the old end too, because tar reads
+// only up to the file's initial size.
 func (s *saver) stampEnd(pages uint32) error {
 	if err := s.writeTrailer(s.length); err != nil || pages <= s.length {
 		return err
@@ -61,7 +61,7 @@ func (s *saver) stampHeader(frames map[uint32]int64) error {
 	return writeAt(s.file, page, 0)
 }
 
-// shrink truncates the file to the given number of pages. After a crash, the file ends in a trailer at either length.
+// shrink truncates the file to the given number of pages. After a crash, the file ends in a trailer at both its old and new length.
 func (s *saver) shrink(pages uint32) error {
 	if pages >= s.length {
 		return nil
@@ -76,7 +76,7 @@ func (s *saver) shrink(pages uint32) error {
 		return err
 	}
 	if err := s.file.Sync(); err != nil {
-		return err // the old length may come back, so the next save stamps that end
+		return err // a crash may undo the truncation, so keep s.length: the next save writes its trailer there
 	}
 	s.length = pages
 	return nil
@@ -87,7 +87,7 @@ func (s *saver) shrink(pages uint32) error {
 func checkStamps(db *os.File) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {
-		return err // without a trailer, SQLite wrote the file last
+		return err // a file without a trailer was last written by SQLite, not by a save
 	}
 	if wal, err := os.Stat(db.Name() + "-wal"); err == nil && wal.Size() > 0 {
 		return nil // SQLite itself was writing the file
@@ -108,7 +108,7 @@ func checkStamps(db *os.File) error {
 	}
 	consistent := hasLast && first == last
 	if u.saves > 0 {
-		// A loss of power can leave the file's new length without the trailer.
+		// A loss of power can leave the file at its new length, but without the new trailer.
 		consistent = u.covers(first) && (!hasLast || u.covers(last)) && info.Size() >= u.bytes
 	}
 	if !consistent {
@@ -119,9 +119,9 @@ func checkStamps(db *os.File) error {
 
 // undo says which saves a journal undoes.
 type undo struct {
-	stamp uint32 // the stamp of the restored database
+	stamp uint32 // the stamp of the database after the rollback
 	bytes int64  // the size of that database
-	saves uint32 // one for each segment
+	saves uint32 // the number of saves undone: one for each segment of the journal
 }
 
 func (u undo) covers(stamp uint32) bool { return stamp-u.stamp <= u.saves }

@@ -56,8 +56,8 @@ func readEnd(c *conn) (markedEnd, error) {
 	return markedEnd{End: drivers.End{Position: position, Batch: last.id}, mark: last.mark}, nil
 }
 
-// LastMark returns the log's end and the Mark of its last batch, which is zero if there is none. An uncertain append shows
-// only after ReadIndex has succeeded.
+// LastMark returns the log's end and the Mark of its last batch. The Mark is zero if the batch has none. An uncertain append is
+// included only after ReadIndex has succeeded.
 func (l *Log) LastMark() (drivers.End, Mark) {
 	s := l.state.Load()
 	return s.End, s.mark

@@ -30,7 +30,7 @@ type swap struct {
 }
 
 func (s swap) do(path, copyPath string) (err error) {
-	// A journal is next to a link's target, not next to the link.
+	// Resolve a symbolic link first, because SQLite keeps the journal next to the link's target.
 	o := Options{Path: path}
 	if err := o.followLink(); err != nil {
 		return err

@@ -22,7 +22,7 @@ type swapFixture struct {
 	journal, closed, copied []byte
 }
 
-// keeper is a disk that keeps the journal that was removed last.
+// keeper is a disk that remembers the content of the journal that was removed last.
 type keeper struct {
 	disk
 	journal []byte
@@ -96,16 +96,16 @@ func TestSwap(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := f.which(t, f.path); got != "new" {
-		t.Errorf("the log is the %q one, %v", got, err)
+		t.Errorf("the log is the %q one (error %v), want the new one", got, err)
 	}
 	if info, err := os.Lstat(link); err != nil || info.Mode().IsRegular() {
-		t.Errorf("the link is %v, %v", info, err)
+		t.Errorf("Lstat of the link: got %v, error %v, want a symbolic link", info, err)
 	}
 	if got := files(t, f.path); got != fmt.Sprintf("log.db %d ", fileSize(t, f.path)) {
 		t.Errorf("unexpected files: %s", got)
 	}
 	if l := openLog(t, Options{Path: link}); l.Path() != f.path {
-		t.Errorf("the log is at %s", l.Path())
+		t.Errorf("Path returned %s, want the link's target", l.Path())
 	}
 }
 
@@ -166,7 +166,7 @@ func TestSwapRefuses(t *testing.T) {
 			before := files(t, path)
 			err := Swap(f.path, f.copyPath)
 			if err == nil || c.want != nil && !errors.Is(err, c.want) {
-				t.Errorf("got %v", err)
+				t.Errorf("Swap returned %v, want this case's error", err)
 			}
 			if after := files(t, path); after != before {
 				t.Errorf("files changed from %s to %s", before, after)
@@ -246,7 +246,7 @@ func TestSwapCrashes(t *testing.T) {
 	if seen["4 old"] {
 		t.Error("a swap that was done was undone")
 	}
-	// Show that a save's last sync is needed: the old journal corrupts the new file.
+	// Show that a save's last sync is needed. Without it, the old journal can come back and corrupt the new file.
 	f := newSwapFixture(t)
 	if got, err := f.which(t, f.image(t, map[dirOp]bool{renamed: true})); err == nil {
 		t.Errorf("the new file with the old -journal is the %s log", got)
@@ -274,7 +274,7 @@ func (f *swapFixture) image(t *testing.T, state map[dirOp]bool) string {
 	return path
 }
 
-// Open fails if it cannot sync the directory, because the log's name may not be durable.
+// Open fails if it cannot sync the directory, because the log's directory entry may not be durable.
 func TestOpenSyncsTheName(t *testing.T) {
 	path := writtenFile(t)
 	dir := filepath.Dir(path)
@@ -285,7 +285,7 @@ func TestOpenSyncsTheName(t *testing.T) {
 	}
 	unprivileged(t, func() {
 		if _, err := Open(t.Context(), Options{Path: path}); err == nil || !strings.Contains(err.Error(), dir) {
-			t.Errorf("got %v", err)
+			t.Errorf("Open returned %v, want an error that names the directory", err)
 		}
 	})
 }

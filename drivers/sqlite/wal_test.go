@@ -61,7 +61,7 @@ func TestWALIsBounded(t *testing.T) {
 			for range 20 {
 				appendBatches(t, l, 20, 10, 1000)
 				if size := l.wal.Size(); size > 2*hardLimit*checkpointBytes {
-					t.Errorf("the write-ahead log has %d bytes", size)
+					t.Errorf("the write-ahead log has %d bytes, which exceeds its limit", size)
 					break
 				}
 			}
@@ -98,10 +98,10 @@ func TestMarkIsKnownBeforeItsHoles(t *testing.T) {
 	<-committed
 	err := l.Follow(t.Context(), first, func(*drivers.Batch) error { return errors.New("a batch") })
 	if !errors.Is(err, drivers.ErrScrubbed) {
-		t.Errorf("follow: %v", err)
+		t.Errorf("follow: got %v, want ErrScrubbed", err)
 	}
 	if b, err := l.ReadIndex(t.Context()); err != nil || b.Scrubbed != first.Position+1 {
-		t.Errorf("bounds of %v, %v", b, err)
+		t.Errorf("got bounds %v, error %v, want the scrub mark at the scrubbed position", b, err)
 	}
 	close(looked)
 	if err := <-scrubbed; err != nil {
@@ -127,7 +127,7 @@ func TestWALIsBoundedUnderScrubs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if size := l.wal.Size(); size > max(before, (hardLimit+2)*checkpointBytes) {
-			t.Fatalf("the write-ahead log has %d bytes", size)
+			t.Fatalf("the write-ahead log has %d bytes, which exceeds its limit", size)
 		}
 	}
 }

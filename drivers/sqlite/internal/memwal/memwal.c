@@ -27,7 +27,7 @@ struct memwal {
 };
 
 static memwal *all;
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; // guards all, next and path
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; // guards the list "all", and each WAL's next and path
 
 memwal *memwal_new(long long id) {
 	memwal *w = calloc(1, sizeof *w);
@@ -136,7 +136,7 @@ typedef struct {
 	sqlite3_file base;
 	memwal *wal;
 	reader ahead;
-	long long settled; // as of the last read
+	long long settled; // the value of wal->settled at the last read
 } db_file;
 
 #define DB(f) ((sqlite3_file *)((db_file *)(f) + 1))
@@ -152,7 +152,8 @@ static int db_truncate(sqlite3_file *f, sqlite3_int64 size) {
 }
 static int db_sync(sqlite3_file *f, int flags) { return ((db_file *)f)->wal->settling ? SQLITE_OK : SQLITE_IOERR_FSYNC; }
 
-// A save may change pages that were read ahead. SQLite takes those from the write-ahead log until the save is settled.
+// A save may change pages that were read ahead. SQLite reads those pages from the WAL until WAL.Settle runs. After that, db_read must
+// drop its read-ahead buffers.
 static int db_read(sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
 	db_file *d = (db_file *)f;
 	if (d->settled != d->wal->settled) reader_forget(&d->ahead);

@@ -69,10 +69,11 @@ func (w *WAL) ReadAt(p []byte, at int64) (int, error) {
 	return len(p), nil
 }
 
-// Size returns how many bytes the log takes.
+// Size returns how many bytes the WAL holds.
 func (w *WAL) Size() int64 { return int64(C.memwal_size(w.wal)) }
 
-// Settle calls fn, which runs a checkpoint, and drops SQLite's writes meanwhile. The file must already have all pages.
+// Settle calls fn, which must run a checkpoint. Meanwhile SQLite's writes to the database file succeed without effect. The caller must
+// already have copied all pages into that file.
 func (w *WAL) Settle(fn func() error) error {
 	C.memwal_settling(w.wal, 1)
 	defer C.memwal_settling(w.wal, 0)

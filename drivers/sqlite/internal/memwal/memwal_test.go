@@ -76,7 +76,7 @@ func TestNothingIsWritten(t *testing.T) {
 	}
 	var n int
 	if err := db.QueryRow("SELECT count(*) FROM t").Scan(&n); err != nil || n != 1001 {
-		t.Errorf("%d rows, %v", n, err)
+		t.Errorf("got %d rows, error %v, want 1001 rows", n, err)
 	}
 	if err := db.Close(); err != nil {
 		t.Error(err)
@@ -85,7 +85,7 @@ func TestNothingIsWritten(t *testing.T) {
 		t.Error("the database has changed")
 	}
 	if names, err := filepath.Glob(path + "?*"); err != nil || len(names) > 0 {
-		t.Errorf("there are %q, %v", names, err)
+		t.Errorf("files beside the database: got %q, error %v, want none", names, err)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestSettle(t *testing.T) {
 		t.Error("the database has changed")
 	}
 	if _, err := db.Exec("PRAGMA wal_checkpoint(PASSIVE)"); err != nil {
-		t.Errorf("there is something left: %v", err)
+		t.Errorf("a checkpoint after Settle: got %v, want success with nothing to write", err)
 	}
 	exec(t, db, "PRAGMA user_version=1")
 	if wal.Size() > 20000 {
@@ -127,7 +127,7 @@ func TestJournalIsHidden(t *testing.T) {
 	}
 	var a string
 	if err := db.QueryRow("SELECT a FROM t").Scan(&a); err != nil || a != "old" {
-		t.Errorf("%q, %v", a, err)
+		t.Errorf("got row %q, error %v, want the old row", a, err)
 	}
 	if len(read(t, path+"-journal")) == 0 {
 		t.Error("the journal has changed")

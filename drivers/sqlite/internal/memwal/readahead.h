@@ -15,7 +15,7 @@ enum {
 
 // A window is a part of the file that was read from recently.
 typedef struct {
-	sqlite3_int64 number; // from 1; 0: unused
+	sqlite3_int64 number; // the window's index in the file, counted from 1; 0 if the window is unused
 	int misses, loaded;
 	char *bytes;
 } window;
@@ -40,7 +40,7 @@ static void reader_forget(reader *r) {
 	}
 }
 
-// reader_enter replaces the oldest window. After three adjacent windows, it asks the kernel to prefetch around them.
+// reader_enter replaces the oldest window. After reads in three adjacent windows, it asks the kernel to prefetch around them.
 static window *reader_enter(reader *r, sqlite3_int64 number) {
 #ifdef POSIX_FADV_WILLNEED
 	for (int step = -1; step <= 1 && number % STRIDE == 0 && number >= 2 * STRIDE; step += 2)
@@ -53,8 +53,7 @@ static window *reader_enter(reader *r, sqlite3_int64 number) {
 	return w;
 }
 
-// reader_read implements xRead. If a whole window is unreadable, as at the end of the file, it reads only the requested
-// bytes.
+// reader_read implements xRead. If it cannot read the full window, as at the end of the file, it reads only the requested bytes.
 static int reader_read(reader *r, sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
 	window *w = reader_find(r, at / WINDOW + 1);
 	if (!w) w = reader_enter(r, at / WINDOW + 1);
