@@ -16,7 +16,7 @@ import (
 type Store interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
-	// Prune frees unreachable entries, and returns how many it removed. It calls pause between slices.
+	// Prune frees unreachable entries, and returns how many it removed. It works in small steps, and calls pause between them.
 	Prune(ctx context.Context, pause func(context.Context) error) (int, error)
 }
 
@@ -40,7 +40,7 @@ type Options struct {
 	Revisions int64
 	// MinRevisions is the minimum number of recent revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// Due reports whether retained entries are ready to be scrubbed. It is called every DueEvery, at least once a minute. Optional.
+	// Due reports whether entries kept as history can now be deleted. It is called every DueEvery, at least once a minute. Optional.
 	Due      func(context.Context) bool
 	DueEvery time.Duration
 }
@@ -54,7 +54,7 @@ const (
 	retryEvery    = 30 * time.Second
 )
 
-// Compactor runs automatic compactions. It also scrubs after every compaction, including those of clients and other servers.
+// Compactor runs automatic compactions. It also scrubs (deletes the freed entries) after every compaction, whoever requested it.
 type Compactor struct {
 	opts  Options
 	work  chan struct{}
@@ -146,8 +146,8 @@ func (c *Compactor) interval() time.Duration {
 	return 0
 }
 
-// compact runs an automatic compaction. It returns false if one is still due. Periodic then retries at the next sample, as in
-// etcd.
+// compact runs an automatic compaction. It returns false if the compaction failed or there was nothing to compact yet. In Periodic
+// mode, Run then retries at its next tick, as etcd does.
 func (c *Compactor) compact(ctx context.Context, seen *history) bool {
 	rev := seen.before(time.Now())
 	if c.opts.Mode == Revision {

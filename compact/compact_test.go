@@ -128,7 +128,7 @@ func running(t *testing.T, opts Options, fn func(*testing.T, *fakeStore, *Compac
 	})
 }
 
-// writeEvery makes a revision at the middle of each of n intervals.
+// writeEvery puts a key n times, once in the middle of each interval of length d.
 func writeEvery(t *testing.T, s *fakeStore, d time.Duration, n int) {
 	t.Helper()
 	for range n {
@@ -227,7 +227,7 @@ func TestNoRetention(t *testing.T) {
 		running(t, Options{Mode: mode}, func(t *testing.T, s *fakeStore, c *Compactor) {
 			writeEvery(t, s, time.Hour, 30)
 			if got := s.seen(); len(got) > 0 {
-				t.Errorf("%s: compacted %v", mode, got)
+				t.Errorf("mode %s: got compactions %v, want none", mode, got)
 			}
 			before := len(s.pruned())
 			c.Compacted()
@@ -327,7 +327,7 @@ func TestRunEndsDuringPause(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour+time.Minute)
 		defer cancel()
 		if err := c.Run(ctx); err != nil || time.Since(s.start) != time.Hour+time.Minute {
-			t.Errorf("%v after %v", err, time.Since(s.start))
+			t.Errorf("Run returned %v after %v, want nil after 1h1m", err, time.Since(s.start))
 		}
 	})
 }

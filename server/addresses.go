@@ -14,7 +14,7 @@ import (
 
 // addresses are the peer URLs at which a member reaches the others.
 type addresses struct {
-	// urls come from the log. Until the log lists members, they come from the flags or another member, or are nil.
+	// urls maps member IDs to the peer URLs in the log. Until the log lists members, urls is from the flags, from a peer, or nil.
 	urls map[uint64][]string
 	// claims holds the URLs that members report for themselves, while these are newer than the local log.
 	claims map[uint64]peerLocation
@@ -30,7 +30,7 @@ type peerLocation struct {
 	position int64
 }
 
-// maxClaims bounds claims, because anybody who reaches the peer port can claim to be a member.
+// maxClaims limits the size of addresses.claims, because anybody who reaches the peer port can claim to be a member.
 const maxClaims = 64
 
 // recordClaim stores the URLs that a member claims, and reports whether they changed. The later log position wins.
@@ -43,7 +43,7 @@ func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool 
 	case ix.Removed(id), m == nil && len(ix.Members()) == 0 && !met:
 		return false // unknown sender
 	case m == nil && len(ix.Members()) > 0 && (w.position <= ix.End.Position || len(a.claims) >= maxClaims):
-		return false // not a member; but a member added after the local log's end is accepted, since it may be the leader
+		return false // not a member. A sender that was added after the local log's end is accepted: it may be the leader.
 	case m != nil && m.Position() >= w.position, a.claims[id].position >= w.position:
 		return false
 	}
@@ -68,8 +68,8 @@ func (a *addresses) seed(members []*pb.Member) {
 
 // update sets the URLs from the index. It returns each newly removed member once, for the caller to disconnect later.
 //
-// A removed member keeps its URLs while it is in Raft's configuration, even after a restart: its removal may need its vote. Other
-// removed members stay connected for a while, to send open answers and to learn of their removal.
+// A removed member keeps its URLs while it is in Raft's configuration, even after a restart: its removal may need its vote. After
+// that it stays connected for a while, so that it can answer pending requests and learn of its removal.
 func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (removed []uint64) {
 	if ix.End.Position < a.position {
 		return nil // a newer index was already applied
@@ -115,7 +115,7 @@ func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (rem
 	return removed
 }
 
-// membersChanged updates the connections and wakes run.
+// membersChanged updates the peer connections and wakes the loop in cluster.run.
 func (c *cluster) membersChanged(ix *mvcc.Index) {
 	c.connect(ix)
 	select {

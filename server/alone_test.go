@@ -23,7 +23,7 @@ func TestDatastoreRefusesOtherMembers(t *testing.T) {
 		}
 		_, err = Open(t.Context(), opts, slog.New(slog.DiscardHandler))
 		if !errors.Is(err, want) || !strings.Contains(err.Error(), "(b)") || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", args, err)
+			t.Errorf("Open with %s: got %v, want a refusal that names member b and hides the password", args, err)
 		}
 		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s: the data directory was made: %v", args, err)

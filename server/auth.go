@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// completeAuth creates the token key if a restored store has authentication on and no key. In a cluster, only the leader can.
+// completeAuth creates the key for tokens if a restored store has authentication enabled but no key. It fails on a Raft follower.
 func (n *Node) completeAuth(ctx context.Context) error {
 	if ix := n.store.Index(); !ix.AuthEnabled() || len(ix.TokenKey()) > 0 {
 		return nil
@@ -55,10 +55,11 @@ func (c *cluster) withoutAuth(ctx context.Context) (old []string, err error) {
 	return old, nil
 }
 
-// abilitiesField is the number of a field that etcd's Member does not have.
+// abilitiesField is a protobuf field number that etcd's Member message does not use.
 const abilitiesField = 51000
 
-// abilities returns a suffix for the Member in the roster. It marks support for authentication; older servers omit it.
+// abilities returns a protobuf field to append to this server's encoded Member in the roster (the list of servers on a shared log).
+// The field says that the server supports authentication. Older servers omit it.
 func abilities() []byte {
 	return protowire.AppendVarint(protowire.AppendTag(nil, abilitiesField, protowire.VarintType), 1)
 }

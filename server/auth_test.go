@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// as connects as a user whose password equals the name. An empty name means no login.
+// as returns a client that is logged in as user. The password equals the name. If user is empty, the client does not log in.
 func as(t *testing.T, user string, endpoints ...string) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{
@@ -109,7 +109,7 @@ func TestWatchEndsWithTheRight(t *testing.T) {
 	root, watching, other := as(t, "root", address), watchAs(t, address, "a", "a/"), watchAs(t, address, "b", "b/")
 	watching.next()
 	other.next()
-	// Writes continue during the revocation. The revisions show exactly when it happened.
+	// Keep writing while the permission is revoked. The revisions then show which writes came before the revocation.
 	written, stop := make(chan int64, 1), make(chan struct{})
 	go func() {
 		for last := int64(0); ; {

@@ -45,7 +45,7 @@ func (n *Node) openBackups() (err error) {
 		return fmt.Errorf("--backup-schedule: %w", err)
 	}
 	if n.opts.BackupDir != "" {
-		// The directory may hang or be unmounted. The start must not wait for it.
+		// Do not access the directory yet. It may hang or be unmounted, and that must not delay the server's start.
 		b.target = backup.NewWriteDir(n.opts.BackupDir)
 	} else if n.host.OpenBucket == nil {
 		return errors.New("an embedded server cannot make backups to S3: use --backup-dir")
@@ -95,7 +95,7 @@ func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 	if err != nil {
 		return err
 	}
-	// The server owns this directory, unlike the backup directory.
+	// Create the snapshot directory, which the server owns. The server does not own the backup directory.
 	if err := os.MkdirAll(places.Snapshots, 0o700); err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/server/snapshot"
 )
 
-// The estimate depends on the snapshot's contents, and is capped by the bytes that the log uses.
+// The estimated size of a snapshot depends on its contents, and is capped by the bytes that the log uses.
 func TestSnapshotSize(t *testing.T) {
 	n, err := openAlone(t, t.TempDir())
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// cluster is the group of a server whose log is replicated by Raft. The server may be the only member.
+// cluster implements the group interface for a server whose log is replicated by Raft. The server may be the only member.
 type cluster struct {
 	node   *Node
 	log    *raft.Log
@@ -39,14 +39,14 @@ type cluster struct {
 	founders *mvcc.Bootstrap
 	// noLeader is closed and replaced by detectNoLeader.
 	noLeader chan struct{}
-	// corrupted is closed while a CORRUPT alarm names this member. Writers hold mu.
+	// corrupted points to a channel that is closed while a CORRUPT alarm names this member. Hold mu to close or replace the channel.
 	corrupted atomic.Pointer[chan struct{}]
 
 	open    chan struct{} // closed when the peer URLs must be served
 	changed chan struct{} // signals a change of members or alarms; capacity 1
-	// configuring has a token while Raft's configuration is changed.
+	// configuring is a lock: it holds one element while a goroutine changes Raft's configuration.
 	configuring chan struct{}
-	gone        chan struct{} // closed when the server stops by itself; why holds the reason
+	gone        chan struct{} // closed when the server stops by itself; the next field holds the reason
 	why         error
 	goOnce      sync.Once
 	leaveOnce   sync.Once // used by removedBy
@@ -64,8 +64,8 @@ type peering struct {
 	dialing   peer.Dialing
 }
 
-// peeringOnce builds and caches the peering. So its messages are logged once, although openCluster is retried while another process
-// uses the data directory.
+// peeringOnce builds and caches the settings for peer connections. openCluster is retried while another process uses the data
+// directory. Without the cache, each retry would log the same messages again.
 func (n *Node) peeringOnce() (p peering, err error) {
 	if n.peering != nil {
 		return *n.peering, nil
@@ -87,8 +87,8 @@ func RaftDir(o config.Options) string {
 	return filepath.Join(dir, "raft")
 }
 
-// FindRaftDir returns the directory of a store's Raft log. A store that began without a Raft log has it in the data directory,
-// despite --wal-dir. The flag had no effect on that store before, and might name a temporary disk.
+// FindRaftDir returns the directory of a store's Raft log. If the store was created without a Raft log, the log is in the data
+// directory even with --wal-dir. That flag had no effect on such a store before, so it might name a temporary disk.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.Clustered(dir)
@@ -125,7 +125,7 @@ func raftOptions(o config.Options, path, dir string, logger *slog.Logger) raft.O
 	}
 }
 
-// lockWALDir creates and locks the --wal-dir, if set. A server with another data directory may name the same --wal-dir.
+// lockWALDir creates and locks the --wal-dir, if set. The lock keeps out a server with another data directory but the same --wal-dir.
 func (n *Node) lockWALDir() error {
 	if n.opts.WALDir == "" || n.opts.Datastore != "" {
 		return nil
@@ -199,7 +199,7 @@ func (c *cluster) start(ctx context.Context) error {
 			}
 		}
 		if c.node.opts.ForceNewCluster && ix.Removed(id.Member) {
-			// The log records a removal before Raft's configuration does.
+			// The store's log records a member's removal before Raft's configuration does.
 			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
 		}
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
@@ -264,7 +264,7 @@ func (c *cluster) ended() error {
 	}
 }
 
-// copier adds database copies to peer.Network.
+// copier extends peer.Network with a method that fetches a copy of another member's database.
 type copier struct {
 	*peer.Network
 	counted *metrics.Metrics

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file connects a cluster to its Node. Interface group documents the methods.
+// This file connects a cluster to its Node. The methods are documented on the group interface.
 var _ group = (*cluster)(nil)
 
 func (c *cluster) wireLessor(o *lessor.Options) {
@@ -56,8 +56,8 @@ func (c *cluster) wireMetrics(s *metrics.Sources) {
 	}
 }
 
-// identify also does the first tasks of a leader, if this is the only member. A member that cannot write its disk does not lead,
-// and serves only reads.
+// identify implements group. If this server is the only member and the leader, identify also calls assumeLeadership. A member that
+// cannot write to its disk does not become the leader, and serves only reads.
 func (c *cluster) identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
 		err = c.assumeLeadership(ctx, term)
@@ -84,7 +84,7 @@ func (c *cluster) announce(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// awaitStop hands over the leadership while the server still serves. So requests that come meanwhile find the next leader.
+// awaitStop transfers the leadership before the server stops serving, so that requests that arrive meanwhile reach the next leader.
 func (c *cluster) awaitStop(ctx context.Context, stop <-chan struct{}) error {
 	select {
 	case <-stop:

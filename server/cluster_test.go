@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// members are the flags of the members of a cluster in this process.
+// members holds the flag values for each member of a test cluster that runs in this process.
 type members struct{ dir, names, peers, clients []string }
 
 func newMembers(t *testing.T, count int) members {
@@ -57,7 +57,7 @@ func (m members) options(i int, state string, more ...string) (config.Options, e
 	return opts, err
 }
 
-// start starts all members, and waits until each knows the client URLs of all.
+// start starts all members, and waits until each member knows the client URLs of every member.
 func (m members) start(t *testing.T) (nodes []*Node, stops []func()) {
 	t.Helper()
 	for i := range m.names {
@@ -97,7 +97,7 @@ func TestLostData(t *testing.T) {
 	for _, state := range []string{config.ClusterStateNew, "existing"} {
 		n, err := m.open(t, 2, state)
 		if !errors.Is(err, errBootstrapped) {
-			t.Errorf("state %s: %v", state, err)
+			t.Errorf("open with state %s: got %v, want errBootstrapped", state, err)
 		}
 		if err == nil {
 			_ = n.Close()
@@ -105,7 +105,7 @@ func TestLostData(t *testing.T) {
 	}
 }
 
-// A single server without its Raft log may have lost acknowledged writes, even its first. It starts only if forced.
+// A single server that lost its Raft log may have lost acknowledged writes, even its first write. It needs --force-new-cluster.
 func TestLostRaftLog(t *testing.T) {
 	m := newMembers(t, 1)
 	start := func() (*Node, func()) {
@@ -146,7 +146,7 @@ func TestLostRaftLog(t *testing.T) {
 		stop := run(t, n)
 		until(t, n.group.inCharge)
 		if kv, err := n.store.Linearizable(t.Context()); err != nil || len(kv.Members()) != 1 {
-			t.Errorf("%v: %v", extra, err)
+			t.Errorf("flags %v: read error %v; want no error and one member", extra, err)
 		}
 		stop()
 	}
@@ -206,7 +206,7 @@ func TestToldOfRemoval(t *testing.T) {
 	until(t, func() bool { return errors.Is(other.ended(), errRemoved) })
 }
 
-// A removed member lost its Raft log, and its database lists only the other member. It must not take that identity.
+// A removed member lost its Raft log, and its database lists only the other member. It must not start as that other member.
 func TestForceOther(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.start(t)
@@ -219,7 +219,7 @@ func TestForceOther(t *testing.T) {
 	for _, extra := range [][]string{nil, {"--force-new-cluster"}} {
 		n, err := m.open(t, 0, config.ClusterStateNew, extra...)
 		if !errors.Is(err, errOtherRaft) {
-			t.Errorf("%v: %v", extra, err)
+			t.Errorf("open with flags %v: got %v, want errOtherRaft", extra, err)
 		}
 		if err == nil {
 			_ = n.Close()
@@ -288,7 +288,7 @@ func TestForceBrokenOff(t *testing.T) {
 			<-n.cluster().forceDone
 		}
 		if _, err := n.store.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil || len(n.group.Members()) != 1 {
-			t.Errorf("%v: %v, members %v", extra, err, n.group.Members())
+			t.Errorf("flags %v: put error %v, members %v; want no error and one member", extra, err, n.group.Members())
 		}
 		stop()
 	}
@@ -331,8 +331,8 @@ func (m members) remove(t *testing.T, nodes []*Node) {
 	<-nodes[0].cluster().log.Removed()
 }
 
-// One of three members is down. Another is removed from the log, but not yet from Raft's configuration. After a restart its vote is
-// needed, so the log must still have its URLs.
+// One of three members is down. A second member is removed from the log, but not yet from Raft's configuration. After a restart the
+// removed member's vote is needed, so the log must still have its URLs.
 func TestRemovedVotes(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -379,7 +379,7 @@ func TestRemovedVotes(t *testing.T) {
 	})
 }
 
-// A new voter without data restarts before the first member. It must keep asking for the members: the election needs its vote.
+// A new voter without data restarts before the first member. It must keep asking for the member list, since elections need its vote.
 func TestJoinerFirst(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}
@@ -417,7 +417,7 @@ func TestJoinerFirst(t *testing.T) {
 	})
 }
 
-// The last running member of three knows that it has no quorum and no successor.
+// The last running member of three knows that it has no quorum, and that no other member can become the leader.
 func TestQuorate(t *testing.T) {
 	nodes, stops := newMembers(t, 3).start(t)
 	last := nodes[2].cluster()

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// corrupt implements group. Any alarm stops the only voter. Otherwise the alarm must name this member, or all members.
+// corrupt implements group. If there is no other voter, any CORRUPT alarm counts. Otherwise it must name this member or all members.
 func (c *cluster) corrupt(ix *mvcc.Index) bool {
 	if self := c.self().Member; othersVote(ix, self) {
 		return ix.Corrupt(self)
@@ -22,7 +22,7 @@ func othersVote(ix *mvcc.Index, id uint64) bool {
 	return slices.ContainsFunc(ix.Members(), func(m *mvcc.Member) bool { return m.ID != id && !m.IsLearner })
 }
 
-// alarmsChanged updates c.corrupted and wakes run.
+// alarmsChanged updates c.corrupted and wakes the loop in cluster.run.
 func (c *cluster) alarmsChanged(ix *mvcc.Index) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 )
 
-// databaseName is the database's name under the data directory's member directory.
+// databaseName is the name of the database file in <data directory>/member.
 const databaseName = "keelson.db"
 
 // Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
@@ -32,7 +32,7 @@ func DatabasePath(dataDir string) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("make the data directory: %w", err)
 	}
-	// Check again. A restore also creates its directory first and then looks for ours, so one side sees the other.
+	// A restore may have begun meanwhile. Both sides create their own directory before they check, so at least one sees the other.
 	if err := checkNotRestoring(dataDir); err != nil {
 		_ = os.Remove(dir) // only if empty
 		return "", err

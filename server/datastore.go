@@ -25,12 +25,12 @@ type Datastore interface {
 	Run(ctx context.Context) error
 }
 
-// ErrInMemory refuses to open or restore a store in memory without its server.
+// ErrInMemory is returned for an attempt to open or restore an in-memory store from outside its server.
 var ErrInMemory = errors.New("a store in memory exists only while its server runs: use the server's endpoint")
 
 var errSharedDatastore = errors.New("servers that share a --datastore find each other there")
 
-// refuseOthers refuses other members and discovery with --datastore. These options would be silently ignored.
+// refuseOthers returns an error if --datastore is combined with other members or with discovery, which would be silently ignored.
 func refuseOthers(o config.Options) error {
 	switch others, err := o.Others(); {
 	case err != nil:

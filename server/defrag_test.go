@@ -48,11 +48,11 @@ func TestRaftDefaults(t *testing.T) {
 	n.raftDefaults()
 	if n.opts.SnapshotCount != 10000 || n.opts.SnapshotCatchUpEntries != 5000 ||
 		!strings.Contains(log.String(), "updating snapshot-count to default") || !strings.Contains(log.String(), "updating snapshot catch-up entries to default") {
-		t.Errorf("%+v, logged %s", n.opts, log.String())
+		t.Errorf("got options %+v and log %s, want both defaults set and logged", n.opts, log.String())
 	}
 	log.Reset()
 	if n.raftDefaults(); log.Len() > 0 {
-		t.Errorf("logged %s", log.String())
+		t.Errorf("the second call logged %s, want nothing", log.String())
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// discoveredName is the file in the member directory that has the discovered cluster, in the form of --initial-cluster. The log
-// has no members before there is a leader, and a member that restarts before that must not ask again.
+// discoveredName is the file in the member directory that holds the result of discovery, in the format of --initial-cluster. A
+// member that restarts must not repeat the discovery, and the log lists no members until the first election.
 const discoveredName = "discovered"
 
 // discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead.

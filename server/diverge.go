@@ -19,7 +19,7 @@ import (
 const (
 	// logCheck is how often the leader compares the members' logs.
 	logCheck = 10 * time.Second
-	// logHashes is the maximum number of positions that it compares.
+	// logHashes is the maximum number of log positions whose hashes the leader compares.
 	logHashes = 64
 	// hashTime is how long another member may take to read all of its database.
 	hashTime = time.Minute
@@ -76,7 +76,7 @@ func (c *cluster) compareMembers(ctx context.Context) error {
 	}
 }
 
-// askOthers calls ask in parallel for each other reachable member, and waits. The count includes unreachable members.
+// askOthers calls ask in parallel for each other reachable member, and waits. It returns how many others exist, reachable or not.
 func (c *cluster) askOthers(ask func(id uint64, conn *grpc.ClientConn)) (count int) {
 	self, net := c.memberID(), c.connections()
 	var asking sync.WaitGroup

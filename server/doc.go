@@ -2,7 +2,7 @@
 //
 // Read node.go first: it opens the parts. run.go runs and stops them. group.go describes the other servers of the store.
 //
-// # The way of a write
+// # The path of a write
 //
 //  1. In package etcdv3, Server.unary receives the call. Server.route (forward.go) asks leaderFinder for the leader.
 //  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (forward.go in this package).

@@ -47,7 +47,7 @@ func (n *Node) bind(ctx context.Context) error {
 	if len(o.ListenMetricsURLs) == 0 {
 		return nil
 	}
-	// As in etcd, a client certificate shown here must fit the address it comes from.
+	// As in etcd, a client certificate on the metrics URLs must match the address that the client connects from.
 	tls, err = n.clientTLS(o.ListenMetricsURLs, true)
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func (n *Node) open(ctx context.Context, e endpoint, urls []url.URL, tls *listen
 
 // listen serves all endpoints until ctx ends. It runs announce once their servers are started.
 func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(context.Context) error) error {
-	// Watches end only with their clients, so they are ended first when the server stops.
+	// A watch stream stays open until its client closes it. So a stopping server ends these streams first.
 	streams, endStreams := context.WithCancel(context.WithoutCancel(ctx))
 	defer endStreams()
 	api.Stopping = streams.Done()
@@ -98,7 +98,7 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(con
 		return err
 	}
 	eg, ctx := errgroup.WithContext(ctx)
-	// Clients that wait for a lock are sent away while the server still serves.
+	// On a stop, fail the calls that wait for a lock first, while the server still serves.
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	context.AfterFunc(ctx, func() {
@@ -130,8 +130,8 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(con
 	return eg.Wait()
 }
 
-// becameReady is called when the other servers know where clients reach this one, as in etcd. The server answers before that, as
-// far as it can.
+// becameReady is called once the other servers know this server's client URLs. etcd becomes ready at the same point. Before that,
+// the server already answers the requests that it can.
 func (n *Node) becameReady() {
 	close(n.ready)
 	n.logger.Info("ready to serve client requests", "addresses", n.opts.ListenClientURLs.Strings())

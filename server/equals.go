@@ -21,13 +21,13 @@ import (
 	"github.com/keelson-io/keelson/sqllog/roster"
 )
 
-// equals are the servers that share one log. They elect nobody: each of them may append. Interface group documents the methods.
+// equals implements the group interface for servers that share one log. They elect no leader: each of them may append.
 type equals struct {
 	node   *Node
 	roster *roster.Roster
 }
 
-// equalTerm is the Raft term that equals report.
+// equalTerm is the fixed Raft term that servers on a shared log report.
 const equalTerm = 2
 
 func newEquals(n *Node, log roster.Log) *equals {
@@ -43,7 +43,7 @@ func (e *equals) wireStore(o *sqllog.Options) {
 	o.Peers = e.roster
 	o.Diverged = func(err error) {
 		e.node.hub.Break(err)
-		e.roster.Quit() // this server has seen another log than the others
+		e.roster.Quit() // this server's view of the log differs from that of the other servers
 	}
 	o.Appended = func(requests, entries int, took time.Duration) {
 		// The duration of an append is this server's only measure of the disk.
@@ -57,7 +57,7 @@ func (e *equals) wireAPI(api *etcdv3.Options) {
 	api.Cluster.Equal, api.Cluster.Update = true, e.updateMember
 	api.Cluster.Leader = func() uint64 {
 		if s := e.roster.Servers(); len(s) > 0 {
-			return s[0].ID // the keeper
+			return s[0].ID // report the first server of the roster (its keeper) as the leader
 		}
 		return 0
 	}
@@ -74,7 +74,7 @@ func (e *equals) wireMetrics(s *metrics.Sources) {
 
 func (e *equals) start(context.Context) error { return nil }
 
-// identify adds this server to the roster. The first server founds the cluster.
+// identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
 // A member ID is a hash of the server's names, so it stays the same across restarts.
 func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	o := &e.node.opts
@@ -104,7 +104,7 @@ func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	return &mvcc.Member{ClusterID: cluster, Member: self}, e.roster.Join(ctx, self.ID, info)
 }
 
-// updateMember changes the peer URLs that MemberList shows of this server. Nobody connects to them.
+// updateMember changes the peer URLs that MemberList shows for this server. No server connects to these URLs.
 func (e *equals) updateMember(ctx context.Context, peerURLs []string) error {
 	self := e.roster.Self()
 	m := new(pb.Member)
@@ -139,7 +139,7 @@ func (e *equals) Members() (members []*pb.Member) {
 	for _, s := range e.roster.Servers() {
 		m := new(pb.Member)
 		if err := proto.Unmarshal(s.Info, m); err == nil && m.ID == s.ID {
-			m.ProtoReflect().SetUnknown(nil) // strip the suffix from abilities
+			m.ProtoReflect().SetUnknown(nil) // remove the field that abilities() added
 			members = append(members, m)
 		}
 	}

@@ -43,7 +43,7 @@ func TestFailover(t *testing.T) {
 	proxy.Redirect(standby)
 	proxy.Cut()
 
-	// The server must notice without any request.
+	// The server must notice the lost commits without any client request.
 	for n.store.Failure() == nil || !errors.Is(n.store.Failure(), drivers.ErrDiverged) {
 		select {
 		case <-t.Context().Done():
@@ -52,7 +52,7 @@ func TestFailover(t *testing.T) {
 		}
 	}
 	if err := put("more"); !errors.Is(err, drivers.ErrDiverged) {
-		t.Errorf("a write: %v", err)
+		t.Errorf("put: got %v, want ErrDiverged", err)
 	}
 	if _, _, err := n.store.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), Serializable: true}); !errors.Is(err, drivers.ErrDiverged) {
 		t.Errorf("a serializable read: %v", err)

@@ -52,8 +52,8 @@ func (c *cluster) loadMembers(ctx context.Context) (*mvcc.Index, error) {
 	return b.Index(drivers.End{}), nil
 }
 
-// refuseIfOthersRun calls all current and former members in parallel, and returns an error naming those that answer. Any server
-// with this cluster's ID counts, even a replacement, or an empty one founded again with the same flags.
+// refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer. Any
+// server with this cluster's ID counts: also a member's replacement, or an empty server that was started with the same flags.
 func (c *cluster) refuseIfOthersRun(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -90,8 +90,8 @@ func memberLabel(id uint64, members []*pb.Member) string {
 	return fmt.Sprintf("%x", id)
 }
 
-// urlsOfOthers returns the peer URLs of all other members, including removed and half-removed ones. If the log lists no members,
-// the URLs come from the flags.
+// urlsOfOthers returns the peer URLs of all other members, including those whose removal is finished or in progress. If the log
+// lists no members, the URLs come from the flags.
 func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	all := map[uint64][]string{}
 	if len(ix.Members()) == 0 {
@@ -106,12 +106,12 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	return slices.Compact(urls)
 }
 
-// removedBy is called when member id reports that this server was removed. The report is believed if it comes from the leader. It
-// is also believed after a while without a leader, because leaders disconnect removed members. If a leader is still connected, the
-// sender must have been forced into a cluster of its own.
+// removedBy is called when member id reports that this server was removed. The report is believed if it comes from the leader. A
+// follower's report is believed after a while without a leader, because leaders disconnect removed members. It is ignored while a
+// leader is connected: the sender must then have been started with --force-new-cluster.
 //
-// The server stops after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a later start. A founder
-// without entries stops at once: it lost its data, and must not found the cluster again with other such founders.
+// The server stops after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a later start. An initial
+// member without Raft entries stops at once. It has lost its data, and must not create the cluster again with other empty members.
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()
@@ -139,7 +139,7 @@ func (c *cluster) removedBy(id uint64) {
 // removalReports tracks reports from followers that this server was removed.
 type removalReports struct {
 	since time.Time       // first report without a leader; zero while there is a leader
-	last  time.Time       // latest report; a long gap resets since
+	last  time.Time       // latest report; a long gap between reports resets the field above
 	heard map[uint64]bool // the senders
 }
 

@@ -69,7 +69,7 @@ func TestForceRefused(t *testing.T) {
 	stops[0]()
 	refused(1)
 
-	// A member without a quorum or data also counts: this one has founded the cluster again.
+	// A running member without a quorum or data also blocks the flag. Here member 1 starts empty, as if the cluster were new.
 	stops[1]()
 	if err := os.RemoveAll(m.dir[1]); err != nil {
 		t.Fatal(err)
@@ -110,7 +110,7 @@ func TestForceIgnoresOtherClusters(t *testing.T) {
 	}
 }
 
-// A forced member tells returning members that they were removed. They have their own leader, so they keep running.
+// After --force-new-cluster, a member tells the old members that they were removed. They have their own leader, so they keep running.
 func TestForceBesideOthers(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -137,7 +137,7 @@ func TestForceBesideOthers(t *testing.T) {
 	}
 	for _, n := range []*Node{a, b} {
 		if err := n.cluster().ended(); err != nil || len(n.group.Members()) != 3 {
-			t.Fatalf("%v, members %v", err, n.group.Members())
+			t.Fatalf("stop reason %v, members %v; want a running server with 3 members", err, n.group.Members())
 		}
 	}
 	putSomewhere(t, "k", a, b)
@@ -179,7 +179,7 @@ func TestRemovalBelievedOnlyWithoutLeader(t *testing.T) {
 		began := time.Now()
 		for _, x := range all {
 			if got := h.believed(x.led, began.Add(x.at), timeout); got != x.want {
-				t.Errorf("%s: %v at %v", what, got, x.at)
+				t.Errorf("%s: believed = %v at %v, want the opposite", what, got, x.at)
 			}
 		}
 	}

@@ -30,7 +30,7 @@ func (l leaderFinder) Leader(ctx context.Context) (etcdv3.Leader, error) {
 }
 
 // find waits for a reachable leader and returns the connection to it, or nil if this server is the leader. It returns
-// drivers.ErrNoLeader if this member is stalled.
+// drivers.ErrNoLeader if this member's disk hangs.
 func (l leaderFinder) find(ctx context.Context) (uint64, *grpc.ClientConn, error) {
 	for {
 		leader, leading, changed := l.leader()

@@ -30,7 +30,7 @@ func TestFoundedAlone(t *testing.T) {
 		one, _ := ids(flag)
 		again, _ := ids(flag)
 		if one != again || one == etcds {
-			t.Errorf("%s: %x and %x", flag, one, again)
+			t.Errorf("%s: got cluster IDs %x and %x, want them equal and different from etcd's default", flag, one, again)
 		}
 	}
 }

@@ -38,7 +38,7 @@ func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 	}
 	switch alone := len(others) == 0 && opts.ClusterState == config.ClusterStateNew; {
 	case none == nil && !clustered:
-		return nil // start creates the Raft log, or refuses the database
+		return nil // cluster.start creates the Raft log, or refuses the database
 	case alone && clustered:
 		return nil
 	case alone:
@@ -48,7 +48,7 @@ func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 	case opts.ClusterState != config.ClusterStateNew:
 		return c.join(ctx, o)
 	}
-	// A restarted founder needs this too: it may have stopped before the log listed the founders.
+	// Call c.found after a restart too: the server may have stopped before the log listed the initial members.
 	if err := c.found(ctx, o, !clustered); err != nil && !clustered {
 		return err
 	}
@@ -67,8 +67,8 @@ func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	return raft.Bootstrap(o, id, []uint64{id.Member}, drivers.End{})
 }
 
-// founder returns the IDs of a single founder, by etcd's formula. With default flags the cluster ID is random instead, to
-// distinguish backups of different stores in one place. The log keeps that ID, and added members share it.
+// founder returns the IDs for a new cluster of one member, by etcd's formula. With default flags the cluster ID is random instead,
+// so that backups of different stores in one place can be told apart. The log keeps that ID, and added members share it.
 func founder(o *config.Options) (raft.Identity, error) {
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
 	if err != nil {
@@ -81,7 +81,7 @@ func founder(o *config.Options) (raft.Identity, error) {
 	return id, nil
 }
 
-// adopt creates the Raft log for a database from a restore, or from a version whose single servers had no Raft log.
+// adopt creates the Raft log for a database that has none: a restored one, or one from a single server of an older Keelson version.
 func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	var id raft.Identity
 	if m := ix.Member(); m != nil {
@@ -103,7 +103,7 @@ func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	return c.log.Found(ctx, id, RaftDir(o))
 }
 
-// found makes this server one of the founders that the flags name.
+// found sets this server up as one of the founders: the initial members of a new cluster, as named by the flags.
 func (c *cluster) found(ctx context.Context, o raft.Options, create bool) error {
 	opts := &c.node.opts
 	if err := opts.VerifyBootstrap(ctx); err != nil {
@@ -184,8 +184,8 @@ func (c *cluster) join(ctx context.Context, o raft.Options) error {
 	return raft.Join(o, raft.Identity{Cluster: known.Cluster, Member: members[i].ID, Origin: known.Origin})
 }
 
-// sharedName returns a hint if a name in --initial-cluster has the URLs of several members: a member was added with the name of
-// another one.
+// sharedName returns a hint for the operator if one name in --initial-cluster has the URLs of several members. That happens when a
+// member was added under the name of another member.
 func sharedName(urls map[string]config.URLs, members []*pb.Member) string {
 	for _, name := range slices.Sorted(maps.Keys(urls)) {
 		count := 0

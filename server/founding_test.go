@@ -25,7 +25,7 @@ func TestSharedName(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := sharedName(urls, members); !strings.Contains(got, want) || want == "" && got != "" {
-			t.Errorf("%s: %q", initial, got)
+			t.Errorf("sharedName for %s: got the wrong hint %q", initial, got)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// group is all servers of one store, as one of them sees them. Node.openLog chooses one of two kinds:
+// group represents all servers of one store, as seen by this server. Node.openLog chooses one of two implementations:
 //
 //   - cluster: each member has files of its own, and Raft keeps them equal. A single server is a cluster of one.
 //   - equals: the servers share one log, and each of them may append. A server in memory is the only one on its log.
@@ -36,13 +36,13 @@ type wiring interface {
 
 // lifecycle lists the steps of a server in order. node.go calls start and close; run.go calls the others.
 type lifecycle interface {
-	// start is called when the store is loaded.
+	// start is called after the store has been loaded.
 	start(ctx context.Context) error
-	// identify returns the member that this server is. The commit loop runs by then.
+	// identify returns this server's member record. It is called after the commit loop has started.
 	identify(ctx context.Context) (*mvcc.Member, error)
 	// launch starts the group's background tasks with spawn. It returns when clients may be served, or ctx ends.
 	launch(ctx context.Context, api etcdv3.Options, spawn func(task func(context.Context) error))
-	// announce tells the others where clients reach this server, and then calls ready. It may go on until ctx ends.
+	// announce publishes this server's client URLs to the other servers, and then calls ready. It may keep running until ctx ends.
 	announce(ctx context.Context, ready func()) error
 	// awaitStop returns when stop is closed, ctx ends, or the group stops the server. In the last case it returns the reason.
 	awaitStop(ctx context.Context, stop <-chan struct{}) error
@@ -59,11 +59,11 @@ type roles interface {
 	term() uint64
 	// indexes returns the index of the last Raft entry, and of the last applied one.
 	indexes() (last, applied uint64)
-	// withoutAuth names the servers that are too old to ask for passwords.
+	// withoutAuth returns the names of the servers whose version does not support authentication.
 	withoutAuth(ctx context.Context) ([]string, error)
 }
 
-// condition is the group's part in the health of a server.
+// condition has the methods that the server's health checks need from the group.
 type condition interface {
 	hasLeader() bool
 	// quorate reports whether enough servers are connected for a write.

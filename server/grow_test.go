@@ -67,7 +67,7 @@ func TestGrowAndGiveUp(t *testing.T) {
 	}
 }
 
-// Adding a second voter that is not running loses the quorum. Change and a repeated configure must still succeed.
+// Adding a second voter that is not running loses the quorum. cluster.Change must still succeed, and so must a later call of configure.
 func TestAddSecond(t *testing.T) {
 	n, err := openAlone(t, t.TempDir())
 	if err != nil {
@@ -83,7 +83,7 @@ func TestAddSecond(t *testing.T) {
 	}
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{"http://127.0.0.1:1"}}}
 	if members, err := n.cluster().Change(ctx, add); err != nil || len(members) != 2 || !n.cluster().log.Configured(77) {
-		t.Fatalf("%v, %v", members, err)
+		t.Fatalf("Change: got members %v, error %v; want 2 members, with 77 in Raft's configuration", members, err)
 	}
 	if err := n.cluster().configure(ctx); err != nil {
 		t.Error(err)

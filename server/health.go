@@ -80,21 +80,21 @@ func (n *Node) failure() error {
 	return n.store.Failure()
 }
 
-// healthy is like failure, but first probes whether the storage still fails.
+// healthy returns the storage error as Node.failure does, but first probes whether the storage still fails.
 func (n *Node) healthy(ctx context.Context) error {
 	if err := n.group.diskFailure(); err != nil {
 		return err
 	}
 	err := n.store.Failure()
 	if err == nil || errors.Is(err, sqllog.ErrTimeout) && !n.group.quorate() {
-		return nil // a write that waits for a majority says nothing of this server's storage
+		return nil // a timeout without a quorum does not mean that this server's storage fails
 	}
 	return n.store.Probe(ctx)
 }
 
 type versions struct{}
 
-// ClusterVersion implements httpapi.Versions: the minor version, as etcd has it.
+// ClusterVersion implements httpapi.Versions. Like etcd, it returns the version with the patch number set to 0.
 func (versions) ClusterVersion() string {
 	v := config.EtcdVersion()
 	return v[:strings.LastIndexByte(v, '.')] + ".0"

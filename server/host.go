@@ -22,9 +22,9 @@ type Host struct {
 	Logger *slog.Logger
 	// OwnsProcess lets the server return memory to the system, report the metrics of the process, and talk to systemd.
 	OwnsProcess bool
-	// OpenBucket is BackupTarget, or nil. A program that leaves it nil does not link the code for S3.
+	// OpenBucket opens the S3 bucket for backups. Set it to BackupTarget, or leave it nil to keep the S3 code out of the program.
 	OpenBucket func(config.Options, func(string) string) (backup.Target, error)
-	// AdvertiseBound advertises the client addresses as they were bound. So port 0 can be used.
+	// AdvertiseBound advertises the actual addresses of the client sockets. This allows port 0 in a listen URL.
 	AdvertiseBound bool
 	// SocketMode is the mode of the clients' unix sockets. Default: as the umask says.
 	SocketMode fs.FileMode

@@ -20,8 +20,8 @@ const (
 	inUseRetry   = 100 * time.Millisecond
 )
 
-// AwaitUnused repeats try while another process holds a resource, for up to 30 seconds. It returns at once if ctx ends or try fails
-// for another reason. The argument what names the resource in messages.
+// AwaitUnused calls try repeatedly while another process holds a resource, for up to 30 seconds. It returns at once if ctx ends or
+// try fails for another reason. Messages use the parameter "what" as the name of the resource.
 func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
 	start := time.Now()
 	for waiting := false; ; waiting = true {

@@ -59,7 +59,7 @@ func TestAwaitUnused(t *testing.T) {
 	}
 }
 
-// signalWriter closes a channel when a text was written.
+// signalWriter closes the channel seen when a write contains text.
 type signalWriter struct {
 	text string
 	seen chan struct{}

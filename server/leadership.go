@@ -92,8 +92,8 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	return !leading
 }
 
-// handoverBackoff spaces out the handovers of a member that cannot write. If no member can write, handovers are useless, and each
-// one extends all leases.
+// handoverBackoff adds growing pauses between the leadership transfers of a member that cannot write. If no member can write,
+// transfers are useless, and each transfer extends all leases.
 type handoverBackoff struct {
 	last  time.Time // time of the last handover
 	pause time.Duration
@@ -113,7 +113,7 @@ func (p *handoverBackoff) over(now time.Time) bool {
 // reset is called when the disk works. A short pause remains, so that a flaky disk cannot speed up handovers.
 func (p *handoverBackoff) reset() { p.pause = min(p.pause, leaderCheck) }
 
-// assumeLeadership does the first tasks of the leader of term, after applying all earlier commits. It may be repeated.
+// assumeLeadership waits until all earlier commits are applied, and then does a new leader's first tasks. It is safe to call again.
 func (c *cluster) assumeLeadership(ctx context.Context, term uint64) error {
 	ix, err := c.node.store.Linearizable(ctx)
 	if err != nil {
@@ -143,7 +143,7 @@ func (c *cluster) assumeLeadership(ctx context.Context, term uint64) error {
 	return c.configure(ctx)
 }
 
-// singleFounder returns the request that founds a cluster of this member.
+// singleFounder returns the request that creates a cluster with this server as its only member.
 func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	id, o := c.self(), &c.node.opts
 	return &mvcc.Bootstrap{ClusterID: id.Cluster, Members: []*pb.Member{
@@ -191,8 +191,8 @@ func (c *cluster) awaitForceDone(ctx context.Context) {
 	}
 }
 
-// leader returns the leader to report to clients: 0 if none is known or this member is stalled. Decisions must use c.log.Leader
-// instead, which does not depend on timing.
+// leader returns the leader to report to clients: 0 if none is known or this member's disk hangs. Detecting a hang depends on
+// timing, so the server's own decisions must use c.log.Leader instead.
 func (c *cluster) leader() (leader uint64, leading bool, changed <-chan struct{}) {
 	leader, _, leading, changed = c.log.Leader()
 	if c.stalled() {
@@ -237,7 +237,7 @@ func (c *cluster) abandonOldLeaders(ctx context.Context) error {
 	}
 }
 
-// detectNoLeader closes c.noLeader after three election timeouts without a leader. etcd waits as long.
+// detectNoLeader closes c.noLeader after three election timeouts without a leader. etcd uses the same delay.
 func (c *cluster) detectNoLeader(ctx context.Context) error {
 	timeout := 3 * time.Duration(c.node.opts.ElectionTimeout) * time.Millisecond
 	for {
@@ -277,7 +277,8 @@ func (c *cluster) leaderLost() <-chan struct{} {
 	return c.noLeader
 }
 
-// resign hands over the leases and the leadership before a stop. Without a quorum both would time out, so it skips them.
+// resign checkpoints the leases and transfers the leadership before the server stops. Without a quorum it skips both steps, which
+// would time out.
 func (c *cluster) resign(ctx context.Context) {
 	id := c.self()
 	if _, leading, _ := c.leader(); !leading {

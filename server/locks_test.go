@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// A stop fails a client that waits for a lock, and deletes its key. The key would block other clients after the restart.
+// A stopping server fails a waiting Lock call and deletes that call's key. The key would block other clients after the restart.
 func TestStopWithWaitingLocks(t *testing.T) {
 	port, err := ports.Free()
 	if err != nil {

@@ -18,13 +18,13 @@ import (
 // errBootstrapped refuses a member that lost its data. It has forgotten its votes and acknowledgements, so it needs a new ID.
 var errBootstrapped = errors.New("has already been bootstrapped, but its data are not here: remove it from the cluster (etcdctl member remove), add it again, and start it with an empty data directory and --initial-cluster-state=existing")
 
-// errRemovedFounder refuses a founder that the running cluster has removed.
+// errRemovedFounder refuses to start an initial member that the running cluster has removed.
 var errRemovedFounder = errors.New("was removed from the cluster, and has no data here: add it again (etcdctl member add), and start it with an empty data directory and --initial-cluster-state=existing")
 
-// errAdded refuses to found a cluster to which this server was added as a new member.
+// errAdded refuses to create a new cluster, because this server was added to an existing cluster.
 var errAdded = errors.New("was added to a cluster that exists: start it with an empty data directory and --initial-cluster-state=existing")
 
-// checkUnpublished returns errBootstrapped if m has published its client URLs, which every member does first.
+// checkUnpublished returns errBootstrapped if m has run before. Every member publishes its client URLs when it first starts.
 func checkUnpublished(m *pb.Member) error {
 	if len(m.ClientURLs) > 0 {
 		return fmt.Errorf("member %x %w", m.ID, errBootstrapped)
@@ -37,8 +37,8 @@ func (c *cluster) hasPublished(id uint64) bool {
 	return m != nil && checkUnpublished(m.Member) != nil
 }
 
-// reportedDataLoss is called when member by reports that this server has lost its Raft entries. That member was unreachable during
-// the check at the start, and has rejected this server's messages since.
+// reportedDataLoss is called when another member reports that this server has lost its Raft entries. That member was unreachable
+// during the check at startup, and has rejected this server's messages since then.
 func (c *cluster) reportedDataLoss(by uint64) {
 	c.end(fmt.Errorf("member %x %w (as member %x says)", c.memberID(), errBootstrapped, by))
 }
@@ -46,11 +46,11 @@ func (c *cluster) reportedDataLoss(by uint64) {
 // errNoRaft refuses a member that has its database but no Raft log. It must not run as a single server.
 var errNoRaft = errors.New("the database belongs to a member of a cluster, but its Raft log is missing: was --wal-dir given before? If the log is lost, remove this member from the cluster, empty its data directory and add it again")
 
-// errLostRaft is errNoRaft for the only member of a cluster: no other server has its last acknowledged writes.
+// errLostRaft replaces errNoRaft for the only member of a cluster. No other server has that member's last acknowledged writes.
 var errLostRaft = errors.New("the database belongs to a server with a Raft log, but that log is missing: was --wal-dir given before? Only that log may have the newest writes. If it is lost, start once with --force-new-cluster, which continues with the data of the database")
 
-// errOtherRaft is errLostRaft if the only member's name is not this server's. Either this server was started without its flags, or
-// the other member has removed it.
+// errOtherRaft replaces errLostRaft if the only member in the database has another name than this server. Either this server was
+// started without its flags, or that member has removed this server.
 var errOtherRaft = errors.New("the database belongs to a server with a Raft log and another name, but that log is missing: were --wal-dir and --name given before?")
 
 // lacksRaft returns an error if the members or the last batch show that the database once had a Raft log.
@@ -68,7 +68,7 @@ func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	return fmt.Errorf("%w (looked for in %s)", err, RaftDir(c.node.opts))
 }
 
-// MayBeStale reports whether newer data than log may exist: on other members, or in a Raft log in another directory.
+// MayBeStale reports whether log may lack newer data that are on other members, or in a Raft log in another directory.
 func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	switch l := log.(type) {
 	case *raft.Log:
@@ -80,8 +80,8 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	return false
 }
 
-// forceWithoutRaftLog forces a new cluster after the Raft log was lost. It finds this member by name, even in a list of one: the
-// listed member may have removed this server. It returns the error why unless exactly one name matches.
+// forceWithoutRaftLog forces a new cluster after the Raft log was lost. Exactly one member must have this server's name; otherwise
+// it returns the given error. The name is checked even if only one member is listed: that member may have removed this server.
 func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why error) error {
 	members := slices.DeleteFunc(slices.Clone(ix.Members()), func(m *mvcc.Member) bool { return !c.hasOwnName(m) })
 	if len(members) != 1 {
@@ -111,8 +111,8 @@ func (c *cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 	return c.checkFounder(ctx, self, founders)
 }
 
-// checkFounder returns an error if another founder knows that this server ran before or was removed: then its data are lost. In a
-// new cluster no founder answers, or the answers list no members.
+// checkFounder asks the other founders (initial members) about this server. If one knows that it ran before or was removed, its data
+// are lost, and checkFounder returns an error. In a new cluster no founder answers, or the answers list no members.
 func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders map[uint64][]string) error {
 	var asking sync.WaitGroup
 	var mu sync.Mutex
@@ -140,9 +140,10 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 	return nil
 }
 
-// lostData returns an error if a running cluster knows a founder that has no data. It also compares peer URLs, because an added or
-// replaced member does not have its founder ID. It does so even if the cluster IDs differ, as they do when the cluster grew from a
-// single server. Only a restored founder may ignore a cluster with another ID.
+// lostData returns an error if a running cluster already knows this server, which is starting as an initial member without data. It
+// compares peer URLs as well as IDs, because an added or replaced member does not have the ID computed from its flags. It does so
+// even if the cluster IDs differ, as they do when the cluster grew from a single server. Only a server restored from a snapshot may
+// ignore a cluster with another ID.
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })
 	if i >= 0 {

@@ -39,7 +39,7 @@ func (m members) refused(t *testing.T, i int, want error) {
 	}
 }
 
-// Replaced members have new IDs. If they lose their data, their original flags must not found a second cluster.
+// Replaced members have new IDs. If they lose their data and restart with their original flags, they must not create a second cluster.
 func TestLostAfterReplacement(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -77,7 +77,7 @@ func TestLostAfterReplacement(t *testing.T) {
 	m.refused(t, 1, errBootstrapped)
 	m.refused(t, 2, errBootstrapped)
 
-	// The member with the data is down when an empty member starts. It returns before the empty member has a majority.
+	// The member with the data is down when an empty member starts. It comes back before the empty member has a majority.
 	stops[0]()
 	n, err := m.open(t, 1, config.ClusterStateNew)
 	if err != nil {

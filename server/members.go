@@ -67,15 +67,15 @@ func (c *cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 	c.membersChanged(c.node.store.Index())
 	switch err := c.configure(ctx); {
 	case err == nil, errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum):
-		// If the update failed, the next leader does it.
+		// If Raft's configuration could not be updated, the next leader updates it.
 	default:
 		return nil, err
 	}
 	return members, nil
 }
 
-// configure makes Raft's configuration match the members in the log. Calls run one at a time, and each is bound to its term.
-// Otherwise a stale member list could bring back a removed voter that no longer runs.
+// configure makes Raft's configuration match the members in the log. Calls run one at a time, and each acts only within one Raft
+// term. Otherwise a stale member list could bring back a removed voter that no longer runs.
 func (c *cluster) configure(ctx context.Context) error {
 	select {
 	case c.configuring <- struct{}{}:
@@ -83,8 +83,8 @@ func (c *cluster) configure(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// Another goroutine may have made the change. Then do not wait for a quorum: after a second member is added, there is none until
-	// that member starts, and its start waits for this answer.
+	// If another goroutine has already made the change, return without waiting for a quorum. After a second member is added, there is
+	// no quorum until that member starts. But that member is started only after MemberAdd has returned.
 	if c.log.ConfigMatches(wanted(c.node.store.Index())) {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (c *cluster) publish(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case err != nil: // this member is stalled
+		case err != nil: // this member's disk hangs
 		case c.log.AwaitsFirstEntry():
 			// Wait for the first Raft entry: other members take published URLs as proof that this member has entries.
 		case conn == nil:

@@ -9,8 +9,8 @@ import (
 
 const (
 	quietCheck = time.Second
-	// quietFor defines a quiet server: at its current rate, allocating the spare memory would take at least this many checks. That also
-	// limits how often memory is released, which costs a garbage collection.
+	// A server counts as quiet if, at its current rate, it would need at least quietFor checks to allocate its spare memory. This rule
+	// also limits how often memory is released. Each release costs a garbage collection.
 	quietFor = 30
 	// minRelease is the least amount of memory that is worth a garbage collection.
 	minRelease = 4 << 20
@@ -20,7 +20,7 @@ const (
 type usage struct {
 	allocated uint64 // by all allocations so far
 	live      uint64 // after the last collection
-	objects   uint64 // live or not
+	objects   uint64 // all heap objects, live or not yet collected
 	free      uint64 // reserved for future objects
 }
 
@@ -38,7 +38,7 @@ func releaseMemory(ctx context.Context) error {
 			return nil
 		}
 		if first {
-			releaseProgram() // the start is over
+			releaseProgram() // startup is finished, so most pages of the executable are no longer needed
 		}
 		now := read()
 		if now.quiet(last) {

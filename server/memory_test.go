@@ -29,7 +29,7 @@ func TestQuiet(t *testing.T) {
 		last := usage{allocated: 7 * mb}
 		test.now.allocated = last.allocated + test.allocated
 		if got := test.now.quiet(last); got != test.want {
-			t.Errorf("%s: %v", test.name, got)
+			t.Errorf("%s: quiet = %v, want the opposite", test.name, got)
 		}
 	}
 }

@@ -147,7 +147,7 @@ func TestClusterMetrics(t *testing.T) {
 			t.Errorf("member %d has received %v bytes from member %d", to, got, from)
 		}
 	}
-	// The Raft log is synced for every write, the database seldom.
+	// The Raft log is synced for every write. The database is committed less often.
 	page := nodes[third].page(t)
 	if page["etcd_disk_wal_fsync_duration_seconds_count"] <= page["etcd_disk_backend_commit_duration_seconds_count"] {
 		t.Error("the database is committed as often as the Raft log is synced")
@@ -169,7 +169,7 @@ func TestClusterMetrics(t *testing.T) {
 	}
 }
 
-// Counters continue when a single server grows into a cluster, and follow Raft's indexes.
+// Counters are not reset when a single server grows into a cluster. They keep following Raft's indexes.
 func TestGrownMetrics(t *testing.T) {
 	m := newMembers(t, 1)
 	nodes, _ := m.start(t)

@@ -85,7 +85,7 @@ func TestMetrics(t *testing.T) {
 	if err := watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := watch.Recv(); err != nil { // created
+	if _, err := watch.Recv(); err != nil { // the response that confirms the watch
 		t.Fatal(err)
 	}
 	if _, err := lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: 7, TTL: 60}); err != nil {
@@ -146,7 +146,7 @@ func TestMetrics(t *testing.T) {
 		"etcd_server_quota_backend_bytes", "process_resident_memory_bytes", "go_goroutines",
 	} {
 		if got[name] == 0 {
-			t.Errorf("%s is 0", name)
+			t.Errorf("metric %s is 0 or missing, want a nonzero value", name)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	}
 	run(t, last)
 	until(t, func() bool {
-		if !first.group.inCharge() { // after an election; with another leader the test would prove nothing
+		if !first.group.inCharge() { // an election changed the leader; the test needs the moved member as the leader
 			_ = nodes[1].cluster().MoveLeader(t.Context(), moved.Member)
 		}
 		return last.store.Index().Rev == first.store.Index().Rev && slices.Equal(last.store.Index().MemberByID(moved.Member).PeerURLs, update.PeerURLs)

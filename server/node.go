@@ -53,7 +53,7 @@ func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node,
 	return OpenIn(ctx, opts, Host{Logger: logger, OwnsProcess: true, OpenBucket: BackupTarget})
 }
 
-// OpenIn is Open for a server inside a given program.
+// OpenIn is like Open, for a server embedded in the program that host describes.
 func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) {
 	n := &Node{opts: opts, host: host, logger: host.Logger, ready: make(chan struct{}), metrics: prometheus.NewRegistry(), counted: metrics.New(metrics.Options{
 		SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive,
@@ -95,7 +95,7 @@ func (n *Node) prepare(ctx context.Context) error {
 	return n.finishSockets()
 }
 
-// load reads the log into the store, and connects the parts that follow the store.
+// load reads the log into the store, and connects the parts that react to the store's changes.
 func (n *Node) load(ctx context.Context) (err error) {
 	n.hub = watch.NewHub(watch.Options{Logger: n.logger})
 	leases := lessor.Options{Logger: n.logger}
@@ -164,7 +164,7 @@ func (n *Node) openLog(ctx context.Context) error {
 	return err
 }
 
-// minLeaseTTL is etcd's: one and a half elections, in whole seconds.
+// minLeaseTTL returns the shortest lease TTL, as in etcd: 1.5 election timeouts, rounded up to whole seconds.
 func minLeaseTTL(opts config.Options) int64 {
 	ticks := opts.ElectionTimeout / opts.HeartbeatInterval
 	ms := (3 * ticks) / 2 * opts.HeartbeatInterval

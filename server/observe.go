@@ -20,7 +20,7 @@ func (n *Node) leasesChanged(ix *mvcc.Index, ids []int64) {
 	n.lessor.Changed(ix, ids)
 }
 
-// remaining returns the time left of a lease, and whether it exists. Only the server that times leases can report an expiry.
+// remaining returns a lease's remaining time, and whether it exists. The time stays above 0 unless this server runs the lease timers.
 func (n *Node) remaining(id int64) (time.Duration, bool) {
 	left, known := n.lessor.Remaining(id)
 	if !n.lessor.Counting() {

@@ -18,7 +18,7 @@ func TestSlowAppendIsLogged(t *testing.T) {
 	n := &Node{opts: opts, logger: slog.New(slog.NewTextHandler(&log, nil)), counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration})}
 	n.appended(3, 4, 100*time.Millisecond)
 	if log.Len() > 0 {
-		t.Errorf("logged %q", log.String())
+		t.Errorf("logged %q, want nothing", log.String())
 	}
 	n.appended(3, 4, 101*time.Millisecond)
 	for _, part := range []string{"level=WARN", "took=101ms", "expected-duration=100ms", "requests=3", "entries=4"} {

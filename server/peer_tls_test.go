@@ -88,14 +88,14 @@ func TestPeerTLS(t *testing.T) {
 	} {
 		server, _, err := peerNode(t, dir, c.server).peerTLS()
 		if err != nil {
-			t.Fatalf("%s: %v", c.what, err)
+			t.Fatalf("%s: peerTLS of the server: %v", c.what, err)
 		}
 		_, client, err := peerNode(t, dir, c.client).peerTLS()
 		if err != nil {
-			t.Fatalf("%s: %v", c.what, err)
+			t.Fatalf("%s: peerTLS of the client: %v", c.what, err)
 		}
 		if err := handshake(t, server, client()); (err == nil) != c.ok {
-			t.Errorf("%s: %v", c.what, err)
+			t.Errorf("%s: handshake returned %v, want the opposite outcome", c.what, err)
 		}
 	}
 	if server, client, err := peerNode(t, dir, "").peerTLS(); server != nil || client == nil || err != nil {

@@ -34,8 +34,8 @@ func (c *cluster) bindPeers() error {
 	return err
 }
 
-// serve serves the peer URLs once there is another member. A forced new cluster first removes the old members, so that it never
-// answers them from the old list.
+// serve serves the peer URLs once there is another member. With --force-new-cluster it first waits until the old members are
+// removed, so that it never answers them from the old member list.
 func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	select {
 	case <-c.open:
@@ -52,8 +52,10 @@ func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 		Count: c.peerCounter,
 		Seen:  c.connections().Retry,
 	})
+	// Setting api.Lead to nil keeps a request from being forwarded twice. If this server is not the leader, it answers a forwarded
+	// write with NotLeader. The member that sent the write then looks for the leader again.
 	api.Lead, api.Learner, api.ForMembers, api.Stopping = nil, nil, true, ctx.Done()
-	api.Observe = c.node.counted.Forwarded() // the member that the client called counts the request
+	api.Observe = c.node.counted.Forwarded() // a forwarded request is counted by the member that received it from the client
 	options := append(peer.ServerOptions(), grpc.Creds(peer.Credentials(listen.Credentials())),
 		grpc.ChainUnaryInterceptor(guard.Unary), grpc.ChainStreamInterceptor(guard.Stream))
 	server := etcdv3.New(api)
@@ -160,7 +162,7 @@ func (s service) Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) (
 	return err
 }
 
-// receiveCopy is the other end of Copy.
+// receiveCopy calls service.Copy on another member, and passes each part of that member's database to receive.
 func receiveCopy(ctx context.Context, net *peer.Network, from uint64, receive func(raft.Part) error) error {
 	conn, err := net.Conn(from)
 	if err != nil {

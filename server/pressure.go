@@ -6,17 +6,17 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Thresholds of nearQuota, in percent of the quota. From pressedAt on, history is retained for less than the configured time. From
-// fullAt on, NOSPACE is near, and that alarm ignores free space. So an estimate of free space is then trusted only if the entries
-// need less than halfFull.
+// Thresholds of nearQuota, in percent of the quota. When the data reach pressedAt, history is kept for less than the configured
+// time. When the total size reaches fullAt, the NOSPACE alarm is near, because that alarm counts free space as used. If the size of
+// the data is only an estimate, the threshold for the data then drops from pressedAt to halfFull.
 const (
 	pressedAt = 80
 	fullAt    = 95
 	halfFull  = 50
 )
 
-// nearQuota reports whether the data nearly fill the quota. Free space in the database does not count; if unknown, it is estimated
-// from the entries. Otherwise history would be cut again and again, because cutting it does not shrink the database.
+// nearQuota reports whether the data nearly fill the quota. If their size is unknown, it is estimated from the entries. Free space in
+// the database does not count. If it did, history would be deleted again and again, because deleting does not shrink the database.
 func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int64)) bool {
 	quota := n.opts.QuotaBackendBytes
 	if quota <= 0 {

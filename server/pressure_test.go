@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// sized is a fake log with an exact size. Type estimated only estimates its size, as Postgres does.
+// sized is a fake log with an exact size. The type "estimated" is a fake log that can only estimate its size, as Postgres does.
 type sized struct {
 	Datastore
 	total, inUse int64
@@ -21,7 +21,7 @@ type estimated struct{ sized }
 
 func (estimated) Needs(entries, bytes int64) int64 { return 10*entries + bytes }
 
-// History is cut from 80% of the quota on. Free space in the database, exact or estimated, does not count.
+// History is shortened once the data reach 80% of the quota. Free space in the database, exact or estimated, does not count.
 func TestNearQuota(t *testing.T) {
 	const quota = 1_000_000
 	for name, c := range map[string]struct {
@@ -46,7 +46,7 @@ func TestNearQuota(t *testing.T) {
 		opts.QuotaBackendBytes = c.quota
 		n := &Node{opts: opts, log: c.log}
 		if got := n.nearQuota(t.Context(), func() (int64, int64) { return 1000, c.bytes }); got != c.want {
-			t.Errorf("%s: %v", name, got)
+			t.Errorf("%s: nearQuota = %v, want the opposite", name, got)
 		}
 	}
 }

@@ -48,11 +48,11 @@ func programPages(t *testing.T) (kib int) {
 func TestParseMapping(t *testing.T) {
 	m, ok := parseMapping("00400000-0146c000 r-xp 00003000 fe:00 27279   /opt/a b/keelson")
 	if want := (mapping{0x400000, 0x146c000, "r-xp", "/opt/a b/keelson"}); !ok || m != want {
-		t.Errorf("%+v, %v", m, ok)
+		t.Errorf("parseMapping = %+v, %v; want the fields of the line, true", m, ok)
 	}
 	for _, line := range []string{"Rss:                 252 kB", "VmFlags: rd ex mr mw me", "7ffd-7ffe rw-p 00000000 00:00 0", ""} {
 		if m, ok := parseMapping(line); ok {
-			t.Errorf("%q is %+v", line, m)
+			t.Errorf("parseMapping(%q) = %+v, want no mapping", line, m)
 		}
 	}
 }

@@ -80,11 +80,11 @@ func TestRestoredAgain(t *testing.T) {
 			_ = n.Close()
 		}
 		if !errors.Is(err, errBootstrapped) {
-			t.Errorf("state %s: %v", state, err)
+			t.Errorf("open with state %s: got %v, want errBootstrapped", state, err)
 		}
 	}
 
-	// The other two members are down at its start. Then one returns, which would be enough for a majority.
+	// The restored member starts while the other two are down. Then one of them comes back, which would be enough for a majority.
 	stops[1]()
 	stops[2]()
 	n, err := m.open(t, 0, config.ClusterStateNew)
@@ -111,7 +111,7 @@ func TestRestoredAgain(t *testing.T) {
 	putSomewhere(t, "m", last, other)
 }
 
-// A member that lost its data and founded the cluster again is stopped when another member returns.
+// A member that lost its data and created the cluster again is stopped when another member comes back.
 func TestFoundedAgain(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -133,7 +133,8 @@ func TestFoundedAgain(t *testing.T) {
 	}
 }
 
-// A member with another snapshot, or none, is refused until it restores the right one. A joining member inherits the origin.
+// A member restored from another snapshot, or from none, is refused until it restores the right one. A member that joins later
+// inherits the cluster's Origin, which identifies the snapshot.
 func TestRestoredOtherwise(t *testing.T) {
 	m := newMembers(t, 3)
 	snapshot := drivers.BatchID{1}

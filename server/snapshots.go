@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/server/snapshot"
 )
 
-// snapshotOptions chooses the directory for snapshots: --snapshot-dir, else the store's, else the temporary directory.
+// snapshotOptions chooses the directory for snapshots. It uses --snapshot-dir if that is set. The default is the store's directory,
+// or the system's temporary directory if the store has no local files.
 func (n *Node) snapshotOptions(cluster uint64) snapshot.Options {
 	n.checkSnapshotDir(cluster)
 	o := snapshot.Options{Store: n.store, Logger: n.logger}
@@ -39,8 +40,8 @@ func (n *Node) checkSnapshotDir(cluster uint64) {
 	}
 }
 
-// ownDir returns this server's subdirectory of --snapshot-dir, or else of usual. Other servers may share the parent, and member IDs
-// can repeat across clusters.
+// ownDir returns this server's subdirectory of --snapshot-dir. Without that flag, the parameter usual is the parent directory. Other
+// servers may share the parent. The name includes the cluster ID, because member IDs can repeat across clusters.
 func (n *Node) ownDir(usual string, cluster uint64) string {
 	return filepath.Join(cmp.Or(n.opts.SnapshotDir, usual), fmt.Sprintf("keelson-%x-%x", cluster, n.member.Load()))
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// clientTLS returns the TLS for these URLs, nil if none of them needs it: as in etcd, the files are then not read.
+// clientTLS returns the TLS settings for urls. If no URL uses TLS, it returns nil without reading the certificate files, as etcd does.
 func (n *Node) clientTLS(urls []url.URL, checkSAN bool) (*listen.TLS, error) {
 	if !slices.ContainsFunc(urls, secure) {
 		return nil, nil

@@ -40,9 +40,9 @@ func TestBestPosition(t *testing.T) {
 	}
 	at, answers := bestPosition(hashes)
 	if at != 20 || !maps.Equal(answers, hashes[20]) {
-		t.Errorf("%v at %d", answers, at)
+		t.Errorf("got hashes %v at position %d, want those at position 20", answers, at)
 	}
 	if _, answers := bestPosition(nil); answers != nil {
-		t.Errorf("%v", answers)
+		t.Errorf("bestPosition(nil): got hashes %v, want nil", answers)
 	}
 }

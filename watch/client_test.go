@@ -17,7 +17,7 @@ type client struct {
 	stream *Stream
 
 	served  map[int64]*watching // watchers requested and not cancelled
-	known   map[int64]*watching // the same, according to the responses so far
+	known   map[int64]*watching // the open watchers, according to the responses so far
 	answers []answer            // expected answers, in order
 	nextID  int64
 	lastRev int64 // the highest revision received
@@ -84,7 +84,7 @@ func (c *client) step() {
 	}
 }
 
-// requestProgress expects an answer, once all watchers are synced, if there are watchers and none starts in the future.
+// requestProgress sends a progress request. If there are watchers and none starts in the future, an answer is due once none lags.
 func (c *client) requestProgress() {
 	c.stream.RequestProgress()
 	c.asked++
@@ -120,7 +120,7 @@ func (c *client) close() {
 	c.sim.clients = slices.DeleteFunc(c.sim.clients, func(o *client) bool { return o == c })
 }
 
-// watch asks for a watcher, in the past, from now on or in the future.
+// watch requests a watcher that starts at a past revision, the next revision or a future revision.
 func (c *client) watch() {
 	s := c.sim
 	rng := mvcc.NewRange(s.key(), nil)

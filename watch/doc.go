@@ -4,7 +4,7 @@
 // # Guarantees
 //
 // The guarantees are etcd's (https://etcd.io/docs/latest/learning/api_guarantees/#watch-apis):
-//   - Ordered, unique and reliable: a watcher gets each of its events exactly once, in order of revision and sub.
+//   - Ordered, unique and reliable: a watcher gets each of its events exactly once, in order of revision and sub-revision.
 //   - Atomic: a revision is split only if the client asked for fragments. Fragments are marked as such.
 //   - Resumable: a watch can start at any revision that is not compacted.
 //   - Bookmarkable: a progress response at revision r follows every event up to r.

@@ -22,8 +22,8 @@ type denied struct {
 	why error
 }
 
-// Restrict ends the watchers whose clients have lost their permission. The next Publish or Reloaded ends them, after the events up
-// to revision at. A lagging watcher ends without catching up.
+// Restrict marks the watchers whose clients have lost their permission. The next Publish or Reloaded ends them, after the events up
+// to the given revision. A lagging watcher ends without catching up.
 func (h *Hub) Restrict(ix *mvcc.Index, at int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -42,7 +42,7 @@ func (h *Hub) Restrict(ix *mvcc.Index, at int64) {
 	}
 }
 
-// endDenied is called with mu held.
+// endDenied ends the watchers that Restrict has marked. h.mu must be held.
 func (h *Hub) endDenied() {
 	for _, d := range h.denied {
 		h.synced.remove(d.w)
@@ -53,7 +53,7 @@ func (h *Hub) endDenied() {
 	h.denied = h.denied[:0]
 }
 
-// forbid ends a watcher after its pending events. The watcher keeps its id, as a compacted watcher does.
+// forbid ends a watcher after its pending events. Its id stays in use, as when a compaction cancels a watcher.
 func (s *Stream) forbid(w *watcher, why error, rev int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

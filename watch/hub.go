@@ -76,7 +76,7 @@ type Hub struct {
 	opts  Options
 	store Store
 
-	// rev is the revision up to which events have been published (W2, W3).
+	// rev is the revision up to which events have been published. See invariants W2 and W3 in doc.go.
 	rev atomic.Int64
 	// woken signals Run that a lagging watcher may be able to catch up.
 	woken chan struct{}
@@ -98,7 +98,8 @@ type Hub struct {
 // scanBudget is how many events are checked for lagging watchers before Hub.mu is released.
 const scanBudget = 50_000
 
-// pause counts n scanned events. At scanBudget it briefly releases mu, so that a commit can publish. Call it between watchers.
+// pause adds n to h.scanned. At scanBudget it briefly releases h.mu, so that a commit can publish its events. Call it only after one
+// watcher is handled and before the next.
 func (h *Hub) pause(n int) {
 	if h.scanned += n; h.scanned < scanBudget {
 		return
@@ -151,7 +152,7 @@ func (h *Hub) Pending() (events int) {
 	return events
 }
 
-// recent is the ring of the latest events. It has every event whose revision is at least from.
+// recent is the ring buffer of the latest events. It has every event with a revision >= recent.from.
 type recent struct {
 	events []*Event
 	from   int64
@@ -287,7 +288,8 @@ func (h *Hub) Run(ctx context.Context) error {
 	}
 }
 
-// pick returns the lagging watchers that need the log and whose streams have room. It syncs watchers that need only the ring.
+// pick returns the lagging watchers that must catch up from the log and whose streams have room. If h.recent has all events that a
+// watcher is missing, pick syncs that watcher itself.
 func (h *Hub) pick() (group []*watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -309,7 +311,7 @@ func (h *Hub) pick() (group []*watcher) {
 	return group
 }
 
-// sync catches a watcher up from the ring, which must have all its missing events, and marks it as synced. mu must be held.
+// sync queues the events that w is missing, and marks w as synced. h.recent must have all these events. h.mu must be held.
 func (h *Hub) sync(w *watcher, compact int64) {
 	var events []*Event
 	for _, e := range h.recent.since(w.next) {
@@ -330,8 +332,8 @@ func (h *Hub) sync(w *watcher, compact int64) {
 	w.stream.markSynced(w)
 }
 
-// catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. Afterwards each watcher is
-// close enough to be synced, has a full stream, or is cancelled.
+// catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. Afterwards each watcher can
+// get its remaining events from h.recent, has a full stream, or is cancelled.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	ix := h.store.Index()
 	group = h.dropCompacted(group, ix.Compact)

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// scriptedStore is a fake Store. If during is set, History calls it and finds no events, as if the log had been scrubbed.
+// scriptedStore is a fake Store. If the hook "during" is set, History calls it and finds no events, as if the log had been scrubbed.
 type scriptedStore struct {
 	ix       *mvcc.Index
 	log      []*mvcc.Event
@@ -108,7 +108,8 @@ func TestCompactedWhileReading(t *testing.T) {
 	}
 }
 
-// A client reads a commit that is not published yet, then watches from now. It gets neither that commit nor an earlier revision.
+// A client reads a commit that is not published yet, and then watches without a start revision. It must get neither that commit's
+// events nor a response with an earlier revision.
 func TestWatchAfterRead(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	b, _ := mvcc.Evaluate(store.ix, mvcc.Env{}, []any{put("a")})
@@ -147,12 +148,12 @@ func scrubbedPrevKV(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Resp
 	store.scrubbed = true
 	_, err := got[0].Events[1].Encode(func() ([]byte, bool, error) { return s.PrevValue(t.Context(), got[0].Events[1]) })
 	if len(got) < 3 || got[len(got)-1].ID != NoID || !IsScrubbed(err) {
-		t.Fatalf("%v, %+v", err, got)
+		t.Fatalf("got error %v, responses %+v; want ErrScrubbed and at least 3 responses, with progress last", err, got)
 	}
 	return s, got
 }
 
-// Progress must not cover events that could not be sent. It is reported again after the watcher's end.
+// A progress response must not cover events that could not be sent. A new progress response follows the watcher's cancellation.
 func TestNoProgressPastUnsentEvents(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s, got := scrubbedPrevKV(t, store, h)
@@ -327,7 +328,7 @@ func TestResponses(t *testing.T) {
 		for i, size := range sizes {
 			e := &Event{Event: new(mvcc.Event)}
 			e.Value = make([]byte, size)
-			e.Main = int64(i/2 + 2) // two of each revision
+			e.Main = int64(i/2 + 2) // two events per revision
 			all = append(all, e)
 		}
 		return all

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Even with tiny streams and a tiny ring, watchers get whole revisions, once and in order. Progress is never ahead of events.
+// Even with tiny buffer limits, watchers get whole revisions, once and in order. A progress response is never ahead of the events.
 func TestWatchersWithConcurrentWriters(t *testing.T) {
 	h := NewHub(Options{RecentBytes: 2000, StreamBytes: 1500, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	var mu sync.Mutex

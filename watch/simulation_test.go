@@ -26,9 +26,9 @@ type simulation struct {
 	roomy bool // streams have room for everything
 
 	ix       *mvcc.Index
-	log      []drivers.Entry // position p at p-1; scrubbed ones are of kind 0
+	log      []drivers.Entry // position p is log[p-1]; scrubbed entries have Kind 0
 	publish  func()          // publishes the commit that readers already see
-	freed    []int64         // to be scrubbed
+	freed    []int64         // log positions to be scrubbed
 	failing  bool            // the log cannot be read
 	catching bool            // a catch-up is running; only one may run at a time
 	behind   bool            // commits come from another server, and are not published
@@ -59,7 +59,7 @@ func (s *simulation) Index() *mvcc.Index { return s.ix }
 
 var errUnreadable = errors.New("the log cannot be read")
 
-// History reads the log in slices that end with a revision, as sqllog.Store does; it is interrupted between entries.
+// History reads the log in slices of whole revisions, as sqllog.Store does. Other simulated actions may run between entries.
 func (s *simulation) History(_ context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) error {
 	var slice []*mvcc.Event
 	for p := ix.Before(from) + 1; p <= ix.End.Position; p++ {

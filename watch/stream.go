@@ -59,7 +59,7 @@ type watcher struct {
 	stream *Stream
 
 	// Guarded by Hub.mu.
-	next  int64    // W1: earlier revisions are never sent; while lagging, the first revision not yet queued
+	next  int64    // earlier revisions are never sent (W1 in doc.go); while lagging, the first revision not yet queued
 	batch []*Event // matching events of the commit being published
 	until int64    // the last revision that the client may see; 0: no limit
 
@@ -95,7 +95,7 @@ type Stream struct {
 	queue         []queued
 	bytes         int   // size of the pending events
 	sent          int64 // the highest revision in a response, not counting progress responses
-	starved       bool  // a watcher was refused for lack of room
+	starved       bool  // events were not queued because the stream was full
 	progress      bool  // the client's progress request is not answered yet
 	notifyPending bool  // some watcher is owed a progress notification
 	closed        bool
@@ -209,8 +209,8 @@ func (h *Hub) remove(w *watcher) {
 	delete(h.lagging, w)
 }
 
-// RequestProgress asks for a response with the revision that all watchers of the stream have reached. It follows the pending
-// events, once no watcher lags. As in etcd, the request is ignored if there is no watcher, or if one starts in the future.
+// RequestProgress asks for a response with the revision that all watchers of the stream have reached. The response is sent after the
+// pending events, once no watcher lags. As in etcd, the request is ignored if there is no watcher, or if one starts in the future.
 func (s *Stream) RequestProgress() {
 	rev := s.hub.rev.Load()
 	s.mu.Lock()
@@ -294,8 +294,8 @@ func (s *Stream) Next(ctx context.Context) ([]Response, error) {
 	}
 }
 
-// poll is Next without the wait. Progress responses come last, and are built under Hub.mu. No commit is half published then, so
-// their revision is neither ahead of the events nor behind them.
+// poll is like Next, but does not wait. Progress responses come last, and are built under Hub.mu. While that lock is held, no commit
+// is partly published. So the progress revision is neither ahead of the events nor behind them.
 func (s *Stream) poll() ([]Response, error) {
 	if s.wantsProgress() {
 		s.hub.mu.Lock()
@@ -353,8 +353,8 @@ func (s *Stream) drain() ([]Response, error) {
 	return out, nil
 }
 
-// responseBytes is the size at which a response ends, at the next revision boundary. It leaves room for previous values within
-// gRPC's default message limit of 4 MiB.
+// responseBytes is a soft size limit: a larger response ends at the next revision boundary. The limit leaves room for previous
+// values within gRPC's default message limit of 4 MiB.
 const responseBytes = 1 << 20
 
 // responseEvents returns how many of the events go into the next response.
@@ -407,7 +407,7 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	return out
 }
 
-// enqueue queues events for a watcher. If the stream is full, it queues none and returns false. One call may exceed the limit.
+// enqueue queues events for a watcher. If the stream is full, it returns false. Otherwise it queues all, even beyond StreamBytes.
 // header is the revision for the response header. As in etcd, past events get the revision that was current at their lookup. For
 // new events header is 0, and they get their own revision. Hub.mu must be held.
 func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
@@ -490,8 +490,8 @@ func (s *Stream) compacted(w *watcher, compact int64) {
 }
 
 // Compacted ends the watcher of r, after Encode found that a previous value was scrubbed. rest holds the responses after r.
-// Compacted returns rest without that watcher's events and without progress responses. Both would imply that r was sent.
-// Progress is reported again after the watcher's end.
+// Compacted returns rest without that watcher's events and without progress responses, because either would imply that r was sent.
+// New progress responses follow the watcher's cancellation.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()

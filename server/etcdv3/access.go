@@ -20,11 +20,11 @@ type access int
 const (
 	// denied: the method has no rule. Nobody may call it, so a new method cannot leak data.
 	denied access = iota
-	// open: everybody may call it, even with an invalid token. Methods that check their client themselves have this rule, too.
+	// open: every client may call the method, even with an invalid token. Methods that do their own access check also use this rule.
 	open
 	// anybody: no login is needed, but a token must be valid if one is sent.
 	anybody
-	// byKeys: the store decides it, by the keys that the request reads and writes.
+	// byKeys: the store checks the user's permissions for the keys that the request reads and writes.
 	byKeys
 	// users: any user.
 	users
@@ -43,7 +43,7 @@ func accessTo(method string) access {
 		return anybody
 	case pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName,
 		pb.KV_Txn_FullMethodName,
-		pb.Auth_UserGet_FullMethodName, pb.Auth_RoleGet_FullMethodName, // users may read their own; root may read all
+		pb.Auth_UserGet_FullMethodName, pb.Auth_RoleGet_FullMethodName, // users may read their own user and roles; root may read all
 		pb.Maintenance_Alarm_FullMethodName, // depends on the action
 		v3lockpb.Lock_Lock_FullMethodName, v3lockpb.Lock_Unlock_FullMethodName,
 		v3electionpb.Election_Campaign_FullMethodName, v3electionpb.Election_Proclaim_FullMethodName, v3electionpb.Election_Leader_FullMethodName,
@@ -78,7 +78,7 @@ func forMember(method string) bool {
 // peerService is the prefix of the methods that only members call.
 const peerService = "/keelson.peer.v1.Peer/"
 
-// admitting calls admit before the handler. If the leader answers the request, the leader calls admit.
+// admitting wraps handler so that admit checks access first. For a forwarded request, that check runs on the leader.
 func (s *Server) admitting(method string, handler grpc.UnaryHandler) grpc.UnaryHandler {
 	return func(ctx context.Context, req any) (any, error) {
 		ctx, err := s.admit(ctx, method)
@@ -99,7 +99,7 @@ func (s *Server) admittingStream(method string, serve serveStream) serveStream {
 	}
 }
 
-// admit returns an error if the client may not call a method. The context that it returns has the caller for the store.
+// admit returns an error if the client may not call method. The returned context carries the user, for the store's own checks.
 func (s *Server) admit(ctx context.Context, method string) (context.Context, error) {
 	rule := accessTo(method)
 	if rule == open || s.opts.ForMembers && forMember(method) {

@@ -12,7 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// sampler passes the first lines of each second, then a sample, as etcd's logger does. A slow disk makes every request slow.
+// sampler limits log messages, because a slow disk makes every request slow. Like etcd's logger, it allows the first 100 messages of
+// each second, and then every 100th.
 type sampler struct{ second, count atomic.Int64 }
 
 const sampled = 100

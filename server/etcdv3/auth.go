@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// authServer manages users and roles, and logs users in. It passes on only the hash of a password. As in etcd, alarms and the quota
-// do not block these requests.
+// authServer manages users and roles, and logs users in. The store gets only the hash of a password. As in etcd, alarms and the
+// quota do not block these requests.
 type authServer struct {
 	*Server
 	pb.UnsafeAuthServer
@@ -25,7 +25,7 @@ type authServer struct {
 
 // current returns a linearizable index for a read request, and the matching header.
 func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.Index, *pb.ResponseHeader, error) {
-	// In etcd such a request goes through the log, too.
+	// etcd sends these reads through its Raft log, so the size limit of writes applies to them too.
 	if _, err := s.checkSize(request); err != nil {
 		return nil, nil, err
 	}
@@ -99,7 +99,7 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	}
 	compared := u
 	if u == nil {
-		compared = ix.User(mvcc.RootName) // only to spend the same time
+		compared = ix.User(mvcc.RootName) // compare with root's hash, only so that the refusal takes the usual time
 	}
 	if compared == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed // a restored store may lack root
@@ -133,7 +133,7 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 	return committed[*pb.AuthUserAddResponse](ctx, s.Server, r)
 }
 
-// UserChangePassword takes a hash in place of a password, as etcd's does.
+// UserChangePassword accepts either a password or its hash, as etcd does.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	if r.Password != "" {
 		var err error
@@ -164,7 +164,7 @@ func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb
 	}
 	caller := sqllog.CallerOf(ctx)
 	if caller == nil {
-		caller = new(mvcc.Caller) // in etcd, a client that has not logged in may ask for the user without a name
+		caller = new(mvcc.Caller) // in etcd, a client that has not logged in may ask for the user with the empty name
 	}
 	if err := ix.CheckRoot(caller); err != nil && (caller.User != r.Name || errors.Is(err, mvcc.ErrInvalidAuthToken)) {
 		return nil, grpcError(err)

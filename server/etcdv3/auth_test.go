@@ -43,7 +43,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// authFixture is a server on a log in memory, a client of it, and all that it has logged.
+// authFixture holds a client of an in-memory server, the server's store, and the server's log messages.
 type authFixture struct {
 	pb.AuthClient
 	store *sqllog.Store
@@ -97,10 +97,10 @@ func TestPasswords(t *testing.T) {
 		t.Helper()
 		hash := f.stored("u")
 		if err := bcrypt.CompareHashAndPassword(hash, []byte(password)); err != nil {
-			t.Errorf("password %q: %v", password, err)
+			t.Errorf("the stored hash does not match password %q: %v", password, err)
 		}
 		if cost, err := bcrypt.Cost(hash); err != nil || cost != bcrypt.MinCost {
-			t.Errorf("cost %d, %v", cost, err)
+			t.Errorf("got bcrypt cost %d, error %v; want MinCost", cost, err)
 		}
 		secrets = append(secrets, string(hash), base64.StdEncoding.EncodeToString(hash))
 	}
@@ -109,7 +109,7 @@ func TestPasswords(t *testing.T) {
 	}
 	check(first)
 	if _, err := f.UserAdd(t.Context(), &pb.AuthUserAddRequest{Name: "u", Password: second}); status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("twice: %v", err)
+		t.Errorf("second UserAdd: got %v, want FailedPrecondition", err)
 	}
 	check(first)
 	if _, err := f.UserChangePassword(t.Context(), &pb.AuthUserChangePasswordRequest{Name: "u", Password: second}); err != nil {
@@ -186,7 +186,7 @@ func TestAuthEnable(t *testing.T) {
 	}
 	got, err := f.AuthStatus(ctx, &pb.AuthStatusRequest{})
 	if err != nil || !got.Enabled || got.AuthRevision != 3 || got.Header.GetRevision() != 1 {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("AuthStatus = %v, %v; want enabled, auth revision 3 and revision 1", got, err)
 	}
 	if _, err := f.UserAdd(ctx, &pb.AuthUserAddRequest{Name: "u", Password: "p"}); !errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty) {
 		t.Errorf("anonymous UserAdd: got %v, want ErrUserEmpty", err)

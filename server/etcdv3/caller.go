@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// caller returns the user of a call, and the index used to identify it. The user is nil without a login or authentication.
+// caller returns the user of a call, and the index used to find that user. The user is nil if not logged in or if authentication is off.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()
 	if !ix.AuthEnabled() && s.opts.Lead == nil && !s.opts.Cluster.Equal {
@@ -51,7 +51,7 @@ func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) 
 	return mvcc.InvalidCaller, ix, nil
 }
 
-// tokenOf returns the token that a client shows: in gRPC's metadata, or in the header Authorization of the JSON API.
+// tokenOf returns the token that a client sent, either in gRPC's metadata or in the Authorization header of the JSON API.
 func tokenOf(ctx context.Context) (token string, shown bool) {
 	for _, key := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
 		if tokens := metadata.ValueFromIncomingContext(ctx, key); len(tokens) > 0 {
@@ -61,7 +61,7 @@ func tokenOf(ctx context.Context) (token string, shown bool) {
 	return "", false
 }
 
-// byCertificate returns the user whose name is the common name of the client's certificate, nil if there is no verified one.
+// byCertificate returns the user named by the common name of the client's certificate. It returns nil without a verified certificate.
 func (s *Server) byCertificate(ctx context.Context) *mvcc.Caller {
 	if !s.opts.ClientCertAuth || s.opts.ForMembers {
 		return nil

@@ -55,7 +55,7 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
-// checkTxn checks the form of a transaction. A nested transaction may use the part of maxOps that its parents left.
+// checkTxn checks that a transaction is well-formed. For a nested transaction, the operations of its parents count towards maxOps.
 func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	ops := max(len(r.Compare), len(r.Success), len(r.Failure))
 	if ops > maxOps {
@@ -90,7 +90,7 @@ func checkOp(op *pb.RequestOp, maxOps int) error {
 	return rpctypes.ErrGRPCKeyNotFound // etcd's answer to an empty operation
 }
 
-// checkCollisions refuses a transaction that would change a key twice, whichever way its compares go.
+// checkCollisions refuses a transaction that could change a key twice. It checks both the success and the failure branch.
 func checkCollisions(r *pb.TxnRequest) error {
 	for _, side := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		if len(side) == 0 || len(side) == 1 && side[0].GetRequestTxn() == nil {
@@ -103,8 +103,9 @@ func checkCollisions(r *pb.TxnRequest) error {
 	return nil
 }
 
-// checkOverlaps refuses ops if one puts a key that another puts or deletes. The two branches of a nested transaction may overlap,
-// since only one runs. As in etcd, a delete collides with puts on its level or above, and in later nested transactions.
+// checkOverlaps returns an error if one operation puts a key that another puts or deletes. The two branches of a nested transaction
+// may overlap, since only one runs. As in etcd, a delete collides with puts at the same or an outer nesting level, and with puts in
+// later nested transactions.
 //
 // Each branch is visited in this order: deletes, nested transactions, puts. A put collides with any earlier change that can run
 // together with it. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
@@ -132,7 +133,8 @@ func putKeys(keys []string, ops []*pb.RequestOp) []string {
 	return keys
 }
 
-// changes are the puts and deletes of one branch. A key is an index into the sorted keys of all puts; no others can collide.
+// changes holds the puts and deletes of one branch. Each key is stored as its index in the sorted list of all keys that are put.
+// Keys that are never put cannot collide.
 type changes struct {
 	dels   []span
 	nested [][2]*changes // both branches of each nested transaction, the smaller first
@@ -180,8 +182,8 @@ type touched struct {
 	dels []int // a Fenwick tree of where spans begin (+1) and end (-1)
 }
 
-// visit counts the changes in c, and returns false at the first put of a touched key. The smaller branch of a nested transaction is
-// subtracted while the larger is visited, and then added back. So each change is counted O(log n) times.
+// visit counts the changes in c. It returns false at the first put of a key that is already put or deleted. The smaller branch of a
+// nested transaction is subtracted while the larger is visited, and then added back. So each change is counted O(log n) times.
 func (t *touched) visit(c *changes) bool {
 	for _, s := range c.dels {
 		t.delete(s, 1)

@@ -62,7 +62,7 @@ func collide(p, other placed) bool {
 		i++
 	}
 	if p.way[i].failure != other.way[i].failure {
-		return false // only one of them is done
+		return false // they are in opposite branches, so only one of them runs
 	}
 	if other.put != nil {
 		return string(p.put.Key) == string(other.put.Key)
@@ -232,7 +232,7 @@ func TestCollisions(t *testing.T) {
 			r := m.txn(round % 6)
 			got := checkCollisions(r)
 			if got != nil && !errors.Is(got, rpctypes.ErrGRPCDuplicateKey) {
-				t.Fatalf("round %d: %v", round, got)
+				t.Fatalf("round %d: got %v, want nil or ErrGRPCDuplicateKey", round, got)
 			}
 			want := modelCollisions(r)
 			if (got != nil) != want {
@@ -278,7 +278,7 @@ func TestCheckTxnMatchesModel(t *testing.T) {
 func TestChangesAreNotedRarely(t *testing.T) {
 	m := txnMaker{Rand: rand.New(rand.NewPCG(2, 2)), keys: numbers(50)}
 	for round := range 2000 {
-		// Wrap a random tree in a chain that has a put in the other branch at each level.
+		// Nest a random transaction in the failure branches of other transactions. Each of those has one put in its success branch.
 		r := m.txn(3)
 		for range m.IntN(20) {
 			r = &pb.TxnRequest{Success: []*pb.RequestOp{putOp(&pb.PutRequest{Key: m.key()})}, Failure: []*pb.RequestOp{nestedOp(r)}}

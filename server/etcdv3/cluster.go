@@ -20,7 +20,7 @@ type clusterServer struct {
 	pb.UnsafeClusterServer
 }
 
-// header has no revision, as in etcd's Cluster service.
+// header returns a response header without a revision, as etcd's Cluster service does.
 func (s *clusterServer) header() *pb.ResponseHeader {
 	c := s.opts.Cluster
 	return &pb.ResponseHeader{ClusterId: c.ID, MemberId: c.Member, RaftTerm: c.Term()}

@@ -251,14 +251,14 @@ func TestMemberAddAnswer(t *testing.T) {
 	want := []string{"http://b:1", "http://z:1"}
 	id := resp.Member.ID
 	if id != uint64(membership.AddedMemberID(want, before)) && id != uint64(membership.AddedMemberID(want, time.Now())) {
-		t.Errorf("id %x", id)
+		t.Errorf("got member ID %x, want the result of AddedMemberID", id)
 	}
 	listed := slices.ContainsFunc(resp.Members, func(m *pb.Member) bool { return m.ID == id })
 	if !slices.Equal(resp.Member.PeerURLs, want) || len(resp.Members) != 5 || !listed {
-		t.Errorf("%v", resp)
+		t.Errorf("got %v, want sorted peer URLs and 5 members, including the new one", resp)
 	}
 	if h := resp.Header; h.ClusterId != 5 || h.MemberId != 1 || h.RaftTerm != 3 || h.Revision != 0 {
-		t.Errorf("header %v", h)
+		t.Errorf("got header %v, want cluster 5, member 1, term 3 and no revision", h)
 	}
 }
 
@@ -298,7 +298,7 @@ func TestPeerURLs(t *testing.T) {
 		{"", false}, {"http://a", false}, {"http://a:1/", false}, {"http://a:1/p", false}, {"a:1", false}, {"ftp://a:1", false}, {"http://a:b", false}, {"://", false},
 	} {
 		if _, ok := peerURLs([]string{c.url}); ok != c.ok {
-			t.Errorf("%q: %v", c.url, ok)
+			t.Errorf("peerURLs(%q): valid = %v, want the opposite", c.url, ok)
 		}
 	}
 }
@@ -330,7 +330,7 @@ func TestLearnerAnswersLittle(t *testing.T) {
 			}
 			_, err := s.unary(t.Context(), c.req, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, done })
 			if !errors.Is(err, want) {
-				t.Errorf("%T: %v", c.req, err)
+				t.Errorf("request %T: got the wrong error %v", c.req, err)
 			}
 		}
 		for method, ok := range map[string]bool{pb.Maintenance_Snapshot_FullMethodName: true, pb.Watch_Watch_FullMethodName: false, pb.Lease_LeaseKeepAlive_FullMethodName: false} {
@@ -340,7 +340,7 @@ func TestLearnerAnswersLittle(t *testing.T) {
 			}
 			err := s.stream(nil, stream{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: method}, func(any, grpc.ServerStream) error { return done })
 			if !errors.Is(err, want) {
-				t.Errorf("%s: %v", method, err)
+				t.Errorf("stream %s: got the wrong error %v", method, err)
 			}
 		}
 		learner = false

@@ -50,7 +50,8 @@ func (s *Server) routeUnlessCorrupt(ctx context.Context, req any, method string,
 	return nil, rpctypes.ErrGRPCCorrupt
 }
 
-// refusal returns a corrupt server's error for another member: try the next leader, unless all members are corrupt.
+// refusal returns the error with which a corrupt server answers another member. The error makes that member try the next leader,
+// unless the CORRUPT alarm names all members.
 func (s *Server) refusal() error {
 	if s.opts.Store.Index().Corrupt(0) {
 		return rpctypes.ErrGRPCCorrupt
@@ -58,7 +59,7 @@ func (s *Server) refusal() error {
 	return errNotLeading
 }
 
-// untilCorrupt ends a stream about keys when a CORRUPT alarm names this server.
+// untilCorrupt ends a stream when a CORRUPT alarm names this server. It applies only to methods for which aboutKeys is true.
 func (s *Server) untilCorrupt(method string, serve serveStream) serveStream {
 	if s.opts.Corrupted == nil || !aboutKeys(method) {
 		return serve

@@ -36,7 +36,7 @@ func TestCorruptServerRefusesOnlyKeyRequests(t *testing.T) {
 					want = rpctypes.ErrGRPCCorrupt
 				}
 				if err := ask("/"+d.ServiceName+"/"+method, streams); !errors.Is(err, want) {
-					t.Errorf("%s/%s, alarm %v: %v", d.ServiceName, method, alarm, err)
+					t.Errorf("%s/%s with alarm %v: got the wrong error %v", d.ServiceName, method, alarm, err)
 				}
 			}
 			for _, m := range d.Methods {

@@ -74,7 +74,7 @@ func (s *Server) appendHeader(b []byte, rev int64) []byte {
 	h = appendUint(h, tagMemberID, c.Member)
 	h = appendUint(h, tagRevision, uint64(rev))
 	h = appendUint(h, tagRaftTerm, c.Term())
-	b = append(b, tagHeader, byte(len(h))) // four varints are below 128 bytes
+	b = append(b, tagHeader, byte(len(h))) // four varint fields take less than 128 bytes, so the length fits in one byte
 	return append(b, h...)
 }
 
@@ -99,7 +99,7 @@ type encoded struct {
 	kvs    int // number of keys in a range response, for logging
 }
 
-// add appends a piece that is shared.
+// add appends piece without copying it. Other messages may share the piece.
 func (m *encoded) add(piece []byte) {
 	m.pieces = append(m.pieces, mem.SliceBuffer(piece))
 	m.size += len(piece)

@@ -85,7 +85,7 @@ func TestRangeEncoding(t *testing.T) {
 			}
 			switch {
 			case r.KeysOnly && r.Limit == 0 && h.IntN(3) == 0:
-				// Sort by the omitted value. One key is enough, since the order is not tested here.
+				// Sort by value, although the response omits the values. One key is enough, since the order is not tested here.
 				r.SortTarget, r.RangeEnd = pb.RangeRequest_VALUE, nil
 			case h.IntN(3) == 0:
 				r.SortOrder = pb.RangeRequest_DESCEND

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// errorTable is the one place where errors become etcd's. The first match counts.
+// errorTable is the only place that maps internal errors to etcd's gRPC errors. The first match is used.
 func errorTable() []struct{ is, answer error } {
 	return []struct{ is, answer error }{
 		{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
@@ -23,7 +23,7 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrLeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
 		{mvcc.ErrLeaseExists, rpctypes.ErrGRPCLeaseExist},
 		{mvcc.ErrLeaseTTLTooLong, rpctypes.ErrGRPCLeaseTTLTooLarge},
-		// etcd runs such a transaction, and blocks all other clients for minutes.
+		// etcd has no such error: it runs the transaction, and blocks all other clients for minutes.
 		{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
 		// etcd reads the whole answer, and then gRPC refuses to send it.
 		{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
@@ -35,7 +35,7 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrMemberNotLearner, rpctypes.ErrGRPCMemberNotLearner},
 		{mvcc.ErrPeerURLExists, rpctypes.ErrGRPCPeerURLExist},
 		{mvcc.ErrTooManyLearners, rpctypes.ErrGRPCTooManyLearners},
-		// etcd sends this text without its code.
+		// etcd sends this text with the code Unknown, not with the code that rpctypes defines for it.
 		{mvcc.ErrNotEnoughStarted, status.Error(codes.Unknown, rpctypes.ErrMemberNotEnoughStarted.Error())},
 		{errNotReady, rpctypes.ErrGRPCLearnerNotReady},
 		{errUnhealthy, rpctypes.ErrGRPCUnhealthy},
@@ -117,7 +117,7 @@ func grpcError(err error) error {
 	if err == nil {
 		return nil
 	}
-	// Check these before the table: a read that the client canceled is not a storage failure.
+	// Check for context errors before errorTable: a read that the client canceled is not a storage failure.
 	if !errors.Is(err, drivers.ErrUncertain) {
 		for _, ctxErr := range []error{context.Canceled, context.DeadlineExceeded} {
 			if errors.Is(err, ctxErr) {

@@ -81,7 +81,7 @@ func (h *history) deleteFrom(key string) {
 
 func (h *history) keys() []string { return slices.Sorted(maps.Keys(h.live)) }
 
-// value makes a value of a random size: empty, ordinary, or at a bound of varints, of buffers or of chunks.
+// value returns a value of a random size: empty, ordinary, or near a size limit of varints, buffers or chunks.
 func (h *history) value() []byte {
 	bound := []int{1 << 7, 1 << 8, 1 << 12, 1 << 14, 1 << 15, chunkSize, 1 << 20}
 	switch n := h.IntN(60); {
@@ -102,7 +102,7 @@ func (h *history) bytes(n int) []byte {
 	return b[:n:n]
 }
 
-// fill makes random changes to some twenty keys.
+// fill makes random changes to about twenty keys.
 func (h *history) fill(changes int) {
 	leases := []int64{0, 0, 1, 127, 128, 1<<63 - 1}
 	for _, id := range leases[2:] {
@@ -149,7 +149,7 @@ func checkEncoded(t *testing.T, m *encoded, want proto.Message) {
 	b := m.pieces.Materialize()
 	got := want.ProtoReflect().New().Interface()
 	if err := proto.Unmarshal(b, got); err != nil {
-		t.Fatalf("%d bytes: %v", len(b), err)
+		t.Fatalf("decode a message of %d bytes: %v", len(b), err)
 	}
 	if !proto.Equal(got, want) || !proto.Equal(want, got) {
 		t.Fatalf("the message says otherwise:\n%.2000v\ninstead of\n%.2000v", got, want)

@@ -20,13 +20,13 @@ import (
 // LeaderFinder finds the server to which requests are forwarded. It must be safe for concurrent use.
 type LeaderFinder interface {
 	// Leader waits for a reachable leader until ctx ends. It returns nil if this server is the leader. It returns drivers.ErrNoLeader
-	// if this server is stalled, and so cannot learn of a leader.
+	// if this server's disk hangs, because the server then cannot learn of a leader.
 	Leader(ctx context.Context) (Leader, error)
 }
 
 // Leader is another server that leads, or did a moment ago.
 type Leader interface {
-	// Answer runs Server.Answer on the leader, as sqllog.CallerOf(ctx). It fails with ErrNotSent, ErrLost or ctx's error.
+	// Answer runs Server.Answer on the leader, for the user in sqllog.CallerOf(ctx). It fails with ErrNotSent, ErrLost or ctx's error.
 	Answer(ctx context.Context, method string, request []byte) (Answer, error)
 	// Renew renews a lease on the leader. It returns the TTL (0 for an unknown lease) and the log position of the renewal.
 	Renew(ctx context.Context, lease int64) (ttl, position int64, err error)
@@ -34,12 +34,12 @@ type Leader interface {
 
 // Answer is the result of a forwarded request.
 type Answer struct {
-	// Response is the message, encoded, unless Err is set.
+	// Response is the encoded response message. It is valid only if Err is nil.
 	Response []byte
 	Err      error
-	// NotLeader is set if that server does not lead, and has done nothing.
+	// NotLeader is set if the answering server is not the leader. The request then had no effect.
 	NotLeader bool
-	// Position is the end of that server's log when it answered.
+	// Position is the end of the answering server's log at the time of the answer.
 	Position int64
 }
 
@@ -295,7 +295,7 @@ func (s *Server) await(ctx context.Context, position int64) error {
 	return grpcError(err)
 }
 
-// renew renews a lease on the server that times leases. It returns the TTL, or 0 for an unknown lease.
+// renew renews a lease on the server that runs the lease timers. It returns the TTL, or 0 for an unknown lease.
 func (s *Server) renew(ctx context.Context, lease int64) (ttl int64, err error) {
 	if s.opts.Lead == nil {
 		return s.renewHere(ctx, lease)

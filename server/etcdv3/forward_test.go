@@ -70,7 +70,7 @@ func TestForwardTwice(t *testing.T) {
 	}
 }
 
-// A stalled server reports an unknown outcome only for requests that it had accepted.
+// A server whose disk hangs reports an unknown outcome only for requests that it had accepted.
 func TestStalledServerErrors(t *testing.T) {
 	for _, test := range []struct{ err, want error }{
 		{sqllog.ErrStalled, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
@@ -78,7 +78,7 @@ func TestStalledServerErrors(t *testing.T) {
 		{errors.Join(drivers.ErrUncertain, drivers.ErrNoLeader), rpctypes.ErrGRPCTimeout},
 	} {
 		if err := grpcError(test.err); !errors.Is(err, test.want) {
-			t.Errorf("%v: %v", test.err, err)
+			t.Errorf("grpcError(%v): got the wrong error %v", test.err, err)
 		}
 	}
 }
@@ -95,6 +95,6 @@ func TestAnswerWithoutLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a := New(o).Answer(wants, pb.KV_Put_FullMethodName, nil); !a.NotLeader || a.Err != nil {
-		t.Errorf("%+v", a)
+		t.Errorf("got answer %+v, want NotLeader and no error", a)
 	}
 }

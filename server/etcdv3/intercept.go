@@ -39,7 +39,7 @@ func learnerServes(req any) bool {
 
 func (s *Server) learner() bool { return s.opts.Learner != nil && s.opts.Learner() }
 
-// wantsLeader reports whether the client would rather be refused than answered by a server without a leader.
+// wantsLeader reports whether the client asked that its call fail if the server has no leader.
 func (s *Server) wantsLeader(ctx context.Context) bool {
 	vs := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
 	return s.opts.Members != nil && len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
@@ -91,7 +91,7 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 // serveStream serves a stream until it ends.
 type serveStream func(grpc.ServerStream) error
 
-// endingStream is a stream whose context ends before it does.
+// endingStream is a stream with its own context, which can be canceled while the stream is still open.
 type endingStream struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -99,7 +99,7 @@ type endingStream struct {
 
 func (s endingStream) Context() context.Context { return s.ctx }
 
-// until wraps serve so that the stream fails with the error why when ended is closed.
+// until wraps serve. When the given channel is closed, the stream fails with the given error.
 func (serve serveStream) until(ended <-chan struct{}, why error) serveStream {
 	return func(ss grpc.ServerStream) error {
 		ctx, cancel := context.WithCancelCause(ss.Context())

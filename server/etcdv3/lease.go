@@ -122,8 +122,7 @@ func (s *leaseServer) keepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 		if err != nil {
 			return err
 		}
-		// The header comes before the renewal, so that its revision is never
-		// later than the moment at which the lease was alive.
+		// Build the header before the renewal. Its revision is then never later than the moment at which the lease was known to be alive.
 		resp := &pb.LeaseKeepAliveResponse{ID: r.ID, Header: s.fill(nil)}
 		if err := s.mayRenew(stream.Context(), r.ID); err != nil {
 			return grpcError(err)

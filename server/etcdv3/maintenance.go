@@ -104,7 +104,7 @@ func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	}
 }
 
-// Defragment first finishes the last compaction. A script that compacts, defragments and disarms the alarm needs that space.
+// Defragment first frees the space of the last compaction. Scripts that compact, defragment and then disarm NOSPACE rely on that.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	s.opts.Logger.Info("starting defragment")
 	if err := s.finishCompaction(ctx); err != nil && ctx.Err() == nil {
@@ -151,8 +151,8 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	}, nil
 }
 
-// snapshotChunk is how much of a snapshot goes into one message. etcd sends 32 KiB. A little less fits gRPC's buffers of that size:
-// for a larger message, both ends clear a buffer of 1 MiB.
+// snapshotChunk is the number of snapshot bytes in one message. It is a little less than etcd's 32 KiB, so that the message fits
+// gRPC's 32 KiB buffers. For a larger message, client and server would each zero a buffer of 1 MiB.
 const snapshotChunk = 31 << 10
 
 const (
@@ -167,8 +167,8 @@ var (
 	errSnapshotUnread = status.Errorf(codes.DeadlineExceeded, "keelson: the client has read nothing of the snapshot for %v", 2*snapshotIdleCheck)
 )
 
-// Snapshot streams the database, then its sha256 in a separate message. Another goroutine sends, because Send blocks on a client
-// that does not read until this function returns.
+// Snapshot streams the database, then its sha256 in a separate message. It sends from another goroutine: if the client stops
+// reading, Send blocks until this function returns.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
 	select {
 	case s.sending <- struct{}{}:
@@ -180,7 +180,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 		<-s.sending
 		return s.snapshotError(err)
 	}
-	var taken atomic.Int64 // messages
+	var taken atomic.Int64 // the number of messages sent
 	done := make(chan error, 1)
 	go func() {
 		defer func() { <-s.sending }()
@@ -230,8 +230,8 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 	}
 }
 
-// snapshotError translates the error of a snapshot. If only the snapshot's file fails, the NOSPACE alarm or etcd's storage errors
-// would mislead. etcd has no such file, and so no error for it.
+// snapshotError translates the error of a snapshot. A failure of the temporary snapshot file gets an error of its own, because etcd
+// has no such file. NOSPACE or etcd's storage errors would wrongly suggest that the store has failed.
 func (s *maintenanceServer) snapshotError(err error) error {
 	var file *fs.PathError
 	code := codes.OK
@@ -276,7 +276,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade refuses, because the data are in no format of etcd. Validating the previous minor version succeeds, as in etcd.
+// Downgrade never starts a downgrade: the data are not in an etcd format. Validating the previous minor version succeeds, as in etcd.
 func (s *maintenanceServer) Downgrade(_ context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if _, known := pb.DowngradeRequest_DowngradeAction_name[int32(r.Action)]; !known {
 		return nil, status.Error(codes.Unknown, "etcdserver: unknown method")

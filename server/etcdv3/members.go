@@ -38,7 +38,7 @@ var errNotReady = errors.New("etcdv3: the learner has not caught up")
 // errUnhealthy refuses a member change that would leave too few connected voters.
 var errUnhealthy = errors.New("etcdv3: too few members that vote are connected")
 
-// The bounds are etcd's.
+// These limits are the same as in etcd.
 const (
 	// healthInterval is how long a member must have been connected to count as healthy.
 	healthInterval = 5 * time.Second
@@ -72,9 +72,10 @@ const (
 //	               target not known, or a learner    FailedPrecondition  bad leader transferee
 //	               ctx ends                          Unknown             request timed out, leader transfer took too long
 //
-// Every text begins with "etcdserver: ". "Connected" means for at least five seconds; this server always counts as connected.
-// Clients may call a follower, which lets the leader check a promotion. Unlike etcd, MemberUpdate refuses invalid URLs as
-// MemberAdd does. etcd accepts them, and then all other members exit.
+// Every error text begins with "etcdserver: ". "Connected" means for at least five seconds; this server always counts as connected.
+// "The same second": a new member's id is computed from its URLs and the time in seconds, so a repeated request can get the same id.
+// Clients may call a follower. The follower forwards a promotion to the leader, which checks it. MemberUpdate also refuses invalid
+// URLs, as MemberAdd does. etcd's MemberUpdate accepts them, and then all other members exit.
 
 // peerURLs returns the URLs trimmed and sorted, and reports whether they are valid.
 func peerURLs(given []string) (urls []string, ok bool) {
@@ -114,7 +115,7 @@ func (s *clusterServer) connected() (voters, connected int) {
 	return voters, connected
 }
 
-// mayAdd is the strict check of an addition. It assumes that the new member is down, but lets a single server grow.
+// mayAdd is the --strict-reconfig-check for MemberAdd. It assumes that the new member is down, but lets a single server add a member.
 func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	if !r.Strict {
 		return nil
@@ -128,7 +129,7 @@ func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	return nil
 }
 
-// mayRemove is the strict check of a removal. Removing a member that is down cannot harm the quorum.
+// mayRemove is the --strict-reconfig-check for MemberRemove. Removing a member that is down cannot harm the quorum.
 func (s *clusterServer) mayRemove(r *mvcc.RemoveMember) error {
 	learner := func(m *pb.Member) bool { return m.ID == r.ID && m.IsLearner }
 	if !r.Strict || slices.ContainsFunc(s.opts.Members.Members(), learner) {

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// passwords hashes and verifies passwords. Each operation takes a processor for tens of milliseconds, so operations queue, and one
-// processor stays free. Each user has one place in the queue, so many login attempts of one user do not delay others.
+// passwords hashes and verifies passwords. Each operation uses a CPU for tens of milliseconds, so operations wait in a queue that
+// leaves one CPU free. Each user has one place in the queue, so many login attempts of one user do not delay other users.
 //
 // Each user's last correct password is cached, because etcdctl logs in for each command. The cache holds only an HMAC, whose key
 // never leaves the process.
@@ -82,7 +82,7 @@ func (p *passwords) hash(ctx context.Context, user, password string, cost int) (
 // matches reports whether password matches hash.
 func (p *passwords) matches(ctx context.Context, user, password string, hash []byte) (right bool, err error) {
 	h := hmac.New(sha256.New, p.key[:])
-	h.Write(hash) // its length is fixed
+	h.Write(hash) // the hash has a fixed length, so no separator is needed
 	h.Write([]byte(password))
 	sum := code(h.Sum(nil))
 	p.mu.Lock()

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Many logins of one user delay another user by only one turn.
+// Many queued logins of one user delay another user by only one password check.
 func TestPasswordsInTurns(t *testing.T) {
 	p := newPasswords()
 	p.turns = make(chan struct{}, 1)
@@ -84,12 +84,12 @@ func TestLastPassword(t *testing.T) {
 		want     bool
 	}{{"old", old, true}, {"old", old, true}, {"now", old, false}, {"old", now, false}, {"now", now, true}, {"", now, false}, {"old", now, false}} {
 		if got, err := p.matches(t.Context(), "u", c.password, c.hash); err != nil || got != c.want {
-			t.Errorf("%q: %t, %v", c.password, got, err)
+			t.Errorf("password %q: matches = %t, error %v; want no error, and a match only with its own hash", c.password, got, err)
 		}
 	}
 }
 
-// TestLoginWithoutRoot logs in to a restored store that asks for passwords and has no users.
+// TestLoginWithoutRoot tries to log in to a restored store that has authentication enabled but no users.
 func TestLoginWithoutRoot(t *testing.T) {
 	log := memory.NewStore().Open()
 	var entries []drivers.Entry

@@ -14,7 +14,7 @@ import (
 
 // quota estimates the database size without a query: the last measured size, plus the bytes admitted since.
 type quota struct {
-	measured  atomic.Int64 // 0: never
+	measured  atomic.Int64 // the last measured size; 0 before the first measurement
 	since     atomic.Int64
 	measuring sync.Mutex // one request measures at a time
 }
@@ -22,7 +22,7 @@ type quota struct {
 // The assumed overhead in bytes, as in etcd's quota.
 const leaseOverhead, kvOverhead = 64, 256
 
-// checkQuota refuses a request for which there is no room, and raises the alarm.
+// checkQuota refuses a request that would exceed the quota, and raises the NOSPACE alarm.
 func (s *Server) checkQuota(ctx context.Context, request any) error {
 	limit := s.opts.QuotaBytes
 	if limit <= 0 {

@@ -19,7 +19,7 @@ func (fullBackend) Size(context.Context) (total, inUse int64, err error) {
 	return 1 << 40, 1 << 40, nil
 }
 
-// A transaction without puts passes over the quota and raises no alarm. Otherwise space could never be freed.
+// A transaction without puts is accepted even if the quota is exceeded, and raises no alarm. Otherwise space could never be freed.
 func TestQuotaLetsDeletesPass(t *testing.T) {
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()})
 	if err != nil {
@@ -34,10 +34,10 @@ func TestQuotaLetsDeletesPass(t *testing.T) {
 		t.Errorf("a transaction that deletes: %v", err)
 	}
 	if n := len(store.Index().Alarms()); n != 0 {
-		t.Errorf("%d alarms", n)
+		t.Errorf("got %d alarms, want none", n)
 	}
 	if err := s.checkQuota(ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
-		t.Errorf("a put: %v", err)
+		t.Errorf("put: got %v, want ErrGRPCNoSpace", err)
 	}
 	if !store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
 		t.Error("no alarm")
@@ -55,10 +55,10 @@ func (lostBackend) Size(context.Context) (total, inUse int64, err error) {
 	return 0, 0, errors.New("failed to connect to user=keelson")
 }
 
-// TestQuotaHidesTheDatabase: clients learn that the store fails, and not where it is.
+// The error tells clients that the store fails, but does not reveal the database's connection details.
 func TestQuotaHidesTheDatabase(t *testing.T) {
 	s := &Server{opts: Options{Backend: lostBackend{}, QuotaBytes: 1000, Logger: slog.New(slog.DiscardHandler)}}
 	if err := s.checkQuota(t.Context(), &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCUnhealthy) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ErrGRPCUnhealthy", err)
 	}
 }

@@ -29,11 +29,11 @@ type Backend interface {
 
 // Snapshots makes snapshots.
 type Snapshots interface {
-	// Open makes a snapshot that is at least as new as the call. The caller must close it.
+	// Open makes a snapshot that includes every write committed before the call. The caller must close it.
 	Open(ctx context.Context) (*etcdfile.Stream, error)
 }
 
-// Compactor scrubs the entries that compactions made unreachable.
+// Compactor scrubs (physically deletes) the log entries that compactions made unreachable.
 type Compactor interface {
 	// Compacted signals that there are entries to scrub.
 	Compacted()
@@ -55,7 +55,7 @@ type Cluster struct {
 	Update func(ctx context.Context, peerURLs []string) error
 	// Raft returns the last and the applied Raft index for Status. If it is nil, the log's position is used for both.
 	Raft func() (index, applied uint64)
-	// Equal is set if the members are servers on one database, which come and go by being started and stopped.
+	// Equal is set if the members are servers that share one database. Such a server joins when it starts, and leaves when it stops.
 	Equal bool
 	// Single is set if no member can be added: the server is in memory, or has no peer URL.
 	Single bool
@@ -70,7 +70,7 @@ type Options struct {
 	Compactor Compactor
 	Snapshots Snapshots
 	Cluster   Cluster
-	// Members is set if the log lists the members. Cluster.Members, Update and Equal are then ignored. It is nil without Raft.
+	// Members is nil without Raft. If it is set, the log lists the members, and Cluster's Members, Update and Equal are ignored.
 	Members Members
 	// Lead finds the leader for forwarding. If it is nil, this server answers all requests itself.
 	Lead LeaderFinder
@@ -112,7 +112,7 @@ type Options struct {
 	BcryptCost int
 	// Tokens makes and reads the tokens of users. Default: simple tokens that are good for five minutes.
 	Tokens token.Provider
-	// Passes identify the user when this server calls itself. Optional.
+	// Passes holds the internal tokens that identify the user when this server calls its own API. Optional.
 	Passes *token.Passes
 	// ClientCertAuth says that client certificates are verified. The certificate then names the user if there is no token.
 	ClientCertAuth bool
@@ -149,7 +149,7 @@ type Server struct {
 	opts      Options
 	quota     quota
 	methods   map[string]method // for forwarded requests
-	sending   chan struct{}     // has a token for each snapshot that is made or sent
+	sending   chan struct{}     // semaphore: one element for each snapshot that is being made or sent
 	idleCheck time.Duration     // snapshotIdleCheck, except in tests
 	applies   sampler           // limits the warnings of logApply
 	passwords *passwords
@@ -197,7 +197,7 @@ func (s *Server) Register(extra ...grpc.ServerOption) *grpc.Server {
 		grpc.MaxRecvMsgSize(s.opts.MaxRequestBytes + grpcOverhead),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.MaxConcurrentStreams(s.opts.MaxConcurrentStreams),
-		// Without fixed windows, gRPC measures the connection with a ping after nearly every request.
+		// Without fixed flow-control windows, gRPC measures the connection with a ping after nearly every request.
 		grpc.StaticStreamWindowSize(1 << 20),
 		grpc.StaticConnWindowSize(16 << 20),
 		grpc.ChainUnaryInterceptor(s.unary),

@@ -141,7 +141,7 @@ func TestSnapshotStalls(t *testing.T) {
 	})
 }
 
-// TestSnapshotUnread: the stream of a client that does not read ends, and its file is closed, while the connection lasts.
+// If a client stops reading, the server ends its stream and closes the snapshot file, although the connection stays open.
 func TestSnapshotUnread(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, 64<<20)); err != nil {
@@ -221,7 +221,7 @@ func TestSnapshotStreamFails(t *testing.T) {
 		}
 	}}
 	if err := m.Snapshot(&pb.SnapshotRequest{}, stream); status.Code(err) != codes.Internal || len(stream.got) != 1 || !strings.Contains(logs.String(), "ERROR") {
-		t.Errorf("%d messages, %v", len(stream.got), err)
+		t.Errorf("got %d messages, error %v; want 1 message and a logged Internal error", len(stream.got), err)
 	}
 	path, _ = database(t)
 	m, _ = snapshotServer(snapshots{path: path})

@@ -36,11 +36,11 @@ func TestExplainHidesInternalErrors(t *testing.T) {
 	} {
 		got := Explain(fmt.Errorf("append after 7: %w: %w", err, errDisk))
 		if !strings.Contains(got, want) || strings.Contains(got, "append") || strings.Contains(got, "sqllog") || strings.Contains(got, errDisk.Error()) {
-			t.Errorf("%v: %q", err, got)
+			t.Errorf("Explain(%v) = %q, want the text for operators, without details of lower layers", err, got)
 		}
 	}
 	if got := Explain(errDisk); got != storageFails {
-		t.Errorf("%v: %q", errDisk, got)
+		t.Errorf("Explain(%v) = %q, want storageFails", errDisk, got)
 	}
 }
 

@@ -132,7 +132,7 @@ type watchGuard struct {
 	open   bool
 }
 
-// Permit implements watch.Guard. An open watch goes on when other users and roles change, also with a JWT.
+// Permit implements watch.Guard. An open watch continues when other users or roles change, even if that makes its JWT outdated.
 func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	c := g.caller
 	if g.open && c != nil && c.LoginRev > 0 {
@@ -179,7 +179,7 @@ func observeSent(o WatchObserver, r *watch.Response, took time.Duration) {
 	}
 }
 
-// sendResponse sends r. If a value of r is gone, it sends nothing and returns drivers.ErrScrubbed.
+// sendResponse sends r. If a value that r needs was deleted from the log, it sends nothing and returns drivers.ErrScrubbed.
 func (ws *watchStream) sendResponse(ctx context.Context, r *watch.Response) error {
 	events, err := ws.watches.Encode(ctx, r)
 	if err != nil {

@@ -17,7 +17,7 @@ type limiter struct {
 
 	mu    sync.Mutex
 	calls map[*call]bool
-	left  chan struct{} // closed when a call has left
+	left  chan struct{} // closed when a call releases its slot
 }
 
 // call is the holder of a slot.
@@ -32,9 +32,9 @@ type call struct {
 const (
 	// sendTimeout is how long one send may block before the call can lose its slot. Most messages are small.
 	sendTimeout = 10 * time.Second
-	// maxWait limits the wait for a slot or a turn. It exceeds sendTimeout, so that a blocked call is ended in time.
+	// maxWait limits the wait for a slot or for access to the log. It exceeds sendTimeout, so a blocked call loses its slot first.
 	maxWait = 15 * time.Second
-	// checkInterval is how often waiting calls look for blocked calls.
+	// checkInterval is how often a call that waits for a slot looks for calls that are blocked in a send.
 	checkInterval = time.Second
 )
 
@@ -69,8 +69,8 @@ func (s *limiter) enter(ctx context.Context) (*call, error) {
 	}
 }
 
-// tryEnter takes a free slot. If there is none, it ends the call that has been blocked longest, if sendTimeout has passed. It then
-// returns a channel that is closed when a slot becomes free.
+// tryEnter takes a free slot. If there is none, it returns a channel that is closed when a slot becomes free. In that case it also
+// ends the call that has been blocked longest in a send, provided that the send has lasted for sendTimeout.
 func (s *limiter) tryEnter() (*call, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

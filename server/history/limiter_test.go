@@ -99,7 +99,7 @@ func TestUnreadDoesNoHarm(t *testing.T) {
 	})
 }
 
-// When all slots are taken, a waiting call replaces a client that does not read, but not a slow client.
+// When all slots are taken, a client that has stopped reading loses its slot to a waiting call. A slow client keeps its slot.
 func TestUnreadMakesRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := history(aFake())
@@ -148,7 +148,7 @@ func TestBusyAfterMaxWait(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		if err := s.turns.Acquire(t.Context(), 1); err != nil { // a long search
+		if err := s.turns.Acquire(t.Context(), 1); err != nil { // simulates a call that reads the log for a long time
 			t.Fatal(err)
 		}
 		start = time.Now()
@@ -162,7 +162,7 @@ func TestBusyAfterMaxWait(t *testing.T) {
 	})
 }
 
-// endless is a store with changes without end.
+// endless is a store whose Changes method produces changes forever.
 type endless struct{ *fake }
 
 func (e endless) Changes(_ context.Context, _ sqllog.Extent, _ sqllog.Wanted, fn func([]sqllog.Change) error) (err error) {

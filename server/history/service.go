@@ -34,7 +34,7 @@ type Options struct {
 	Store Store
 	// Cluster and Member are the ids that answers carry.
 	Cluster, Member uint64
-	// AtOnce limits the calls that read the log, and the open calls of Rewound, which need much memory. Default: 2.
+	// AtOnce limits how many calls read the log at once. It also limits the open Rewound calls, which need much memory. Default: 2.
 	AtOnce int
 	// Streams limits the open calls of Changes. Default: 16.
 	Streams int
@@ -61,7 +61,7 @@ func New(o Options) *Service {
 
 var errKeys = status.Error(codes.InvalidArgument, "keelson: the request names no keys")
 
-// turn runs fn once it may read the log. The turn is released during each send, so that a slow client delays no other call.
+// turn runs fn while holding the semaphore s.turns. It releases the semaphore during each send, so a slow client delays no other call.
 func (s *Service) turn(ctx context.Context, c *call, fn func(send sender) error) error {
 	first, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
@@ -113,8 +113,8 @@ func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Mome
 		return at.Revision, 0, nil
 	case *historypb.Moment_UnixMs:
 		if rev, written, err = s.o.Store.RevisionAt(ctx, e, at.UnixMs); err == nil && rev == 0 {
-			// The store was not necessarily empty then: a restore resets the times, and clocks can change. A client that wants the empty store
-			// asks for revision 1.
+			// The time is before the first entry. The store may still have had keys then: a restore resets the times, and clocks can change.
+			// A client that wants the empty store asks for revision 1.
 			err = fmt.Errorf("%w: it is complete only from revision %d on, which was written after that time", sqllog.ErrNotKept, e.Complete)
 		}
 		return rev, written, err
@@ -174,7 +174,7 @@ func (s *Service) changes(r *historypb.ChangesRequest, stream historypb.History_
 	if err != nil {
 		return err
 	}
-	// Something may have been scrubbed before it was read.
+	// Get the extent again: old entries may have been deleted from the log before this call read them.
 	now, err := s.o.Store.Extent(ctx)
 	if err != nil {
 		return err

@@ -109,7 +109,7 @@ func TestChanges(t *testing.T) {
 		}
 		first, err := stream.Recv()
 		if status.Code(err) != test.code {
-			t.Errorf("%v: %v", test.r, err)
+			t.Errorf("request %v: got the wrong status code: %v", test.r, err)
 		}
 		if err != nil {
 			continue
@@ -119,10 +119,10 @@ func TestChanges(t *testing.T) {
 		}
 		second, err := stream.Recv()
 		if err != nil || len(second.Changes) != 1 {
-			t.Fatalf("%v: %v", second, err)
+			t.Fatalf("second response: got %v, error %v; want one change", second, err)
 		}
 		if c := second.Changes[0]; string(c.Key) != "k" || string(c.Value) != "v" || c.ModRevision != 5 || c.Sub != 1 || c.CreateRevision != 3 || c.Version != 2 || c.Lease != 7 || c.UnixMs != 1000 {
-			t.Errorf("%v", c)
+			t.Errorf("got change %v, want all fields as in the store", c)
 		}
 		if last, err := stream.Recv(); err != nil || last.Extent.GetCompleteRevision() != 4 || len(last.Changes) > 0 {
 			t.Errorf("the last is %v, %v", last, err)
@@ -188,20 +188,20 @@ func TestRewound(t *testing.T) {
 	}
 	all, err := ask(ms(100))
 	if err != nil || len(all) != 2 || all[0].Revision != 3 || all[0].UnixMs != 95 || f.rewound != 3 {
-		t.Fatalf("%v, %v", all, err)
+		t.Fatalf("got responses %v, error %v; want 2 responses, for revision 3 at 95 ms", all, err)
 	}
 	if a, b := all[1].Keys[0], all[1].Keys[1]; a.Then != nil || a.Now.ModRevision != 5 || b.Now != nil || string(b.Then.Value) != "v" || a.LeaseEnded || !b.LeaseEnded {
-		t.Errorf("%v, %v", a, b)
+		t.Errorf("got keys %v and %v, want a created key and a deleted key whose lease has ended", a, b)
 	}
 	if w := f.wanted; w.Keys != (mvcc.Range{Start: "k", End: "m"}) || len(w.Except) != 1 || !w.Except[0].Contains("ka") || !slices.Equal(w.Containing, []string{"/x/"}) {
 		t.Errorf("asked for %+v", w)
 	}
-	// A time before the whole log is an error, even if the log is complete: the store need not have been empty then.
+	// A time before the first entry is an error, even if the log is complete. The store may have had keys at that time.
 	extent := f.extent
 	for _, complete := range []int64{1, extent.Complete} {
 		f.at, f.extent.Complete = 0, complete
 		if all, err := ask(ms(100)); status.Code(err) != codes.OutOfRange || len(all) != 0 {
-			t.Errorf("%v, %v", all, err)
+			t.Errorf("got responses %v, error %v; want only OutOfRange", all, err)
 		}
 	}
 	f.extent = extent
@@ -209,7 +209,7 @@ func TestRewound(t *testing.T) {
 		t.Error(err)
 	}
 	if all, err := ask(revision(2)); status.Code(err) != codes.OutOfRange || len(all) != 0 {
-		t.Errorf("%v, %v", all, err)
+		t.Errorf("got responses %v, error %v; want only OutOfRange", all, err)
 	}
 	for why, code := range map[error]codes.Code{
 		fmt.Errorf("revision 2: %w", sqllog.ErrNotKept): codes.OutOfRange, sqllog.ErrTooMany: codes.ResourceExhausted,

@@ -30,7 +30,7 @@ const (
 // ErrNotAlone means that etcd's data belong to one of several members, so another member may have newer data.
 var ErrNotAlone = errors.New("the data directory belongs to one of several members of an etcd cluster, and another member may have newer data: save a snapshot of one member (etcdctl snapshot save) and restore it for each (keelson snapshot restore)")
 
-// ErrBehind means that etcd was killed or did not stop cleanly.
+// ErrBehind means that etcd's database lacks entries of its write-ahead log, because etcd was killed or did not stop cleanly.
 var ErrBehind = errors.New("the etcd's write-ahead log has more than its database: start etcd on it again and stop it with SIGTERM")
 
 // Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from etcdutl snapshot
@@ -53,7 +53,8 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 	case err != nil:
 		return fmt.Errorf("read the data directory: %w", err)
 	case p.own, !p.etcd && !p.aside:
-		// A late kill may have left an empty work directory and its lock file. No conversion remains, so no lock is needed.
+		// A conversion killed near its end may have left an empty work directory and a lock file. Nothing is left to convert, so they can
+		// be removed without the lock.
 		_ = removeHeld(a.work.DataDir)
 		return nil // the server reports any other problem
 	}
@@ -138,7 +139,7 @@ func (a *adoption) run(ctx context.Context) error {
 	return nil
 }
 
-// removeIf removes the work directory if it is empty or all is set. Set all only while etcd's files are still in place.
+// removeIf removes dir if it is empty. With all set, it removes the contents too. Set all only while etcd's files are still in place.
 func removeIf(all bool, dir string) error {
 	if all {
 		if err := os.RemoveAll(dir); err != nil {

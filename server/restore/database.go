@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Database restores f to Postgres. The log gets its name only when it is complete and verified; an existing log is never touched.
-// The servers started on the log found its cluster.
+// Database restores f to Postgres. The new log gets its final name only when it is complete and verified. An existing log is never
+// touched. No members are restored: the servers that start on the log create a new cluster.
 //
 // A kill may leave a schema with the suffix ".restoring". The next call removes it.
 func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (summary Summary, err error) {

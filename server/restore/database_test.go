@@ -36,7 +36,7 @@ func TestDatabase(t *testing.T) {
 	// Options.Members is ignored: the servers started on the log are its members.
 	summary, err := Database(t.Context(), f, &o, Options{Members: members(1)}, discard())
 	if err != nil || summary.Revision != f.Meta().Revision || summary.Rows != int64(len(rows(t, f))) {
-		t.Errorf("%+v, %v", summary, err)
+		t.Errorf("got summary %+v, error %v; want the revision and row count of the file", summary, err)
 	}
 	schemas("keelson")
 	if _, err := Database(t.Context(), f, &o, Options{}, discard()); !errors.Is(err, postgres.ErrExists) {
@@ -45,7 +45,7 @@ func TestDatabase(t *testing.T) {
 	o.DatastoreName = "keelson_bumped"
 	bumped, err := Database(t.Context(), f, &o, Options{Bump: 50}, discard())
 	if err != nil || bumped.Revision != summary.Revision+50 {
-		t.Errorf("%+v, %v", bumped, err)
+		t.Errorf("got summary %+v, error %v; want the revision raised by 50", bumped, err)
 	}
 	schemas("keelson keelson_bumped")
 	log, err := postgres.Open(t.Context(), postgres.Options{URL: o.Datastore, Logger: discard()})
@@ -62,6 +62,6 @@ func TestDatabase(t *testing.T) {
 	})
 	s := serve(t, log)
 	if h, err := s.HashKV(t.Context(), 0); err != nil || h.Sum != summary.Hash || h.Current != summary.Revision {
-		t.Errorf("%+v, %v", h, err)
+		t.Errorf("HashKV = %+v, %v; want the hash and revision of the summary", h, err)
 	}
 }

@@ -21,7 +21,8 @@ import (
 // name. The directories may exist if they are empty, and may be mounts or symlinks. The data move into place only when they are
 // synced and verified. Existing files are never touched.
 //
-// Dir works in a subdirectory "restoring" of each. If a kill leaves it behind, no server starts until the next call removes it.
+// Dir works in a subdirectory "restoring" of each directory. If a killed restore leaves that subdirectory behind, no server starts
+// there until the next call of Dir removes it.
 func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Summary, error) {
 	if err := opts.VerifyBootstrap(ctx); err != nil {
 		return Summary{}, err
@@ -55,7 +56,7 @@ func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o 
 	if err != nil {
 		return Summary{}, err
 	}
-	// Lazy is safe, because Close saves the database.
+	// The Lazy option delays writes to the file. That is safe here, because Close saves the database.
 	open := func(readOnly bool) (datastore, error) {
 		return sqlite.Open(ctx, sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly, Lazy: true})
 	}

@@ -184,7 +184,7 @@ func TestDirHeld(t *testing.T) {
 	before := tree(t, base)
 	for _, o := range []*config.Options{first, second, third} {
 		if _, err := Dir(t.Context(), f, o, Options{}, discard()); !errors.Is(err, ErrBusy) {
-			t.Errorf("%s, %s: %v", o.DataDir, o.WALDir, err)
+			t.Errorf("data dir %s, WAL dir %s: got %v, want ErrBusy", o.DataDir, o.WALDir, err)
 		}
 	}
 	if got := tree(t, base); !bytes.Equal(got, before) {
@@ -236,12 +236,12 @@ func TestDirPlaces(t *testing.T) {
 		o := options(t, c.data, "a", "b")
 		o.WALDir = c.wal
 		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Dir failed: %v", name, err)
 			continue
 		}
 		clustered, err := raft.Clustered(filepath.Join(c.wal, "raft"))
 		if _, serr := os.Stat(filepath.Join(c.data, "member", "keelson.db")); serr != nil || err != nil || !clustered {
-			t.Errorf("%s: %v, %v, %v", name, serr, clustered, err)
+			t.Errorf("%s: database error %v, Raft log exists %v, error %v; want a database and a Raft log", name, serr, clustered, err)
 		}
 		for path, info := range there {
 			if now, err := os.Lstat(path); err != nil || !os.SameFile(info, now) {
@@ -278,7 +278,7 @@ func TestDirRefused(t *testing.T) {
 		o := options(t, c.data, "a", "b")
 		o.WALDir = c.wal
 		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err == nil || !strings.Contains(err.Error(), c.text) {
-			t.Errorf("%s, %s: %v", c.data, c.wal, err)
+			t.Errorf("data dir %s, WAL dir %s: got %v, want an error that explains the refusal", c.data, c.wal, err)
 		}
 		if got := tree(t, base); !bytes.Equal(got, before) {
 			t.Errorf("%s, %s: got\n%s\nwant\n%s", c.data, c.wal, got, before)
@@ -357,7 +357,7 @@ func TestDirUnsynced(t *testing.T) {
 		err = s.finish(s.place())
 		s.release()
 		if !errors.Is(err, syscall.EIO) || errors.Is(err, ErrUnsynced) != want {
-			t.Errorf("%s: %v", failing, err)
+			t.Errorf("failed sync of %s: got %v, want EIO, with ErrUnsynced only for the data directory", failing, err)
 		}
 		for _, path := range []string{filepath.Join(o.DataDir, "member"), filepath.Join(o.WALDir, "raft")} {
 			if exists(path) != want {

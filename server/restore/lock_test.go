@@ -23,7 +23,8 @@ func nfs(f *os.File) error {
 	return flock(f)
 }
 
-// hold works where only files can be locked. The lock file is outside the directory, and an old release keeps a newer lock.
+// hold works on a file system that can lock only files. The lock file is outside the directory. Releasing an old lock does not
+// release a newer lock on the same directory.
 func TestHoldOverNFS(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data", "restoring")
 	release, err := holdBy(dir, nfs)
@@ -61,7 +62,7 @@ func TestHoldOverNFS(t *testing.T) {
 
 // hold retries if the previous holder removed the lock file meanwhile.
 func TestHoldRemoved(t *testing.T) {
-	for _, gone := range []error{nil, syscall.ESTALE} { // as on the same host, and on another one
+	for _, gone := range []error{nil, syscall.ESTALE} { // nil: removed on this host; ESTALE: removed on another NFS host
 		dir := filepath.Join(t.TempDir(), "restoring")
 		first := true
 		late := func(f *os.File) error {
@@ -87,6 +88,6 @@ func TestHoldRemoved(t *testing.T) {
 
 func TestHoldFailsWithoutLocks(t *testing.T) {
 	if _, err := holdBy(filepath.Join(t.TempDir(), "restoring"), func(*os.File) error { return syscall.ENOLCK }); !errors.Is(err, syscall.ENOLCK) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want ENOLCK", err)
 	}
 }

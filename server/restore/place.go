@@ -17,7 +17,7 @@ import (
 // ErrUnsynced means that the data are in place, but syncing the last rename failed.
 var ErrUnsynced = errors.New("the data were written and checked, but the disk failed at the last sync: examine the disk, move the directories away and restore again")
 
-// destDir is a destination directory. New files are written in its work directory and then moved up.
+// destDir is a destination directory. New files are written in a work subdirectory, and then moved into the directory itself.
 type destDir struct {
 	dir  string // without symlinks
 	made bool   // the restore created dir
@@ -121,7 +121,7 @@ func lockDestination(opts *config.Options) (*destination, error) {
 	if t.wal != "" {
 		s.wal, err = lockDestDir(t.wal)
 	}
-	// Check again. A server also creates its directory first and then looks for ours, so one side sees the other.
+	// A server may have started meanwhile. Both sides create their own directory before they check, so at least one sees the other.
 	if err == nil {
 		err = t.vacant()
 	}
@@ -167,7 +167,7 @@ func inside(data, wal string) (name string, err error) {
 	return name, nil
 }
 
-// vacant returns an error if dir contains anything except a restore's work files, lost+found, and the name other.
+// vacant returns an error unless dir is empty. It ignores a restore's work files, lost+found, and the entry named by "other".
 func vacant(dir, other string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -256,7 +256,7 @@ func (s *destination) place() error {
 	return nil
 }
 
-// finish removes the work directories, after an error with their unfinished files. It returns err.
+// finish removes the work directories and returns err. If the restore failed, it first removes the unfinished files.
 func (s *destination) finish(err error) error {
 	if err != nil && !errors.Is(err, ErrUnsynced) {
 		err = errors.Join(err, s.removeUnfinished())

@@ -95,7 +95,7 @@ func (p *prover) bumps(e *drivers.Entry) bool {
 
 func same(a, b *drivers.Entry) bool { return a.Kind == b.Kind && bytes.Equal(a.Meta, b.Meta) }
 
-// load builds both indexes and checks their revisions.
+// load builds the indexes p.unbumped and p.last, and checks their revisions.
 func (p *prover) load() error {
 	unbumped, last := mvcc.NewIndex().Edit(false), (*mvcc.Builder)(nil)
 	next := int64(1)
@@ -148,7 +148,7 @@ func (p *prover) load() error {
 	return nil
 }
 
-// rows compares the changes of keys one after the other.
+// rows compares each key change in the log with the corresponding row of the file.
 func (p *prover) rows() error {
 	next, stop := iter.Pull2(p.file.Rows())
 	defer stop()

@@ -119,14 +119,14 @@ func TestProveDiffers(t *testing.T) {
 	}
 }
 
-// Prove refuses a log from another file, with other members, or with a hole.
+// Prove refuses a log that was made from another file, has other members, or lacks a position.
 func TestProveOther(t *testing.T) {
 	s := filled(t)
 	f := snapshotOf(t, s)
 	entries, id := entriesOf(t, f, Options{Members: members(1)})
 	for _, o := range []Options{{}, {Members: members(2)}, {Members: members(1), Bump: 3}} {
 		if _, err := Prove(t.Context(), logOf(t, entries, id), f, o); !errors.Is(err, ErrDiffers) {
-			t.Errorf("%+v: %v", o, err)
+			t.Errorf("options %+v: got %v, want ErrDiffers", o, err)
 		}
 	}
 	log := logOf(t, entries, id)
@@ -143,7 +143,7 @@ func TestProveOther(t *testing.T) {
 	} {
 		do(t, s, r)
 		if _, err := Prove(t.Context(), logOf(t, entries, id), snapshotOf(t, s), Options{Members: members(1)}); !errors.Is(err, ErrDiffers) {
-			t.Errorf("before %T: %v", r, err)
+			t.Errorf("log from before %T: got %v, want ErrDiffers", r, err)
 		}
 	}
 }

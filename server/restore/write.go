@@ -19,10 +19,10 @@ import (
 
 // Options configures a restore.
 type Options struct {
-	// Bump is added to the file's revision, and the store is compacted there. This invalidates client caches that are newer than the
-	// snapshot. 0 keeps the revision. See etcdutl's --bump-revision and --mark-compacted.
+	// Bump is added to the file's revision, and the store is compacted at the new revision. This invalidates client caches that are
+	// newer than the snapshot. 0 keeps the revision. See etcdutl's --bump-revision and --mark-compacted.
 	Bump int64
-	// Members are the founders of the new cluster. If it is nil, the first server started on the store founds the cluster.
+	// Members are the initial members of the new cluster. If it is nil, the first server started on the store creates the cluster.
 	Members *mvcc.Bootstrap
 	// Progress is called periodically with the number of rows written. Optional.
 	Progress func(rows int64)

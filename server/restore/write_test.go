@@ -48,7 +48,7 @@ func do(t *testing.T, s *sqllog.Store, requests ...any) {
 	t.Helper()
 	for _, r := range requests {
 		if _, err := s.Do(t.Context(), r, 0); err != nil {
-			t.Fatalf("%T: %v", r, err)
+			t.Fatalf("request %T failed: %v", r, err)
 		}
 	}
 }
@@ -138,7 +138,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 	sum, err := verify.Walk(t.Context(), log, verify.Options{Report: func(f verify.Finding) { t.Error(f) }})
 	if err != nil || sum.Keys == 0 || sum.Leases != 1 {
-		t.Errorf("%+v, %v", sum, err)
+		t.Errorf("verify.Walk = %+v, %v; want some keys and one lease", sum, err)
 	}
 	s := serve(t, mem.Open())
 	second := snapshotOf(t, s)
@@ -146,7 +146,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("%d rows became %d", len(a), len(b))
 	}
 	if a, b := fmt.Sprintf("%+v", without(first.Meta())), fmt.Sprintf("%+v", without(second.Meta())); a != b {
-		t.Errorf("%s\nbecame\n%s", a, b)
+		t.Errorf("the restore changed the metadata from\n%s\nto\n%s", a, b)
 	}
 	again := memory.NewStore().Open()
 	if same, err := Write(t.Context(), again, first, Options{}); err != nil || same != end {

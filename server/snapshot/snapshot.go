@@ -43,7 +43,7 @@ type Options struct {
 // Maker makes snapshots, one at a time.
 type Maker struct {
 	o    Options
-	turn chan struct{} // has a token while a file is made
+	turn chan struct{} // a lock: holds one element while a file is written
 }
 
 // prefix starts the name of each work directory.
@@ -63,7 +63,8 @@ func New(o Options) *Maker {
 // Dir returns Options.Dir.
 func (m *Maker) Dir() string { return m.o.Dir }
 
-// Open waits for its turn and makes a snapshot at least as new as the call. The file is unlinked, so Close frees its space.
+// Open makes a snapshot that includes every write committed before the call. It waits while another snapshot is being made. The file
+// is already unlinked, so closing the stream frees its disk space.
 func (m *Maker) Open(ctx context.Context) (*etcdfile.Stream, error) {
 	f, err := m.makeUnlinked(ctx)
 	return f.stream, err

@@ -33,7 +33,7 @@ func row(main int64) *mvcc.Row {
 	return &mvcc.Row{Main: main, KeyValue: mvcc.AppendKeyValue(nil, fmt.Sprint("k", main), &mvcc.Version{Main: main, Create: main, Count: 1}, []byte("v"))}
 }
 
-// state returns an index after the requests, filled with puts up to rev.
+// state returns an index with the requests applied. It adds puts until the index reaches revision rev.
 func state(t *testing.T, rev int64, requests ...any) *mvcc.Index {
 	t.Helper()
 	ix := mvcc.NewIndex()
@@ -126,11 +126,11 @@ func TestSnapshotOpen(t *testing.T) {
 	vacant(t, dir)
 	f := read(t, stream)
 	if got := revisions(t, f); len(got) != 19 || got[0] != 2 || !f.Hashed() {
-		t.Errorf("%v", got)
+		t.Errorf("got revisions %v, want 2 to 20 in a file with a hash", got)
 	}
 	meta := f.Meta()
 	if meta.Revision != 20 || meta.Term != 3 || meta.Index != 9 || len(meta.Members) != 2 || !meta.Members[1].IsLearner || string(meta.ConfState) != `{"voters":[1],"learners":[2],"auto_leave":false}` {
-		t.Errorf("%+v, %s", meta, meta.ConfState)
+		t.Errorf("got metadata %+v, ConfState %s; want revision 20, term 3, index 9, voter 1 and learner 2", meta, meta.ConfState)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestSnapshotMeta(t *testing.T) {
 	meta := read(t, stream).Meta()
 	if len(meta.Members) != 1 || len(meta.Leases) != 1 || meta.Leases[0].TTL != 60 || len(meta.Alarms) != 1 || len(meta.Auth.Users) != 1 || len(meta.Auth.Roles) != 1 ||
 		meta.Auth.Revision != 3 || meta.Auth.Enabled || meta.Version != etcdfile.StorageVersion {
-		t.Errorf("%+v", meta)
+		t.Errorf("got metadata %+v, want one member, lease, alarm, user and role, as in the store", meta)
 	}
 }
 
@@ -176,11 +176,11 @@ func TestSnapshotFails(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		if _, err := maker(dir, s).Open(t.Context()); !errors.Is(err, broken) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want the store's error", name, err)
 		}
 		vacant(t, dir)
 	}
-	// Rows out of order, and a directory that cannot be created.
+	// Open also fails if rows are out of order, or if the directory cannot be created.
 	dir := t.TempDir()
 	_, err := maker(dir, scripted(func(_ context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 		add, err := begin()
@@ -214,7 +214,7 @@ func TestSnapshotRestartDiscardsRows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := revisions(t, read(t, stream)); len(got) != 11 || got[10] != 12 {
-		t.Errorf("%v", got)
+		t.Errorf("got revisions %v, want 11 that end at 12", got)
 	}
 	vacant(t, dir)
 }
@@ -229,7 +229,7 @@ func TestSnapshotLeftovers(t *testing.T) {
 	maker(dir, nil)
 	left, err := os.ReadDir(dir)
 	if err != nil || len(left) != 1 || left[0].Name() != "keelson.db" {
-		t.Errorf("%v, %v", left, err)
+		t.Errorf("got files %v, error %v; want only keelson.db", left, err)
 	}
 }
 
@@ -335,7 +335,7 @@ func TestTakeReadsBack(t *testing.T) {
 	m := maker(t.TempDir(), storeWithRows(t, 1000))
 	stream, revision, err := m.Take(t.Context())
 	if err != nil || revision != 1000 {
-		t.Fatalf("%d, %v", revision, err)
+		t.Fatalf("Take: got revision %d, error %v; want revision 1000", revision, err)
 	}
 	if err := stream.Close(); err != nil {
 		t.Error(err)
