@@ -35,10 +35,11 @@ const (
 	probeMaxAge = time.Hour
 )
 
-// NewWriteDir returns a Dir for writing. It does no I/O, because the directory may hang. List and Put create and check it.
+// NewWriteDir returns a Dir for writing. It does no I/O, because the file system may hang.
+// The directory is created and checked later, by List and Put.
 func NewWriteDir(path string) *Dir { return &Dir{path: path, puts: true} }
 
-// OpenDir creates the directory and checks that it is writable. It does not create parents, which may be missing mounts.
+// OpenDir creates the directory and checks that it is writable. It creates no parent: a missing one may be an unmounted disk.
 func OpenDir(path string) (*Dir, error) {
 	d := NewWriteDir(path)
 	return d, d.ready()
@@ -82,7 +83,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
 		}
 	}()
-	// If the file system has no locks, Sweep keeps the file and returns an error.
+	// Ignore the error. On a file system without locks, Sweep cannot lock the file either, so it keeps the file and reports that.
 	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
 	n, err := io.Copy(f, &contextReader{ctx, r})
 	if err != nil {

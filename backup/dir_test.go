@@ -34,7 +34,7 @@ func write(t *testing.T, path string) {
 	}
 }
 
-// reading calls a function when it is read.
+// reading is an io.Reader that calls the function and returns its error.
 type reading func() error
 
 func (r reading) Read([]byte) (int, error) { return 0, r() }
@@ -65,7 +65,7 @@ func TestDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := fileNames(t, path); !slices.Equal(got, []string{b.Name()}) {
-		t.Errorf("got files %q", got)
+		t.Errorf("got files %q, want only the backup", got)
 	}
 	r, err := d.Open(t.Context(), b.Name())
 	if err != nil {
@@ -73,10 +73,10 @@ func TestDir(t *testing.T) {
 	}
 	data, err := io.ReadAll(r)
 	if err = errors.Join(err, r.Close()); err != nil || string(data) != "content" {
-		t.Errorf("%q, %v", data, err)
+		t.Errorf("read %q with error %v, want content", data, err)
 	}
 	if all, err := d.List(t.Context()); err != nil || len(all) != 1 || all[0] != b {
-		t.Errorf("%+v, %v", all, err)
+		t.Errorf("List() = %+v, %v; want only the new backup", all, err)
 	}
 	for range 2 {
 		if err := d.Remove(t.Context(), b.Name()); err != nil {
@@ -108,7 +108,7 @@ func TestDirPutFails(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := d.Put(c.ctx, b, c.r); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Put returned the wrong error: %v", name, err)
 		}
 		if got := fileNames(t, d.path); len(got) > 0 {
 			t.Errorf("%s: got files %q, want none", name, got)
@@ -141,7 +141,7 @@ func TestDirSweep(t *testing.T) {
 		t.Errorf("there are\n%q, want\n%q", got, keep)
 	}
 	if all, err := d.List(t.Context()); err != nil || len(all) != 2 {
-		t.Errorf("%+v, %v", all, err)
+		t.Errorf("List() = %+v, %v; want 2 backups", all, err)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestDirSweepProbes(t *testing.T) {
 		t.Error(err)
 	}
 	if got := fileNames(t, dir); !slices.Equal(got, []string{".keelson-2.part", ".keelson-3.part", ".other-4.part"}) {
-		t.Errorf("got files %q", got)
+		t.Errorf("got files %q, want all but .keelson-1.part", got)
 	}
 }
 
@@ -190,17 +190,17 @@ func TestNewWriteDir(t *testing.T) {
 		t.Errorf("got files %q, want none", got)
 	}
 	if all, err := d.List(t.Context()); err != nil || len(all) > 0 {
-		t.Errorf("%v, %v", all, err)
+		t.Errorf("List() = %v, %v; want no backups", all, err)
 	}
 	if got := fileNames(t, d.path); len(got) > 0 {
 		t.Errorf("got files %q, want none", got)
 	}
 	// NewReadDir must not create the directory.
 	if _, err := NewReadDir(filepath.Join(above, "other")).List(t.Context()); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("%v", err)
+		t.Errorf("List returned %v, want ErrNotExist", err)
 	}
 	if got := fileNames(t, above); !slices.Equal(got, []string{"backups"}) {
-		t.Errorf("got files %q", got)
+		t.Errorf("got files %q, want only the directory backups", got)
 	}
 }
 
@@ -217,10 +217,10 @@ func TestDirSweepUnlocked(t *testing.T) {
 			return c.lock
 		})
 		if !errors.Is(err, c.want) {
-			t.Errorf("%v: %v", c.lock, err)
+			t.Errorf("lock error %v: unexpected result of removeUnlocked: %v", c.lock, err)
 		}
 		if _, err := os.Stat(path); err != nil {
-			t.Errorf("%v: %v", c.lock, err)
+			t.Errorf("lock error %v: the file must still exist: %v", c.lock, err)
 		}
 	}
 }

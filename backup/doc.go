@@ -1,4 +1,4 @@
-// Package backup stores backups in a directory or an S3-compatible bucket, on a schedule or on demand.
+// Package backup stores backups on a schedule or on demand. They go to a target: a directory or an S3-compatible bucket.
 // A backup is an etcd database file, as returned by Maintenance.Snapshot.
 //
 // The package sees a snapshot as bytes with a size and a revision. It must not know logs, etcd's API or members.
@@ -7,8 +7,9 @@
 // # Invariants
 //
 //  1. A backup gets its name only when it is complete and durable. Even kill -9 leaves no file that looks like a backup.
-//  2. A backup counts only after it was read back and verified. If that is interrupted, it stays for a later verification.
-//  3. Old backups are removed only after that. The new backup, other clusters' backups and foreign files are never removed.
+//  2. A backup is valid only after it was read back and verified. If that is interrupted, the backup stays and is verified later.
+//  3. Old backups are removed only after the new backup is verified.
+//     The new backup, other clusters' backups and files that are not backups are never removed.
 //  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
 //     Only one attempt runs at a time.
 //  5. The target's content decides whether a backup is due. So leader changes and restarts do not affect the schedule.

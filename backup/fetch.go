@@ -14,9 +14,10 @@ import (
 // Scheme is the prefix of an object's URL: s3://bucket/key.
 const Scheme = "s3://"
 
-// Fetch returns a local path for from. A file path is returned unchanged. An s3://bucket/key URL is downloaded into dir (default:
-// TMPDIR), and cleanup removes the download. o.Bucket and o.Prefix are ignored. Fetch fails if the store hangs. It checks only
-// the size: the caller must verify the SHA-256 at the end of the snapshot.
+// Fetch returns a local path for the backup that the argument from names. A file path is returned unchanged.
+// An s3://bucket/key URL is downloaded into dir (default: TMPDIR), and cleanup removes the download.
+// o.Bucket and o.Prefix are ignored. Fetch fails if the S3 server hangs.
+// It checks only the size: the caller must verify the SHA-256 at the end of the snapshot.
 func Fetch(ctx context.Context, from, dir string, o S3Options) (path string, cleanup func(), err error) {
 	rest, ok := strings.CutPrefix(from, Scheme)
 	if !ok {

@@ -33,9 +33,9 @@ type Made struct {
 	Backup
 	// Removed lists the old backups that were removed.
 	Removed []Backup
-	// Locked lists the old backups that a lock in the store still protects. The next backup tries to remove them again.
+	// Locked lists the old backups that a lock in the bucket still protects. Their removal is retried after the next backup.
 	Locked []Backup
-	// Left is the error from sweeping or from removing old backups. The new backup is still valid.
+	// Left is the error, if any, from removing incomplete or old backups. The new backup is still valid.
 	Left error
 }
 
@@ -46,7 +46,7 @@ type Maker struct {
 	Keep    Keep
 	// Now returns the wall clock time.
 	Now func() time.Time
-	// Altered names corrupt backups. They do not count towards Keep, and are removed unless Keep is zero.
+	// Altered lists the names of corrupt backups. They do not count towards Keep, and are removed unless Keep is zero.
 	Altered []string
 	// Progress, if set, is called after each read and each removal.
 	Progress func()
@@ -69,7 +69,7 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	return made, nil
 }
 
-// discard removes a corrupt or unreadable backup, so that it cannot pass for the newest good one.
+// discard removes a corrupt or unreadable backup, so that it is not mistaken for the newest good one.
 // A backup whose verification was cancelled stays. It is complete, and another server may have verified it by now (invariant 2).
 func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	if ctx.Err() != nil && !errors.Is(why, ErrAltered) {
@@ -150,8 +150,9 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	return nil
 }
 
-// surplus returns the backups to remove after the new backup b, including corrupt ones. own must be sorted newest first.
-// strange counts backups with a higher revision or a future time. They cannot precede b, so they stay and do not count towards k.
+// surplus returns the backups to remove after the new backup b, including the corrupt ones named in altered.
+// own lists this cluster's backups, newest first. The result strange is the number of backups with a higher revision than b
+// or a time in the future. Such backups cannot be predecessors of b, so they stay and do not count towards k.Count.
 func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, strange int) {
 	kept := 1 // b is always retained
 	for _, old := range own {

@@ -19,10 +19,10 @@ func TestMake(t *testing.T) {
 	}
 	want := Backup{Cluster: 7, Time: at("2026-11-26T02:00:00Z"), Revision: 42, Size: 7}
 	if made.Backup != want || made.Left != nil || steps < 2 {
-		t.Errorf("%+v after %d steps", made, steps)
+		t.Errorf("got %+v after %d progress calls, want revision 42, size 7 and at least 2 calls", made, steps)
 	}
 	if got := f.has(); !slices.Equal(got, []string{want.Name()}) || string(f.files[want.Name()]) != "content" {
-		t.Errorf("stored: %q", got)
+		t.Errorf("got files %q, want only the new backup with the snapshot's content", got)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestMakeFails(t *testing.T) {
 		want := c.target.with(7, old...).has()
 		m := &Maker{Target: c.target, Cluster: 7, Keep: Keep{Count: 1}, Now: fixed("2026-11-26T02:00:00Z")}
 		if made, err := m.Make(t.Context(), c.snapshot); !errors.Is(err, c.err) || made != nil {
-			t.Errorf("%s: %+v, %v", name, made, err)
+			t.Errorf("%s: Make() = %+v, %v; want nil and this case's error", name, made, err)
 		}
 		if got := c.target.has(); !slices.Equal(got, want) {
 			t.Errorf("%s: got files %q, want %q", name, got, want)
@@ -76,10 +76,10 @@ func TestMakeCancelled(t *testing.T) {
 		}}
 		m := &Maker{Target: f, Cluster: 7, Now: fixed("2026-11-26T02:00:00Z")}
 		if _, err := m.Make(ctx, snapshotOf("content", 42)); !errors.Is(err, c.want) {
-			t.Errorf("%s: error %v", name, err)
+			t.Errorf("%s: unexpected result of Make: %v", name, err)
 		}
 		if got := f.has(); len(got) != c.stay {
-			t.Errorf("%s: got files %q", name, got)
+			t.Errorf("%s: got files %q, want the backup to stay unless it is corrupt", name, got)
 		}
 	}
 }
@@ -101,7 +101,7 @@ func TestKeep(t *testing.T) {
 		// A backup stays if either rule selects it.
 		{Keep{Count: 4, For: day}, olds, []string{olds[0]}},
 		{Keep{Count: 2, For: 3 * day}, olds, []string{olds[0]}},
-		// Backups dated in the future stay, and do not count.
+		// Backups dated in the future stay, and do not count towards Keep.Count.
 		{Keep{Count: 2}, []string{"2036-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, nil},
 		{Keep{Count: 3}, append([]string{"2036-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, olds...), []string{olds[1], olds[0]}},
 		{Keep{For: day}, []string{"1970-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, []string{"1970-01-01T00:00:00Z"}},
@@ -163,14 +163,14 @@ func TestKeepNotAltered(t *testing.T) {
 	}
 }
 
-// TestOfAnotherStore checks that backups with a higher revision stay. They may be another store's, or predate a data loss.
+// TestOfAnotherStore checks that backups with a higher revision stay. They may come from another cluster or from before a data loss.
 func TestOfAnotherStore(t *testing.T) {
 	f := (&fake{}).with(7, "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z")
 	before := f.has()
 	m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1, For: time.Hour}, Now: fixed("2026-11-26T02:00:00Z")}
 	made, err := m.Make(t.Context(), snapshotOf("nothing", 0))
 	if err != nil || !errors.Is(made.Left, ErrFutureBackups) || len(f.has()) != len(before)+1 {
-		t.Errorf("%+v, %v: %q", made, err, f.has())
+		t.Errorf("Make() = %+v, %v, with files %q; want ErrFutureBackups in Left and no file removed", made, err, f.has())
 	}
 }
 
@@ -183,7 +183,7 @@ func TestRemovingRefused(t *testing.T) {
 		m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1}, Now: fixed("2026-11-26T02:00:00Z")}
 		made, err := m.Make(t.Context(), snapshotOf("content", 42))
 		if err != nil || !errors.Is(made.Left, refused) || len(f.has()) != 2 {
-			t.Errorf("%+v, %v: %q", made, err, f.has())
+			t.Errorf("Make() = %+v, %v, with files %q; want the refusal in Left and 2 files", made, err, f.has())
 		}
 	}
 }

@@ -11,7 +11,6 @@ import (
 
 // Backup describes one backup in a target.
 type Backup struct {
-	// Cluster is the cluster's ID.
 	Cluster uint64
 	// Time is when the snapshot was made, to the millisecond.
 	Time time.Time

@@ -21,7 +21,7 @@ func TestName(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if got, ok := Parse(want); !ok || got != b {
-		t.Errorf("%+v, %v", got, ok)
+		t.Errorf("Parse() = %+v, %v; want the original backup and true", got, ok)
 	}
 	b.Time = b.Time.In(time.FixedZone("there", 3600))
 	if got := b.Name(); got != want {
@@ -58,6 +58,6 @@ func TestNamesSortByTime(t *testing.T) {
 		names = append(names, b.Name())
 	}
 	if !slices.IsSorted(names) {
-		t.Errorf("%q", names)
+		t.Errorf("the names do not sort by time: %q", names)
 	}
 }

@@ -20,7 +20,7 @@ type Need struct {
 	Bytes int64
 }
 
-// Room checks that there is enough free space. Needs on the same file system are added up.
+// Room checks that there is enough free space. If several directories are on one file system, their required bytes are added up.
 func Room(needs ...Need) error { return room(needs, diskOf) }
 
 // disk is a file system, and how much of it is free.
@@ -47,18 +47,19 @@ func room(needs []Need, of func(dir string) (disk, error)) error {
 type Places struct {
 	// Snapshots holds the temporary snapshot. Backups holds the backups, and is "" if they are not local.
 	Snapshots, Backups string
-	// Stores are the directories that the store writes to.
+	// Stores are the directories that hold the server's live data.
 	Stores []string
 }
 
-// Room checks the free space for a snapshot of this size and its backup. A disk shared with the store also needs a margin.
+// Room checks the free space for a snapshot of this size and its backup. A disk that also holds live data needs a margin too.
 func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
 
-// marginAtLeast covers the growth of a small but busy store's write-ahead log and Raft log during a backup.
+// marginAtLeast is the minimum margin. Even with little data, a busy server's write-ahead log and Raft log grow during a backup.
 const marginAtLeast = 256 << 20
 
-// margin returns the space reserved for the store's writes during a backup. A backup passes over the data four times.
-// At 100 MB/s, a quarter of the size lets the store append 6 MB/s. A much larger margin would refuse backups that fit.
+// margin returns the space reserved for the server's own writes during a backup. A backup reads or writes the data four times.
+// If it does so at 100 MB/s, a quarter of the snapshot's size lets the server write 6 MB/s meanwhile.
+// A much larger margin would refuse backups that fit.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
 func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {

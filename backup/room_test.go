@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestRoom checks that needs on the same disk are added up.
+// TestRoom checks that the required bytes of directories on the same disk are added up.
 func TestRoom(t *testing.T) {
 	disks := map[string]disk{"snapshots": {1, 100}, "store": {1, 100}, "away": {2, 50}}
 	gone := errors.New("gone")
@@ -38,7 +38,7 @@ func TestRoom(t *testing.T) {
 		{[]Need{{"nowhere", 1}}, gone},
 	} {
 		if err := room(c.needs, of); !errors.Is(err, c.want) {
-			t.Errorf("%v: %v", c.needs, err)
+			t.Errorf("needs %v: unexpected result of room: %v", c.needs, err)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestPlaces(t *testing.T) {
 				return p.room(size, func(dir string) (disk, error) { return disk{disks[dir], have[disks[dir]]}, nil })
 			}
 			if err := try(c.needs); err != nil {
-				t.Errorf("%s, %d bytes, with %v: %v", c.name, size, c.needs, err)
+				t.Errorf("%s, %d bytes, free space %v: got error %v, want none", c.name, size, c.needs, err)
 			}
 			for id, need := range c.needs {
 				if need == 0 {
@@ -87,7 +87,7 @@ func TestPlaces(t *testing.T) {
 				less := free{1: most, 2: most, 3: most}
 				less[id] = need - 1
 				if err := try(less); !errors.Is(err, ErrNoRoom) {
-					t.Errorf("%s, %d bytes, with %v: %v", c.name, size, less, err)
+					t.Errorf("%s, %d bytes, free space %v: got error %v, want ErrNoRoom", c.name, size, less, err)
 				}
 			}
 		}
@@ -98,7 +98,7 @@ func TestPlaces(t *testing.T) {
 func TestUnit(t *testing.T) {
 	for _, c := range []struct{ fragment, block, want int64 }{{4096, 1 << 20, 4096}, {0, 512, 512}} {
 		if got := unit(&unix.Statfs_t{Frsize: c.fragment, Bsize: c.block}); got != c.want {
-			t.Errorf("%+v: %d", c, got)
+			t.Errorf("%+v: got unit %d", c, got)
 		}
 	}
 }
@@ -113,7 +113,7 @@ func TestDirNoRoom(t *testing.T) {
 	r := io.MultiReader(reading(func() error { read = true; return io.EOF }), strings.NewReader("content"))
 	b := Backup{Cluster: 7, Time: at("2026-11-26T02:00:00Z"), Revision: 42, Size: math.MaxInt64}
 	if err := d.Put(t.Context(), b, r); !errors.Is(err, ErrNoRoom) || read {
-		t.Errorf("%v, read %v", err, read)
+		t.Errorf("Put returned %v (snapshot read: %v), want ErrNoRoom before any read", err, read)
 	}
 	if got := fileNames(t, d.path); len(got) > 0 {
 		t.Errorf("got files %q, want none", got)
@@ -134,9 +134,9 @@ func TestRoomOfOneDisk(t *testing.T) {
 	// Add a large margin, because other processes change the free space.
 	part := int64(d.free/2) + 1<<40
 	if err := Room(Need{dir, part}, Need{below, part}); !errors.Is(err, ErrNoRoom) {
-		t.Errorf("%v", err)
+		t.Errorf("Room returned %v, want ErrNoRoom", err)
 	}
 	if err := Room(Need{dir, 1}, Need{below, 1}); err != nil {
-		t.Errorf("%v", err)
+		t.Errorf("Room for 2 bytes returned %v, want nil", err)
 	}
 }

@@ -28,11 +28,11 @@ type Options struct {
 	Ready func(context.Context) error
 	// Revision, if set, returns the store's current revision. Backups with a higher revision are ignored.
 	Revision func() int64
-	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. Nil trusts all backups.
+	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. If nil, all backups are trusted.
 	Vouch func(io.Reader) error
-	// Now is the wall clock. Nil: time.Now.
+	// Now returns the wall clock time. The default is time.Now.
 	Now func() time.Time
-	// Stall is how long an operation may make no progress before it is aborted. 0: DefaultStall.
+	// Stall is how long an operation may make no progress before it is aborted. 0 means DefaultStall.
 	Stall time.Duration
 }
 
@@ -42,8 +42,8 @@ type Runner struct {
 	slot     chan struct{} // holds a token while an operation on the target runs
 	watchdog *watchdog     // watches that operation
 
-	// Only Run's goroutine uses these fields. known reports whether have was listed since this server became the leader.
-	// fails counts consecutive failures.
+	// Only Run's goroutine uses these fields. The slice have lists this cluster's backups, newest first.
+	// known is true if that list was refreshed since this server became the leader. fails counts consecutive failures.
 	known bool
 	have  []Backup
 	fails int
@@ -97,7 +97,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// probe logs whether a follower can use the target, since it may become the leader. The leader finds out in step.
+// probe logs whether a follower can use the target, since it may become the leader. A leader skips this: r.step lists the target.
 func (r *Runner) probe(ctx context.Context) {
 	if r.o.Leads() {
 		return
@@ -156,7 +156,7 @@ func (r *Runner) untilDue() time.Duration {
 	return max(0, min(poll, next.Sub(now)))
 }
 
-// last returns the newest valid backup. It skips corrupt backups and those from a future time or revision.
+// last returns the newest valid backup. It skips backups that are corrupt, dated in the future or ahead of the store's revision.
 func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {
 		good, known := r.verified[b.Name()]
@@ -303,8 +303,8 @@ func (r *Runner) callAsLeader(ctx context.Context, do func(context.Context) erro
 	return r.callWhile(ctx, r.o.Leads, do)
 }
 
-// callWhile runs do in a goroutine and waits for it. It cancels do if ctx ends, holds returns false or the target hangs.
-// It then waits at most grace. If do keeps running, later calls return errBusy until it ends.
+// callWhile runs do() in a goroutine and waits for it. It cancels do() if ctx ends, if holds() returns false or if the target hangs.
+// After cancelling, it waits only for the grace period. If do() is still running then, later calls return errBusy until it ends.
 func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(context.Context) error) error {
 	select {
 	case r.slot <- struct{}{}:

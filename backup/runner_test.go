@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-// bench is a Runner in a synctest bubble. The fake clock starts at 2000-01-01T00:00Z.
+// bench is a Runner under test, for use inside synctest.Test. The fake clock starts at 2000-01-01T00:00Z.
 type bench struct {
 	*Runner
 	target  *fake
@@ -57,7 +57,7 @@ func run(t *testing.T, target *fake, set func(*Options)) *bench {
 	return b
 }
 
-// after lets time pass.
+// after advances the fake clock by d and waits until all other goroutines are blocked.
 func after(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -159,7 +159,7 @@ func TestInvalidBackupIsIgnored(t *testing.T) {
 	}
 }
 
-// TestVouchLater checks that an unreadable backup is retried. Until then it does not count, and no new backup is made.
+// TestVouchLater checks that reading an unreadable backup is retried. Meanwhile it is not the last good backup, and no new one is made.
 func TestVouchLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var away atomic.Bool
@@ -172,12 +172,12 @@ func TestVouchLater(t *testing.T) {
 		}}).with(7, "1999-12-31T23:00:00Z"), func(o *Options) { o.Vouch = func(io.Reader) error { return nil } })
 		synctest.Wait()
 		if s := b.Stats(); b.asked.Load() != 0 || !s.Last.Time.IsZero() {
-			t.Errorf("%d were made, %+v", b.asked.Load(), s)
+			t.Errorf("got %d snapshots and stats %+v, want no snapshot and no last backup", b.asked.Load(), s)
 		}
 		away.Store(false)
 		after(time.Minute)
 		if s := b.Stats(); b.asked.Load() != 0 || s.Last.Time.IsZero() {
-			t.Errorf("%d were made, %+v", b.asked.Load(), s)
+			t.Errorf("got %d snapshots and stats %+v, want no snapshot and the stored backup as Last", b.asked.Load(), s)
 		}
 		b.stop()
 	})
@@ -198,7 +198,7 @@ func TestLeaderChange(t *testing.T) {
 		b.follows.Store(true)
 		after(2*time.Hour + time.Second)
 		if a.asked.Load() != 1 || b.asked.Load() != 0 {
-			t.Errorf("snapshots: %d, %d", a.asked.Load(), b.asked.Load())
+			t.Errorf("the servers took %d and %d snapshots, want 1 and 0", a.asked.Load(), b.asked.Load())
 		}
 		a.follows.Store(true)
 		fast.Store(true)
@@ -206,7 +206,7 @@ func TestLeaderChange(t *testing.T) {
 		after(time.Minute)
 		a.expect(t, "31 02:00", "01 02:00")
 		if a.asked.Load() != 1 || b.asked.Load() != 1 {
-			t.Errorf("snapshots: %d, %d", a.asked.Load(), b.asked.Load())
+			t.Errorf("the servers took %d and %d snapshots, want 1 each", a.asked.Load(), b.asked.Load())
 		}
 		if s := a.Stats(); s.Failures > 0 || s.Running {
 			t.Errorf("lost leadership must not count as a failure: %+v", s)
@@ -221,7 +221,7 @@ func TestLeaderChange(t *testing.T) {
 	})
 }
 
-// TestLeaderChangeDuringVerify checks that the new leader verifies the stored backup, and the old leader keeps it.
+// TestLeaderChangeDuringVerify checks that the new leader verifies the stored backup, and that the old leader does not remove it.
 func TestLeaderChangeDuringVerify(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		target := (&fake{}).with(7, "1999-12-31T02:00:00Z")
@@ -303,7 +303,7 @@ func TestOtherClusters(t *testing.T) {
 		after(2 * time.Hour)
 		got := collected(t, b.Runner)
 		if logged("3 total-bytes=9") != 1 || got["keelson_backup_others"] != 3 || got["keelson_backup_others_size_bytes"] != 9 || len(target.has()) != 4 {
-			t.Errorf("%v, %q\n%s", got, target.has(), log.String())
+			t.Errorf("want 3 backups of other clusters kept, counted and logged once; got metrics %v, files %q, log:\n%s", got, target.has(), log.String())
 		}
 		b.follows.Store(true)
 		after(time.Minute)
@@ -357,9 +357,9 @@ func TestRetry(t *testing.T) {
 		}
 		b := run(t, &fake{list: fail}, func(o *Options) { o.Schedule = schedule(t, "CRON_TZ=UTC * * * * *") })
 		after(10 * time.Minute)
-		// Four in each minute, after 0, 5, 15 and 35 seconds.
+		// Expect four attempts in each minute: after 0, 5, 15 and 35 seconds.
 		if tries < 40 || tries > 44 {
-			t.Errorf("%d tries", tries)
+			t.Errorf("got %d attempts, want 40 to 44", tries)
 		}
 		if s := b.Stats(); !s.Failed || s.Failures != uint64(tries) {
 			t.Errorf("unexpected stats: %+v", s)
@@ -368,7 +368,7 @@ func TestRetry(t *testing.T) {
 	})
 }
 
-// TestHanging checks that a hanging Put is cancelled. If it ignores that, no other operation may start until it returns.
+// TestHanging checks that a hanging Put is cancelled. If Put ignores the cancellation, no other operation may start until it returns.
 func TestHanging(t *testing.T) {
 	for name, deaf := range map[string]bool{"hears": false, "deaf": true} {
 		t.Run(name, func(t *testing.T) {
@@ -392,7 +392,7 @@ func TestHanging(t *testing.T) {
 				}
 				after(time.Minute)
 				if s := b.Stats(); deaf && (s.Failures == 0 || puts.Load() != 1) || !deaf && s.Failures != 1 {
-					t.Errorf("%+v, %d puts", s, puts.Load())
+					t.Errorf("got stats %+v and %d puts, want a failure and no second Put while the first one runs", s, puts.Load())
 				}
 				if deaf {
 					after(time.Hour)
@@ -401,7 +401,7 @@ func TestHanging(t *testing.T) {
 				}
 				after(11 * time.Minute)
 				if got := b.times(); len(got) != 1 {
-					t.Errorf("got files %q", got)
+					t.Errorf("got backups %q, want one", got)
 				}
 				b.stop()
 			})
@@ -468,19 +468,19 @@ func TestMakeWatched(t *testing.T) {
 		m := &Maker{Target: f, Cluster: 7, Now: time.Now}
 		start := time.Now()
 		if _, err := m.MakeWatched(t.Context(), snapshotOf("content", 42), 0); !errors.Is(err, ErrStalled) {
-			t.Errorf("error %v", err)
+			t.Errorf("got error %v, want ErrStalled", err)
 		}
 		if took := time.Since(start); took < DefaultStall || took > DefaultStall+2*watchEvery {
-			t.Errorf("it took %v", took)
+			t.Errorf("the abort took %v, want about DefaultStall", took)
 		}
 		f.put = nil
 		if made, err := m.MakeWatched(t.Context(), snapshotOf("content", 42), 0); err != nil || made.Size != 7 {
-			t.Errorf("%+v, %v", made, err)
+			t.Errorf("MakeWatched() = %+v, %v; want a backup of 7 bytes", made, err)
 		}
 	})
 }
 
-// TestStopWhileHanging checks that a hanging target delays a stop by at most grace.
+// TestStopWhileHanging checks that a hanging target delays the Runner's stop by at most the grace period.
 func TestStopWhileHanging(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
@@ -492,7 +492,7 @@ func TestStopWhileHanging(t *testing.T) {
 		start := time.Now()
 		b.stop()
 		if took := time.Since(start); took > grace {
-			t.Errorf("it took %v", took)
+			t.Errorf("the stop took %v, want at most the grace period", took)
 		}
 		if s := b.Stats(); s.Failures > 0 {
 			t.Errorf("a stop must not count as a failure: %+v", s)
@@ -533,7 +533,7 @@ func TestClockJumps(t *testing.T) {
 		b.expect(t, "31 02:00", "01 02:00", "29 00:01")
 		after(24 * time.Hour)
 		b.expect(t, "31 02:00", "01 02:00", "02 02:00", "29 00:01")
-		// After a small jump back, the newest backup still counts.
+		// After a small jump back, the newest backup is still used for scheduling, so no extra backup is made.
 		after(30 * time.Second)
 		b.shift.Store(int64(-10 * time.Minute))
 		after(time.Hour)
@@ -553,14 +553,14 @@ func TestMissingDir(t *testing.T) {
 			t.Errorf("unexpected stats: %+v", s)
 		}
 		if got := collected(t, b.Runner); got["keelson_backup_attempts_total failure"] != 1 {
-			t.Errorf("%v", got)
+			t.Errorf("got metrics %v, want one failed attempt", got)
 		}
 		if err := os.Mkdir(above, 0o700); err != nil {
 			t.Fatal(err)
 		}
 		after(time.Hour)
 		if all, err := dir.List(t.Context()); err != nil || len(all) != 1 || b.Stats().Successes != 1 {
-			t.Errorf("%v, %v, %+v", all, err, b.Stats())
+			t.Errorf("List() = %v, %v, with stats %+v; want one backup and one success", all, err, b.Stats())
 		}
 		b.stop()
 	})
@@ -635,7 +635,7 @@ func TestFollowerMetrics(t *testing.T) {
 			t.Errorf("the result is %v", v)
 		}
 		if v := got["keelson_backup_attempts_total success"]; v != 1 {
-			t.Errorf("%v successes", v)
+			t.Errorf("got %v successes, want 1", v)
 		}
 		b.stop()
 	})

@@ -23,22 +23,22 @@ import (
 type S3Options struct {
 	// Bucket is the name of an existing bucket.
 	Bucket string
-	// Prefix is the folder in it. Empty: none.
+	// Prefix is an optional folder in the bucket.
 	Prefix string
-	// Endpoint is the URL of the store. Empty: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or else Amazon's.
+	// Endpoint is the S3 server's URL. The defaults are, in order: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL and Amazon's URL.
 	Endpoint string
-	// Region is the bucket's region. Empty: AWS_REGION, AWS_DEFAULT_REGION, or the region that the store reports.
+	// Region is the bucket's region. The defaults are, in order: AWS_REGION, AWS_DEFAULT_REGION and the region that the server reports.
 	Region string
 	// CredentialsFile is an AWS credentials file, reread for every request. The profile is AWS_PROFILE or "default".
 	// If the field is empty, these sources are tried in order:
 	//  1. AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
 	//  2. the file in AWS_SHARED_CREDENTIALS_FILE
 	//  3. the role from AWS_WEB_IDENTITY_TOKEN_FILE or AWS_CONTAINER_CREDENTIALS_…
-	//  4. the machine's role, for Amazon's endpoints only
+	//  4. the EC2 instance's IAM role, for Amazon's endpoints only
 	CredentialsFile string
 	// CAFile holds CAs to trust in addition to the system's. It is reread for every request.
 	CAFile string
-	// Getenv looks up an environment variable. Nil: os.Getenv.
+	// Getenv looks up an environment variable. The default is os.Getenv.
 	Getenv func(name string) string
 }
 
@@ -58,7 +58,7 @@ type S3 struct {
 
 // OpenS3 checks the options and reads the files that they name. It sends no request.
 //
-// Stores differ in the bucket names they allow, so only minio's basic rule applies: 3 to 63 letters, digits or ".-_:".
+// S3 servers differ in the bucket names they allow, so only minio's basic rule applies: 3 to 63 letters, digits or ".-_:".
 func OpenS3(o S3Options) (*S3, error) {
 	if o.Getenv == nil {
 		o.Getenv = os.Getenv
@@ -83,7 +83,7 @@ func OpenS3(o S3Options) (*S3, error) {
 // String implements Target.
 func (s *S3) String() string { return "s3://" + s.o.Bucket + "/" + s.o.Prefix }
 
-// with calls do with a new client, and adds the target's name to errors.
+// with creates a client and passes it to the function do. It adds the target's name to errors.
 func (s *S3) with(do func(*minio.Client) error) error {
 	c, err := s.client()
 	if err == nil {
@@ -95,14 +95,14 @@ func (s *S3) with(do func(*minio.Client) error) error {
 	return nil
 }
 
-// Put implements Target. A large backup is uploaded in parts, with one part in memory. It appears when all parts are stored.
+// Put implements Target. A large backup is uploaded in parts, with one part in memory. The backup is visible once all are stored.
 func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 	key := s.o.Prefix + b.Name()
 	o := minio.PutObjectOptions{ContentType: "application/octet-stream", SendContentMd5: s.takesMD5()}
 	return s.with(func(c *minio.Client) error {
 		_, err := c.PutObject(ctx, s.o.Bucket, key, r, b.Size, o)
 		if err != nil {
-			// minio tries to remove the parts, but that fails if the store hangs.
+			// Remember the key for Sweep. minio tries to remove the uploaded parts itself, but that fails if the S3 server hangs.
 			s.mu.Lock()
 			s.failedPuts[key] = true
 			s.mu.Unlock()
@@ -111,9 +111,9 @@ func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 	})
 }
 
-// takesMD5 reports whether uploads carry Content-MD5. Object Lock requires a checksum, and older stores reject the newer kinds.
-// Google needs none, and there minio would buffer the whole backup to compute it. Amazon's directory buckets support neither
-// Object Lock nor this header.
+// takesMD5 reports whether uploads carry Content-MD5. Object Lock requires a checksum, and older S3 servers accept only MD5.
+// There are two exceptions. Google needs no checksum, and for Google minio would buffer the whole backup to compute one.
+// Amazon's directory buckets support neither Object Lock nor this header.
 func (s *S3) takesMD5() bool {
 	return !s3utils.IsGoogleEndpoint(*s.endpoint) && !s3utils.IsS3ExpressBucket(s.o.Bucket)
 }
@@ -161,9 +161,9 @@ func (s *S3) Remove(ctx context.Context, name string) error {
 	})
 }
 
-// refusedByLock reports whether a lock or a retention period prevented a removal. Stores share no error code, so it matches
-// texts: "protected by object lock" (Amazon, versitygw, Ceph), "WORM protected" (MinIO), "subject to bucket's retention policy"
-// and "under active … hold" (Google).
+// refusedByLock reports whether a lock or a retention period prevented a removal. S3 servers have no common error code for this,
+// so it matches their messages: "protected by object lock" (Amazon, versitygw, Ceph), "WORM protected" (MinIO),
+// "subject to bucket's retention policy" and "under active … hold" (Google).
 func refusedByLock(err error) bool {
 	refusal := minio.ToErrorResponse(err)
 	text := strings.ToLower(refusal.Code + " " + refusal.Message)
@@ -178,7 +178,7 @@ func refusedByLock(err error) bool {
 // orphaned is the age at which another process's incomplete upload counts as abandoned.
 const orphaned = 24 * time.Hour
 
-// Sweep implements Target. Incomplete uploads are invisible, but cost money.
+// Sweep implements Target. It removes incomplete uploads, which do not appear in listings but still cost money.
 func (s *S3) Sweep(ctx context.Context, cluster uint64) error { return s.sweep(ctx, cluster, orphaned) }
 
 func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error {

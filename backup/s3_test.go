@@ -81,12 +81,12 @@ func TestOpenS3(t *testing.T) {
 	} {
 		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Getenv: env(s3.Environ()...)})
 		if err != nil || s.endpoint.Host != host || s.endpoint.Scheme == "https" != !strings.HasPrefix(endpoint, "http:") {
-			t.Errorf("%q: %+v, %v", endpoint, s, err)
+			t.Errorf("endpoint %q: wrong host or scheme in %+v, or error %v", endpoint, s, err)
 		}
 	}
 	s, err := OpenS3(S3Options{Bucket: "backups", Prefix: "/a/b/", Getenv: env(append(s3.Environ(), "AWS_ENDPOINT_URL=http://store.test:1", "AWS_REGION=r")...)})
 	if err != nil || s.endpoint.Host != "store.test:1" || s.o.Region != "r" || s.String() != "s3://backups/a/b/" {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("OpenS3() = %+v, %v; want the environment's endpoint and region, and the prefix a/b/", s, err)
 	}
 	for _, o := range []S3Options{
 		{}, {Bucket: "a"}, {Bucket: "not one"}, {Bucket: "backups", Endpoint: "ftp://x"}, {Bucket: "backups", Endpoint: "http://x/path"},
@@ -94,7 +94,7 @@ func TestOpenS3(t *testing.T) {
 	} {
 		o.Getenv = env(s3.Environ()...)
 		if s, err := OpenS3(o); err == nil || strings.Contains(err.Error(), "secret@") {
-			t.Errorf("%+v: %+v, %v", o, s, err)
+			t.Errorf("OpenS3(%+v) = %+v, %v; want an error without the secret", o, s, err)
 		}
 	}
 }
@@ -102,7 +102,7 @@ func TestOpenS3(t *testing.T) {
 func TestFetch(t *testing.T) {
 	path, cleanup, err := Fetch(t.Context(), "some/file.db", "", S3Options{})
 	if err != nil || path != "some/file.db" {
-		t.Errorf("%s, %v", path, err)
+		t.Errorf("Fetch returned path %s and error %v, want the path unchanged", path, err)
 	}
 	cleanup()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -114,10 +114,10 @@ func TestFetch(t *testing.T) {
 	o := S3Options{Endpoint: "http://" + l.Addr().String(), Getenv: env(s3.Environ()...)}
 	for _, from := range []string{"s3://", "s3://backups", "s3://backups/", "s3://backups/a/", "s3://B/a", "s3://backups/a"} {
 		if path, _, err := Fetch(t.Context(), from, "", o); err == nil {
-			t.Errorf("%s: %s", from, path)
+			t.Errorf("Fetch(%s) returned path %s, want an error", from, path)
 		}
 	}
 	if left := fileNames(t, os.TempDir()); len(left) > 0 {
-		t.Errorf("got files %q", left)
+		t.Errorf("got temporary files %q, want none", left)
 	}
 }

@@ -25,7 +25,7 @@ const amazon = "https://s3.amazonaws.com"
 // amazonDomains has one domain per AWS partition. They cover regional, dualstack, FIPS and VPC endpoints.
 var amazonDomains = []string{"amazonaws.com", "amazonaws.com.cn", "amazonaws.eu", "c2s.ic.gov", "sc2s.sgov.gov"}
 
-// isAmazon reports whether an endpoint belongs to Amazon. Only then is the machine's role used.
+// isAmazon reports whether an endpoint belongs to Amazon. The EC2 instance's IAM role is used only for such endpoints.
 func isAmazon(endpoint *url.URL) bool {
 	host := "." + strings.TrimSuffix(strings.ToLower(endpoint.Hostname()), ".")
 	for _, domain := range amazonDomains {
@@ -36,7 +36,7 @@ func isAmazon(endpoint *url.URL) bool {
 	return false
 }
 
-// parseEndpoint reads the URL of a store. Without a scheme it is https.
+// parseEndpoint parses the URL of an S3 server. The default scheme is https.
 func parseEndpoint(text string) (*url.URL, error) {
 	if !strings.Contains(text, "://") {
 		text = "https://" + text
@@ -45,17 +45,17 @@ func parseEndpoint(text string) (*url.URL, error) {
 	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.Scheme != "http" && u.Scheme != "https" {
 		return nil, errors.New("backup: the bucket's endpoint must be a URL such as https://host:port")
 	}
-	// The library knows the endpoints of Amazon and Google in lower case only.
+	// minio recognizes the endpoints of Amazon and Google only in lower case.
 	return &url.URL{Scheme: u.Scheme, Host: strings.ToLower(u.Host)}, nil
 }
 
 // trust caches a transport until the content of the CA file changes.
 type trust struct {
-	file   string // empty: only the system's authorities count
+	file   string // the CA file; if empty, only the system's CAs are trusted
 	secure bool
 
 	mu      sync.Mutex
-	used    *pemfile.File // the CA file that current uses
+	used    *pemfile.File // the CA file that the cached transport was built from
 	current *http.Transport
 }
 
@@ -130,7 +130,7 @@ func (s *S3) credentials() (*credentials.Credentials, error) {
 	}
 	missing := ErrNoCredentials
 	if file := env("AWS_SHARED_CREDENTIALS_FILE"); file != "" {
-		// As in AWS's tools, a file without keys falls back to the role.
+		// If the file has no usable keys, try the IAM role next, as AWS's tools do.
 		c, err := s.fromFile(file)
 		if err == nil {
 			return c, nil
@@ -141,7 +141,7 @@ func (s *S3) credentials() (*credentials.Credentials, error) {
 	case s.namesRole():
 		return credentials.NewIAM(""), nil
 	case isAmazon(s.endpoint) && !strings.EqualFold(env("AWS_EC2_METADATA_DISABLED"), "true"):
-		// The library does not know this variable of AWS's tools.
+		// AWS's tools read this variable, but minio does not. So pass its value explicitly.
 		return credentials.NewIAM(strings.TrimRight(env("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")), nil
 	}
 	return nil, missing
@@ -164,7 +164,7 @@ func (s *S3) fromFile(file string) (*credentials.Credentials, error) {
 	return c, nil
 }
 
-// namesRole reports whether the environment names a role, as it does in a pod or a container.
+// namesRole reports whether environment variables configure an IAM role, as they do in a pod or a container.
 func (s *S3) namesRole() bool {
 	for _, name := range []string{"AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"} {
 		if s.o.Getenv(name) != "" {

@@ -29,7 +29,7 @@ func through(s *S3, a answers) *S3 {
 	return s
 }
 
-// TestS3Role checks that the machine's role is used for every form of Amazon endpoint.
+// TestS3Role checks that the EC2 instance's IAM role is used for every form of Amazon endpoint.
 func TestS3Role(t *testing.T) {
 	for _, endpoint := range []string{
 		"", "https://s3.amazonaws.com", "https://s3.amazonaws.com/", "https://s3.eu-west-1.amazonaws.com", "https://s3.eu-west-1.amazonaws.com/", "s3.eu-west-1.amazonaws.com",
@@ -39,7 +39,7 @@ func TestS3Role(t *testing.T) {
 	} {
 		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Region: "eu-west-1", Getenv: env("AWS_SHARED_CREDENTIALS_FILE=/none")})
 		if err != nil {
-			t.Errorf("%q: %v", endpoint, err)
+			t.Errorf("endpoint %q: OpenS3 failed: %v", endpoint, err)
 			continue
 		}
 		signed := ""
@@ -56,12 +56,12 @@ func TestS3Role(t *testing.T) {
 			return http.StatusOK, `{"Code":"Success","AccessKeyId":"ROLESKEY","SecretAccessKey":"secret","Token":"t","Expiration":"2099-01-01T00:00:00Z"}`
 		})
 		if _, err := s.List(t.Context()); err != nil || !strings.Contains(signed, "Credential=ROLESKEY/") {
-			t.Errorf("%q: signed %q, %v", endpoint, signed, err)
+			t.Errorf("endpoint %q: got signature %q and error %v, want a signature with the role's key", endpoint, signed, err)
 		}
 	}
 	for _, endpoint := range []string{"https://minio.example", "https://s3.amazonaws.com.example", "https://notamazonaws.com", "https://127.0.0.1:9000", "https://storage.googleapis.com"} {
 		if _, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Getenv: env()}); !errors.Is(err, ErrNoCredentials) {
-			t.Errorf("%q: %v", endpoint, err)
+			t.Errorf("endpoint %q: got error %v, want ErrNoCredentials", endpoint, err)
 		}
 	}
 	if _, err := OpenS3(S3Options{Bucket: "backups", Getenv: env("AWS_EC2_METADATA_DISABLED=true")}); !errors.Is(err, ErrNoCredentials) {
@@ -69,12 +69,12 @@ func TestS3Role(t *testing.T) {
 	}
 }
 
-// TestS3MetadataEndpoint checks that role requests go only to AWS_EC2_METADATA_SERVICE_ENDPOINT.
+// TestS3MetadataEndpoint checks that the IAM role's credentials are requested only from AWS_EC2_METADATA_SERVICE_ENDPOINT.
 func TestS3MetadataEndpoint(t *testing.T) {
 	for _, endpoint := range []string{"http://127.0.0.1:1338", "http://127.0.0.1:1338/", "http://[fd00::254]"} {
 		s, err := OpenS3(S3Options{Bucket: "backups", Region: "eu-west-1", Getenv: env("AWS_EC2_METADATA_SERVICE_ENDPOINT=" + endpoint)})
 		if err != nil {
-			t.Errorf("%q: %v", endpoint, err)
+			t.Errorf("metadata endpoint %q: OpenS3 failed: %v", endpoint, err)
 			continue
 		}
 		var asked []string
@@ -110,7 +110,7 @@ func TestS3Names(t *testing.T) {
 	} {
 		s, err := OpenS3(S3Options{Bucket: c.bucket, Endpoint: c.endpoint, Region: "us-east-1", Getenv: env(s3.Environ()...)})
 		if err != nil {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("%+v: OpenS3 failed: %v", c, err)
 			continue
 		}
 		var asked url.URL
@@ -120,12 +120,12 @@ func TestS3Names(t *testing.T) {
 		})
 		_, err = s.List(t.Context())
 		if asked.RawQuery = ""; err != nil || asked.String() != c.url {
-			t.Errorf("%+v: asked for %s, %v", c, &asked, err)
+			t.Errorf("want %+v, got URL %s and error %v", c, &asked, err)
 		}
 	}
 }
 
-// TestS3MD5 checks which stores get Content-MD5. For Google, minio would buffer the whole backup.
+// TestS3MD5 checks which S3 servers get Content-MD5. Google must not, because minio would buffer the whole backup to compute it.
 func TestS3MD5(t *testing.T) {
 	for endpoint, want := range map[string]bool{"https://s3.eu-west-1.amazonaws.com": true, "https://minio.example": true, "https://Storage.googleapis.com/": false} {
 		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Region: "us-east-1", Getenv: env(s3.Environ()...)})
@@ -139,7 +139,7 @@ func TestS3MD5(t *testing.T) {
 			return http.StatusOK, ""
 		})
 		if err := s.Put(t.Context(), Backup{Size: 7}, strings.NewReader("content")); err != nil || (sum != "") != want {
-			t.Errorf("%s: %q, %v", endpoint, sum, err)
+			t.Errorf("%s: got Content-MD5 %q and error %v, want the header except for Google", endpoint, sum, err)
 		}
 	}
 }
@@ -156,7 +156,7 @@ func TestS3Absent(t *testing.T) {
 	}
 }
 
-// TestS3SweepNothing: a store that cannot list the parts of uploads has nothing to sweep.
+// TestS3SweepNothing checks that Sweep succeeds if the S3 server does not implement the listing of incomplete uploads.
 func TestS3SweepNothing(t *testing.T) {
 	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://store.example", Region: "here", Getenv: env(s3.Environ()...)})
 	if err != nil {
@@ -167,7 +167,7 @@ func TestS3SweepNothing(t *testing.T) {
 			return http.StatusForbidden, "<Error><Code>" + code + "</Code></Error>"
 		})
 		if err := s.Sweep(t.Context(), 7); (err != nil) != fails {
-			t.Errorf("%s: %v", code, err)
+			t.Errorf("%s: Sweep returned %v, want an error only for AccessDenied", code, err)
 		}
 	}
 }

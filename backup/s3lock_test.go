@@ -24,7 +24,7 @@ func TestMakeRefused(t *testing.T) {
 		m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1}, Now: fixed("2026-11-26T02:00:00Z")}
 		made, err := m.Make(t.Context(), snapshotOf("content", 42))
 		if err != nil || errors.Is(made.Left, denied) != (why == denied) || (len(made.Locked) == 1) != (why == ErrLocked) || len(made.Removed) != 2 || len(f.has()) != 2 {
-			t.Errorf("%v: %+v, %v; got files %q", why, made, err, f.has())
+			t.Errorf("refusal %v: Make() = %+v, %v, with files %q; want the refusal reported and 2 other backups removed", why, made, err, f.has())
 		}
 	}
 }
@@ -44,7 +44,7 @@ func TestRefusedByLock(t *testing.T) {
 		{"SlowDown", "Please reduce your request rate.", false},
 	} {
 		if got := refusedByLock(minio.ErrorResponse{Code: c.code, Message: c.message}); got != c.want {
-			t.Errorf("%+v: %v", c, got)
+			t.Errorf("%+v: refusedByLock returned %v", c, got)
 		}
 	}
 	if refusedByLock(nil) {

@@ -61,8 +61,8 @@ func ParseSchedule(text string) (Schedule, error) {
 
 var errNever = errors.New("no date matches it")
 
-// Next returns the next due time after t. If daylight saving skips that time, the backup runs earlier by the length of the gap.
-// In a repeated hour, a backup may run twice.
+// Next returns the next due time after t. If daylight saving skips that time, Next subtracts the skipped interval: 2:30 becomes 1:30.
+// If daylight saving repeats an hour, a backup may run twice.
 func (s Schedule) Next(t time.Time) time.Time {
 	if s.zone == nil {
 		return s.spec.Next(t.Round(0))
@@ -76,7 +76,7 @@ func (s Schedule) Next(t time.Time) time.Time {
 			break
 		}
 		local := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), 0, s.zone)
-		// For a skipped time, Date may return a time before or after the gap.
+		// If daylight saving skips this time, time.Date may return an earlier or a later time. Use the earlier one.
 		if late := wallClock(local).Sub(wall); late > 0 {
 			local = local.Add(-late)
 		}

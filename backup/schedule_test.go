@@ -28,7 +28,7 @@ func TestScheduleNext(t *testing.T) {
 	} {
 		s, err := ParseSchedule(c.spec)
 		if err != nil {
-			t.Errorf("%s: %v", c.spec, err)
+			t.Errorf("ParseSchedule(%s) failed: %v", c.spec, err)
 			continue
 		}
 		if got := s.Next(at(c.from)); !got.Equal(at(c.next)) {
@@ -49,7 +49,7 @@ func TestScheduleAdvances(t *testing.T) {
 			for range 3 * 366 {
 				next := s.Next(last)
 				if d := next.Sub(last); d <= 0 || d > 26*time.Hour && last.Year() > 2008 && zone != "Pacific/Apia" {
-					t.Fatalf("%s %s: %s comes after %s", zone, hands, next, last)
+					t.Fatalf("%s %s: got next time %s after %s, want a later time within 26 hours", zone, hands, next, last)
 				}
 				last = next
 			}
@@ -64,7 +64,7 @@ func TestScheduleLocal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if next := s.Next(time.Now().UTC()).Local(); next.Hour() != 2 || next.Minute() != 0 {
-		t.Errorf("next: %v", next)
+		t.Errorf("got next time %v, want 02:00 local time", next)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestScheduleRefused(t *testing.T) {
 		"CRON_TZ=UTC CRON_TZ=UTC 0 2 * * *", "CRON_TZ= ",
 	} {
 		if _, err := ParseSchedule(text); err == nil || !strings.Contains(err.Error(), "schedule") {
-			t.Errorf("%q: error %v", text, err)
+			t.Errorf("%q: got error %v, want one that mentions the schedule", text, err)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func FuzzSchedule(f *testing.F) {
 			return
 		}
 		if next := s.Next(now); !next.IsZero() && !next.After(now) {
-			t.Errorf("%q: %s comes after %s", text, next, now)
+			t.Errorf("%q: got next time %s, want a time after %s", text, next, now)
 		}
 	})
 }

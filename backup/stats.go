@@ -12,13 +12,13 @@ type Stats struct {
 	Last Backup
 	// Took is the duration of that backup, or 0 if another process made it.
 	Took time.Duration
-	// Tried is when this server last tried, with or without success. 0: not yet.
+	// Tried is the time of this server's last backup attempt, successful or not. It is zero before the first attempt.
 	Tried time.Time
 	// Failed reports whether the last attempt failed.
 	Failed bool
 	// Running reports whether a backup is in progress.
 	Running bool
-	// Successes and Failures count since the start.
+	// Successes and Failures count the attempts since the server started.
 	Successes, Failures uint64
 	// Others and OthersSize are the number and the bytes of other clusters' backups at the last listing.
 	Others, OthersSize int64

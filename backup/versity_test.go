@@ -104,7 +104,7 @@ func TestS3Broken(t *testing.T) {
 		}
 	}
 	if all, err := target.List(t.Context()); err != nil || len(all) > 0 {
-		t.Errorf("%+v, %v", all, err)
+		t.Errorf("List() = %+v, %v; want no backups", all, err)
 	}
 }
 
@@ -134,7 +134,7 @@ func TestS3Sweep(t *testing.T) {
 		left    int
 	}{{7, time.Hour, 1}, {8, 0, 1}, {7, 0, 0}} {
 		if err := target.sweep(t.Context(), c.cluster, c.age); err != nil || left() != c.left {
-			t.Errorf("%+v: %d uploads left, %v", c, left(), err)
+			t.Errorf("want %+v, got %d uploads left and error %v", c, left(), err)
 		}
 	}
 }
@@ -181,7 +181,8 @@ func TestS3SweepOwnUploads(t *testing.T) {
 	}
 }
 
-// TestS3Refused checks that errors name the cause and contain no secret. Amazon's code for an unknown user is InvalidAccessKeyId.
+// TestS3Refused checks that errors name the cause and contain no secret.
+// XAdminUserNotFound is versitygw's code for an unknown user. Amazon would return InvalidAccessKeyId.
 func TestS3Refused(t *testing.T) {
 	server := versity(t)
 	for name, set := range map[string]func(*S3Options){
@@ -192,11 +193,11 @@ func TestS3Refused(t *testing.T) {
 		target := bucketOf(t, server, set)
 		_, err := target.List(t.Context())
 		if code(err) != name || !strings.Contains(err.Error(), target.String()) || strings.Contains(err.Error(), "wrong") {
-			t.Errorf("%s: list: %v", name, err)
+			t.Errorf("want code %s with the target's name and no secret, but List returned %v", name, err)
 		}
 		m := &Maker{Target: target, Cluster: 7, Now: time.Now}
 		if _, err := m.Make(t.Context(), snapshotOf("content", 42)); code(err) != name {
-			t.Errorf("%s: make: %v", name, err)
+			t.Errorf("want code %s, but Make returned %v", name, err)
 		}
 	}
 }
@@ -222,13 +223,13 @@ func TestS3Hangs(t *testing.T) {
 	time.AfterFunc(100*time.Millisecond, func() { cancel(over) })
 	m := &Maker{Target: target, Cluster: 7, Now: time.Now}
 	if _, err := m.Make(ctx, snapshotOf("content", 42)); !errors.Is(err, over) {
-		t.Errorf("error %v", err)
+		t.Errorf("got error %v, want the cause of the cancellation", err)
 	}
 	if err := server.Resume(); err != nil {
 		t.Fatal(err)
 	}
 	if all, err := target.List(t.Context()); err != nil || len(all) > 0 {
-		t.Errorf("%+v, %v", all, err)
+		t.Errorf("List() = %+v, %v; want no backups", all, err)
 	}
 }
 
@@ -255,7 +256,7 @@ func TestS3Credentials(t *testing.T) {
 	shared := "AWS_SHARED_CREDENTIALS_FILE=" + file
 	for _, e := range [][]string{{shared}, append(s3.Environ(), shared+"x")} {
 		if _, err := bucketOf(t, server, func(o *S3Options) { o.Getenv = env(e...) }).List(t.Context()); err != nil {
-			t.Errorf("%q: %v", e, err)
+			t.Errorf("environment %q: List failed: %v", e, err)
 		}
 	}
 	for name, o := range map[string]S3Options{
@@ -269,7 +270,7 @@ func TestS3Credentials(t *testing.T) {
 	} {
 		o.Bucket, o.Endpoint = "backups", server.URL()
 		if _, err := OpenS3(o); err == nil || strings.Contains(err.Error(), s3.SecretKey) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: OpenS3 returned %v, want an error without the secret key", name, err)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 const (
 	// DefaultStall is how long an operation on a target may make no progress before it is aborted.
 	DefaultStall = 5 * time.Minute
-	// minRate is the lowest average rate, in bytes per second. Without it, a very slow transfer would never end.
+	// minRate is the lowest allowed average transfer rate, in bytes per second. Without it, a very slow transfer would never end.
 	minRate = 64 << 10
 	// watchEvery is the interval between progress checks.
 	watchEvery = time.Second
@@ -63,7 +63,7 @@ func (p *watchdog) err() error {
 	return nil
 }
 
-// watched calls do with a watchdog, and cancels its context when the watchdog fires.
+// watched runs the function do with a new watchdog. It cancels the function's context if the work hangs or is too slow.
 func watched(ctx context.Context, stall time.Duration, do func(context.Context, *watchdog) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -85,7 +85,8 @@ func watched(ctx context.Context, stall time.Duration, do func(context.Context, 
 	return cause(ctx, do(ctx, p))
 }
 
-// MakeWatched calls Sweep and Make, and aborts after stall without progress. 0 means DefaultStall. m.Progress is not called.
+// MakeWatched calls Sweep and Make. It aborts them if they make no progress for the duration stall (0 means DefaultStall).
+// m.Progress is not called.
 func (m *Maker) MakeWatched(ctx context.Context, s *Snapshot, stall time.Duration) (made *Made, err error) {
 	err = watched(ctx, cmp.Or(stall, DefaultStall), func(ctx context.Context, p *watchdog) (err error) {
 		w := *m

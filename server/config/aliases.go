@@ -8,8 +8,8 @@ import (
 // An alias is the name that an older release had for a flag, or for a feature gate.
 type alias struct {
 	old  string
-	flag string // the successor, if that is a flag
-	gate string // the successor, if that is a feature gate
+	flag string // the flag that replaces old, if any
+	gate string // the feature gate that replaces old, if any
 }
 
 func aliases() []alias {
@@ -38,7 +38,7 @@ func aliases() []alias {
 	)
 }
 
-// aliasValue is the flag.Value of an alias. It only stores the text, because the successor wins if both are set.
+// aliasValue is the flag.Value of an alias. It only stores the text: if the current name is set too, the alias is ignored.
 type aliasValue struct {
 	alias
 	isBool bool
@@ -70,7 +70,8 @@ func (f *flags) aliases() {
 	}
 }
 
-// applyAliases copies each alias's value to its successor, unless the successor is set. It adds the flags it sets to given.
+// applyAliases copies each alias's value to the flag or gate that replaces it, unless that flag or gate is already set.
+// given holds the names of the flags that are set. applyAliases updates it.
 func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 	gates := f.Lookup("feature-gates").Value.(Gates)
 	var warnings []Warning

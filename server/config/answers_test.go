@@ -119,7 +119,7 @@ func TestRefusesMore(t *testing.T) {
 		// These flags exist only in etcd's help text.
 		{"--discovery http://127.0.0.1:1", ErrDiscovery.Error()},
 		{"--discovery-proxy http://127.0.0.1:1", ErrDiscovery.Error()},
-		// etcd ignores the password. With a timeout of 0 it retries forever.
+		// etcd ignores a password in an endpoint. With a request timeout of 0, etcd retries forever.
 		{"--discovery-endpoints http://me:s3cret@127.0.0.1:1 --discovery-token t", "--discovery-endpoints must not contain a user name or a password: use --discovery-user and --discovery-password"},
 		{"--discovery-endpoints 127.0.0.1:1 --discovery-token t --discovery-request-timeout 0", "--discovery-request-timeout must be >0 (set to 0s)"},
 		// etcd fails only when it opens the listeners.

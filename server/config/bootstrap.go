@@ -11,7 +11,7 @@ import (
 )
 
 // VerifyBootstrap checks that the initial cluster lists this member with its advertised peer URLs.
-// It resolves host names if necessary. Call it only for a member without data: stored members override the flags.
+// It resolves host names if necessary. Call it only for a member without data, because a stored member list overrides the flags.
 func (o *Options) VerifyBootstrap(ctx context.Context) error {
 	c, err := o.initial()
 	if err != nil {
@@ -31,7 +31,7 @@ func (o *Options) VerifyBootstrap(ctx context.Context) error {
 	return nil
 }
 
-// initial returns the initial cluster. Before the others are discovered it is this member alone, as in etcd.
+// initial returns the initial cluster. Until discovery has found the other members, the result holds only this member, as in etcd.
 func (o *Options) initial() (cluster, error) {
 	if o.Discovers() && o.InitialCluster == "" {
 		return cluster{o.Name: o.AdvertisePeerURLs}, nil
@@ -141,7 +141,8 @@ func without(list, other []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return slices.Contains(other, s) })
 }
 
-// HasDefaultClusterID reports whether the peer URL and the token are the defaults. All such single servers have the same cluster ID.
+// HasDefaultClusterID reports whether the peer URL and the cluster token are the defaults.
+// All one-member clusters with these defaults have the same cluster ID.
 func (o *Options) HasDefaultClusterID() bool {
 	d := Default()
 	return slices.Equal(o.AdvertisePeerURLs.Strings(), d.AdvertisePeerURLs.Strings()) && o.InitialClusterToken == d.InitialClusterToken

@@ -54,10 +54,10 @@ func TestDefaults(t *testing.T) {
 		t.Errorf("got  %+v\nwant %+v", o, want)
 	}
 	if len(warnings) != 1 || warnings[0].Flag != "name" {
-		t.Errorf("warnings: %v", warnings)
+		t.Errorf("got warnings %v, want only one about --name", warnings)
 	}
 	if got := o.RequestTimeout(); got != 7*time.Second {
-		t.Errorf("RequestTimeout: %v", got)
+		t.Errorf("RequestTimeout() = %v, want 7s", got)
 	}
 }
 
@@ -84,12 +84,12 @@ func TestKubeadm(t *testing.T) {
 		t.Errorf("warnings of an older one: %v", warnings)
 	}
 	if !reflect.DeepEqual(a, b) {
-		t.Errorf("newer %+v\nolder %+v", a, b)
+		t.Errorf("want equal options from both kubeadm versions:\nnewer %+v\nolder %+v", a, b)
 	}
 	if a.ListenClientURLs.String() != "https://10.0.0.5:2379,https://127.0.0.1:2379" ||
 		a.WatchProgressNotifyInterval != 5*time.Second || !a.ClientTLS.ClientCertAuth ||
 		a.PeerTLS.TrustedCAFile != "/etc/kubernetes/pki/etcd/ca.crt" || !a.FeatureGates.Enabled("InitialCorruptCheck") {
-		t.Errorf("options: %+v", a)
+		t.Errorf("the options do not match kubeadm's flags: %+v", a)
 	}
 	if err := a.VerifyBootstrap(t.Context()); err != nil {
 		t.Error(err)
@@ -102,10 +102,10 @@ func TestEnvironment(t *testing.T) {
 		Environ: []string{"ETCD_DATA_DIR=/there", "ETCD_PRE_VOTE=false", "ETCD_SERVICE_HOST=10.0.0.1", "ETCD_VERSION=v3.7.4", "ETCD_METRICS=", "PATH=/bin"},
 	})
 	if o.Name != "here" || o.DataDir != "/there" || o.PreVote || o.Metrics != MetricsBasic {
-		t.Errorf("options: %+v", o)
+		t.Errorf("the options do not match the flags and variables: %+v", o)
 	}
 	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_VERSION", "ETCD_SERVICE_HOST"}) {
-		t.Errorf("warnings: %v", warnings)
+		t.Errorf("got warnings %v, want ones about ETCD_VERSION and ETCD_SERVICE_HOST", warnings)
 	}
 }
 
@@ -116,14 +116,14 @@ func TestEnvironmentErrors(t *testing.T) {
 	}
 	_, _, err = Load(Input{Environ: []string{"ETCD_HEARTBEAT_INTERVAL=100 # ms"}})
 	if err == nil || err.Error() != `invalid value "100 # ms" for ETCD_HEARTBEAT_INTERVAL: parse error` || errors.Is(err, ErrUsage) {
-		t.Errorf("bad value: %v", err)
+		t.Errorf("invalid variable: got error %v, want a parse error that is not ErrUsage", err)
 	}
 }
 
 func TestHelpAndVersionFlags(t *testing.T) {
 	for args, want := range map[string]error{"-h": ErrHelp, "--help": ErrHelp, "--version": ErrVersion, "-version": ErrVersion} {
 		if _, _, err := Load(Input{Args: []string{args}}); !errors.Is(err, want) {
-			t.Errorf("%s: %v", args, err)
+			t.Errorf("%s: got error %v, want ErrHelp for help and ErrVersion for version", args, err)
 		}
 	}
 }
@@ -152,10 +152,10 @@ auto-compaction-mode: revision
 auto-compaction-retention: "1000"
 datastore: postgres://db/kine
 `)
-	// The file wins over the arguments, and over the environment as a whole.
+	// With a configuration file, all other arguments and all environment variables are ignored.
 	o, warnings := load(t, Input{Args: []string{"--config-file", path, "--name=other"}, Environ: []string{"ETCD_DATA_DIR=/other", "ETCD_FOO=1"}})
 	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_DATA_DIR"}) {
-		t.Errorf("warnings: %v", warnings)
+		t.Errorf("got warnings %v, want one about ETCD_DATA_DIR", warnings)
 	}
 	want := Default()
 	want.Name, want.DataDir, want.Datastore = "m1", "/var/lib/etcd", "postgres://db/kine"
@@ -176,14 +176,14 @@ datastore: postgres://db/kine
 		t.Errorf("got  %+v\nwant %+v", o, want)
 	}
 	if c, err := o.AutoCompaction(); err != nil || c != (Compaction{Revisions: 1000}) {
-		t.Errorf("compaction: %v %v", c, err)
+		t.Errorf("AutoCompaction() = %v, %v; want 1000 revisions", c, err)
 	}
 }
 
 func TestFileByEnvironment(t *testing.T) {
 	path := writeFile(t, `{"name": "m1"}`)
 	if o, _ := load(t, Input{Environ: []string{"ETCD_CONFIG_FILE=" + path, "ETCD_NAME=m2"}}); o.Name != "m1" {
-		t.Errorf("name: %q", o.Name)
+		t.Errorf("got name %q, want m1 from the file", o.Name)
 	}
 }
 
@@ -214,7 +214,7 @@ client-transport-security: {crl-file: misplaced.crl}
 	if o.WatchProgressNotifyInterval != 5*time.Second || o.SnapshotCatchUpEntries != 7 ||
 		!reflect.DeepEqual(o.PeerTLS, TLS{CertFile: "p.crt", SkipClientSANVerify: true}) ||
 		o.FeatureGates.String() != "InitialCorruptCheck=true,LeaseCheckpoint=false" {
-		t.Errorf("options: %+v", o)
+		t.Errorf("the options do not match the file: %+v", o)
 	}
 }
 
@@ -237,11 +237,11 @@ func TestFileErrors(t *testing.T) {
 		}
 	}
 	if _, _, err := Load(Input{Args: []string{"--config-file", "/nonexistent"}}); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("no file: %v", err)
+		t.Errorf("missing file: got error %v, want ErrNotExist", err)
 	}
 }
 
-// TestAliases checks that each alias sets its successor.
+// TestAliases checks that each old flag name sets the flag or feature gate that replaces it.
 func TestAliases(t *testing.T) {
 	for _, a := range aliases() {
 		o := Default()
@@ -258,15 +258,15 @@ func TestAliases(t *testing.T) {
 		}
 		warnings, err := f.applyAliases(map[string]bool{a.old: true})
 		if err != nil || len(warnings) != 1 {
-			t.Errorf("%s: %v %v", a.old, warnings, err)
+			t.Errorf("%s: got warnings %v and error %v, want one warning and no error", a.old, warnings, err)
 		}
 		if a.flag != "" {
 			if got := f.Lookup(a.flag).Value.String(); got != text {
-				t.Errorf("%s=%s: --%s is %q", a.old, text, a.flag, got)
+				t.Errorf("%s=%s: --%s is %q, want the alias's value", a.old, text, a.flag, got)
 			}
 		}
 		if a.gate != "" && o.FeatureGates.String() != a.gate+"=true" {
-			t.Errorf("%s: gates are %v", a.old, o.FeatureGates)
+			t.Errorf("%s: gates are %v, want only the alias's gate enabled", a.old, o.FeatureGates)
 		}
 	}
 }
@@ -284,11 +284,11 @@ func valueUnlike(def string) string {
 func TestAliasYieldsToItsSuccessor(t *testing.T) {
 	o, _ := load(t, Input{Args: strings.Fields("--max-learners=3 --experimental-max-learners=2 --feature-gates=InitialCorruptCheck=false --experimental-initial-corrupt-check")})
 	if o.MaxLearners != 3 || o.FeatureGates.Enabled("InitialCorruptCheck") {
-		t.Errorf("learners %d, gates %v", o.MaxLearners, o.FeatureGates)
+		t.Errorf("got MaxLearners %d and gates %v, want 3 and InitialCorruptCheck=false", o.MaxLearners, o.FeatureGates)
 	}
 	_, _, err := Load(Input{Args: []string{"--experimental-max-learners=x"}})
 	if !errors.Is(err, ErrUsage) || err.Error() != `invalid value "x" for flag -experimental-max-learners: parse error` {
-		t.Errorf("bad value: %v", err)
+		t.Errorf("invalid value: got error %v, want an ErrUsage that names the alias", err)
 	}
 }
 
@@ -301,7 +301,7 @@ func TestInertFlagsWarnOnce(t *testing.T) {
 		}
 		_, warnings := load(t, Input{Args: []string{"--" + in.name + "=" + text}})
 		if got := warnedFlags(warnings); !slices.Equal(got, []string{in.name}) {
-			t.Errorf("%s: %v", in.name, warnings)
+			t.Errorf("%s: got warnings %v, want one about this flag", in.name, warnings)
 		}
 	}
 }
@@ -309,14 +309,14 @@ func TestInertFlagsWarnOnce(t *testing.T) {
 func TestObsoleteFlagsDoNotWarn(t *testing.T) {
 	_, warnings := load(t, Input{Args: []string{"-v", "--snapshot", "--cluster-active-size=3"}})
 	if got := warnedFlags(warnings); len(got) != 0 {
-		t.Errorf("warnings: %v", got)
+		t.Errorf("got warnings about %v, want none", got)
 	}
 }
 
 func TestBcryptCost(t *testing.T) {
 	for cost, want := range map[string][]string{"3": {"bcrypt-cost"}, "4": nil, "31": nil, "32": {"bcrypt-cost"}} {
 		if _, warnings := load(t, Input{Args: []string{"--bcrypt-cost=" + cost}}); !slices.Equal(warnedFlags(warnings), want) {
-			t.Errorf("cost %s: %v", cost, warnings)
+			t.Errorf("cost %s: got warnings %v, want one about the cost only if it is outside 4 to 31", cost, warnings)
 		}
 	}
 }
@@ -334,7 +334,7 @@ func TestAutoCompaction(t *testing.T) {
 	} {
 		o := Options{AutoCompactionMode: c.mode, AutoCompactionRetention: c.retention}
 		if got, err := o.AutoCompaction(); err != nil || got != c.want {
-			t.Errorf("%s %s: %v %v", c.mode, c.retention, got, err)
+			t.Errorf("mode %s, retention %s: wrong compaction %v, or error %v", c.mode, c.retention, got, err)
 		}
 	}
 }
@@ -343,11 +343,11 @@ func TestAutoCompaction(t *testing.T) {
 func TestAdvertise(t *testing.T) {
 	o, _ := load(t, Input{Args: []string{"--name=abc"}})
 	if o.InitialCluster != "abc=http://localhost:2380" || o.DataDir != "abc.etcd" {
-		t.Errorf("cluster %q, dir %q", o.InitialCluster, o.DataDir)
+		t.Errorf("got cluster %q and data directory %q, want both derived from the name abc", o.InitialCluster, o.DataDir)
 	}
 	o, _ = load(t, Input{Args: strings.Fields("--name=abc --initial-advertise-peer-urls=http://127.0.0.1:2,http://127.0.0.1:1,http://127.0.0.1:2")})
 	if o.InitialCluster != "abc=http://127.0.0.1:1,abc=http://127.0.0.1:2" {
-		t.Errorf("cluster %q", o.InitialCluster)
+		t.Errorf("got cluster %q, want sorted URLs without duplicates", o.InitialCluster)
 	}
 	o, _ = load(t, Input{Args: strings.Fields("--name=abc --listen-peer-urls=http://0.0.0.0:77")})
 	want := "abc=http://localhost:2380"
@@ -370,7 +370,7 @@ func TestVerifyBootstrap(t *testing.T) {
 	} {
 		o, _ := load(t, Input{Args: strings.Fields(args)})
 		if err := o.VerifyBootstrap(t.Context()); (err == nil) != ok {
-			t.Errorf("%s: %v", args, err)
+			t.Errorf("%s: unexpected result of VerifyBootstrap: %v", args, err)
 		}
 	}
 }
@@ -381,10 +381,10 @@ func TestGates(t *testing.T) {
 		t.Fatal(err)
 	}
 	if g.Enabled("LeaseCheckpoint") || !g.Enabled("PriorityRequest") || !g.Enabled("FastLeaseKeepAlive") || g.Enabled("AllBeta") {
-		t.Errorf("gates: %v", g)
+		t.Errorf("the wrong gates are enabled: %v", g)
 	}
 	if got := g.Features(); !slices.Equal(got, []Feature{{"CompactHashCheck", "ALPHA", true}, {"InitialCorruptCheck", "ALPHA", true}, {"SetMemberLocalAddr", "ALPHA", true}}) {
-		t.Errorf("features: %v", got)
+		t.Errorf("got features %v, want the three gates that have an effect, all enabled", got)
 	}
 }
 
@@ -397,7 +397,7 @@ func TestHelp(t *testing.T) {
 	lines := strings.Split(text.String(), "\n")
 	for _, line := range lines {
 		if len(line) > helpWidth+20 && !strings.Contains(line, "log-rotation-config-json") {
-			t.Errorf("%d columns: %s", len(line), line)
+			t.Errorf("a help line is too long, %d columns: %s", len(line), line)
 		}
 	}
 	o := Default()
@@ -424,7 +424,7 @@ func TestVersion(t *testing.T) {
 	lines := strings.Split(text.String(), "\n")
 	if lines[0] != "etcd Version: 3.7.4" || !strings.HasPrefix(lines[1], "Git SHA: ") ||
 		!strings.HasPrefix(lines[2], "Go Version: go1.") || !strings.HasPrefix(lines[3], "Go OS/Arch: ") || lines[4] != "Keelson Version: 0.1.0" {
-		t.Errorf("%s", text)
+		t.Errorf("want etcd's four version lines and then Keelson's, got:\n%s", text)
 	}
 }
 
@@ -442,7 +442,7 @@ func TestBackups(t *testing.T) {
 	} {
 		o, warnings := load(t, in)
 		if !reflect.DeepEqual(o, want) || len(warnedFlags(warnings)) > 0 {
-			t.Errorf("%+v: warnings %v, options %+v", in, warnings, o)
+			t.Errorf("%+v: got warnings %v and options %+v, want no warnings and the given backup options", in, warnings, o)
 		}
 	}
 	for args, says := range map[string]string{
@@ -469,7 +469,7 @@ func TestDeprecatedFlags(t *testing.T) {
 	} {
 		_, warnings := load(t, Input{Args: []string{args}})
 		if !slices.ContainsFunc(warnings, func(w Warning) bool { return strings.Contains(w.Text, says) }) {
-			t.Errorf("%s: %v", args, warnings)
+			t.Errorf("%s: got warnings %v, want etcd's deprecation notice", args, warnings)
 		}
 	}
 }

@@ -8,26 +8,26 @@ import (
 	"time"
 )
 
-// Discovery says how a new member finds the others through another etcd. In a configuration file it is the section
-// discovery-config, with etcd's keys.
+// Discovery configures how a new member finds the other members through a separate etcd cluster, the discovery service.
+// In a configuration file, these options are in the section discovery-config and use etcd's key names.
 type Discovery struct {
 	// URL and Proxy belong to version 2 of etcd's discovery. Validate refuses them.
 	URL   string
 	Proxy string
 	// Token names the new cluster at the discovery service. It takes the place of InitialClusterToken.
 	Token string
-	// Endpoints are the client URLs of the discovery service, an etcd.
+	// Endpoints are the client URLs of the discovery service.
 	Endpoints []string
 	// Fallback is "exit". Validate refuses "proxy".
 	Fallback string
 
-	// DialTimeout bounds the login, RequestTimeout every other request.
+	// DialTimeout is the timeout for the login. RequestTimeout is the timeout for every other request.
 	DialTimeout    time.Duration
 	RequestTimeout time.Duration
-	// KeepAliveTime is the interval of pings, KeepAliveTimeout how long to wait for the answer.
+	// KeepAliveTime is the interval between pings. KeepAliveTimeout is how long to wait for the answer to a ping.
 	KeepAliveTime    time.Duration
 	KeepAliveTimeout time.Duration
-	// MaxSendBytes and MaxReceiveBytes bound the messages. 0: the defaults of etcd's client.
+	// MaxSendBytes and MaxReceiveBytes limit the size of a message. 0 means the default of etcd's client.
 	MaxSendBytes    int
 	MaxReceiveBytes int
 
@@ -43,10 +43,10 @@ type Discovery struct {
 	// InsecureSkipVerify accepts any certificate.
 	InsecureSkipVerify bool
 
-	// Username is a name, or name:password if there is no Password. EnsureDefaults separates them.
+	// Username may have the form name:password if Password is empty. EnsureDefaults then splits it into the two fields.
 	Username string
 	Password string
-	// AuthToken replaces Username and Password.
+	// AuthToken, if set, is used instead of Username and Password.
 	AuthToken string
 }
 
@@ -59,7 +59,7 @@ func defaultDiscovery() Discovery {
 	}
 }
 
-// discoverySection has etcd's keys for a Discovery.
+// discoverySection is the layout of a Discovery in etcd's configuration file.
 type discoverySection struct {
 	Token  *string         `json:"token"`
 	Client discoveryClient `json:"client"`

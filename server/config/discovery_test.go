@@ -49,7 +49,7 @@ discovery-config:
 		if !reflect.DeepEqual(o, want) || len(warnedFlags(warnings)) > 0 {
 			t.Errorf("%+v: warnings %v\n got %+v\nwant %+v", in, warnings, o, want)
 		}
-		// Until the others are found, the initial cluster is this member.
+		// Until discovery has found the other members, the initial cluster holds only this member.
 		if c, err := o.Founders(); err != nil || len(c) != 1 || c["m1"].String() != defaultPeerURL {
 			t.Errorf("the initial cluster is %v, %v", c, err)
 		}
@@ -69,7 +69,7 @@ func TestDiscoveryFile(t *testing.T) {
 		t.Errorf("got  %+v\nwant %+v", o.Discovery, want)
 	}
 	if got := warnedFlags(warnings); !slices.Equal(got, []string{"discovery-config.client.cacert", "discovery-config.client.secure.cert-file", "discovery-config.endpoints"}) {
-		t.Errorf("warnings: %v", warnings)
+		t.Errorf("got warnings %v, want one for each of the three unknown keys", warnings)
 	}
 	for text, want := range map[string]string{
 		"    dial-timeout: 5x\n":              `discovery-config: "5x" must be a duration such as 1h30m, or a number of nanoseconds`,
@@ -88,7 +88,7 @@ func TestDiscoveryFile(t *testing.T) {
 func TestDiscoveryUser(t *testing.T) {
 	for user, want := range map[string][]string{"me": {"discovery-user"}, "me:pw": nil} {
 		if _, warnings := load(t, Input{Args: []string{"--discovery-endpoints=a:1", "--discovery-token=t", "--discovery-user=" + user}}); !slices.Equal(warnedFlags(warnings), want) {
-			t.Errorf("%s: %v", user, warnings)
+			t.Errorf("user %s: got warnings %v, want one about the user only if the password is missing", user, warnings)
 		}
 	}
 }

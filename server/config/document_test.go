@@ -48,7 +48,7 @@ func TestEveryKeyNamesItself(t *testing.T) {
 	for key := range keysOf(reflect.TypeFor[Options]()) {
 		_, _, err := Load(Input{Args: []string{"--config-file", writeFile(t, key+": [[{a: [b]}]]")}})
 		if err == nil || !strings.Contains(err.Error(), ".yaml: "+key+": expected ") {
-			t.Errorf("%s: %v", key, err)
+			t.Errorf("%s: got error %v, want one that names the key", key, err)
 		}
 	}
 }
@@ -73,7 +73,7 @@ func TestFileEncodings(t *testing.T) {
 		"nothing for a key":  plain + "cors:\ndata-dir:\nclient-transport-security:\n",
 	} {
 		if o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, text)}}); !reflect.DeepEqual(o, want) || len(warnedFlags(warnings)) > 0 {
-			t.Errorf("%s: %+v, %v", name, o, warnings)
+			t.Errorf("%s: got options %+v and warnings %v, want the options of the plain file and no warnings", name, o, warnings)
 		}
 	}
 }
@@ -81,7 +81,7 @@ func TestFileEncodings(t *testing.T) {
 func TestEmptyFile(t *testing.T) {
 	for _, text := range []string{"", "# nothing\n"} {
 		if _, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, text)}}); !slices.Equal(warnedFlags(warnings), []string{"config-file"}) {
-			t.Errorf("%q: %v", text, warnings)
+			t.Errorf("file %q: got warnings %v, want one about config-file", text, warnings)
 		}
 	}
 }
@@ -89,10 +89,10 @@ func TestEmptyFile(t *testing.T) {
 func TestDuplicateKeys(t *testing.T) {
 	o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, "wal-dir: a\nwal-dir: b\nData-dir: c\ndata-dir: d\npeer-transport-security: {auto-tls: true, auto-tls: false}\n")}})
 	if o.WALDir != "b" || o.DataDir != "d" || o.PeerTLS.AutoTLS {
-		t.Errorf("%+v", o)
+		t.Errorf("got options %+v, want WALDir b, DataDir d and no peer AutoTLS", o)
 	}
 	if got := warnedFlags(warnings); !slices.Equal(got, []string{"wal-dir", "auto-tls", "Data-dir"}) {
-		t.Errorf("warnings: %v", warnings)
+		t.Errorf("got warnings %v, want one for each duplicate key", warnings)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestLevels(t *testing.T) {
 		for _, w := range []string{word, strings.ToUpper(word)} {
 			o, _ := load(t, Input{Args: []string{"--log-level=" + w}})
 			if got, err := o.Level(); err != nil || got != want {
-				t.Errorf("%q: %v, %v", w, got, err)
+				t.Errorf("--log-level=%q: wrong level %v, or error %v", w, got, err)
 			}
 		}
 	}

@@ -15,10 +15,10 @@ const (
 	ownPrefix  = "KEELSON_"
 )
 
-// Variables returns the environment variables that set a flag, in order of precedence.
+// Variables returns the environment variables that can set the named flag, in order of precedence.
 //
-// etcd's flags have etcd's variables. Keelson's own flags use the prefix KEELSON_, because other programs use names such as
-// ETCD_BACKUP_DIR. Their older ETCD_ names still work.
+// Flags that etcd also has use the prefix ETCD_. Keelson's own flags use KEELSON_, because other programs use names such as
+// ETCD_BACKUP_DIR. The older ETCD_ variables for Keelson's own flags still work.
 func Variables(name string) []string {
 	o := Default()
 	return newFlags(&o).variables(name)
@@ -35,7 +35,7 @@ func variable(prefix, name string) string {
 	return prefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 }
 
-// environ returns the variables that may be meant for this server.
+// environ returns the variables in list whose names start with ETCD_ or KEELSON_.
 func environ(list []string) map[string]string {
 	env := map[string]string{}
 	for _, entry := range list {
@@ -91,7 +91,8 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	return warnings, errors.Join(append(errs, err)...)
 }
 
-// set sets a flag from a variable. Errors for etcd's flags match etcd's. Errors for Keelson's flags add the expected format.
+// set sets a flag to the value of an environment variable. For Keelson's own flags, an error also describes the expected format.
+// For the other flags, the errors match etcd's.
 func (f *flags) set(name, value string) error {
 	err := f.Set(name, value)
 	if err == nil || !f.own(name) {
@@ -149,7 +150,8 @@ func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Wa
 			warnings = append(warnings, Warning{old, "ignored: a flag or a variable that begins with " + ownPrefix + " overrides it"})
 			continue
 		}
-		// Do not blame this variable for earlier errors. With a schedule, Validate checks all options later.
+		// Skip validation if the options are already invalid: this variable would get the blame.
+		// Also skip it if there is a backup schedule. Validate then checks all options later.
 		validate := !strict && f.options.validateOwn() == nil
 		why := f.set(name, env[old])
 		if why == nil && validate {

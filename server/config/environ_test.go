@@ -26,11 +26,11 @@ func TestVariablesOfOtherPrograms(t *testing.T) {
 		o, warnings := load(t, Input{Environ: []string{environ}})
 		name, value, _ := strings.Cut(environ, "=")
 		if got := warnedFlags(warnings); !slices.Equal(got, []string{name}) {
-			t.Errorf("%s: warnings about %v", environ, warnings)
+			t.Errorf("%s: got warnings %v, want one about this variable", environ, warnings)
 		}
 		for _, w := range warnings {
 			if w.Flag == name && (!strings.Contains(w.Text, "KEELSON_"+strings.TrimPrefix(name, "ETCD_")) || strings.Contains(w.Text, value+" ")) {
-				t.Errorf("%s: %s", environ, w.Text)
+				t.Errorf("%s: the warning must name the KEELSON_ variable and omit the value: %s", environ, w.Text)
 			}
 		}
 		if o.BackupDir != "" || o.BackupKeep != 0 || o.BackupKeepFor != 0 || o.BackupS3Bucket != "" || o.HistoryRetention != 0 || o.DatastorePasswordFile != "" {
@@ -39,7 +39,7 @@ func TestVariablesOfOtherPrograms(t *testing.T) {
 	}
 }
 
-// TestOlderVariablesStop checks that an invalid value is fatal if ignoring it would lose backups or the database.
+// TestOlderVariablesStop checks that an invalid variable is an error if ignoring it would stop backups or select the wrong database.
 func TestOlderVariablesStop(t *testing.T) {
 	for environ, says := range map[string]string{
 		"ETCD_BACKUP_SCHEDULE=@daily":                                           "--backup-schedule needs a place for the backups",
@@ -75,7 +75,7 @@ func TestOwnVariables(t *testing.T) {
 	} {
 		o, warnings := load(t, Input{Args: strings.Fields(c.args), Environ: append(strings.Fields(c.environ), schedule...)})
 		if o.BackupDir != c.dir || o.BackupS3Bucket != c.bucket || !slices.Equal(warnedFlags(warnings), c.warnedFlags) {
-			t.Errorf("%+v: dir %q, bucket %q, %v", c, o.BackupDir, o.BackupS3Bucket, warnings)
+			t.Errorf("want %+v, got dir %q, bucket %q, warnings %v", c, o.BackupDir, o.BackupS3Bucket, warnings)
 		}
 	}
 	_, _, err := Load(Input{Args: []string{"--history-retention=1h"}, Environ: []string{"KEELSON_HISTORY_RETENTION=2h"}})
@@ -83,7 +83,7 @@ func TestOwnVariables(t *testing.T) {
 		t.Errorf("flag and variable: %v", err)
 	}
 	if o, _ := load(t, Input{Environ: []string{"ETCD_HISTORY_RETENTION=2h", "ETCD_SNAPSHOT_DIR=/x", "ETCD_DATASTORE=postgres://db/a"}}); o.HistoryRetention != 2*time.Hour || o.SnapshotDir != "/x" || o.Datastore != "postgres://db/a" {
-		t.Errorf("%+v", o)
+		t.Errorf("the options do not match the ETCD_ variables: %+v", o)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestVariablesOfKubernetes(t *testing.T) {
 		}
 	}
 	if _, warnings := load(t, Input{Environ: append(environ, "KEELSON_ANYTHING=1")}); len(warnedFlags(warnings)) > 0 {
-		t.Errorf("warnings: %v", warnings)
+		t.Errorf("got warnings %v, want none about KEELSON_ variables", warnings)
 	}
 	o := Default()
 	f, own := newFlags(&o), 0

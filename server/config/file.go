@@ -51,7 +51,7 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	return append(warnings, inertWarnings(given)...), nil
 }
 
-// unknown returns a warning for each unknown key. etcd ignores them silently, which can hide a misplaced certificate.
+// unknown returns a warning for each unknown key. etcd is silent here, so a cert-file key in the wrong section can go unnoticed.
 func (doc document) unknown() []Warning {
 	warnings := unknownIn(doc, "", fileKeys())
 	for section, fields := range map[string]reflect.Type{
@@ -114,7 +114,7 @@ func keysOf(t reflect.Type) map[string]bool {
 	return keys
 }
 
-// applyAliases renames the keys of older releases, unless the file has the successor too.
+// applyAliases renames the keys of older releases. If the file has both the old and the current name, the old key is dropped.
 func (doc document) applyAliases() ([]Warning, error) {
 	var warnings []Warning
 	var gates Gates

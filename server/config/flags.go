@@ -15,7 +15,7 @@ type group struct {
 	unused bool // the flags have no effect
 }
 
-// flags holds a server's flags and their order in the help. Package flag parses -name, --name and --name=value as etcd does.
+// flags holds a server's flags and their order in the help text. As in etcd, the forms -name, --name and --name=value all work.
 type flags struct {
 	*flag.FlagSet
 	options *Options // filled by parsing

@@ -131,7 +131,7 @@ func (g Gates) spread(given map[string]bool) {
 	}
 }
 
-// UnmarshalJSON reads the comma-separated list that a configuration file has.
+// UnmarshalJSON parses a JSON string that holds a comma-separated list, as in a configuration file.
 func (g *Gates) UnmarshalJSON(data []byte) error {
 	var list string
 	if err := json.Unmarshal(data, &list); err != nil {

@@ -12,7 +12,7 @@ import (
 
 const helpWidth = 100
 
-// UsageLine is the hint that follows an error of the command line.
+// UsageLine is the hint that is printed after a command-line error.
 const UsageLine = "'keelson --help' lists all options."
 
 // Help writes the flags by group, each with its default.
@@ -65,14 +65,14 @@ func wrap(w *strings.Builder, text string) {
 type Build struct {
 	// Version is Keelson's version.
 	Version string
-	// Commit is the commit that it was built from, if known.
+	// Commit is the Git commit that the binary was built from, if known.
 	Commit string
 }
 
 // EtcdVersion returns the etcd version whose behaviour and API this server implements.
 func EtcdVersion() string { return version.Version }
 
-// Version writes etcd's lines, which scripts read, and then Keelson's own.
+// Version writes the lines of "etcd --version", which scripts parse, and then a line with Keelson's version.
 func Version(w io.Writer, b Build) error {
 	commit := b.Commit
 	if commit == "" {

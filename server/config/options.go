@@ -13,7 +13,7 @@ import (
 //
 // Durations in a configuration file are whole nanoseconds, as in etcd, or texts such as "24h".
 type Options struct {
-	// ConfigFile is the configuration file that the options come from; empty: there is none.
+	// ConfigFile is the path of the configuration file that the options come from. It is empty if no file is used.
 	ConfigFile string `json:"-"`
 	// Name is this member's name, the key of its entry in InitialCluster.
 	Name string `json:"name"`
@@ -24,14 +24,14 @@ type Options struct {
 	// Datastore is the URL of the database that holds the log; empty means SQLite under DataDir.
 	// The Datastore options exist only in Keelson.
 	Datastore string `json:"datastore"`
-	// DatastoreName distinguishes several logs in one database.
+	// DatastoreName names this cluster's log, so that several clusters can share one database.
 	DatastoreName string `json:"datastore-name"`
 	// DatastorePasswordFile holds the database's password. It keeps the password out of the URL and the process list.
 	DatastorePasswordFile string `json:"datastore-password-file"`
-	// SnapshotDir holds snapshots while they are sent. Empty means under DataDir, or TMPDIR if Datastore is set.
+	// SnapshotDir holds snapshots while they are sent. By default they are under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
 
-	// HistoryRetention is how long superseded values survive compaction, for history and rewind. Keelson only.
+	// HistoryRetention is how long old values are kept despite compaction, for the history and rewind commands. etcd lacks it.
 	HistoryRetention time.Duration `json:"history-retention"`
 
 	// BackupSchedule is a crontab(5) schedule; empty means no backups. The Backup options exist only in Keelson.
@@ -43,11 +43,11 @@ type Options struct {
 	BackupS3Endpoint string `json:"backup-s3-endpoint"`
 	BackupS3Region   string `json:"backup-s3-region"`
 	BackupS3Prefix   string `json:"backup-s3-prefix"`
-	// BackupS3CredentialsFile is an AWS credentials file; empty means variables such as AWS_ACCESS_KEY_ID.
+	// BackupS3CredentialsFile is an AWS credentials file. If it is empty, variables such as AWS_ACCESS_KEY_ID are used.
 	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
 	// BackupS3CAFile holds additional CAs that verify the S3 server.
 	BackupS3CAFile string `json:"backup-s3-trusted-ca-file"`
-	// A backup is retained if it is among the newest BackupKeep, or not older than BackupKeepFor. Both 0: retain all.
+	// The newest BackupKeep backups are retained, and so is every backup up to the age BackupKeepFor. If both are 0, all stay.
 	BackupKeep    int           `json:"backup-keep"`
 	BackupKeepFor time.Duration `json:"backup-keep-for"`
 
@@ -57,7 +57,7 @@ type Options struct {
 	ListenClientHTTPURLs URLs `json:"listen-client-http-urls"`
 	// ListenPeerURLs are where the other members reach this one.
 	ListenPeerURLs URLs `json:"listen-peer-urls"`
-	// ListenMetricsURLs are where /metrics and the health endpoints are served in addition.
+	// ListenMetricsURLs are additional URLs that serve /metrics and the health endpoints.
 	ListenMetricsURLs URLs `json:"listen-metrics-urls"`
 	// AdvertiseClientURLs is what MemberList tells clients about this member.
 	AdvertiseClientURLs URLs `json:"advertise-client-urls"`
@@ -70,13 +70,14 @@ type Options struct {
 	ClusterState string `json:"initial-cluster-state"`
 	// InitialClusterToken distinguishes clusters that have the same members. The IDs derive from it.
 	InitialClusterToken string `json:"initial-cluster-token"`
-	// StrictReconfigCheck refuses membership changes that would cost the quorum.
+	// StrictReconfigCheck refuses membership changes that would leave the cluster without a quorum.
 	StrictReconfigCheck bool `json:"strict-reconfig-check"`
 	// MaxLearners bounds the learners in a cluster.
 	MaxLearners int `json:"max-learners"`
 	// ForceNewCluster removes all other members from the stored cluster. It is unsafe.
 	ForceNewCluster bool `json:"force-new-cluster"`
-	// DNSCluster is the domain whose SRV records list the initial cluster. DNSClusterServiceName is a suffix of their names.
+	// DNSCluster is the domain whose SRV records list the initial cluster.
+	// DNSClusterServiceName is appended to the service name in those records.
 	DNSCluster            string `json:"discovery-srv"`
 	DNSClusterServiceName string `json:"discovery-srv-name"`
 	// Discovery is how the initial cluster is found through another etcd.
@@ -90,9 +91,9 @@ type Options struct {
 	PreVote bool `json:"pre-vote"`
 	// SnapshotCount is how many entries Raft applies between two snapshots.
 	SnapshotCount uint64 `json:"snapshot-count"`
-	// SnapshotCatchUpEntries is how many entries Raft keeps behind a snapshot for slow followers.
+	// SnapshotCatchUpEntries is how many entries from before a snapshot Raft keeps, so that slow followers can catch up.
 	SnapshotCatchUpEntries uint64 `json:"snapshot-catchup-entries"`
-	// RaftReadTimeout and RaftWriteTimeout bound one read and one write of a connection between members.
+	// RaftReadTimeout and RaftWriteTimeout are the timeouts for one read and one write on a connection between members.
 	RaftReadTimeout  time.Duration `json:"-"`
 	RaftWriteTimeout time.Duration `json:"-"`
 
@@ -106,17 +107,17 @@ type Options struct {
 	// TLSMinVersion and TLSMaxVersion are "TLS1.2", "TLS1.3" or empty for Go's default.
 	TLSMinVersion string `json:"tls-min-version"`
 	TLSMaxVersion string `json:"tls-max-version"`
-	// CORS are the origins that browsers may call from; "*" or none means all.
+	// CORS lists the origins that browsers may call from. "*" or an empty list allows all.
 	CORS List `json:"cors"`
-	// HostWhitelist are the host names that plaintext HTTP requests may carry; "*" or none means all.
+	// HostWhitelist lists the allowed Host headers of plaintext HTTP requests. "*" or an empty list allows all.
 	HostWhitelist List `json:"host-whitelist"`
 
 	// QuotaBackendBytes is the store size that raises the NOSPACE alarm. A negative value means no limit.
 	QuotaBackendBytes int64 `json:"quota-backend-bytes"`
-	// BootstrapDefragThreshold is the free space, in megabytes, that triggers a defragmentation at startup.
-	// With 0, space is released only while serving.
+	// BootstrapDefragThreshold is the unused space in the database, in megabytes, that triggers a defragmentation at startup.
+	// 0 disables that. Space is then released only while the server runs.
 	BootstrapDefragThreshold uint `json:"bootstrap-defrag-threshold-megabytes"`
-	// MaxTxnOps bounds the operations of a transaction, MaxRequestBytes the size of a request.
+	// MaxTxnOps limits the number of operations in a transaction. MaxRequestBytes limits the size of a request.
 	MaxTxnOps       uint `json:"max-txn-ops"`
 	MaxRequestBytes uint `json:"max-request-bytes"`
 	// MaxConcurrentStreams bounds the streams of one connection.
@@ -135,7 +136,7 @@ type Options struct {
 	// read: as a duration (a bare number counts hours), or as a number of revisions. "0" compacts nothing.
 	AutoCompactionMode      string `json:"auto-compaction-mode"`
 	AutoCompactionRetention string `json:"auto-compaction-retention"`
-	// CompactionBatchLimit is the number of revisions scrubbed per batch. CompactionSleepInterval is the pause between batches.
+	// CompactionBatchLimit is how many compacted revisions one batch deletes. CompactionSleepInterval is the pause between batches.
 	CompactionBatchLimit    int           `json:"compaction-batch-limit"`
 	CompactionSleepInterval time.Duration `json:"compaction-sleep-interval"`
 	// CompactHashCheckTime and CorruptCheckTime are how often members compare their hashes.
@@ -167,7 +168,7 @@ type Options struct {
 	LogFormat string `json:"log-format"`
 	// LogOutputs are "default" and "stderr" (standard error), "stdout", "systemd/journal", or paths of files.
 	LogOutputs []string `json:"log-outputs"`
-	// EnableLogRotation rotates the one file among LogOutputs as LogRotationJSON says.
+	// EnableLogRotation rotates the log file, with the settings in LogRotationJSON. LogOutputs must name only one file.
 	EnableLogRotation bool   `json:"enable-log-rotation"`
 	LogRotationJSON   string `json:"log-rotation-config-json"`
 
@@ -188,12 +189,12 @@ type TLS struct {
 	TrustedCAFile  string `json:"trusted-ca-file"`
 	// CRLFile lists certificates that are no longer valid.
 	CRLFile string `json:"-"`
-	// AutoTLS makes a self-signed certificate where none is given.
+	// AutoTLS creates a self-signed certificate if no certificate is configured.
 	AutoTLS bool `json:"auto-tls"`
 	// AllowedCNs and AllowedHostnames restrict the accepted client certificates. At most one of them may be set.
 	AllowedCNs       []string `json:"allowed-cn"`
 	AllowedHostnames []string `json:"allowed-hostname"`
-	// SkipClientSANVerify accepts a peer's certificate from any address.
+	// SkipClientSANVerify skips the check that a peer connects from a host named in its certificate.
 	SkipClientSANVerify bool `json:"skip-client-san-verification"`
 }
 

@@ -52,7 +52,7 @@ Every flag of ` + "`keelson`" + ` is here, with its environment variable and its
 			fl := f.Lookup(name)
 			variable := f.variables(name)[0]
 			if name == "version" {
-				variable = "" // etcd refuses it
+				variable = "" // etcd refuses ETCD_VERSION
 			}
 			fmt.Fprintf(text, "| `--%s` | %s | %s | %s |\n", name, cell(variable), cell(fl.DefValue), escape(fl.Usage))
 		}

@@ -61,12 +61,13 @@ func TestEtcdSaysSo(t *testing.T) {
 	}
 }
 
-// TestEtcdTakesLevels relies on the order of etcd's checks. An unknown level panics before the bad URL causes exit code 1.
+// TestEtcdTakesLevels checks that etcd accepts each log level. etcd parses the level first, and panics if it is unknown.
+// So exit code 1, caused by the invalid URL, shows that the level was accepted.
 func TestEtcdTakesLevels(t *testing.T) {
 	for word := range levels() {
 		for _, w := range []string{word, strings.ToUpper(word)} {
 			if exit, output := run(t, "--log-level="+w, "--listen-peer-urls=http://foo:1"); exit != 1 {
-				t.Errorf("%q: exit code %d\n%s", w, exit, output)
+				t.Errorf("level %q: exit code %d, want 1\n%s", w, exit, output)
 			}
 		}
 	}

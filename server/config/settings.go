@@ -17,7 +17,7 @@ type Setting struct {
 func (o *Options) Settings() []Setting {
 	now := *o
 	settings := []Setting{{configFile, o.ConfigFile}}
-	f := newFlags(&now) // the flags take their values from now
+	f := newFlags(&now) // the flags point to the fields of this copy
 	for _, g := range f.groups {
 		for _, name := range g.flags {
 			if !g.unused && name != configFile && name != "version" && name != discoveryPassword {
@@ -81,7 +81,8 @@ func secretFlags() []string {
 	return []string{"datastore", "discovery-endpoints", "discovery-user", "discovery-password", "backup-s3-endpoint", "user", "password", "to-user", "endpoint", "s3-access-key", "s3-secret-key", "s3-session-token"}
 }
 
-// withoutSecrets returns only the scheme, user, host and path of a URL. Parameters and non-URL text may contain passwords.
+// withoutSecrets returns only the scheme, user, host and path of a URL.
+// It hides the query, and any text that is not a URL, because both may contain passwords.
 func withoutSecrets(text string) string {
 	if text == "" || text == DatastoreMemory {
 		return text

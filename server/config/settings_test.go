@@ -76,12 +76,12 @@ func TestSettingsHaveNoSecrets(t *testing.T) {
 	} {
 		o, _ := load(t, Input{Args: args})
 		if text := fmt.Sprint(o.Settings()); strings.Contains(text, "s3cret") {
-			t.Errorf("%q: %s", args, text)
+			t.Errorf("%q: the settings show the secret: %s", args, text)
 		}
 	}
 	o, _ := load(t, Input{Args: []string{"--datastore=postgres://me:s3cret@db/etcd?sslmode=disable"}})
 	if got := settings(o)["datastore"]; got != "postgres://me@db/etcd?…" {
-		t.Errorf("datastore: %v", got)
+		t.Errorf("got datastore %v, want the URL without password and query", got)
 	}
 }
 

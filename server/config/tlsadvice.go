@@ -6,9 +6,9 @@ import "slices"
 type tlsSide struct {
 	tls    TLS
 	urls   URLs
-	more   URLs   // share the TLS settings, but may be plaintext on purpose
+	more   URLs   // further URLs with the same TLS settings; they may be plaintext on purpose
 	name   string // "client" or "peer", as in the names of most flags
-	prefix string // prefix of the remaining flags
+	prefix string // "" or "peer-", for flags such as --auto-tls and --peer-auto-tls
 	cn     string // name of the option that sets AllowedCNs
 	plain  string // the schemes without TLS, as etcd calls them
 }
@@ -47,7 +47,7 @@ func (s tlsSide) unused() []Warning {
 	return ws
 }
 
-// authentication warns where more certificates are accepted than the options seem to say.
+// authentication warns if the server accepts more client certificates than the options suggest.
 func (s tlsSide) authentication() []Warning {
 	auth, ca := s.prefix+"client-cert-auth", s.prefix+"trusted-ca-file"
 	// With self-signed certificates, members verify no peers. The server logs that when it creates the certificates.

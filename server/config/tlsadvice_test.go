@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestTLSAdvice checks the warnings about unused or ineffective TLS options. The warnings with a URL are etcd's.
+// TestTLSAdvice checks the warnings about unused or ineffective TLS options. Warnings that contain a URL use etcd's wording.
 func TestTLSAdvice(t *testing.T) {
 	const (
 		https     = "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1 --cert-file=a --key-file=b "

@@ -14,7 +14,7 @@ import (
 // URLs is a sorted list of listen or advertise URLs. The schemes are http, https, unix and unixs.
 type URLs []url.URL
 
-// ParseURLs reads a comma-separated list, with etcd's errors.
+// ParseURLs parses a comma-separated list. Its error messages match etcd's.
 func ParseURLs(list string) (URLs, error) {
 	var urls URLs
 	for text := range strings.SplitSeq(list, ",") {
@@ -48,7 +48,7 @@ func parseURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// mustURLs is for the defaults, which are constants.
+// mustURLs is like ParseURLs but panics on error. It is for the constant default URLs.
 func mustURLs(list string) URLs {
 	urls, err := ParseURLs(list)
 	if err != nil {
@@ -82,7 +82,7 @@ func (us *URLs) Set(list string) error {
 	return nil
 }
 
-// UnmarshalJSON reads the comma-separated list that a configuration file has.
+// UnmarshalJSON parses a JSON string that holds a comma-separated list, as in a configuration file.
 func (us *URLs) UnmarshalJSON(data []byte) error {
 	var list string
 	if err := json.Unmarshal(data, &list); err != nil {
@@ -94,7 +94,7 @@ func (us *URLs) UnmarshalJSON(data []byte) error {
 // cluster is an initial cluster: the peer URLs of each member by name.
 type cluster map[string]URLs
 
-// parseCluster reads name=url[,name=url...]; a name that comes twice has both URLs.
+// parseCluster parses name=url[,name=url...]. A member that is named more than once gets all of those URLs.
 func parseCluster(list string) (cluster, error) {
 	texts := map[string][]string{}
 	for entry := range strings.SplitSeq(list, ",") {
@@ -152,7 +152,7 @@ func clusterOf(name string, urls URLs) string {
 }
 
 // advertiseHost replaces the default advertised host by the machine's address if the server listens on 0.0.0.0.
-// Other machines could not reach "localhost". A machine without a default route keeps the default.
+// Other machines could not reach the default, "localhost". If the machine has no default route, nothing changes.
 func (o *Options) advertiseHost() {
 	for _, pair := range []struct {
 		listen    URLs

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// These errors have names in etcd too. Other validation errors differ only in their text.
+// etcd also exports these errors as variables. Other validation errors can be told apart only by their text.
 var (
 	ErrUnsetAdvertiseClientURLs = errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly")
 	ErrConflictBootstrapFlags   = errors.New(`multiple discovery or bootstrap flags are set. Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"`)
@@ -143,7 +143,7 @@ func (o *Options) validateURLs() error {
 	return nil
 }
 
-// checkBindURLs refuses host names: one may resolve to an address of another machine, or to several.
+// checkBindURLs refuses host names other than localhost. A name may resolve to another machine, or to several addresses.
 func checkBindURLs(urls URLs) error {
 	return eachHost(urls, func(u url.URL, host string) error {
 		if host != "localhost" && net.ParseIP(host) == nil {
@@ -236,7 +236,7 @@ type Compaction struct {
 	Revisions int64
 }
 
-// AutoCompaction reads AutoCompactionRetention the way AutoCompactionMode says.
+// AutoCompaction parses AutoCompactionRetention as a period or as a number of revisions, depending on AutoCompactionMode.
 func (o *Options) AutoCompaction() (Compaction, error) {
 	n, err := strconv.ParseInt(o.AutoCompactionRetention, 10, 64)
 	whole := err == nil && n >= 0

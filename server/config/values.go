@@ -24,7 +24,7 @@ func (l *List) Set(list string) error {
 	return nil
 }
 
-// UnmarshalJSON reads the comma-separated list that a configuration file has.
+// UnmarshalJSON parses a JSON string that holds a comma-separated list, as in a configuration file.
 func (l *List) UnmarshalJSON(data []byte) error {
 	var list string
 	if err := json.Unmarshal(data, &list); err != nil {
@@ -41,7 +41,7 @@ func (l List) Has(word string) bool {
 	return len(l) == 0 || slices.Contains(l, "*") || slices.Contains(l, word)
 }
 
-// origins is the flag of a List whose words are "*" or URLs.
+// origins is a flag.Value for a List of CORS origins: either "*" or URLs.
 type origins struct{ list *List }
 
 func (v origins) String() string {
@@ -62,7 +62,7 @@ func (v origins) Set(list string) error {
 	return v.list.Set(urls.String())
 }
 
-// words is the flag of a comma-separated list that keeps its order and may be empty.
+// words is a flag.Value for a comma-separated list. The list keeps its order and may be empty.
 type words struct{ list *[]string }
 
 func (v words) String() string {
@@ -77,14 +77,14 @@ func (v words) Set(list string) error {
 	return nil
 }
 
-// set is the flag of a comma-separated list that is sorted and free of duplicates.
+// set is a flag.Value for a comma-separated list. It sorts the list and removes duplicates.
 type set struct{ list *[]string }
 
 func (v set) String() string { return words(v).String() }
 
 func (v set) Set(list string) error { return (*List)(v.list).Set(list) }
 
-// choice is the flag of a word that must be one of several.
+// choice is a flag.Value that accepts one word from a fixed list.
 type choice struct {
 	value *string
 	of    []string

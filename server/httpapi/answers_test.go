@@ -25,7 +25,7 @@ type question struct {
 
 	status int
 	kind   string // content-type
-	says   string // body; in any order of lines, or as JSON, or "*" for anything
+	says   string // the expected body, compared by question.same; "*" matches any non-empty body
 }
 
 const (
@@ -127,7 +127,7 @@ func (q question) expect(t *testing.T, resp *http.Response) {
 	}
 }
 
-// same compares bodies. It ignores the header in gateway responses and the order of lines elsewhere.
+// same reports whether body matches q.says. It ignores the JSON field "header" of gateway responses, and line order in others.
 func (q question) same(body string) bool {
 	var got, want map[string]any
 	switch {
@@ -161,7 +161,7 @@ func (s *server) ask(t *testing.T, q question) {
 	q.expect(t, send(t, front.URL, q))
 }
 
-// send sends a question, and follows no redirection.
+// send sends the request of q. It does not follow redirects.
 func send(t *testing.T, base string, q question) *http.Response {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), q.method, base+q.path, strings.NewReader(q.body))

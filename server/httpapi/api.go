@@ -63,14 +63,14 @@ type Member struct {
 type Options struct {
 	Health   Health
 	Versions Versions
-	// Members backs /members on the peer URL. Nil disables the endpoint.
+	// Members provides the data for /members on the peer URL. Nil disables the endpoint.
 	Members Members
-	// Metrics backs /metrics. Nil disables the endpoint.
+	// Metrics provides the data for /metrics. Nil disables the endpoint.
 	Metrics *prometheus.Registry
 	// Gateway serves /v3/ and /v3beta/; nil leaves them out.
 	Gateway http.Handler
 	// RejectCertificateName reports whether to reject gateway requests whose client certificate has a common name.
-	// Such a client expects to act as that user, but the gateway ignores the name. Nil means never.
+	// Such a client expects to act as the user with that name, but the gateway ignores the name. If nil, no request is rejected.
 	RejectCertificateName func() bool
 	// CORS lists the allowed origins. HostWhitelist lists the allowed hosts for plaintext. Empty or "*" allows all.
 	CORS, HostWhitelist []string
@@ -82,7 +82,7 @@ type Options struct {
 	Log *slog.Logger
 }
 
-// API makes the handlers of one server's URLs.
+// API provides the HTTP handlers for a server's client, metrics and peer URLs.
 type API struct {
 	o       Options
 	metrics *healthMetrics

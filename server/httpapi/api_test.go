@@ -182,7 +182,7 @@ func TestHosts(t *testing.T) {
 			t.Errorf("%q, tls %t: %d, want %d", c.host, c.tls, w.Code, c.status)
 		}
 		if c.status == 421 && !strings.Contains(w.Body.String(), "--host-whitelist \""+strings.TrimSuffix(c.host, ":2379")+"\"") {
-			t.Errorf("%q: %s", c.host, w.Body)
+			t.Errorf("host %q: the response does not suggest --host-whitelist for it: %s", c.host, w.Body)
 		}
 	}
 }
@@ -227,7 +227,7 @@ func TestCertificateNames(t *testing.T) {
 		w := httptest.NewRecorder()
 		api.Client().ServeHTTP(w, r)
 		if w.Code != c.status {
-			t.Errorf("%+v: %d", c, w.Code)
+			t.Errorf("want %+v, got status %d", c, w.Code)
 		}
 	}
 }
@@ -240,7 +240,7 @@ func TestDisabledEndpoints(t *testing.T) {
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 		if w.Code != 404 {
-			t.Errorf("%s: %d", path, w.Code)
+			t.Errorf("%s: got status %d, want 404", path, w.Code)
 		}
 	}
 }
@@ -250,11 +250,11 @@ func TestMembers(t *testing.T) {
 	newServer(t, nil).api.Peer().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/members", nil))
 	want := `[{"id":7,"peerURLs":["http://127.0.0.1:2380"],"name":"m1","clientURLs":["http://127.0.0.1:2379"]}]` + "\n"
 	if w.Body.String() != want || w.Header().Get("X-Etcd-Cluster-ID") != "cdf818194e3a8c32" {
-		t.Errorf("%v %s", w.Header(), w.Body)
+		t.Errorf("got header %v and body %s, want the cluster ID and the member m1", w.Header(), w.Body)
 	}
 }
 
-// TestMetrics looks for the names that etcd's dashboards know.
+// TestMetrics checks that the health metrics have the names that etcd's dashboards use.
 func TestMetrics(t *testing.T) {
 	s := newServer(t, nil)
 	get := func(path string) string {
@@ -298,6 +298,6 @@ func TestVarsAreJSON(t *testing.T) {
 	newServer(t, nil).api.Client().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/debug/vars", nil))
 	var shown map[string]any
 	if err := json.Unmarshal(w.Body.Bytes(), &shown); err != nil || shown["memstats"] == nil {
-		t.Errorf("%v: %s", err, w.Body)
+		t.Errorf("want JSON with memstats, got error %v and body %s", err, w.Body)
 	}
 }

@@ -6,5 +6,5 @@
 //   - WebSockets obey --cors. etcd accepts every origin.
 //
 // The package must not know how health is determined or where a connection comes from.
-// It calls its own interfaces with a timeout. Its only state is its metrics. The handlers may be used concurrently.
+// Each health check runs with a timeout. The package's only state is its metrics. The handlers may be used concurrently.
 package httpapi

@@ -25,7 +25,8 @@ type Gateway struct {
 	conn *grpc.ClientConn
 }
 
-// jsonFactor bounds how much larger a request is in JSON. Base64 adds a third. A transaction of tiny operations grows fivefold.
+// jsonFactor is how many times larger than the gRPC request limit a JSON request may be.
+// Base64 adds a third to the size. A transaction of tiny operations is five times larger in JSON.
 const jsonFactor = 8
 
 // NewGateway returns a Gateway that dials the gRPC server on the first request. maxRequestBytes is that server's request limit.
@@ -38,7 +39,7 @@ func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error
 	if err != nil {
 		return nil, fmt.Errorf("connect the gateway: %w", err)
 	}
-	// As in etcd, a header Grpc-Metadata-X becomes the metadata x. Clients of gRPC may set any metadata, too.
+	// As in etcd, the header Grpc-Metadata-X becomes the gRPC metadata x. This is safe: gRPC clients can set any metadata anyway.
 	mux := runtime.NewServeMux(runtime.WithIncomingHeaderMatcher(runtime.LegacyHeaderMatcher), runtime.WithMarshalerOption(runtime.MIMEWildcard, &runtime.HTTPBodyMarshaler{
 		Marshaler: &marshaler{max: int64(maxRequestBytes) * jsonFactor, JSONPb: runtime.JSONPb{
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
@@ -74,7 +75,7 @@ func (m *marshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		bounded.left = m.max
 		err := d.Decode(v)
 		if messages, ok := r.(*io.PipeReader); ok && err != nil {
-			messages.CloseWithError(err) // the gateway stops reading without notifying the WebSocket
+			messages.CloseWithError(err) // notify the WebSocket handler; the gateway would just stop reading
 		}
 		return err
 	})

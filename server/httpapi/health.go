@@ -149,7 +149,7 @@ func (a *API) answer(w http.ResponseWriter, r *http.Request, kind string, chosen
 	fmt.Fprint(w, "ok\n")
 }
 
-// healthMetrics count what the endpoints answered, under etcd's names.
+// healthMetrics counts the results of the health endpoints. It uses etcd's metric names.
 type healthMetrics struct {
 	successes, failures prometheus.Counter
 	last                *prometheus.GaugeVec

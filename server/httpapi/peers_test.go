@@ -46,7 +46,7 @@ func start(t *testing.T) map[string]string {
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
 	lines := bufio.NewScanner(stderr)
 	lines.Buffer(nil, 1<<20)
-	// When it has logged all of these, the versions are decided and requests are served.
+	// Once etcd has logged all these messages, it serves requests and knows its cluster and storage versions.
 	for missing := []string{`"ready to serve client requests"`, `"cluster version is updated"`, `"new-storage-version":"3.7.0"`}; len(missing) > 0 && lines.Scan(); {
 		missing = slices.DeleteFunc(missing, func(s string) bool { return strings.Contains(lines.Text(), s) })
 	}
@@ -66,7 +66,7 @@ func TestEtcdSaysSo(t *testing.T) {
 			resp := send(t, urls["client"], question{method: "POST", path: "/v3/maintenance/alarm",
 				body: fmt.Sprintf(`{"action":"ACTIVATE","memberID":"1","alarm":%q}`, q.alarms[raised])})
 			if resp.StatusCode != 200 {
-				t.Fatalf("alarm: %s", resp.Status)
+				t.Fatalf("raising the alarm: got status %s, want 200", resp.Status)
 			}
 		}
 		q.expect(t, send(t, urls[q.url], q))

@@ -50,7 +50,8 @@ func (a *API) webSockets(gateway http.Handler) http.Handler {
 	})
 }
 
-// mayConnect reports whether a WebSocket's origin may also read ordinary responses. Browsers leave this check to the server.
+// mayConnect reports whether the request's origin may open a WebSocket. The rule is the same as for ordinary requests (CORS).
+// For WebSockets, browsers leave this check to the server.
 func (a *API) mayConnect(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" || allows(a.o.CORS, origin) {
@@ -86,11 +87,11 @@ func copyMessages(w io.Writer, conn *websocket.Conn) error {
 	}
 }
 
-// lineWriter is a response whose lines are sent as messages.
+// lineWriter is an http.ResponseWriter that sends each line as a WebSocket message.
 type lineWriter struct {
 	conn   *websocket.Conn
 	header http.Header
-	rest   []byte // a line that has no end yet
+	rest   []byte // an incomplete line, without its newline yet
 	failed func() // ends the call
 }
 
@@ -100,7 +101,7 @@ func (l *lineWriter) WriteHeader(int)     {}
 // Flush has nothing to do, but without it the gateway refuses to stream.
 func (l *lineWriter) Flush() {}
 
-// Write never fails, because the gateway would log each client that disconnects.
+// Write never returns an error. Otherwise the gateway would log an error for each client that disconnects.
 func (l *lineWriter) Write(p []byte) (int, error) {
 	size := len(p)
 	for {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// bubble is a shared connection in a synctest bubble. The test acts as the transport.
+// bubble is a connection of type shared, for use inside synctest.Test. The test plays the role of gRPC's transport.
 type bubble struct {
 	*shared
 	client *http2.Framer
@@ -60,7 +60,7 @@ func TestNoGoroutineLeak(t *testing.T) {
 					BlockFragment: headers(":method", "PUT", ":scheme", "http", ":path", path)})
 			}
 			synctest.Wait()
-			transport.WriteData(7, true, make([]byte, 100)) // waits for the window that the answer has used
+			transport.WriteData(7, true, make([]byte, 100)) // delayed: the HTTP response has used up the send window
 			if vanishes {
 				b.far.Close()
 				synctest.Wait()
@@ -84,7 +84,7 @@ func TestFirstAnswerKeepsToSettings(t *testing.T) {
 		b.client.WriteSettings(http2.Setting{ID: http2.SettingHeaderTableSize, Val: 0})
 		b.client.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true, EndStream: true,
 			BlockFragment: headers(":method", "GET", ":scheme", "http", ":path", "/")})
-		synctest.Wait() // the answer waits
+		synctest.Wait() // the response now waits for the SETTINGS ack
 		go http2.NewFramer(b, nil).WriteSettingsAck()
 		if f, err := b.client.ReadFrame(); err != nil || !f.Header().Flags.Has(http2.FlagSettingsAck) {
 			t.Fatal(f, err)
@@ -95,7 +95,7 @@ func TestFirstAnswerKeepsToSettings(t *testing.T) {
 		}
 		const sizeUpdate = 0x20 // sets the table size to 0
 		if h, ok := f.(*http2.HeadersFrame); !ok || h.HeaderBlockFragment()[0] != sizeUpdate {
-			t.Errorf("got %v", f)
+			t.Errorf("got frame %v, want HEADERS that start with a table size update", f)
 		}
 	})
 }
@@ -132,7 +132,8 @@ func TestNothingIsServedAfterGoAway(t *testing.T) {
 	})
 }
 
-// TestTransportHasItsTurn checks that endless responses do not starve the transport. The client's window never limits them.
+// TestTransportHasItsTurn checks that gRPC's transport can still write while HTTP handlers send endless responses.
+// The client's flow-control window is so large that the responses never pause.
 func TestTransportHasItsTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) {
@@ -154,7 +155,7 @@ func TestTransportHasItsTurn(t *testing.T) {
 		}
 		const calls = 10
 		for got, frames := 0, 0; got < calls; frames++ {
-			synctest.Wait() // the next answers are ready before the client reads on
+			synctest.Wait() // let the handlers queue more data before the client reads again
 			f, err := b.client.ReadFrame()
 			if err != nil {
 				t.Fatal(err)

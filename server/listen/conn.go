@@ -43,7 +43,7 @@ func (c *conn) Close() error {
 	return err
 }
 
-// fill reads one chunk and appends it to at. It stores the result as the replay buffer and returns it.
+// fill reads one chunk and appends it to the slice at. It stores the result in c.replay and returns it.
 func (c *conn) fill(at []byte) ([]byte, error) {
 	buf := make([]byte, sniffChunk)
 	n, err := c.Conn.Read(buf)
@@ -97,7 +97,7 @@ func (q *queue) Close() error {
 func (q *queue) Addr() net.Addr { return q.addr }
 
 // Credentials returns the value for grpc.Creds. This package does the TLS handshake itself.
-// The credentials only expose the result in the peer's AuthInfo, as credentials.TLSInfo.
+// The credentials only pass the TLS state to gRPC, as a credentials.TLSInfo in the peer's AuthInfo.
 func Credentials() credentials.TransportCredentials { return passthrough{} }
 
 type passthrough struct{}

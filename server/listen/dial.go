@@ -11,9 +11,9 @@ import (
 // NewClientTLS returns a function that provides the TLS configuration for dialing other members.
 // The function reloads changed files, and keeps the last good configuration if that fails. It may be called concurrently.
 //
-// CertFile and KeyFile are the optional client certificate. TrustedCAFile, the revocation list and the allowed names apply to
-// servers. An empty TrustedCAFile means the system's CAs. unverified accepts every server, which self-signed certificates
-// require.
+// CertFile and KeyFile are the optional client certificate. The server's certificate is checked against TrustedCAFile, the
+// revocation list and the allowed names. An empty TrustedCAFile means the system's CAs.
+// If unverified is true, the server's certificate chain and host name are not verified. Self-signed certificates require that.
 func NewClientTLS(o TLSOptions, unverified bool) (func() *tls.Config, error) {
 	if (o.CertFile == "") != (o.KeyFile == "") {
 		return nil, fmt.Errorf("%w[key: %v, cert: %v]", ErrNoKeyPair, o.KeyFile, o.CertFile)

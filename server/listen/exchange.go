@@ -20,7 +20,7 @@ import (
 // maxUnread bounds the buffered part of a request body. gRPC's transport never grants a stream a larger window.
 const maxUnread = 16 << 20
 
-// minUpdate is how many body bytes are read before a window update is sent. Updates for tiny reads would outweigh the data.
+// minUpdate is how many body bytes are read before a window update is sent. After a tiny read, an update would be larger than the data.
 // The value is far below the smallest stream window, so it never blocks the client.
 const minUpdate = 4 << 10
 
@@ -30,8 +30,8 @@ type exchange struct {
 	stream uint32
 	cancel context.CancelFunc
 
-	// The shared connection's lock guards the rest.
-	body      *sync.Cond // signals changes of unread, bodyEnded, closed and wasReset. Per stream, as many may wait for long.
+	// s.mu guards the fields below.
+	body      *sync.Cond // signals changes of unread, bodyEnded, closed and wasReset; per stream, to avoid waking many idle readers
 	window    int64      // the stream's send window, in bytes
 	unread    []byte     // body bytes received but not yet read
 	bodyEnded bool       // the client has sent the whole body
@@ -103,7 +103,7 @@ func (r *exchange) decode(ctx context.Context, fields []hpack.HeaderField) (*htt
 	return req.WithContext(ctx), nil
 }
 
-// split separates the pseudo-header fields of a request from the others. It returns an error if HTTP/2 forbids one.
+// split separates a request's pseudo-header fields from its regular fields. It returns an error for a field that HTTP/2 forbids.
 func split(fields []hpack.HeaderField) (map[string]string, http.Header, error) {
 	pseudo := map[string]string{}
 	header := http.Header{}
@@ -144,8 +144,8 @@ func (r *exchange) serve(req *http.Request) {
 	}
 }
 
-// Clients finish sending a small body even after the response. Some treat a reset as an error, although the response is complete.
-// So the server waits up to restTime for the last restBytes of a body.
+// Clients finish sending a small body even after the response. Some clients report a stream reset as an error, although the
+// response is complete. So if at most restBytes of the body are missing, the server waits up to restTime for them.
 const (
 	restBytes = 32 << 10
 	restTime  = time.Second
@@ -194,7 +194,7 @@ func (r *exchange) reset() {
 	r.s.changed.Broadcast()
 }
 
-// refuse cancels the request because the client has broken a rule.
+// refuse cancels the request and sends RST_STREAM. It is called when the client violates the HTTP/2 protocol.
 func (r *exchange) refuse(code http2.ErrCode) error {
 	r.reset()
 	return r.s.reply(resetFrame(r.stream, code))
@@ -212,13 +212,13 @@ func (r *exchange) finish() {
 	}
 }
 
-// send sends the header fields, if any, and then p. It blocks on the client's windows. last ends the response.
+// send sends the header fields, if any, and then p. It blocks on flow control. If last is true, it ends the response.
 func (r *exchange) send(fields []hpack.HeaderField, p []byte, last bool) error {
 	s := r.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(fields) > 0 || len(p) > 0 || last {
-		// The client's settings must be acknowledged first. Frames that wait to be written must not pile up.
+		// Wait until the client's SETTINGS are acknowledged. Also wait while the outbox is full.
 		wait := len(s.settings) > 0 || len(s.outbox) >= maxFrame
 		n := min(int64(len(p)), s.window, r.window, maxFrame)
 		switch {
@@ -255,7 +255,7 @@ func (r *exchange) receive(h header, payload []byte) error {
 	s := r.s
 	s.mu.Lock()
 	if s.draining && len(payload) > 0 {
-		s.add(windowFrame(0, len(payload))) // the transport has stopped sending window updates
+		s.add(windowFrame(0, len(payload))) // gRPC's transport has stopped, and sends no more window updates
 	}
 	late, full := r.bodyEnded, len(r.unread)+len(data) > maxUnread
 	ends, announced := h.flags.Has(http2.FlagDataEndStream), r.length >= 0

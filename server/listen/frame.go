@@ -8,7 +8,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// header is a frame's header.
+// header is the header of an HTTP/2 frame.
 type header struct {
 	length int
 	kind   http2.FrameType
@@ -26,7 +26,7 @@ func headerOf(p []byte) header {
 	}
 }
 
-// frameSize returns the size of the frame that p begins with, or of its header if p is shorter.
+// frameSize returns the size of the first frame in p. If p holds less than a frame header, it returns the size of a header.
 func frameSize(p []byte) int {
 	if len(p) < frameHeader {
 		return frameHeader
@@ -53,8 +53,8 @@ func windowFrame(stream uint32, n int) []byte {
 	return frameOf(http2.FrameWindowUpdate, 0, stream, binary.BigEndian.AppendUint32(nil, uint32(n)))
 }
 
-// headersFrames encodes a header block that neither uses nor changes the reader's HPACK table. table is the size of that table.
-// A size below the default must be acknowledged in the block.
+// headersFrames encodes a header block that neither uses nor adds entries of the receiver's HPACK table.
+// table is the size of that table. If it is below the default, the block must start with a table size update.
 func headersFrames(stream uint32, last bool, fields []hpack.HeaderField, table uint32) []byte {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)

@@ -10,7 +10,8 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// TestStopBeforeGreeting checks that the gRPC server gets no connection with an incomplete greeting. That would block its stop.
+// TestStopBeforeGreeting sends an incomplete greeting (the HTTP/2 preface and SETTINGS).
+// The gRPC server must not get such a connection, because it would then block when it is stopped.
 func TestStopBeforeGreeting(t *testing.T) {
 	for _, only := range []bool{true, false} {
 		for _, said := range []string{"", "PRI *", http2.ClientPreface, http2.ClientPreface + "\x00\x00", http2.ClientPreface + "\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00"} {
@@ -29,16 +30,16 @@ func TestStopBeforeGreeting(t *testing.T) {
 			io.WriteString(conn, said)
 			// The server closes the connection after the timeout.
 			if _, err := io.Copy(io.Discard, conn); err != nil && !errors.Is(err, syscall.ECONNRESET) {
-				t.Errorf("%q: %v", said, err)
+				t.Errorf("after sending %q: got error %v, want the server to close the connection", said, err)
 			}
 			if err := s.stop(); err != nil {
-				t.Errorf("%q: %v", said, err)
+				t.Errorf("after sending %q: stopping the server failed: %v", said, err)
 			}
 		}
 	}
 }
 
-// TestStopWhileGreeting checks that an incomplete greeting does not block the stop.
+// TestStopWhileGreeting checks that the server can stop while a client has sent the HTTP/2 preface but no SETTINGS.
 func TestStopWhileGreeting(t *testing.T) {
 	for _, only := range []bool{true, false} {
 		listeners := open(t, Options{}, "http://127.0.0.1:0")

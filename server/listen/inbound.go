@@ -20,15 +20,15 @@ var (
 const (
 	// maxHeaders bounds the size of a request header, both encoded and decoded.
 	maxHeaders = 1 << 20
-	// maxBlockFrames bounds the frames of a header block.
+	// maxBlockFrames is the maximum number of frames in a header block.
 	maxBlockFrames = 256
 	// minRead is the smallest buffer that Read passes to the connection.
 	minRead = 512
-	// keptFields and keptBytes bound the memory that is kept from one header to the next.
+	// keptFields and keptBytes limit the size of the buffers that are reused for the next header block.
 	keptFields, keptBytes = 64, 256
 )
 
-// inbound is the read state of a shared connection. Most frames pass straight to the transport.
+// inbound is the read state of a shared connection. Most frames pass straight to gRPC's transport.
 // The others are buffered until they are complete, and then inspected.
 type inbound struct {
 	skip   int    // remaining bytes of a frame that is passed through
@@ -46,12 +46,12 @@ type inbound struct {
 	plain []byte
 }
 
-// Read reads the frames that are for the transport.
+// Read is called by gRPC's transport. It returns the client's frames, except those that s handles alone.
 func (s *shared) Read(p []byte) (int, error) {
 	in := &s.in
 	for len(in.ready) == 0 {
 		buf, old := p, len(in.held)
-		large := old > keptBytes || len(p) < in.want+minRead // collect the frame in held instead of p
+		large := old > keptBytes || len(p) < in.want+minRead // if true, collect the frame in in.held instead of p
 		if large {
 			buf = slices.Grow(in.held, max(minRead, in.want-old))
 			buf = buf[:cap(buf)]
@@ -98,8 +98,8 @@ func (s *shared) readEnded() {
 	}
 }
 
-// demux processes the frames in b. The result same is the length of the prefix of b that passes to the transport unchanged.
-// After the first changed or removed frame, the transport's bytes go to in.ready instead.
+// demux processes the frames in b. The prefix b[:same] passes to gRPC's transport unchanged.
+// From the first changed or removed frame on, demux appends the bytes for the transport to in.ready.
 func (s *shared) demux(b []byte) (same int, err error) {
 	in := &s.in
 	for i := 0; i < len(b); {
@@ -149,7 +149,7 @@ func (s *shared) next(b []byte) (size int, inspect bool) {
 	h := headerOf(b)
 	size = frameHeader + h.length
 	if h.length > maxFrame {
-		return size, false // the transport closes the connection
+		return size, false // the frame is too large, so gRPC's transport will close the connection
 	}
 	switch h.kind {
 	case http2.FrameHeaders:
@@ -228,7 +228,8 @@ func (s *shared) exchange(stream uint32) *exchange {
 	return s.requests[stream]
 }
 
-// windowUpdate handles a WINDOW_UPDATE. It subtracts the borrowed bytes before the transport sees the update (invariant 3).
+// windowUpdate handles a WINDOW_UPDATE frame. It returns the update for gRPC's transport, or nil.
+// An update for the whole connection is reduced by the bytes that HTTP responses have used (invariant 3 of type shared).
 func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -281,8 +282,8 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 		in.mixed, in.plain = true, nil
 		return nil, s.begin(h, in.fields)
 	case in.mixed && !opens:
-		// These are trailers of a request that was answered early. The transport does not support client trailers and would close the
-		// connection. It gets a reset instead, which also ends the stream if it is a gRPC call.
+		// These trailers arrived after their request was answered. gRPC's transport does not support client trailers and would close
+		// the connection. Pass it RST_STREAM instead, which also ends the stream if it is a gRPC call.
 		reset := resetFrame(h.stream, http2.ErrCodeStreamClosed)
 		return reset, s.reply(reset)
 	case in.mixed:

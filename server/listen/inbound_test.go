@@ -13,7 +13,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// cutConn is a connection that returns short reads. It cycles through cuts for their sizes.
+// cutConn is a connection that returns short reads. Each byte of cuts, in turn, determines the size of one read.
 type cutConn struct {
 	net.Conn
 	rest []byte

@@ -71,7 +71,7 @@ func answerMixed(w http.ResponseWriter, r *http.Request) {
 	io.Copy(w, r.Body)
 }
 
-// pattern returns size bytes that do not repeat.
+// pattern returns size bytes of test data without a repeating sequence.
 func pattern(size int) []byte {
 	b := make([]byte, 0, size+8)
 	for i := uint64(0); len(b) < size; i++ {
@@ -149,7 +149,7 @@ func (c *mixedClient) exchange(ctx context.Context, method, path string, body, w
 	return nil
 }
 
-// TestMixedRequests sends random calls and requests on one connection at once. Each gets its whole answer.
+// TestMixedRequests sends random gRPC calls and HTTP requests concurrently on one connection. Each response must be complete.
 func TestMixedRequests(t *testing.T) {
 	seed := *mixedSeed
 	if seed == 0 {

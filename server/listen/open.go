@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keepAlive is the interval of TCP's own probes.
+// keepAlive is the interval of TCP keep-alive probes.
 const keepAlive = 30 * time.Second
 
 // ErrNoTLS means that a URL requires TLS but Options.TLS is nil.
@@ -28,7 +28,7 @@ type Options struct {
 	ReusePort, ReuseAddress bool
 }
 
-// Listener is a bound socket. It serves plaintext, TLS or both. The first byte of a connection decides.
+// Listener is a bound socket. It serves plaintext, TLS or both. If it serves both, a connection's first byte selects one.
 type Listener struct {
 	socket net.Listener
 	tls    *TLS

@@ -12,7 +12,7 @@ import (
 )
 
 // rejections limits the logging of failed TLS handshakes, because anyone who reaches the port can cause them.
-// It allows maxRejections lines per rejectionPeriod. The next line reports how many were suppressed.
+// It allows maxRejections lines per rejectionPeriod. The next line that is logged reports how many lines were suppressed.
 type rejections struct {
 	mu      sync.Mutex
 	since   time.Time // when the period began
@@ -41,7 +41,7 @@ func (r *rejections) admit(now time.Time) (missing int, ok bool) {
 	return missing, true
 }
 
-// logRejected logs a failed handshake with etcd's message. Mere disconnects, as from port scans and probes, use level debug.
+// logRejected logs a failed handshake with etcd's message. If the client only disconnected, as port scans do, the level is debug.
 func (s *Server) logRejected(remote net.Addr, state tls.ConnectionState, err error) {
 	ctx, level, missing := context.Background(), slog.LevelWarn, 0
 	if errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) {

@@ -77,12 +77,12 @@ func TestRejectedConnections(t *testing.T) {
 		text, _ := line["error"].(string)
 		if line["msg"] != "rejected connection on client endpoint" || line["level"] != "WARN" || !strings.HasPrefix(text, c.error) ||
 			line["server-name"] != "localhost" || !strings.HasPrefix(line["remote-addr"].(string), "127.0.0.1:") {
-			t.Errorf("%s: %v", c.what, line)
+			t.Errorf("%s: got log line %v, want etcd's warning about a rejected connection", c.what, line)
 		}
 		for key, want := range map[string]int{"ip-addresses": c.ips, "dns-names": c.names} {
 			list, ok := line[key].([]any)
 			if ok != (want >= 0) || len(list) != max(want, 0) {
-				t.Errorf("%s: %s: %v", c.what, key, line[key])
+				t.Errorf("%s: the log field %s has the wrong entries: %v", c.what, key, line[key])
 			}
 		}
 	}
@@ -99,7 +99,7 @@ func TestRejectionsAreBounded(t *testing.T) {
 		}
 	}
 	if lines != maxRejections {
-		t.Errorf("%d lines", lines)
+		t.Errorf("%d lines were admitted, want maxRejections", lines)
 	}
 	if missing, ok := r.admit(now.Add(rejectionPeriod)); !ok || missing != 1000-maxRejections {
 		t.Errorf("the next period: %d are missing, %v", missing, ok)

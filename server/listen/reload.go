@@ -40,7 +40,7 @@ type reloader struct {
 
 	mu        sync.Mutex
 	config    *tls.Config
-	used      tlsFiles // the source of config
+	used      tlsFiles // the files that config was built from
 	stamps    []stamp  // the state of the files at the last read
 	loadError string   // why the last reload failed; empty if it succeeded
 	reminder  reminder.Reminder
@@ -53,7 +53,7 @@ func newReloader(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*reloa
 	if f.log == nil {
 		f.log = slog.New(slog.DiscardHandler)
 	}
-	// Take the stamps before reading, so that the next check detects a change in between.
+	// Record the files' metadata before reading them. If a file changes in between, the next check detects it.
 	f.stamps = f.stamp()
 	var err error
 	if f.used, err = f.read(); err != nil {
@@ -132,7 +132,7 @@ func (f *reloader) reload() error {
 	return nil
 }
 
-// stamp detects changes of a file without reading it.
+// stamp is a file's metadata at one moment. Comparing two stamps detects a change without reading the file.
 type stamp struct {
 	info os.FileInfo // nil if the file is missing
 	seen time.Time

@@ -27,7 +27,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Server and client each log two errors once: the file is empty, and the file is truncated.
+	// The server and the client each log two errors: one for the empty file and one for the truncated file.
 	const said = 2 * 2
 	for _, path := range []string{o.CertFile, o.KeyFile, o.TrustedCAFile, o.CRLFile} {
 		whole := content(t, path)
@@ -67,7 +67,7 @@ func TestDamagedFromTheStart(t *testing.T) {
 	}
 	server := a.tls(o)
 	if !strings.Contains(log.String(), "can be read only in part") {
-		t.Errorf("log: %s", log.String())
+		t.Errorf("the log has no warning about the truncated file: %s", log.String())
 	}
 	before := server.files.current()
 	a.issue("server", "127.0.0.1")

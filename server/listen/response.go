@@ -11,7 +11,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// response is the http.ResponseWriter of an exchange. Like net/http, it adds the fields that a handler leaves out.
+// response is the http.ResponseWriter of an exchange. Like net/http, it adds default header fields such as Date.
 type response struct {
 	r        *exchange
 	head     bool        // the request is HEAD
@@ -51,7 +51,7 @@ func (w *response) Write(p []byte) (int, error) {
 // Flush sends what was written.
 func (w *response) Flush() { w.send(false) }
 
-// send sends what the handler has written. last ends the answer.
+// send sends what the handler has written. If last is true, it ends the response.
 func (w *response) send(last bool) {
 	w.WriteHeader(http.StatusOK)
 	body, begins := w.unsent, !w.sent
@@ -108,7 +108,7 @@ func (w *response) after() []hpack.HeaderField {
 	return fieldsOf(0, h)
 }
 
-// fieldsOf returns a header in the form of HTTP/2: names in lower case, and no fields about the connection.
+// fieldsOf converts h to HTTP/2 header fields. It lowercases the names and drops the connectionFields.
 func fieldsOf(status int, h http.Header) []hpack.HeaderField {
 	var fields []hpack.HeaderField
 	if status > 0 {

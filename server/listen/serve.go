@@ -87,7 +87,7 @@ func NewServer(o ServerOptions) *Server {
 	return s
 }
 
-// maxSlots caps the default connection limit. A slot is only a count and takes no memory.
+// maxSlots caps the default connection limit. A large limit costs no memory, because Server.slots holds empty structs.
 const maxSlots = 1 << 20
 
 func fileLimit() int {
@@ -185,7 +185,7 @@ func (s *Server) stop(web *http.Server) {
 	s.http.Close()
 }
 
-// accept accepts connections until the listener is closed. It starts a goroutine to identify each one.
+// accept accepts connections until the listener is closed. For each one it starts a goroutine that detects the protocol.
 func (s *Server) accept(ctx context.Context, l *Listener) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -233,7 +233,7 @@ func isTemporary(err error) bool {
 	return false
 }
 
-// receive identifies and dispatches a connection. It closes the connection on failure.
+// receive detects the protocol of a connection and passes it to the right server. It closes the connection on failure.
 func (s *Server) receive(ctx context.Context, l *Listener, c *conn) {
 	if !s.addPending(c) {
 		c.Close()
@@ -335,7 +335,7 @@ func (s *Server) removePending(c net.Conn) {
 	delete(s.pending, c)
 }
 
-// closePending closes the unidentified connections and makes addPending refuse new ones.
+// closePending closes the connections whose protocol is not yet known, and makes addPending refuse new ones.
 func (s *Server) closePending() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

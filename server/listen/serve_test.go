@@ -124,7 +124,7 @@ func check(t *testing.T, l *Listener, config *tls.Config) error {
 	return err
 }
 
-// get does a request over a new connection with exactly this protocol: 1 or 2.
+// get sends a GET request over a new connection. version is the HTTP version to use: 1 or 2.
 func get(t *testing.T, l *Listener, version int, config *tls.Config) (string, error) {
 	t.Helper()
 	return request(t, l, version, config, http.MethodGet, nil)
@@ -192,7 +192,7 @@ func TestAllProtocolsOnOnePort(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			listeners := open(t, Options{TLS: config}, c.urls...)
 			if len(listeners) != 1 {
-				t.Fatalf("%d listeners", len(listeners))
+				t.Fatalf("got %d listeners, want 1", len(listeners))
 			}
 			serve(t, listeners, nil)
 			if c.plain {
@@ -320,7 +320,7 @@ func TestSilentClientsTimeOut(t *testing.T) {
 		}
 		io.WriteString(conn, said)
 		if _, err := io.Copy(io.Discard, conn); err != nil && !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("%q: %v", said, err)
+			t.Errorf("after sending %q: got error %v, want the server to close the connection", said, err)
 		}
 		conn.Close()
 	}
@@ -338,7 +338,7 @@ func TestIdleGRPC(t *testing.T) {
 	framer := http2.NewFramer(conn, conn)
 	io.WriteString(conn, http2.ClientPreface)
 	framer.WriteSettings()
-	// The empty SETTINGS come first; the gRPC server's own follow when it was given the connection.
+	// sniff sends empty SETTINGS first. The gRPC server sends its own SETTINGS and an ack once it has the connection.
 	acks := 0
 	for acks < 1 {
 		frame, err := framer.ReadFrame()
@@ -474,7 +474,7 @@ func TestStopEndsStreams(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable {
-		t.Errorf("stream: %v", err)
+		t.Errorf("Recv returned %v, want code Unavailable", err)
 	}
 }
 
@@ -482,7 +482,7 @@ func TestRunFailsWithAListener(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	listeners[0].Close()
 	if err := NewServer(ServerOptions{Listeners: listeners, HTTP: http.NotFoundHandler()}).Run(t.Context()); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("Run: %v", err)
+		t.Errorf("Run returned %v, want net.ErrClosed", err)
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 //
 // gRPC's transport serves the connection, because it is faster than net/http. But it rejects non-gRPC requests. So shared removes
 // them from the transport's input and passes them to an http.Handler. It writes the handler's responses between the transport's
-// frames. On a pure gRPC connection, it only parses frame headers, and header blocks that differ from the previous one.
+// frames. On a pure gRPC connection, it parses only the frame headers and each header block that differs from the previous one.
 //
 // Invariants ("response" means a response of the http.Handler):
 //
@@ -31,8 +31,8 @@ import (
 //     Until then the transport may send too much, and shared delays the excess.
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport take turns, so neither starves.
-//  6. Write never waits for the client's window, and Read waits only for the client. A transport with too much to write
-//     stops reading, so it would never see the window update.
+//  6. Write never waits for the client's window, and Read waits only for the client. If Write waited, the transport would
+//     stop reading once its own queue was full. It would then never see the window update.
 type shared struct {
 	*conn
 	o  sharedOptions
@@ -151,7 +151,7 @@ func (s *shared) Write(p []byte) (int, error) {
 	return size, nil
 }
 
-// write releases s.mu while it writes to the connection. The caller must hold s.mu, and s.writing must be false.
+// write writes p to the connection, and releases s.mu meanwhile. The caller must hold s.mu, and s.writing must be false.
 func (s *shared) write(p []byte) error {
 	s.writing = true
 	s.mu.Unlock()
@@ -162,7 +162,7 @@ func (s *shared) write(p []byte) error {
 	return err
 }
 
-// due dequeues frames from outbox or delayed that may be written now.
+// due removes and returns the queued frames that may be written now. s.outbox has priority over s.delayed.
 func (s *shared) due() []byte {
 	if s.left > 0 || s.inBlock {
 		return nil
@@ -179,7 +179,8 @@ func (s *shared) due() []byte {
 	return now
 }
 
-// split dequeues as much of the first delayed DATA frame as the window allows. Some clients refill only an empty window.
+// split dequeues as much of the first delayed DATA frame as the send window allows.
+// Waiting until the whole frame fits could hang: some clients send a window update only when the window is used up.
 func (s *shared) split() []byte {
 	n := int(s.window)
 	if n <= 0 {
@@ -194,7 +195,7 @@ func (s *shared) split() []byte {
 	return now
 }
 
-// allowed returns the prefix of the transport's frames p that may be written now. It updates the state as if they were written.
+// allowed returns the prefix of p that may be written now, and accounts for it as written. p holds frames of gRPC's transport.
 func (s *shared) allowed(p []byte) []byte {
 	for i := 0; i < len(p); {
 		if s.left > 0 {
@@ -268,7 +269,7 @@ func (s *shared) startFlush() {
 	go s.flush()
 }
 
-// flush writes until outbox and delayed are empty. Write drains them too, because a busy transport may leave flush no turn.
+// flush writes until s.outbox and s.delayed are empty. Write also drains both, because frequent Writes could starve flush.
 func (s *shared) flush() {
 	s.mu.Lock()
 	for s.ctx.Err() == nil && (s.writing || len(s.outbox) > 0 || len(s.delayed) > 0) {
@@ -306,7 +307,7 @@ func (s *shared) apply(settings []byte) {
 			}
 			s.initial = int64(value)
 		case http2.SettingHeaderTableSize:
-			s.table = min(s.table, value) // the transport's encoder never returns to a larger one
+			s.table = min(s.table, value) // the transport's HPACK encoder never grows its table again
 		}
 	}
 }
@@ -335,7 +336,7 @@ func (s *shared) Close() error {
 	s.changed.Broadcast()
 	closable := s.closable()
 	if !closable {
-		s.add(windowFrame(0, defaultWindow)) // for DATA that the transport has ignored since it stopped writing
+		s.add(windowFrame(0, defaultWindow)) // refill the receive window for DATA that the stopped transport has ignored
 	}
 	s.mu.Unlock()
 	if closable {

@@ -159,7 +159,7 @@ func (w *wire) open(stream uint32, last bool, fields ...string) {
 	w.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, EndHeaders: true, EndStream: last, BlockFragment: headers(fields...)})
 }
 
-// next returns the next frame that is not about settings.
+// next returns the next frame other than SETTINGS. It acknowledges the server's SETTINGS.
 func (w *wire) next() http2.Frame {
 	w.t.Helper()
 	for {
@@ -175,7 +175,7 @@ func (w *wire) next() http2.Frame {
 	}
 }
 
-// answer returns the next frame that begins or ends an answer.
+// answer returns the next HEADERS, RST_STREAM or GOAWAY frame.
 func (w *wire) answer() http2.Frame {
 	w.t.Helper()
 	for {
@@ -228,7 +228,7 @@ func TestSharedWindow(t *testing.T) {
 					ended++
 				}
 			case *http2.GoAwayFrame, *http2.RSTStreamFrame:
-				t.Fatalf("%s: %v", order, f)
+				t.Fatalf("order %s: unexpected frame %v", order, f)
 			}
 		}
 		for i := range order {
@@ -239,7 +239,7 @@ func TestSharedWindow(t *testing.T) {
 	}
 }
 
-// TestTransportKeepsReading checks invariant 6. A response uses up the window, so a gRPC call must wait.
+// TestTransportKeepsReading checks invariant 6 of type shared. An HTTP response uses up the send window, so a gRPC call must wait.
 // Meanwhile the client sends more frames than a blocked transport would read.
 func TestTransportKeepsReading(t *testing.T) {
 	const size = 100_000
@@ -276,7 +276,7 @@ func TestTransportKeepsReading(t *testing.T) {
 	}
 }
 
-// TestLateTrailers sends trailers for a request that was answered early. Other calls must continue.
+// TestLateTrailers sends a request's trailers after the server has answered it. gRPC calls on the connection must still work.
 func TestLateTrailers(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, func(o *ServerOptions) { o.HTTP = http.NotFoundHandler() })
@@ -321,7 +321,7 @@ func TestMalformedRequests(t *testing.T) {
 		w.open(id, false, fields...)
 		w.WriteData(id, true, []byte("x"))
 		if f, ok := w.answer().(*http2.RSTStreamFrame); !ok || f.StreamID != id || f.ErrCode != http2.ErrCodeProtocol {
-			t.Errorf("%q: got %v", fields, f)
+			t.Errorf("%q: got frame %v, want RST_STREAM with PROTOCOL_ERROR", fields, f)
 		}
 	}
 	w.open(99, true, ":path", "/")
@@ -404,7 +404,7 @@ func TestUnusualFrames(t *testing.T) {
 			}
 		}
 		if i%2 == 0 && status != "2000" || i%2 == 1 && (status != "200" || data != "HTTP/2.0 /path tls=false 5") {
-			t.Errorf("request %d: %s %q", i, status, data)
+			t.Errorf("request %d: unexpected status %s or body %q", i, status, data)
 		}
 	}
 }
@@ -459,17 +459,17 @@ func TestHTTPSemantics(t *testing.T) {
 	}
 	resp = do(t.Context(), "HEAD", "/", nil, nil)
 	if text, err := io.ReadAll(resp.Body); len(text) > 0 || err != nil || resp.ContentLength <= 0 {
-		t.Errorf("HEAD: %q (%v), length %d", text, err, resp.ContentLength)
+		t.Errorf("HEAD: got body %q (error %v) and length %d, want no body and a positive length", text, err, resp.ContentLength)
 	}
 	resp = do(t.Context(), "POST", "/trailer", strings.NewReader("x"), func(r *http.Request) { r.Header.Set("Expect", "100-continue") })
 	if text, err := io.ReadAll(resp.Body); string(text) != "x" || err != nil || resp.Trailer.Get("After") != "all" {
-		t.Errorf("trailer: %q (%v), %v", text, err, resp.Trailer)
+		t.Errorf("got body %q (error %v) and trailers %v, want x and After: all", text, err, resp.Trailer)
 	}
-	// The answer comes although the body has no end.
+	// The response must arrive although the request body never ends.
 	endless, w := io.Pipe()
 	defer w.Close()
 	if resp = do(t.Context(), "POST", "/early", endless, nil); resp.StatusCode != http.StatusTeapot {
-		t.Errorf("early answer: %s", resp.Status)
+		t.Errorf("early response: got status %s, want 418", resp.Status)
 	}
 	resp.Body.Close()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -513,7 +513,7 @@ func TestStopMixed(t *testing.T) {
 	}
 	close(finish)
 	if n := <-size; n != 1_000_000 {
-		t.Errorf("got %d bytes", n)
+		t.Errorf("got %d bytes, want 1000000", n)
 	}
 	if err := <-stopped; err != nil {
 		t.Error(err)

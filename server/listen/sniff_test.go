@@ -23,7 +23,7 @@ func TestRequestAfterAck(t *testing.T) {
 	framer.WriteSettings()
 	frame, err := framer.ReadFrame()
 	if settings, ok := frame.(*http2.SettingsFrame); !ok || settings.IsAck() || settings.NumSettings() != 0 {
-		t.Fatalf("first frame: %v (%v)", frame, err)
+		t.Fatalf("got first frame %v (error %v), want empty SETTINGS", frame, err)
 	}
 	framer.WriteSettingsAck()
 	for id := uint32(1); id <= 3; id += 2 {

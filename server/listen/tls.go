@@ -56,7 +56,7 @@ func NewTLS(o TLSOptions) (*TLS, error) {
 		return nil, err
 	}
 	if !o.verifiesClients() {
-		o.CRLFile = "" // as in etcd, an unused file may be missing
+		o.CRLFile = "" // the file is not used, so it need not exist (as in etcd)
 	}
 	files, err := newReloader(o, o.serverConfig)
 	return &TLS{options: o, files: files}, err
@@ -90,7 +90,7 @@ func (o TLSOptions) serverConfig(files tlsFiles) (*tls.Config, error) {
 	config.NextProtos = []string{"h2", "http/1.1"}
 	if o.verifiesClients() {
 		config.ClientAuth = tls.RequireAndVerifyClientCert
-		// A session ticket would admit a client that the reloaded files reject.
+		// With a session ticket, a client could reconnect even if the reloaded files reject its certificate.
 		config.SessionTicketsDisabled = true
 	}
 	if config.ClientCAs, err = files.authorities(x509.ExtKeyUsageClientAuth); err != nil {
@@ -103,7 +103,7 @@ func (o TLSOptions) baseConfig() *tls.Config {
 	return &tls.Config{CipherSuites: o.CipherSuites, MinVersion: max(o.MinVersion, tls.VersionTLS12), MaxVersion: o.MaxVersion}
 }
 
-// setPeerCheck makes config check the other side's certificate with admit.
+// setPeerCheck makes config call o.admit for the other side's certificate.
 func (o TLSOptions) setPeerCheck(config *tls.Config, files tlsFiles) error {
 	var revoked pemfile.Revoked
 	if list := files[crlFile]; list != nil {

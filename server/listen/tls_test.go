@@ -51,7 +51,7 @@ func TestCertificateReload(t *testing.T) {
 	}
 }
 
-// TestRewrittenInPlace rewrites the files faster than their modification times can show.
+// TestRewrittenInPlace rewrites the TLS files so quickly that their modification times may not change. They must still reload.
 func TestRewrittenInPlace(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")
@@ -162,7 +162,7 @@ func TestRemoteHosts(t *testing.T) {
 		{x509.Certificate{IPAddresses: []net.IP{net.IPv4(10, 0, 0, 1)}, DNSNames: []string{"localhost"}}, true},
 	} {
 		if err := checkRemote(t.Context(), &c.cert, remote); (err == nil) != c.ok {
-			t.Errorf("%v %v: %v", c.cert.IPAddresses, c.cert.DNSNames, err)
+			t.Errorf("IPs %v, DNS names %v: unexpected result of checkRemote: %v", c.cert.IPAddresses, c.cert.DNSNames, err)
 		}
 	}
 	if err := checkRemote(t.Context(), &x509.Certificate{DNSNames: []string{"nowhere.invalid"}}, &net.UnixAddr{Name: "@"}); err != nil {
@@ -188,7 +188,7 @@ func TestVersionsAndSuites(t *testing.T) {
 		config := a.client("")
 		config.CipherSuites, config.MinVersion = []uint16{c.suite}, c.lowest
 		if _, err := get(t, listeners[0], 1, config); (err == nil) != c.ok {
-			t.Errorf("suite %x, version %x: %v", c.suite, c.lowest, err)
+			t.Errorf("suite %x, version %x: unexpected result of the request: %v", c.suite, c.lowest, err)
 		}
 	}
 	old := a.client("")
@@ -212,7 +212,7 @@ func TestTLSOptionErrors(t *testing.T) {
 		o := good
 		change(&o)
 		if _, err := NewTLS(o); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v", want, err)
+			t.Errorf("want an error that contains %q, got %v", want, err)
 		}
 	}
 }
@@ -240,7 +240,7 @@ func TestSelfSigned(t *testing.T) {
 		t.Errorf("valid for %v years", years)
 	}
 	if info, err := os.Stat(pair.KeyFile); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("key file: %v %v", info, err)
+		t.Errorf("key file: got info %v and error %v, want mode 0600", info, err)
 	}
 	if _, err := SelfSigned(dir, urls, 1); err != nil || !served(t, listeners[0]).Equal(cert) {
 		t.Errorf("the existing certificate was replaced (%v)", err)

@@ -21,14 +21,14 @@ type Founder struct {
 	Name string
 	// PeerURLs may be in any order.
 	PeerURLs []string
-	// ID is the member's id, which Found computes.
+	// ID is the member's ID. The function Found sets it.
 	ID ID
 }
 
 // ErrSameID says that two members would have the same id, since they have the same peer URLs.
 var ErrSameID = errors.New("two members of the initial cluster have the same id")
 
-// MemberID returns the ID of a founder: the first eight bytes of the SHA-1 of its sorted peer URLs and the token.
+// MemberID returns the ID of an initial member: the first eight bytes of the SHA-1 of its sorted peer URLs and the cluster token.
 // The member's name does not affect the ID.
 func MemberID(peerURLs []string, token string) ID {
 	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + token))
@@ -54,7 +54,7 @@ func hashID(b []byte) ID {
 	return ID(binary.BigEndian.Uint64(sum[:8]))
 }
 
-// Found returns a copy of founders with their IDs set, sorted by ID. It also returns the cluster ID.
+// Found computes the IDs for a new cluster. It returns a copy of founders with the IDs set, sorted by ID, and the cluster ID.
 func Found(founders []Founder, token string) ([]Founder, ID, error) {
 	members := slices.Clone(founders)
 	ids := make([]ID, len(members))

@@ -76,7 +76,7 @@ func TestFoundLeavesItsInputAlone(t *testing.T) {
 func TestSameURLsSameID(t *testing.T) {
 	_, _, err := Found([]Founder{{Name: "a", PeerURLs: []string{"http://a:1"}}, {Name: "b", PeerURLs: []string{"http://a:1"}}}, "t")
 	if !errors.Is(err, ErrSameID) {
-		t.Errorf("error: %v", err)
+		t.Errorf("got error %v, want ErrSameID", err)
 	}
 }
 
@@ -84,9 +84,9 @@ func TestAddedMemberIsAnotherEachTime(t *testing.T) {
 	urls := []string{"http://a:1"}
 	at := time.Unix(1700000000, 0)
 	if a, b := AddedMemberID(urls, at), AddedMemberID(urls, at.Add(time.Second)); a == b || a == MemberID(urls, "") {
-		t.Errorf("ids: %s, %s, %s", a, b, MemberID(urls, ""))
+		t.Errorf("the added member's ID %s must differ from its ID a second later (%s) and its ID without a token (%s)", a, b, MemberID(urls, ""))
 	}
 	if a, b := AddedMemberID(urls, at), AddedMemberID(urls, at.Add(time.Millisecond)); a != b {
-		t.Errorf("within a second: %s, %s", a, b)
+		t.Errorf("got IDs %s and %s within one second, want equal IDs", a, b)
 	}
 }

@@ -33,7 +33,7 @@ type started struct {
 	Msg     string `json:"msg"`
 }
 
-// start runs a real etcd until the test ends and returns the first log line that the test wants.
+// start runs a real etcd until the test ends. It returns the first log line for which want returns true.
 func start(t *testing.T, want func(started) bool, args ...string) started {
 	args = append(args, "--data-dir", t.TempDir(), "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")
 	cmd := exec.CommandContext(t.Context(), peer(t, "etcd"), args...)
@@ -84,7 +84,7 @@ func TestEtcdAddsAMember(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), peer(t, "etcdctl"), "--endpoints", ready.Address, "-w", "json",
 		"member", "add", "new", "--peer-urls", "http://127.0.0.1:5,http://127.0.0.1:4", "--learner").Output()
 	if err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("etcdctl member add failed: %v: %s", err, out)
 	}
 	var added struct {
 		Member struct {

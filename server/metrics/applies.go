@@ -68,7 +68,7 @@ func (o *outcomes) observe(err error, took time.Duration) {
 	}
 }
 
-// applies are the outcomes of all operations. The map never changes.
+// applies holds the latency histograms, by operation name. The map never changes.
 type applies map[string]*outcomes
 
 func newApplies() applies {
@@ -92,7 +92,7 @@ func (m *Metrics) Applied(requests []any, results []mvcc.Result, took time.Durat
 		}
 		err := results[i].Err
 		if errors.Is(err, mvcc.ErrCompacted) {
-			err = nil // as in etcd
+			err = nil // etcd counts this as a success
 		}
 		o.observe(err, took)
 	}

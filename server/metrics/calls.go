@@ -26,7 +26,7 @@ type method struct {
 	received atomic.Uint64 // stream messages only; unary messages are derived from the call counts
 	sent     atomic.Uint64
 
-	answered, refused *histogram           // for etcd_server_request_duration_seconds; nil if it omits the method
+	answered, refused *histogram           // for etcd_server_request_duration_seconds; nil if that metric omits the method
 	duration          *histogram           // successful calls, if the method has its own metric
 	ranges            *outcomes            // only for KV.Range
 	handling          prometheus.Histogram // with --metrics=extensive
@@ -35,7 +35,7 @@ type method struct {
 // codeCount is the number of gRPC's codes, OK included.
 const codeCount = int(codes.Unauthenticated) + 1
 
-// calls are all methods that a server has, by their full names. The map never changes.
+// calls holds the counters of all gRPC methods, by full method name. The map never changes.
 type calls map[string]*method
 
 // requestTypes maps methods to their type labels in etcd_server_request_duration_seconds.
@@ -48,7 +48,7 @@ func requestTypes() map[string]string {
 	}
 }
 
-// authTypes is like requestTypes for the rarely used Auth methods. They are exported only after their first call.
+// authTypes is like requestTypes, but for the rarely used Auth methods. A method's metric appears only after its first call.
 func authTypes() map[string]string {
 	types := map[string]string{}
 	for _, m := range pb.Auth_ServiceDesc.Methods {
@@ -70,7 +70,7 @@ func writes() []string {
 	}
 }
 
-// reads returns the methods that ask for the end of the log but append nothing.
+// reads returns the read-only methods that ask the log for its last position, to be sure that their data are current.
 func reads() []string {
 	return []string{
 		pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName,

@@ -1,13 +1,13 @@
 // Package metrics exports a server's metrics under etcd's names, so etcd's dashboards and alerts work.
 // testdata/etcd.txt lists every etcd metric, with a reason for each omitted one.
 //
-// A call is counted on the member that the client contacted. For a forwarded call, the leader counts only its own decisions.
+// A call is counted on the member that the client contacted. Of forwarded calls, the leader counts only results such as promotions.
 //
 // # Cost
 //
 // A request costs a few atomic additions and two map lookups (method and client version). It formats no label and takes no lock.
-// The commit loop adds one lookup and two additions per request (Applied). The store, the hub and the log are read at scrape
-// time.
+// The commit loop adds one lookup and two additions per request (see Applied).
+// Figures from the store, the watch hub and the log are read only at scrape time.
 //
 // Bytes are counted per socket read or write, for clients and for members (server/peer).
 // Under load that is cheaper than counting per message. Unlike etcd's figures, the counts include HTTP/2 framing.

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// listed is a line of the table of etcd's metrics.
+// listed is a line of testdata/etcd.txt, which lists etcd's metrics.
 type listed struct{ name, kind, here string }
 
 func etcdsMetrics(t *testing.T) []listed {
@@ -75,7 +75,7 @@ func TestTable(t *testing.T) {
 	}
 	for _, own := range []string{"keelson_history_kept_entries", "keelson_history_kept_bytes", "keelson_history_kept_other_entries"} {
 		if have[own] != "gauge" {
-			t.Errorf("%s is a %q", own, have[own])
+			t.Errorf("%s has type %q, want gauge", own, have[own])
 		}
 		delete(have, own)
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/watch"
 )
 
-// Sources are read at scrape time. All are required unless noted otherwise.
+// Sources provides the values that are read at scrape time. All fields are required unless noted otherwise.
 type Sources struct {
 	Index func() *mvcc.Index
 	Hub   func() watch.Stats
@@ -51,7 +51,7 @@ type Sources struct {
 type Consensus struct {
 	// Committed and Applied are the last committed index and the last index applied on this member.
 	Committed, Applied uint64
-	// LeaderChanges, LateHeartbeats and SlowReads count since the start.
+	// LeaderChanges, LateHeartbeats and SlowReads are totals since the server started.
 	LeaderChanges, LateHeartbeats, SlowReads uint64
 	// Installing is set while this member replaces its data by a copy from another member.
 	Installing bool

@@ -37,7 +37,7 @@ type Metrics struct {
 	renewed   atomic.Uint64
 	ttls      *histogram
 	scrubbed  atomic.Uint64
-	lastScrub atomic.Int64 // Unix time of the last scrub; 0 if there was none
+	lastScrub atomic.Int64 // Unix time when compacted entries were last deleted; 0 if never
 	scrubs    *histogram
 	slices    *histogram
 	pruned    *histogram // pauses for pruning the index
@@ -80,7 +80,7 @@ func (m *Metrics) Appended(took time.Duration) (slow bool) {
 	return slow
 }
 
-// Synced records a sync that makes writes durable. Committed records a database transaction. Without Raft, an append is both.
+// Synced records a sync that makes writes durable. Committed records a database transaction. Without Raft, an append counts for both.
 func (m *Metrics) Synced(took time.Duration)    { m.syncs.observe(int64(took)) }
 func (m *Metrics) Committed(took time.Duration) { m.commits.observe(int64(took)) }
 
@@ -104,8 +104,8 @@ func (m *Metrics) Published(events []*mvcc.Event) {
 // Remaining returns the time that a lease had left before a commit, and whether the lease existed.
 type Remaining func(id int64) (time.Duration, bool)
 
-// LeasesChanged counts the leases that a commit granted or revoked. ids may include checkpointed leases.
-// ix is the index after the commit. It must be called before the lessor is updated.
+// LeasesChanged counts the leases that a commit granted or revoked. It skips leases in ids that were only checkpointed.
+// ix is the index after the commit. LeasesChanged must be called before the lessor, which tracks lease times, is updated.
 func (m *Metrics) LeasesChanged(ix *mvcc.Index, ids []int64, before Remaining) {
 	for _, id := range ids {
 		left, known := before(id)

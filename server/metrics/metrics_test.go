@@ -169,7 +169,7 @@ func TestLeases(t *testing.T) {
 	f.expect(1, "etcd_debugging_server_lease_expired_total")
 }
 
-// keepAlives is a stream of a lease's renewals.
+// keepAlives is a fake LeaseKeepAlive stream. Every send and receive returns err.
 type keepAlives struct {
 	grpc.ServerStream
 	err error
@@ -239,11 +239,11 @@ func TestCompactions(t *testing.T) {
 	rested := 0
 	rest := func(context.Context) error { rested++; return nil }
 	if n, err := f.m.Compactions(pruning{}).Prune(t.Context(), rest); n != 0 || err != nil {
-		t.Fatalf("%d entries, %v", n, err)
+		t.Fatalf("Prune() = %d, %v; want 0, nil", n, err)
 	}
 	f.expect(0, "etcd_debugging_mvcc_db_compaction_last")
 	if n, err := f.m.Compactions(pruning{entries: 3, err: io.EOF}).Prune(t.Context(), rest); n != 3 || !errors.Is(err, io.EOF) {
-		t.Fatalf("%d entries, %v", n, err)
+		t.Fatalf("Prune() = %d, %v; want 3, EOF", n, err)
 	}
 	if rested != 3 {
 		t.Errorf("rested %d times, want 3", rested)
@@ -263,7 +263,7 @@ func TestHistogram(t *testing.T) {
 	}
 	r := h.read()
 	if r.count != 9 || r.buckets[0.001] != 3 || r.buckets[0.002] != 5 || r.buckets[0.004] != 7 || len(r.buckets) != 3 {
-		t.Errorf("%+v", r)
+		t.Errorf("got histogram %+v, want count 9 and bucket counts 3, 5 and 7", r)
 	}
 	if want := 1000.014003; r.sum < want-1e-6 || r.sum > want+1e-6 {
 		t.Errorf("sum %v, want %v", r.sum, want)

@@ -64,7 +64,7 @@ type peers struct {
 	known map[uint64]*Peer
 }
 
-// maxPeers bounds the number of member labels. Further members count under ID 0, which means unknown in etcd.
+// maxPeers limits the number of member IDs in labels. Further members are counted under ID 0, which etcd uses for an unknown member.
 const maxPeers = 64
 
 // Peer returns the counters for another member. It creates them on first use.

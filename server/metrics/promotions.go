@@ -54,7 +54,7 @@ func (p *promotions) addTo(f *set) {
 // Forwarded returns the observer for calls that other members forward to this one.
 func (m *Metrics) Forwarded() Forwarded { return Forwarded{m} }
 
-// Forwarded counts only the leader's decisions. The forwarding member counts the call itself.
+// Forwarded counts only the results of learner promotions. The call itself is counted by the member that forwarded it.
 type Forwarded struct{ m *Metrics }
 
 // Started does nothing.

@@ -10,7 +10,8 @@ func newSends() sends {
 	return sends{h(), h(), h(), h()}
 }
 
-// EventsSent, AnswerSent and ProgressSent record a watch response: events, a create or cancel reply, or a progress notification.
+// EventsSent records the time to send a watch response with events.
+// AnswerSent does the same for a create or cancel reply, and ProgressSent for a progress notification.
 func (m *Metrics) EventsSent(events int, took time.Duration) {
 	m.sends.events.observe(int64(took))
 	m.sends.each.observe(int64(took) / int64(events))
