@@ -10,7 +10,7 @@
 // The server listens on one address. It does not touch GOMAXPROCS, signals, flags or the garbage collector.
 // A process may run any number of servers.
 //
-// Later versions keep every name of this package, and its meaning. They may add fields, so use keyed struct literals.
+// Later versions keep every exported name and its meaning. They may add fields, so use keyed struct literals.
 // The packages under embed/kine replace those of kine.
 package embed
 
@@ -43,24 +43,26 @@ type Config struct {
 	// Listen is host:port or unix://path. With port 0 the system chooses a port.
 	// Default: a unix socket that only this user can open, in Dir or in a temporary directory.
 	Listen string
-	// TLS protects that address. Default: no TLS.
+	// TLS configures TLS for the Listen address. Default: no TLS.
 	TLS TLS
 	// Logger gets the server's log. Default: slog.Default().
 	Logger *slog.Logger
-	// Metrics gets the server's metrics until it stops. Servers that share one registry need prometheus.WrapRegistererWith. Optional.
+	// Metrics is an optional registry. The server's metrics stay registered there until the server stops. Servers that share one
+	// registry need prometheus.WrapRegistererWith.
 	Metrics prometheus.Registerer
 	// Flags are further flags of the keelson command, such as "--quota-backend-bytes=8000000000".
-	// The fields above decide the store, the address and the log. Clusters and backups to S3 are refused.
+	// Set the store, the address and the logging in the fields above, not here. Start refuses flags for a cluster or for S3 backups.
 	Flags []string
 }
 
-// TLS names PEM files.
+// TLS holds the paths of PEM files.
 type TLS struct {
-	// CertFile and KeyFile are the server's. The certificate must name the IP address, or the file name of the socket.
+	// CertFile and KeyFile are the server's key pair. The certificate must name the IP address, or the file name of the socket.
 	CertFile, KeyFile string
-	// CAFile has the authority that signed the certificates.
+	// CAFile holds the CA that signed the server and client certificates.
 	CAFile string
-	// ClientCertFile and ClientKeyFile are for ClientConfig. If they are set, every client needs a certificate from CAFile.
+	// ClientCertFile and ClientKeyFile are the key pair that Server.ClientConfig uses. If they are set, the server requires every client
+	// to have a certificate signed by the CA in CAFile.
 	ClientCertFile, ClientKeyFile string
 }
 
@@ -70,7 +72,7 @@ type Server struct {
 	clientTLS *tls.Config
 }
 
-// Start starts a server, and returns when it serves. The server runs until ctx ends or Close is called.
+// Start starts a server, and returns once it is ready for clients. The server runs until ctx ends or Close is called.
 // If another server uses the directory or the address, Start waits up to 30 seconds for it to stop.
 func Start(ctx context.Context, c Config) (*Server, error) {
 	s, err := start(ctx, c)
@@ -125,5 +127,5 @@ func (s *Server) ClientConfig() clientv3.Config {
 func (s *Server) Done() <-chan struct{} { return s.instance.Done() }
 
 // Close stops the server within two seconds. It may be called again.
-// If the disk or the database hangs, the error wraps context.DeadlineExceeded, and Done tells when the store is closed.
+// If the disk or the database hangs, the error wraps context.DeadlineExceeded, and Done signals when the store has finally closed.
 func (s *Server) Close() error { return s.instance.Close() }

@@ -36,7 +36,7 @@ func start(t *testing.T, c embed.Config) (*embed.Server, *clientv3.Client) {
 	return s, kt.Client(t, s.ClientConfig())
 }
 
-// stop does not judge the time, which depends on the machine.
+// stop closes the server and waits for it. It ignores the first Close's error, which may be a timeout on a slow machine.
 func stop(t *testing.T, s *embed.Server) {
 	_ = s.Close()
 	<-s.Done()
@@ -154,7 +154,7 @@ func TestTakesOverKine(t *testing.T) {
 			kt.Equal(t, kt.Create(t, c, fmt.Sprint("/new", i), "v"), 5+i)
 			stop(t, s)
 		}
-		// No doubt about the store may lead to an empty one.
+		// If it is unclear which store to use, Start must fail. It must not serve an empty store.
 		c, refusal := embed.Config{Postgres: d.URL + "&search_path=a"}, "--datastore-name"
 		if d.File != "" {
 			c, refusal = embed.Config{Dir: filepath.Dir(d.File)}, "two stores"
@@ -205,6 +205,6 @@ func TestBadConfigs(t *testing.T) {
 		_, err := embed.Start(kt.Context(t), c.Config)
 		kt.Fails(t, err, c.want)
 		kt.Equal(t, strings.Contains(fmt.Sprint(err), "SECRET"), false)
-		d.Query(t, "UPDATE kine SET lease = 0") // kine still has its table
+		d.Query(t, "UPDATE kine SET lease = 0") // kine's table must still be writable
 	}
 }

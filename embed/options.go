@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// options checks the configuration, and translates it. It makes Dir absolute, because the program may change its directory.
+// options validates c and converts it to server options. It makes Dir absolute, because the working directory may change later.
 func (c *Config) options() (config.Options, error) {
 	o, warnings, err := config.Parse(config.Input{Args: c.Flags})
 	t := c.TLS
@@ -33,7 +33,7 @@ func (c *Config) options() (config.Options, error) {
 	case t != TLS{} && (t.CertFile == "" || t.KeyFile == "" || t.CAFile == ""):
 		return o, errors.New("TLS needs CertFile, KeyFile and CAFile")
 	}
-	if t.CertFile != "" { // a mistake must show before the takeover blocks kine's table
+	if t.CertFile != "" { // detect a bad key pair now, before the takeover makes kine's table read-only
 		if _, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile); err != nil {
 			return o, fmt.Errorf("read CertFile and KeyFile: %w", err)
 		}
@@ -66,7 +66,7 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 	if c.Listen != "" {
 		return c.Listen, func() {}, nil
 	}
-	// Clients read the path as a URL, in a list with commas.
+	// Clients parse the socket path as a URL in a comma-separated list, so the path must not contain special characters.
 	if path := filepath.Join(c.Dir, socketName); c.Dir != "" && len(path) <= instance.MaxSocketPath && !strings.ContainsAny(path, "%?#, ") {
 		return "unix://" + path, func() {}, nil
 	}

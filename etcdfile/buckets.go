@@ -31,7 +31,7 @@ const (
 	clusterVersionKey = "clusterVersion"
 )
 
-// plainBuckets returns all of etcd's buckets except meta, which marks a file as complete.
+// plainBuckets returns all of etcd's buckets except "meta". That bucket is written last, to mark a file as complete.
 func plainBuckets() []string {
 	return []string{
 		keyBucket, leaseBucket, alarmBucket, clusterBucket, membersBucket, removedBucket,

@@ -1,9 +1,10 @@
 package etcdfile
 
-// compaction finds the rows up to a revision that a compaction keeps in etcd 3.5.16 and later. It uses memory for each key.
+// compaction computes which rows survive a compaction in etcd 3.5.16 and later. It holds every key in memory.
 //
-// etcd keeps each key's last row, unless that row is a tombstone below the revision. It keeps a tombstone at the revision, but not
-// the key's later rows in that revision. It frees a tombstone of an already deleted key, because its index ignores that row.
+// Of the rows up to the compact revision, etcd keeps each key's last row, unless that row is a tombstone below the compact revision.
+// It keeps a tombstone exactly at the compact revision, and drops the key's later rows in that revision. It drops a tombstone of an
+// already deleted key, because etcd's index ignores that row.
 type compaction struct {
 	at   int64
 	keys map[string]candidate

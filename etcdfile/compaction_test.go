@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// TestCompaction checks which generations and tombstones of a key survive, following etcd's key_index.go.
+// TestCompaction checks which puts and tombstones of a key survive a compaction, following etcd's key_index.go.
 func TestCompaction(t *testing.T) {
 	rows := []Row{
 		put(t, 2, 0, "foo", nil), put(t, 3, 0, "foo", nil), del(t, 4, 0, "foo"), put(t, 5, 0, "foo", nil), del(t, 6, 0, "foo"),
@@ -19,12 +19,12 @@ func TestCompaction(t *testing.T) {
 		{1, []int{0, 1, 2, 3, 4, 5, 6, 7, 8}},
 		{2, []int{0, 1, 2, 3, 4, 5, 6, 7, 8}},
 		{3, []int{1, 2, 3, 4, 5, 6, 7, 8}},
-		{4, []int{2, 3, 4, 5, 6, 7, 8}}, // the tombstone at the revision stays
+		{4, []int{2, 3, 4, 5, 6, 7, 8}}, // the tombstone at the compact revision stays
 		{5, []int{3, 4, 5, 6, 7, 8}},
 		{6, []int{4, 5, 6, 7, 8}},
 		{7, []int{5, 6, 7, 8}},
 		{8, []int{7, 8}},
-		{20, []int{7, 8}}, // above all rows: the revision then is 20
+		{20, []int{7, 8}}, // a compaction above all rows raises the current revision to 20
 	}
 	for _, test := range tests {
 		var want []Row
@@ -58,7 +58,7 @@ func schedule(t *testing.T, path string, at int64) {
 	})
 }
 
-// An earlier compaction may have left only a tombstone of a key, or only part of a generation.
+// An earlier compaction may have left only a tombstone of a key, or only its later versions.
 func TestCompactionOfRemains(t *testing.T) {
 	alone := del(t, 5, 0, "a")
 	again := del(t, 6, 0, "a")
@@ -92,7 +92,7 @@ func TestFinishedCompaction(t *testing.T) {
 	}
 }
 
-// etcdutl writes a bump marker and schedules a compaction there. Only the last marker survives.
+// To raise the revision, etcdutl writes an empty row (a marker) and schedules a compaction there. Only the last marker survives.
 func TestBumped(t *testing.T) {
 	rows := []Row{
 		put(t, 2, 0, "a", nil), del(t, 3, 0, "a"), put(t, 4, 0, "b", nil), marker(1000),

@@ -53,7 +53,7 @@ func sample(tb testing.TB, n int) (database []byte, c content) {
 	alter(tb, path, func(tx *bbolt.Tx) error {
 		return tx.Bucket([]byte(metaBucket)).Put([]byte(scheduledKey), appendRevision(nil, Revision{Main: 50}))
 	})
-	alter(tb, path, func(*bbolt.Tx) error { return nil }) // both meta pages
+	alter(tb, path, func(*bbolt.Tx) error { return nil }) // an empty commit makes both meta pages describe the same content
 	database = read(tb, path)
 	c, err := contentOf(tb, database)
 	if err != nil {
@@ -76,7 +76,7 @@ func snapshot(tb testing.TB, database []byte) []byte {
 func TestTruncated(t *testing.T) {
 	database, whole := sample(t, 1000)
 	last := used(t, database)
-	b := snapshot(t, database[:last+2*pageSize]) // two reserved pages, whose loss is harmless
+	b := snapshot(t, database[:last+2*pageSize]) // keep two unused pages at the end; cutting them off is harmless
 	sizes := map[int]bool{len(b) - 1: true, len(b) - HashSize: true, len(b) - HashSize - 1: true}
 	for n := 0; n < len(b); n += pageSize {
 		for _, d := range []int{0, 1, HashSize, HashSize + 1, sector, sector + HashSize, pageSize - 1} {
@@ -217,7 +217,7 @@ func TestCycle(t *testing.T) {
 			binary.LittleEndian.PutUint64(b[id*pageSize+pageHeader+8:], uint64(to))
 			c, err := contentOf(t, b)
 			if err == nil && to == id {
-				// Pages that are not used any more are not looked at.
+				// Open does not read unused pages, so the damage may be harmless. The content must then be unchanged.
 				if want, err := contentOf(t, database); err != nil || !c.equal(want) {
 					t.Errorf("page %d leads to itself: %v", id, err)
 				}
@@ -280,7 +280,7 @@ func nested(tx *bbolt.Tx) error {
 	return err
 }
 
-// A chain of branches is refused before it is followed too far.
+// Open refuses a tree that is deeper than maxDepth.
 func TestDeepTree(t *testing.T) {
 	const chain = 100
 	b := append(blank(3+chain), make([]byte, chain*pageSize)...)
@@ -318,7 +318,7 @@ func blank(pages uint64) []byte {
 	return b
 }
 
-// leafWith makes the third page a leaf with overflow and one element, if key is not 0.
+// leafWith makes the third page a leaf with overflow pages. Unless key is 0, the leaf has one element; key and value are its sizes.
 func leafWith(b []byte, overflow, key, value uint32) {
 	p := b[2*pageSize:]
 	binary.LittleEndian.PutUint64(p, 2)
@@ -353,7 +353,7 @@ func TestOverflow(t *testing.T) {
 		_, err := Open(path, Options{})
 		runtime.ReadMemStats(&after)
 		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), c.text) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrDamaged with this case's reason", name, err)
 		}
 		if n := after.TotalAlloc - before.TotalAlloc; n > 16<<20 {
 			t.Errorf("%s: allocated %d bytes, want at most 16 MiB", name, n)
@@ -361,7 +361,7 @@ func TestOverflow(t *testing.T) {
 	}
 }
 
-// The memory limit covers all levels together. A page within the limit is read, with or without bbolt's spare overflow page.
+// The memory limit covers all tree levels together. A page within the limit is read, with or without bbolt's spare overflow page.
 func TestReadLimit(t *testing.T) {
 	im := func(b []byte, pages uint64) *image { return &image{bytes.NewReader(b), pageSize, 2, pages} }
 	for _, spare := range []uint32{0, 1} {

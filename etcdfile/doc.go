@@ -12,7 +12,7 @@
 // Other buckets hold the leases, alarms, members, users and roles. The bucket "meta" describes the whole file. A snapshot is a
 // database followed by its sha256. A database is a multiple of 512 bytes long, so the file's length shows whether it has a hash.
 //
-// etcdutl snapshot restore --bump-revision raises the revision with an empty row, a bump marker, and schedules a compaction there.
+// etcdutl snapshot restore --bump-revision raises the revision with an empty row (a "bump marker"), and schedules a compaction there.
 // etcd treats that row as a version of the empty key, and never shows it.
 //
 // # Writing
@@ -31,7 +31,7 @@
 // that unpacks it. Only packed.go knows these formats.
 //
 // Without a sha256, damage can go unnoticed, because bbolt has checksums only for its two meta pages. Open requires both to be
-// valid. bbolt would accept just one, and could fall back by one transaction.
+// valid. bbolt would accept just one, and could lose the last transaction.
 //
 // Open never writes to the file. It refuses a file that an etcd has open.
 //

@@ -25,7 +25,7 @@ type File struct {
 	buckets []bucket
 	meta    Meta
 
-	// compacting is the revision of an unfinished compaction, and kept has the rows that survive it. Both are zero if none.
+	// compacting is the revision of an unfinished compaction, or 0 if there is none. kept has the rows that survive that compaction.
 	compacting int64
 	kept       map[Revision]struct{}
 }

@@ -24,7 +24,7 @@ func marshal(tb testing.TB, kv *mvccpb.KeyValue) []byte {
 	return b
 }
 
-// put and del are rows as etcd writes them.
+// put and del return rows as etcd writes them.
 func put(tb testing.TB, main, sub int64, key string, value []byte) Row {
 	kv := &mvccpb.KeyValue{Key: []byte(key), Value: value, CreateRevision: main, ModRevision: main, Version: 1}
 	return Row{Revision{main, sub}, false, marshal(tb, kv)}
@@ -58,7 +58,7 @@ func history(tb testing.TB, rng *rand.Rand, n int) (rows []Row) {
 	return rows
 }
 
-// full is a Meta in which everything is set.
+// full returns a Meta with all kinds of metadata.
 func full() *Meta {
 	return &Meta{
 		Compact: 3, Index: 1234, Term: 7, ConfState: []byte(`{"voters":[1]}`), Version: StorageVersion, ClusterVersion: "3.6.0",

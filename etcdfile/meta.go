@@ -12,7 +12,7 @@ const StorageVersion = "3.6.0"
 
 // Meta is a file's content other than rows.
 type Meta struct {
-	// Compact is the compact revision, or -1 if there was no compaction. The versions that it freed have no rows.
+	// Compact is the compact revision, or -1 if there was no compaction. The file has no rows for compacted versions.
 	Compact int64
 	// Revision is the current revision as etcd computes it: the maximum of 1, Compact and the last row's revision. A Writer also
 	// accepts 0.
@@ -20,13 +20,13 @@ type Meta struct {
 
 	// Index is the consistent index: the Raft index of the last entry applied to the file. It is 0 if unknown, as in a new etcd.
 	Index uint64
-	// Term is the term of that entry; 0 in a file of 3.4.
+	// Term is the Raft term of the entry at Index. It is 0 in a file of etcd 3.4.
 	Term uint64
-	// ConfState is a raftpb.ConfState in JSON; nil in a file of 3.4.
+	// ConfState is a raftpb.ConfState in JSON; nil in a file of etcd 3.4.
 	ConfState []byte
 	// Version is the storage version, such as 3.6.0. It is empty in files of etcd 3.5 and earlier.
 	Version string
-	// ClusterVersion is the version that all members have; empty in a file of 3.4. A downgrade in progress is not preserved.
+	// ClusterVersion is the version that all members have; empty in a file of etcd 3.4. A downgrade in progress is not preserved.
 	ClusterVersion string
 
 	// Members are sorted by id. Removed has the ids that must not rejoin. A restore drops both.
@@ -58,7 +58,7 @@ type Lease struct {
 // Auth is etcd's authentication state.
 type Auth struct {
 	Enabled bool
-	// Revision rises with each change; etcd begins with 1, and 0 means that the file has none.
+	// Revision rises with each change of the authentication state. etcd starts at 1. It is 0 if the file stores no such revision.
 	Revision uint64
 	Users    []*authpb.User // sorted by name
 	Roles    []*authpb.Role // sorted by name

@@ -13,7 +13,7 @@ import (
 	"syscall"
 )
 
-// ErrPacked means that a file has another known format. The error names the format, and says how to get the database.
+// ErrPacked means that a file has another known format, such as zip. The error names the format, and says how to get the database.
 var ErrPacked = errors.New("etcdfile: not a snapshot")
 
 // UnpackLimit is how many bytes a gzip file may unpack to.
@@ -30,7 +30,7 @@ type form struct {
 var (
 	// gzipForm is the form that Open unpacks by itself.
 	gzipForm = form{0, "\x1f\x8b", "a gzip file", "gzip -dc < FILE > snapshot.db"}
-	// tarForm is often compressed. The tar command undoes the compression too.
+	// tarForm is a tar archive. Its advice also works for a compressed archive, because the tar command decompresses it.
 	tarForm = form{257, "ustar", "a tar archive", "tar -xf FILE"}
 )
 

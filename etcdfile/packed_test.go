@@ -116,7 +116,7 @@ func TestOpenPacked(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := Open(path, Options{NeedHash: true}); !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.words) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: wrong error from Open: %v", name, err)
 		}
 	}
 	if left, err := os.ReadDir(os.TempDir()); err != nil || len(left) > 0 {

@@ -9,7 +9,7 @@ import (
 
 // bbolt's format, version 2. Numbers are little-endian on all platforms that etcd runs on.
 const (
-	pageHeader    = 16 // id 8, flags 2, count 2, overflow 4
+	pageHeader    = 16 // field sizes in bytes: id 8, flags 2, count 2, overflow 4
 	elementHeader = 16 // leaf: flags 4, position 4, sizes of key and value 4 each; branch: position 4, size 4, page 8
 	bucketHeader  = 16 // root page 8, sequence 8
 
@@ -38,13 +38,13 @@ func (p page) overflow() uint64 { return uint64(binary.LittleEndian.Uint32(p[12:
 type element struct {
 	key, value []byte
 	bucket     bool   // leaf: the value is a bucket
-	child      uint64 // branch: the page with the keys from this one on
-	end        uint64 // where its bytes end in the page
+	child      uint64 // branch: the child page, whose keys start at key
+	end        uint64 // offset in the page at which the element's bytes end
 }
 
 // ends returns the offset at which an element's bytes end, counted from its header.
 func (p page) ends(header []byte) uint64 {
-	n := uint64(binary.LittleEndian.Uint32(header)) + uint64(binary.LittleEndian.Uint32(header[4:])) // of a branch: position and key
+	n := uint64(binary.LittleEndian.Uint32(header)) + uint64(binary.LittleEndian.Uint32(header[4:])) // branch: position + key size
 	if p.flags() == leafFlag {
 		n = uint64(binary.LittleEndian.Uint32(header[4:])) + uint64(binary.LittleEndian.Uint32(header[8:])) + uint64(binary.LittleEndian.Uint32(header[12:]))
 	}

@@ -139,7 +139,7 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// A reader may stop, and several may read at once.
+// A loop over Rows may stop early, and several loops may run at once.
 func TestReadPart(t *testing.T) {
 	rows := history(t, rand.New(rand.NewPCG(2, 2)), 500)
 	f := open(t, write(t, rows, full()))
@@ -150,7 +150,7 @@ func TestReadPart(t *testing.T) {
 		}
 		for b, err := range f.Rows() {
 			if err != nil || !sameRow(b, rows[0]) {
-				t.Fatalf("%v, %v", b, err)
+				t.Fatalf("the inner loop got row %v and error %v, want the first row", b, err)
 			}
 			break
 		}

@@ -36,7 +36,7 @@ type Stream struct {
 	tail []byte // unread bytes of the hash; set when the database has been read
 }
 
-// OpenStream opens a database without a hash, such as Finish writes. The caller may then unlink the file, and must call Close.
+// OpenStream opens a database that has no hash, as written by Writer.Finish. The caller may then unlink the file, and must call Close.
 func OpenStream(path string) (*Stream, error) {
 	file, err := os.Open(path)
 	if err != nil {

@@ -8,8 +8,9 @@ import (
 // maxDepth is far above the depth of any real bbolt tree.
 const maxDepth = 64
 
-// maxRead limits the memory for one page, with its overflow, per tree level. bbolt splits a large page that has more than four
-// elements, so the limit allows requests of 200 MiB. etcd's default is 1.5 MiB, and it warns above 10 MiB.
+// maxRead limits the memory of a walk, which holds one page and its overflow pages per tree level. bbolt splits a large page that has
+// more than four elements, so the limit allows requests of 200 MiB. etcd's default request limit is 1.5 MiB, and etcd warns of a
+// limit above 10 MiB.
 const maxRead = 1 << 30
 
 // walk traverses and checks the trees of an image. References must lead to pages of the right kind, no page may appear twice, and
@@ -18,7 +19,7 @@ type walk struct {
 	im     *image
 	seen   []uint64 // a bit for each page
 	levels []page   // a buffer for each level
-	limit  int64    // maximum total size of levels
+	limit  int64    // maximum total size of the buffers in levels
 }
 
 func newWalk(im *image) *walk {

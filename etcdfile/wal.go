@@ -62,9 +62,9 @@ func ReadWAL(dir string) (WAL, error) {
 type walReader struct {
 	wal             WAL
 	first           uint64 // the number of the first file
-	last            bool   // no file follows
-	named           bool   // the current file has named its member
-	crc             uint32 // of all records' data so far
+	last            bool   // the current file is the last one
+	named           bool   // a record with the member ID was read from the current file
+	crc             uint32 // running checksum of all records' data
 	entry, snapshot uint64
 }
 

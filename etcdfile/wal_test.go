@@ -80,7 +80,7 @@ func TestReadWAL(t *testing.T) {
 	ahead.snapshot(900)
 	for name, c := range map[string]struct {
 		first, second []byte
-		want          uint64 // 0: ErrWAL
+		want          uint64 // the expected WAL.Last, or 0 if ErrWAL is expected
 	}{
 		"whole":                  {first.bytes, intact, 106},
 		"reserved behind":        {append(slices.Clip(first.bytes), make([]byte, 1000)...), append(intact, make([]byte, 1000)...), 106},

@@ -18,10 +18,10 @@ const (
 	// A transaction is held in memory, so it is committed at this many rows or bytes.
 	batchRows  = 10_000
 	batchBytes = 4 << 20
-	// The file is synced every few batches. A server that syncs its log to the same disk must wait for all unsynced data.
+	// The file is synced every few batches. Otherwise a server that syncs its log to the same disk would wait for much unsynced data.
 	batchesUnsynced = 4
 
-	// pageSize is the same everywhere, so that the same content makes the same file.
+	// pageSize is fixed on all platforms, so that the same content produces the same file.
 	pageSize = 4096
 )
 
@@ -234,7 +234,7 @@ func (w *Writer) seal(m *Meta) (size int64, err error) {
 	if err := w.commit(); err != nil {
 		return 0, err
 	}
-	w.db.NoSync = false // from here on: pages, sync, meta page, sync
+	w.db.NoSync = false // from now on, each commit syncs its data pages and then its meta page
 	if err := w.sync(); err != nil {
 		return 0, err
 	}

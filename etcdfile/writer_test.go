@@ -254,7 +254,7 @@ func TestVerifyHash(t *testing.T) {
 	} {
 		for _, r := range []io.Reader{bytes.NewReader(c.content), iotest.OneByteReader(bytes.NewReader(c.content)), iotest.DataErrReader(bytes.NewReader(c.content))} {
 			if err := VerifyHash(r); !errors.Is(err, c.want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: unexpected result of VerifyHash: %v", name, err)
 			}
 		}
 	}

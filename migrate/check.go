@@ -17,12 +17,12 @@ import (
 // ErrInconclusive means that the store's remaining history is too short to prove that every key of the source arrived.
 var ErrInconclusive = errors.New("not every key could be compared")
 
-// Comparison is the result of Check. It counts each key that exists at the source's last revision exactly once.
+// Comparison is the result of Check. Each key that exists at the source's last revision is in exactly one of the categories below.
 type Comparison struct {
 	// Revision is the source's last revision, and Keys is its number of keys.
 	Revision int64 `json:"revision"`
 	Keys     int64 `json:"keys"`
-	// Current and Compact are the revisions of the store.
+	// Current and Compact are the current and the compact revision of the store, which was the migration's target.
 	Current int64 `json:"store_revision"`
 	Compact int64 `json:"store_compact_revision"`
 	// Renewed is true if the store assigned new revisions, as a running target does. Only values are compared then.
@@ -34,7 +34,7 @@ type Comparison struct {
 	Changed int64 `json:"changed"`
 	// Restored counts the keys that were created in the store later, with the same value.
 	Restored int64 `json:"restored"`
-	// Missing lists the keys that did not arrive. Different lists the keys that arrived with another value or revision.
+	// Missing lists the keys that did not arrive in the store. Different lists the keys that arrived with another value or revision.
 	Missing   []string `json:"missing"`
 	Different []string `json:"different"`
 	// Unknown lists the keys that are absent from the store, or were created later with another value. They either never arrived
@@ -101,10 +101,10 @@ type finding int
 
 const (
 	absent    finding = iota
-	equal             // with the same value and revision
-	shifted           // with the same value at another revision
-	different         // with another value
-	changed           // arrived, but that version is compacted
+	equal             // in the store with the same value and revision
+	shifted           // in the store with the same value, at another revision
+	different         // in the store with another value
+	changed           // copied to the store, but the copied version is compacted
 	recreated         // created later with the same value
 )
 
@@ -173,8 +173,8 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	})
 }
 
-// matchAt processes a row of a store that kept the source's revisions. The key's last row up to revision last decides. If that row
-// is compacted, the create revision of a later row shows whether the key existed.
+// matchAt updates c.found from a row of a store that kept the source's revisions. last is the source's last revision. The key's
+// newest row up to that revision decides. If that row is compacted, a later row's create revision shows whether the key existed.
 func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	same := c.value == shortHash(kv.Value)
 	switch {

@@ -80,7 +80,7 @@ func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 	return c.Login(ctx, name, password)
 }
 
-// download saves a server's snapshot at path. It returns the revision that the snapshot must reach.
+// download saves a server's snapshot at path. It returns the minimum revision that the snapshot must have.
 func (m *migration) download(ctx context.Context, p Place, path string) (acknowledged int64, err error) {
 	conn, err := m.Client.dial(ctx, p.Where)
 	if err != nil {

@@ -15,13 +15,13 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// Content summarizes a store's data. A target makes its plan from it.
+// Content summarizes a store's data. The plan of a migration is based on it.
 type Content struct {
 	Revision int64 `json:"revision"`
-	Compact  int64 `json:"compact"` // -1 if never
-	Rows     int64 `json:"rows"`    // changes that are kept
+	Compact  int64 `json:"compact"` // -1 if never compacted
+	Rows     int64 `json:"rows"`    // changes in the retained history
 	Keys     int64 `json:"keys"`    // live keys
-	Bytes    int64 `json:"bytes"`   // of all rows
+	Bytes    int64 `json:"bytes"`   // total size of all rows
 	Leases   int64 `json:"leases"`
 	Users    int64 `json:"users"`
 	Roles    int64 `json:"roles"`

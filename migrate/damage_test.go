@@ -25,7 +25,7 @@ func run(t *testing.T, path string, statements ...string) {
 			err = errors.Join(err, db.Close())
 		}
 		if err != nil {
-			t.Fatalf("%s: %v", s, err)
+			t.Fatalf("execute %s: %v", s, err)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func TestDamagedSource(t *testing.T) {
 		to := filepath.Join(t.TempDir(), "snapshot")
 		_, err := Run(t.Context(), Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: c.path}, To: Place{Kind: Snapshot, Where: to}, Accept: true, Logger: quiet()})
 		if !errors.Is(err, kine.ErrDamaged) || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrDamaged with advice and without secrets", name, err)
 		}
 		if _, err := os.Stat(to); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s: there is a target: %v", name, err)

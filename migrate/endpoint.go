@@ -39,8 +39,8 @@ var errUnprotected = errors.New("authentication is enabled in the source, but no
 type endpointTarget struct {
 	*migration
 	existingKeys int64           // number of keys before the migration
-	changedTTLs  map[int64]int64 // by lease: the target's TTL, if it differs from the source's; already reported
-	keeper       *leaseKeeper    // runs from write until the end of prove
+	changedTTLs  map[int64]int64 // by lease ID: the target's TTL, if it differs from the source's. The user has been told.
+	keeper       *leaseKeeper    // started by write, stopped at the end of prove
 }
 
 func (t *endpointTarget) dial(ctx context.Context) (*etcdclient.Conn, error) {
@@ -198,8 +198,8 @@ func differences(want, got map[int64]int64) string {
 	return strings.Join(texts, ", ")
 }
 
-// grant creates the leases before any key is written, and reports TTLs that the target changed. It needs no confirmation: a
-// running target always loses something, so the caller has already set Accept.
+// grant creates the leases before any key is written, and reports TTLs that the target changed. It asks for no confirmation. A
+// migration to a running server always loses some data, so the caller has already set Options.Accept.
 func (t *endpointTarget) grant(ctx context.Context, conn *etcdclient.Conn, c *Content) error {
 	reported := t.changedTTLs
 	t.changedTTLs = map[int64]int64{}

@@ -27,7 +27,7 @@ type fakeTarget struct {
 	kvs    []*mvccpb.KeyValue
 	minTTL int64
 	mu     sync.Mutex
-	ttls   map[int64]int64 // of its leases
+	ttls   map[int64]int64 // TTL by lease ID
 }
 
 func (k *fakeTarget) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
@@ -132,7 +132,7 @@ func TestLeaseTTLs(t *testing.T) {
 			t.Errorf("%s: unexpected loss after the plan: %q", name, lost)
 		}
 		if proof.Source != proof.Target || proof.Target.Keys != 1 {
-			t.Errorf("%s: %+v", name, proof)
+			t.Errorf("%s: got proof %+v, want equal digests of one key", name, proof)
 		}
 		o.Merge, lost = true, ""
 		if mustRun(t, o); !strings.Contains(planned, c.planned+c.lost) || lost != "" {
@@ -156,7 +156,7 @@ func TestLeaseEnded(t *testing.T) {
 		},
 	}
 	if proof, err := Run(t.Context(), o); !errors.Is(err, ErrDiffers) || !strings.Contains(err.Error(), "lease 3c has ended") || proof.Source == proof.Target {
-		t.Errorf("%+v, %v", proof, err)
+		t.Errorf("Run = %+v, %v; want different digests, and ErrDiffers for lease 3c", proof, err)
 	}
 }
 

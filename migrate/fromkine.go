@@ -36,7 +36,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	})
 }
 
-// checkKine refuses a damaged table. With allowDamage it records the damage and the hidden rows instead.
+// checkKine refuses a damaged table. With allowDamage it instead records the damage, and the rows that the indexes lack.
 func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 	m.Progress("looking for damage", 0, 0)
 	err := v.Check(ctx)

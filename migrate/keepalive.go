@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// renewTick is the interval of the checks for due leases. It must be below a third of the shortest TTL, one second.
+	// renewTick is how often to look for leases that need a renewal. It must be below a third of the shortest TTL (that TTL is 1 s).
 	renewTick = 100 * time.Millisecond
 	// renewBatch is the number of keep-alives sent before the answers are read. It is small, so that neither side blocks.
 	renewBatch = 100
@@ -28,8 +28,8 @@ type leaseKeeper struct {
 	conn   *etcdclient.Conn
 	cancel context.CancelFunc
 	group  errgroup.Group
-	stream pb.Lease_LeaseKeepAliveClient // only the goroutine uses stream and ended; nil if no stream is open
-	ended  error                         // names the first lease that ended
+	stream pb.Lease_LeaseKeepAliveClient // nil if no stream is open; used only by the goroutine
+	ended  error                         // names the first lease that ended; used only by the goroutine
 
 	mu     sync.Mutex
 	leases map[int64]keptLease
@@ -58,7 +58,7 @@ func (k *leaseKeeper) stop() error {
 func (k *leaseKeeper) add(id, ttl int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.leases[id] = keptLease{ttl: ttl} // due at once: an existing lease may be about to expire
+	k.leases[id] = keptLease{ttl: ttl} // renew at once: an existing lease may be about to expire
 }
 
 func (k *leaseKeeper) run(ctx context.Context) error {

@@ -251,7 +251,7 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// TestFirstRevision: etcd has no change at revision 1.
+// TestFirstRevision checks that a key at revision 1 is refused, because etcd has no change at that revision.
 func TestFirstRevision(t *testing.T) {
 	path := fill(t, []kine.Change{{ID: 1, Name: "k", Created: true}})
 	_, err := Run(t.Context(), Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "x")}, Logger: quiet()})

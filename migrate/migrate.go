@@ -28,15 +28,15 @@ type Options struct {
 	// WALDir is the source server's --wal-dir, if any. It applies if From is a KeelsonDir or an EtcdDir.
 	WALDir string
 
-	// Accept continues even if some data will be lost.
+	// Accept lets the migration continue even if some data will be lost.
 	Accept bool
-	// DryRun ends before anything is written.
+	// DryRun stops the migration before anything is written.
 	DryRun bool
-	// IgnoreWAL copies only the database of a server that was not stopped cleanly.
+	// IgnoreWAL copies the source's database without its write-ahead log. A server that was not stopped cleanly needs it.
 	IgnoreWAL bool
 	// LostQuorum copies a running server's local data, which may lack acknowledged writes. A server without a leader needs it.
 	LostQuorum bool
-	// Merge adds to a running server that has keys.
+	// Merge allows the target to be a running server that already has keys.
 	Merge bool
 	// History writes all retained changes to a running server, not only the current keys.
 	History bool
@@ -88,7 +88,7 @@ type Proof struct {
 // Digest summarizes the source or the target. It covers only data that both can hold.
 type Digest struct {
 	Revision int64  `json:"revision"`
-	Rows     int64  `json:"rows"` // changes, or keys
+	Rows     int64  `json:"rows"` // number of changes; for a running target, number of keys
 	Keys     int64  `json:"keys"`
 	Hash     string `json:"hash"`
 }
@@ -102,10 +102,10 @@ type migration struct {
 	lost  []string          // data already missing from the source
 	seen  *kineconv.Witness // the independent checksum of a kine source
 
-	// allowDamage reads a damaged source as far as possible. The findings are added to damage.
+	// allowDamage makes the migration read a damaged source as far as possible. Each fault is added to the field damage.
 	allowDamage bool
 	damage      []string
-	hidden      map[int64]bool // the revisions of changes that an older migration has missed
+	hidden      map[int64]bool // revisions that the source's indexes lack; older Keelson versions did not copy them
 }
 
 // target is the destination of a migration. Run calls the methods in this order.
@@ -251,7 +251,7 @@ func (t *keelsonTarget) vacant(ctx context.Context) error {
 		log, err := server.OpenDatastore(ctx, t.member(t.To), t.Logger, true)
 		switch {
 		case errors.Is(err, drivers.ErrForeign):
-			return nil // no Keelson log exists; write reports any foreign data
+			return nil // no Keelson log exists; t.write reports any data of another program
 		case err != nil:
 			return err
 		}

@@ -39,7 +39,7 @@ type Place struct {
 	Kind Kind
 	// Where is a path, a URL or a MySQL DSN. It may contain a password, so use String for output.
 	Where string
-	// Dialect is kine's database.
+	// Dialect is the type of kine's database.
 	Dialect kine.Dialect
 	// Log is the name of a Datastore's log. Empty means the default name.
 	Log string

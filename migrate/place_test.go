@@ -30,7 +30,7 @@ func TestParseTarget(t *testing.T) {
 	}
 	for _, text := range []string{"", "x", "dir:", "snapshot:", "mysql://u@tcp(h)/d", "sqlite:x", "keelson+postgres://h", "etcd://h:2379"} {
 		if got, err := ParseTarget(text); !errors.Is(err, ErrPlace) {
-			t.Errorf("%q is %+v, %v", text, got, err)
+			t.Errorf("ParseTarget(%q) = %+v, %v; want ErrPlace", text, got, err)
 		}
 	}
 }
@@ -69,12 +69,12 @@ func TestParseSource(t *testing.T) {
 	}
 	for _, text := range []string{"dir:" + filepath.Join(base, "else"), filepath.Join(base, "both"), filepath.Join(base, "keelson", "member", "keelson.db"), "127.0.0.1:2379", "etcd://h:2379"} {
 		if got, err := ParseSource(text); !errors.Is(err, ErrPlace) {
-			t.Errorf("%q is %+v, %v", text, got, err)
+			t.Errorf("ParseSource(%q) = %+v, %v; want ErrPlace", text, got, err)
 		}
 	}
 	for _, text := range []string{filepath.Join(base, "none"), "snapshot:" + filepath.Join(base, "none"), "kine+sqlite:" + filepath.Join(base, "none")} {
 		if got, err := ParseSource(text); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%q is %+v, %v", text, got, err)
+			t.Errorf("ParseSource(%q) = %+v, %v; want os.ErrNotExist", text, got, err)
 		}
 	}
 }
@@ -89,7 +89,7 @@ func TestNoPasswords(t *testing.T) {
 		for _, parse := range []func(string) (Place, error){ParseSource, ParseTarget} {
 			p, err := parse(text)
 			if s := p.String(); strings.Contains(s, "secret") || err != nil && strings.Contains(err.Error(), "secret") {
-				t.Errorf("%q is %q, %v", text, s, err)
+				t.Errorf("%q: the description %q or the error %v shows the password", text, s, err)
 			}
 		}
 	}
@@ -110,11 +110,11 @@ func TestPasswordFile(t *testing.T) {
 		}
 		p.PasswordFile = file
 		if got, err := p.source(); got != want || err != nil {
-			t.Errorf("%s is %q, %v", text, got, err)
+			t.Errorf("%s: source() = %q, %v; want the password from the file", text, got, err)
 		}
 		p.PasswordFile = file + "none"
 		if _, err := p.source(); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("%s: got %v, want os.ErrNotExist", text, err)
 		}
 	}
 }

@@ -62,7 +62,7 @@ func TestNothingOverwritten(t *testing.T) {
 		}
 		proof := mustRun(t, o)
 		if proof.Source != proof.Target || proof.Target.Keys != 1 || proof.Target.Revision != 49 {
-			t.Errorf("%v: %+v", to, proof)
+			t.Errorf("%v: got proof %+v, want equal digests of one key at revision 49", to, proof)
 		}
 		if _, err := Run(t.Context(), o); !errors.Is(err, ErrNotEmpty) && !errors.Is(err, kine.ErrExists) {
 			t.Errorf("%v again: %v", to, err)
@@ -86,7 +86,7 @@ func TestUnreadable(t *testing.T) {
 	dir := t.TempDir()
 	for _, to := range targets(dir) {
 		if _, err := Run(t.Context(), Options{From: Place{Kind: Snapshot, Where: path}, To: to, Member: config.Default(), Accept: true, Logger: quiet()}); !errors.Is(err, etcdfile.ErrDamaged) {
-			t.Errorf("%v: %v", to, err)
+			t.Errorf("%v: got %v, want ErrDamaged", to, err)
 		}
 	}
 	if got, err := os.ReadDir(dir); err != nil || len(got) != 0 {
@@ -101,7 +101,7 @@ func TestAuthEnabled(t *testing.T) {
 	for _, to := range targets(t.TempDir()) {
 		o := Options{From: from, To: to, Member: config.Default(), Accept: true, Logger: quiet()}
 		if _, err := Run(t.Context(), o); (to.Kind == Kine) != (err != nil) {
-			t.Errorf("%v: %v", to, err)
+			t.Errorf("%v: got %v, want an error only for kine", to, err)
 		}
 	}
 }
@@ -114,7 +114,7 @@ func TestDryRun(t *testing.T) {
 		var lost []string
 		o := Options{From: from, To: to, Member: config.Default(), DryRun: true, Logger: quiet(), Plan: func(p Plan) { lost = p.Lost }}
 		if proof, err := Run(t.Context(), o); err != nil || proof.Of != "" || (to.Kind == Kine) != (len(lost) > 0) {
-			t.Errorf("%v: %+v, %v, %q", to, proof, err, lost)
+			t.Errorf("%v: got proof %+v, error %v, losses %q; want no proof, no error, and losses only for kine", to, proof, err, lost)
 		}
 	}
 	if got, err := os.ReadDir(dir); err != nil || len(got) != 0 {

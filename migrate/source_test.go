@@ -16,7 +16,7 @@ import (
 )
 
 // TestMemberRefused checks that IgnoreWAL is required if other members or a separate Raft log may have newer data. The member list
-// or the mark of the last batch reveals this.
+// reveals this, or the sqlite.Mark that the Raft driver stored with the last batch.
 func TestMemberRefused(t *testing.T) {
 	f, err := etcdfile.Open(smallFile(t, etcdfile.Meta{Compact: -1}), etcdfile.Options{})
 	if err != nil {
@@ -57,7 +57,7 @@ func TestMemberRefused(t *testing.T) {
 		}
 		if c.refusal != "" {
 			if _, err := Run(t.Context(), o); !errors.Is(err, ErrBehind) || !strings.Contains(err.Error(), c.refusal) {
-				t.Errorf("%+v: %v", c, err)
+				t.Errorf("case %+v: got %v, want ErrBehind with the refusal's text", c, err)
 			}
 			o.IgnoreWAL = true
 		}
@@ -68,7 +68,7 @@ func TestMemberRefused(t *testing.T) {
 	}
 }
 
-// mark appends a change with a mark, as the Raft driver does.
+// mark appends a change with a sqlite.Mark, as the Raft driver does.
 func mark(t *testing.T, dataDir string) {
 	t.Helper()
 	path, err := server.DatabasePath(dataDir)

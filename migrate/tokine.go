@@ -19,11 +19,11 @@ import (
 
 // toKine converts etcd's rows into kine's rows. It is the inverse of fromKine.
 //
-// kine has one row per revision. If changes share a revision, each gets its own, and all later revisions shift up. The caller must
-// allow this with Options.Renumber.
+// kine has one row per revision. If changes share a revision, each gets a revision of its own, and all later revisions shift up. The
+// caller must allow this with Options.Renumber.
 //
-// etcd has no change at revision 1, so that id holds kine's compact_rev_key. Markers above the compact revision become gaps. So
-// does a current revision without a change.
+// etcd has no change at revision 1, so that id holds kine's compact_rev_key. etcd's empty rows (bump markers) above the compact
+// revision become gap rows, which change no key. A gap row is also added if the current revision has no change.
 //
 // A key with a lease gets the lease's granted TTL.
 type toKine struct {
@@ -142,7 +142,7 @@ func targetCompact(f *etcdfile.File, compact int64) (int64, error) {
 // kineTarget is kine's table.
 type kineTarget struct {
 	*migration
-	sum kineSum // of the written rows
+	sum kineSum // hash of the written rows
 }
 
 func (t *kineTarget) vacant(ctx context.Context) error {

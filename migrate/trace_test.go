@@ -54,7 +54,7 @@ func TestConversionProved(t *testing.T) {
 	}
 }
 
-// TestWitness checks that the witness detects any single row that the copy missed.
+// TestWitness checks that kineconv.Witness detects any single row that the copy missed.
 func TestWitness(t *testing.T) {
 	rows := []kine.Change{
 		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 4}, {ID: 3, Name: "/a", Created: true}, {ID: 4, Name: "/b", Created: true},

@@ -24,7 +24,7 @@ func TestServe(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.HasPrefix(value.Bytes(), []byte("k8s\x00")) {
-		t.Fatalf("%q", value.Bytes())
+		t.Fatalf("encoded value = %q, want Kubernetes' protobuf prefix", value.Bytes())
 	}
 	var in, out bytes.Buffer
 	for _, v := range [][]byte{value.Bytes(), []byte("k8s\x00nothing"), value.Bytes()} {

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// backupCommand is keelson backup and keelson backup list.
+// backupCommand holds the arguments of "keelson backup" and "keelson backup list".
 type backupCommand struct {
 	list       bool
 	opts       config.Options // only the options for the location and retention of backups are used
@@ -63,7 +63,7 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	defineS3(f, o)
 	keep := f.server
 	if c.list {
-		keep = f.own // list removes nothing, so it ignores these variables: another program may have set them
+		keep = f.own // list removes no backups, so it ignores these flags' environment variables. Another program may have set them.
 	}
 	keep("--backup-keep N", "keep the newest N backups", &o.BackupKeep)
 	keep("--backup-keep-for DURATION", "keep every backup that is not older than this", &o.BackupKeepFor)

@@ -16,7 +16,7 @@ func TestBackupUsage(t *testing.T) {
 		{"--nonsense"}, {"somewhere", "--backup-dir=d"}, {}, {"list"}, {"--backup-dir=d", "--backup-s3-bucket=backups"}, {"--backup-dir=d", "--backup-keep=-1"}, {"list", "list"},
 	} {
 		if o := run(t, nil, append([]string{"backup"}, args...)...); o.code != 2 || o.stdout != "" || !strings.Contains(o.stderr, "keelson backup --help") {
-			t.Errorf("%v: %+v", args, o)
+			t.Errorf("%v: got %+v, want a usage error", args, o)
 		}
 	}
 	if o := run(t, []string{"ETCD_BACKUP_DIR=d", "ETCD_BACKUP_KEEP=x"}, "backup"); o.code != 2 || !strings.Contains(o.stderr, "ETCD_BACKUP_KEEP") {
@@ -24,7 +24,7 @@ func TestBackupUsage(t *testing.T) {
 	}
 	for _, args := range [][]string{{"backup", "--help"}, {"backup", "list", "-h"}} {
 		if o := run(t, nil, args...); o.code != 0 || !strings.HasPrefix(o.stdout, backupUsage) || !strings.Contains(o.stdout, "--backup-keep-for") || !strings.Contains(o.stdout, "--cacert") {
-			t.Errorf("%v: %+v", args, o)
+			t.Errorf("%v: got %+v, want the help text", args, o)
 		}
 	}
 }
@@ -48,7 +48,7 @@ func TestBackupList(t *testing.T) {
 	if o.code != 0 || len(lines) != 3 || !strings.HasPrefix(lines[0], filepath.Join(dir, names[0])+"   revision 98   7 bytes  of 2026-11-2") {
 		t.Errorf("unexpected result: %+v", o)
 	}
-	// Variables of other programs are ignored if a flag or a KEELSON_ variable overrides them.
+	// Environment variables of other programs are ignored if a flag or a KEELSON_ variable overrides them.
 	foreign := []string{"ETCD_BACKUP_KEEP=7d", "ETCD_BACKUP_S3_BUCKET=b"}
 	for _, other := range []output{
 		run(t, foreign, "backup", "list", "--backup-dir", dir),
@@ -84,7 +84,7 @@ func TestBackupFailsWithoutServer(t *testing.T) {
 	for _, endpoints := range []string{"127.0.0.1:1", "http://127.0.0.1:1,ftp://127.0.0.1:2", "unix:///none", ""} {
 		o := run(t, nil, "backup", "--backup-dir", dir, "--endpoints="+endpoints)
 		if o.code != 1 || o.stdout != "" || !strings.HasPrefix(o.stderr, "keelson: backup: ") {
-			t.Errorf("%q: %+v", endpoints, o)
+			t.Errorf("endpoints %q: got %+v, want exit code 1 and an error message", endpoints, o)
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {

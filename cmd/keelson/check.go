@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// checkCommand is keelson check. It examines the file of a stopped server, or a consistent view of a database.
+// checkCommand implements "keelson check". It examines the file of a stopped server, or a consistent view of a database.
 type checkCommand struct {
 	opts config.Options // only the options for the store's location are used
 	json bool
@@ -33,7 +33,7 @@ It reads the database and the Raft log together. The other members of a cluster 
 
 `
 
-// maxShown limits the printed findings. A badly damaged store has a finding for every entry.
+// maxShown limits the number of printed findings. A badly damaged store has a finding for every entry.
 const maxShown = 1000
 
 // errFindings makes the command fail without another message: the findings are already printed.

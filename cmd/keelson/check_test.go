@@ -93,7 +93,7 @@ func TestCheckFindings(t *testing.T) {
 		t.Fatalf("unexpected result: %+v", o)
 	}
 	if f != (verify.Finding{Rule: "I2", Position: 2, Text: "revision 4 follows revision 2"}) || s.Findings != 1 || s.Keys != 2 {
-		t.Errorf("%+v, %+v", f, s)
+		t.Errorf("got finding %+v and summary %+v, want one I2 finding at position 2, and 2 keys", f, s)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestCheckBounded(t *testing.T) {
 	}
 }
 
-// TestCheckRefuses checks directories that are empty, foreign or in use. The command must create no files.
+// TestCheckRefuses checks that a data directory is refused if it is empty, not Keelson's, or in use. No file may be created.
 func TestCheckRefuses(t *testing.T) {
 	empty, etcd, foreign, served := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
 	for _, dir := range []string{filepath.Join(etcd, "member", "wal"), filepath.Join(foreign, "member")} {
@@ -138,7 +138,7 @@ func TestCheckRefuses(t *testing.T) {
 func TestCheckUsage(t *testing.T) {
 	for _, args := range [][]string{{"check", "--nonsense"}, {"check", "somewhere"}, {"check", "--datastore", "mysql://db"}} {
 		if o := run(t, nil, args...); o.code != 2 || o.stdout != "" || !strings.Contains(o.stderr, "keelson check --help") {
-			t.Errorf("%v: %+v", args, o)
+			t.Errorf("%v: got %+v, want a usage error", args, o)
 		}
 	}
 	o := run(t, nil, "check", "--help")

@@ -25,12 +25,12 @@ type clientOptions struct {
 	endpoints         string
 	caFile            string
 	certFile, keyFile string
-	skipVerify        bool // do not verify the server
-	plain             bool // no TLS, unless an endpoint or a file asks for it
+	skipVerify        bool // do not verify the server's certificate
+	plain             bool // use no TLS, unless the endpoint's scheme or another TLS flag asks for it
 	user, password    string
-	dialTimeout       time.Duration // for one endpoint to answer
+	dialTimeout       time.Duration // how long to wait for each endpoint
 	keepaliveTime     time.Duration // idle time before a ping
-	keepaliveTimeout  time.Duration // for the answer to a ping
+	keepaliveTimeout  time.Duration // how long to wait for the answer to a ping
 }
 
 func (o *clientOptions) define(f *flags) {

@@ -28,7 +28,7 @@ func client(t *testing.T, environ []string, args ...string) *clientOptions {
 	return o
 }
 
-// TestClientOptions checks that a flag overrides its variable, and a variable overrides the default.
+// TestClientOptions checks that a flag overrides its environment variable, and the variable overrides the default.
 func TestClientOptions(t *testing.T) {
 	o := client(t, nil)
 	if want := (clientOptions{endpoints: "127.0.0.1:2379", plain: true, dialTimeout: 5 * time.Second, keepaliveTime: 2 * time.Second, keepaliveTimeout: 6 * time.Second}); *o != want {
@@ -66,7 +66,7 @@ func TestClientTarget(t *testing.T) {
 	} {
 		target, secure, err := client(t, nil, strings.Fields(c.args)...).target(c.endpoint)
 		if target != c.target || secure != c.secure || (err == nil) != (c.target != "") {
-			t.Errorf("%q %s: %q, %v, %v", c.endpoint, c.args, target, secure, err)
+			t.Errorf("endpoint %q, flags %s: unexpected target %q, TLS %v or error %v", c.endpoint, c.args, target, secure, err)
 		}
 	}
 }
@@ -92,11 +92,11 @@ func TestClientConnect(t *testing.T) {
 	} {
 		conn, resp, err := client(t, []string{longDial}, "--endpoints", endpoints).connect(t.Context())
 		if err != nil {
-			t.Errorf("%s: %v", endpoints, err)
+			t.Errorf("connect to %s: %v", endpoints, err)
 			continue
 		}
 		if resp.Version != want {
-			t.Errorf("%s: %q", endpoints, resp.Version)
+			t.Errorf("%s: the wrong server answered, with version %q", endpoints, resp.Version)
 		}
 		if err := conn.Close(); err != nil {
 			t.Error(err)
@@ -145,14 +145,14 @@ func TestClientTLSFiles(t *testing.T) {
 	cert, key := windows(pair.CertFile), windows(pair.KeyFile)
 	config, err := client(t, nil, "--cacert="+cert, "--cert="+cert, "--key="+key).tls()
 	if err != nil || config.RootCAs == nil || config.GetClientCertificate == nil {
-		t.Errorf("%+v, %v", config, err)
+		t.Errorf("tls() = %+v, %v; want a CA and a client certificate", config, err)
 	}
 	for want, args := range map[string][]string{
 		"--cacert: ":         {"--cacert=" + key},
 		"--cert and --key: ": {"--cert=" + key, "--key=" + cert},
 	} {
 		if _, err := client(t, nil, args...).tls(); err == nil || !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("%s: %v", want, err)
+			t.Errorf("want an error that begins with %s, got %v", want, err)
 		}
 	}
 }

@@ -19,9 +19,9 @@ const decoderName = "keelson-kube"
 // decoder formats values. It sends Kubernetes protobuf values to the helper, if that is installed. One helper process decodes all
 // values.
 type decoder struct {
-	path    string        // of the helper; empty if it is missing or keeps failing
-	timeout time.Duration // for one answer
-	crashes int           // since the last answer
+	path    string        // the helper's executable; empty if the helper is missing or keeps failing
+	timeout time.Duration // how long to wait for each answer
+	crashes int           // number of crashes since the helper last answered
 	cmd     *exec.Cmd
 	in      io.WriteCloser
 	out     *bufio.Reader
@@ -44,7 +44,7 @@ func newDecoder() *decoder {
 	}
 	path, err := exec.LookPath(decoderName)
 	if err != nil {
-		path = "" // includes exec.ErrDot: a program in the current directory is not trusted
+		path = "" // err may also be exec.ErrDot: a program in the current directory is not trusted
 	}
 	return &decoder{path: path, timeout: decodeTimeout}
 }

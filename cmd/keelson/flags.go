@@ -18,7 +18,7 @@ type flags struct {
 	program *program
 	set     *flag.FlagSet
 	help    strings.Builder
-	environ map[string]fromEnviron // by flag
+	environ map[string]fromEnviron // keyed by flag name
 }
 
 // fromEnviron describes the environment variable that set a flag.
@@ -35,8 +35,9 @@ func (p *program) flags(usage string) *flags {
 	return f
 }
 
-// own defines the flags named in syntax, such as "-n, --name VALUE". It adds a line to the help unless text is empty. to has a
-// destination for each name; the last one also serves all remaining names. Their current values are the defaults.
+// own defines flags that have no environment variables. syntax names them, as in "-n, --name VALUE". text is their line in the help;
+// an empty text hides them. The argument to holds one pointer per name, and its last pointer also serves any remaining names. The
+// values that the pointers refer to are the defaults.
 func (f *flags) own(syntax, text string, to ...any) { f.define(nil, syntax, text, to) }
 
 // client is like own, but also reads etcdctl's environment variables.
@@ -87,7 +88,7 @@ func (f *flags) bind(name string, to any) {
 	}
 }
 
-// read sets a flag from the first of the environment variables that is not empty.
+// read sets a flag from the first non-empty environment variable in variables.
 func (f *flags) read(name string, variables []string) {
 	for i, v := range variables {
 		text := f.program.getenv(v)
@@ -114,7 +115,8 @@ func (f *flags) environError() error {
 	return errors.Join(errs...)
 }
 
-// overrides reports whether one flag takes precedence over the other. Arguments win, then variables by rank.
+// overrides reports whether the flag name takes precedence over the flag other. The command line wins over the environment. Between
+// two environment variables, the higher rank wins.
 func (f *flags) overrides(name, other string) bool {
 	if f.given(name) || f.given(other) {
 		return !f.given(other)
@@ -149,7 +151,7 @@ func (f *flags) parse(args []string) (rest []string, err error) {
 	}
 }
 
-// parseAlone parses the flags of a command that takes nothing else.
+// parseAlone parses the flags of a command that takes no positional arguments.
 func (f *flags) parseAlone(args []string) error {
 	rest, err := f.parse(args)
 	if err == nil && len(rest) > 0 {

@@ -32,10 +32,10 @@ func TestFlags(t *testing.T) {
 		f.server("--wait DURATION", "", &wait)
 		rest, err := f.parse(strings.Fields(c.args))
 		if !slices.Equal(rest, strings.Fields(c.rest)) || format != c.format || cert != c.cert || key != c.key || wait != c.wait || plain == strings.Contains(c.args, "--plain=false") {
-			t.Errorf("%+v: %q, %s, %s, %s, %v, %v", c, rest, format, cert, key, plain, wait)
+			t.Errorf("case %+v: got rest %q, format %s, cert %s, key %s, plain %v, wait %v", c, rest, format, cert, key, plain, wait)
 		}
 		if (err != nil) != (c.err != "") || err != nil && (err.Error() != c.err || !errors.As(err, new(errUsage))) {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("case %+v: got error %v", c, err)
 		}
 	}
 }
@@ -51,6 +51,6 @@ func TestFlagsHelp(t *testing.T) {
 	f.own("--a", "two", new(string))
 	want := "Usage\n\n  --n N                           one\n                                  and more of it\n  --a                             two\n"
 	if _, err := f.parse([]string{"x", "--help"}); !errors.Is(err, flag.ErrHelp) || out.String() != want {
-		t.Errorf("%v\n%s", err, out.String())
+		t.Errorf("got error %v, want flag.ErrHelp and the flags in definition order; help:\n%s", err, out.String())
 	}
 }

@@ -28,7 +28,7 @@ A MOMENT is ` + momentUsage + `.
 
 `
 
-// historyCommand is keelson history.
+// historyCommand implements "keelson history".
 type historyCommand struct {
 	client   clientOptions
 	key      string
@@ -192,7 +192,7 @@ func (c *historyCommand) sinceRevision(ctx context.Context, conn *grpc.ClientCon
 		resp, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF):
-			return 1<<63 - 1, nil // nothing has changed since
+			return 1<<63 - 1, nil // no key has changed since that time
 		case err != nil:
 			return 0, err
 		case len(resp.Changes) > 0:
@@ -284,7 +284,7 @@ type changeJSON struct {
 	CreateRevision int64           `json:"create_revision,omitempty"`
 	Lease          int64           `json:"lease,omitempty"`
 	Value          []byte          `json:"value_base64,omitempty"`
-	Object         json.RawMessage `json:"object,omitempty"` // in place of the value
+	Object         json.RawMessage `json:"object,omitempty"` // replaces Value if the value is an object
 	ValueGone      bool            `json:"value_gone,omitempty"`
 	User           string          `json:"user,omitempty"`
 }

@@ -145,12 +145,12 @@ func TestInNamespace(t *testing.T) {
 		"/registry/clusterroles/system:controller:namespace-controller": false,
 	} {
 		if got := inNamespace("/registry/", key, "shop"); got != want {
-			t.Errorf("%s: %v", key, got)
+			t.Errorf("inNamespace(%s) = %v, want the opposite", key, got)
 		}
 	}
 }
 
-// TestShow checks that binary values are safe to print, and that protobuf objects show their names without the helper.
+// TestShow checks that binary values are safe to print, and that protobuf objects show their names without keelson-kube.
 func TestShow(t *testing.T) {
 	bytes := func(number protowire.Number, value []byte) []byte {
 		return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), value)
@@ -173,7 +173,7 @@ func TestShow(t *testing.T) {
 		"k8s\x00\xff\xff":                     "# 6 bytes: 6b387300ffff\n",
 		string(object):                        "apiVersion: v1\nkind: Secret\nmetadata:\n  name: \"n\"\n  namespace: ns\n# The rest is not shown: 9 bytes of protobuf, which keelson-kube decodes if it is beside keelson or in PATH.\n",
 	} {
-		d := new(decoder) // without a helper
+		d := new(decoder) // a decoder without keelson-kube
 		if got := d.show(t.Context(), []byte(value)); got != want {
 			t.Errorf("%q is shown as %q, want %q", value, got, want)
 		}
@@ -239,7 +239,7 @@ func TestDecoderHangs(t *testing.T) {
 	}
 }
 
-// TestControlsEscaped checks that the output has no control characters or direction marks. JSON must keep its meaning.
+// TestControlsEscaped checks that the output has no control characters or text direction marks. JSON must keep its meaning.
 func TestControlsEscaped(t *testing.T) {
 	bad := "a\u202eb\u007f\u009b\u2066\u200f\u2028c"
 	if printableText(bad) || strings.ContainsFunc(printable(bad), isControl) {
@@ -263,7 +263,7 @@ func TestControlsEscaped(t *testing.T) {
 		Object struct{ S string }
 	}
 	if err := json.Unmarshal(out.Bytes(), &back); err != nil || strings.ContainsFunc(out.String(), isControl) || back.Key != bad || string(back.Bytes) != bad || back.Object.S != bad {
-		t.Errorf("%q is %+v: %v", out.String(), back, err)
+		t.Errorf("output %q decodes to %+v (error %v), want the original text with its control characters escaped", out.String(), back, err)
 	}
 }
 
@@ -295,12 +295,12 @@ func TestUndoUsage(t *testing.T) {
 		"rewind --prefix a --to 5m --apply", "rewind --apply --prefix a --to 2h", "rewind --prefix a --to 5 --max-txn-ops 0", "rewind --namespace a --prefix b --exact --to 5",
 	} {
 		if got := run(t, nil, strings.Fields(args)...); got.code != 2 || !strings.Contains(got.stderr, "--help") {
-			t.Errorf("%s: %+v", args, got)
+			t.Errorf("%s: got %+v, want a usage error", args, got)
 		}
 	}
 	for _, args := range []string{"history --help", "rewind -h"} {
 		if got := run(t, nil, strings.Fields(args)...); got.code != 0 || !strings.Contains(got.stdout, "--exclude") {
-			t.Errorf("%s: %+v", args, got)
+			t.Errorf("%s: got %+v, want the help text", args, got)
 		}
 	}
 	if got := run(t, []string{"ETCDCTL_ENDPOINTS=unix:" + filepath.Join(t.TempDir(), "nobody")}, "history", "a"); got.code != 1 {
@@ -322,7 +322,7 @@ func TestHistoryOfUser(t *testing.T) {
 		t.Helper()
 		got := run(t, environ, "history", keys, "--user", user+":pw")
 		if got.code != 0 || strings.Contains(got.stderr, leftOut) != want {
-			t.Errorf("%s: %+v", user, got)
+			t.Errorf("user %s: got %+v, want exit code 0, and a warning only for partial access", user, got)
 		}
 	}
 	_, err = auth.RoleAdd(t.Context(), &pb.AuthRoleAddRequest{Name: "root"})

@@ -29,7 +29,7 @@ func openJournal(socket string, stderr io.Writer) (*journal, error) {
 
 // handler returns a handler that sends each line to the journal, with the priority of its level.
 func (j *journal) handler(format func(io.Writer) slog.Handler) slog.Handler {
-	const debug, info, warning, failure = 7, 6, 4, 3 // syslog's
+	const debug, info, warning, failure = 7, 6, 4, 3 // syslog priorities
 	h := make(byLevel, 0, 4)
 	for _, priority := range []int{debug, info, warning, failure} {
 		h = append(h, format(journalWriter{j, priority}))

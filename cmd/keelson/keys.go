@@ -42,7 +42,7 @@ Print each change of a key, until the command is interrupted.
 `
 )
 
-// keysCommand is keelson get, put, del or watch.
+// keysCommand holds the arguments that the commands get, put, del and watch share.
 type keysCommand struct {
 	client clientOptions
 	prefix bool

@@ -155,7 +155,7 @@ func TestSettingsLogged(t *testing.T) {
 	o := run(t, []string{"ETCD_MAX_TXN_OPS=7"}, "--config-file", path, "--quota-backend-bytes=77")
 	for _, part := range []string{`"flag":"ETCD_MAX_TXN_OPS"`, `"flag":"quota-backend-bytes"`, `"msg":"starting an etcd server","config-file":"` + path + `"`, `"quota-backend-bytes":55,`, `"max-txn-ops":128,`} {
 		if !strings.Contains(o.stderr, part) {
-			t.Errorf("no %s in %s", part, o.stderr)
+			t.Errorf("%s is missing from the log: %s", part, o.stderr)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 	return "", nil
 }
 
-// end prints a command's error and returns the exit code. It prints nothing after a help text or findings.
+// end prints a command's error and returns the exit code. It prints nothing for flag.ErrHelp and errFindings.
 func (p *program) end(name string, err error) int {
 	usage := errors.As(err, new(errUsage))
 	if err != nil && !errors.Is(err, flag.ErrHelp) && !errors.Is(err, errFindings) {

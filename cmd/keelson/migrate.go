@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// migrateCommand is keelson migrate.
+// migrateCommand implements "keelson migrate".
 type migrateCommand struct {
 	from, to string
 	// fromPassword and toPassword are the paths of password files.
@@ -249,7 +249,7 @@ func (o *migrateOutput) plan(c *migrateCommand, p migrate.Plan) {
 	o.print(map[string]migrate.Plan{"plan": p}, lines...)
 }
 
-// lost prints a loss that was discovered after the plan was printed.
+// lost prints a data loss that was discovered after the plan was printed.
 func (o *migrateOutput) lost(text string) {
 	o.print(map[string]string{"lost": text}, "LOST  "+text)
 }

@@ -27,10 +27,10 @@ func TestMigrate(t *testing.T) {
 		t.Fatalf("unexpected result: %+v", o)
 	}
 	if err := json.Unmarshal([]byte(lines[0]), &plan); err != nil || plan.Plan.Source.Keys != 2 || len(plan.Plan.Kept) == 0 {
-		t.Errorf("%v: %s", err, lines[0])
+		t.Errorf("want a plan that keeps 2 keys, got error %v and line %s", err, lines[0])
 	}
 	if err := json.Unmarshal([]byte(lines[1]), &proof); err != nil || proof.Proof.Source != proof.Proof.Target || proof.Proof.Target.Keys != 2 || o.code != 0 {
-		t.Errorf("%v: %s", err, lines[1])
+		t.Errorf("want exit code 0 and a proof of 2 equal keys, got error %v and line %s", err, lines[1])
 	}
 	o = run(t, nil, "migrate", "--from", snapshot, "--to", "kine+sqlite:"+state)
 	if o.code != 1 || !strings.Contains(o.stderr, "the table kine exists already") {
@@ -38,7 +38,7 @@ func TestMigrate(t *testing.T) {
 	}
 }
 
-// TestMigrateLoss checks that a loss is printed, and that the migration then needs --yes.
+// TestMigrateLoss checks that an expected data loss is printed, and that the migration then needs --yes.
 func TestMigrateLoss(t *testing.T) {
 	second := put("a", 3)
 	second.Meta = append([]byte{3, 0, 1, 2, 0, 1}, "a"...) // created at revision 2, version 2
@@ -73,7 +73,7 @@ func TestMigrateCheck(t *testing.T) {
 	o = run(t, nil, "migrate", "--check", "--json", "--from", source, "--to", other)
 	var found struct{ Check migrate.Comparison }
 	if err := json.Unmarshal([]byte(o.stdout), &found); err != nil || o.code != 1 || !slices.Equal(found.Check.Missing, []string{"b"}) || found.Check.Equal != 1 {
-		t.Errorf("%v: %+v", err, o)
+		t.Errorf("want exit code 1, one equal key and b missing; got error %v and output %+v", err, o)
 	}
 	if o := run(t, nil, "migrate", "--check", "--from", source, "--to", "dir:"+filepath.Join(t.TempDir(), "none")); o.code != 2 {
 		t.Errorf("got %+v, want exit code 2", o)
@@ -92,7 +92,7 @@ func TestMigrateSecrets(t *testing.T) {
 	}
 	c, err = p.parseMigrate([]string{"--from", "https://h:1", "--to", "https://h:2", "--user", "bob:x", "--to-user", "carl:y"})
 	if err != nil || c.opts.Client.User != "bob:x" || c.opts.TargetClient.User != "carl:y" || c.opts.TargetClient.CACert != "" {
-		t.Errorf("%+v, %v", c.opts, err)
+		t.Errorf("got options %+v and error %v, want separate credentials for source and target", c.opts, err)
 	}
 	if _, err := p.parseMigrate([]string{"--from", "https://h:1", "--to", "dir:x", "--from-password-file", "f"}); err == nil {
 		t.Error("got no error for a missing password file")
@@ -118,7 +118,7 @@ func TestMigrateUsers(t *testing.T) {
 		refused             string
 	}{
 		{environ: exported, args: both, from: "ann:secret"},
-		{environ: exported, args: in, from: "ann"}, // unused: the source is a directory
+		{environ: exported, args: in, from: "ann"}, // the user is not needed, because the source is a directory
 		{environ: []string{"ETCDCTL_USER=ann:secret"}, args: both, from: "ann:secret"},
 		{environ: []string{"ETCDCTL_USER=ann"}, args: both, refused: "user ann has no password"},
 		{environ: []string{"ETCDCTL_USER=ann"}, args: both, more: []string{"--from-password-file", x}, from: "ann:x:1"},
@@ -142,10 +142,10 @@ func TestMigrateUsers(t *testing.T) {
 		switch {
 		case c.refused != "":
 			if err == nil || !strings.Contains(err.Error(), c.refused) || strings.Contains(err.Error(), "secret") {
-				t.Errorf("%q: %v", c, err)
+				t.Errorf("case %q: got %v, want the refusal without the password", c, err)
 			}
 		case err != nil || got.opts.Client.User != c.from || got.opts.TargetClient.User != c.to:
-			t.Errorf("%q: %v, %+v", c, err, got)
+			t.Errorf("case %q: got error %v and command %+v", c, err, got)
 		}
 	}
 }
@@ -161,7 +161,7 @@ func TestMigrateUsage(t *testing.T) {
 		"not defined":                     {"--form", "x"},
 	} {
 		if o := run(t, nil, append([]string{"migrate"}, args...)...); o.code != 2 || !strings.Contains(o.stderr, want) {
-			t.Errorf("%q: %+v", args, o)
+			t.Errorf("%q: got %+v, want a usage error that names the mistake", args, o)
 		}
 	}
 	if o := run(t, nil, "migrate", "--help"); o.code != 0 || !strings.Contains(o.stdout, "--renumber") || o.stderr != "" {

@@ -26,7 +26,7 @@ func isControl(r rune) bool {
 	return false
 }
 
-// escapeControls replaces control characters by \uXXXX. JSON keeps its meaning, because they occur only in its strings.
+// escapeControls replaces control characters by \uXXXX. This is safe for JSON, where such characters occur only inside strings.
 func escapeControls(text string) string {
 	if !strings.ContainsFunc(text, isControl) {
 		return text

@@ -38,7 +38,7 @@ The exit code is 1 if anything was refused or failed.
 
 `
 
-// rewindCommand is keelson rewind.
+// rewindCommand implements "keelson rewind".
 type rewindCommand struct {
 	client clientOptions
 	prefix string
@@ -52,8 +52,8 @@ type rewindCommand struct {
 	ops       int
 	json      bool
 
-	leases map[int64]bool // whether a lease exists
-	listed bool           // the map leases is complete
+	leases map[int64]bool // by lease ID: whether the lease exists
+	listed bool           // true if c.leases holds all of the server's leases
 	plan   rewindPlan
 }
 
@@ -72,11 +72,11 @@ const (
 	asItWas      = "as it was"
 )
 
-// rewindStep is the action for one key. A dry run does not keep the value.
+// rewindStep is the action for one key. In a dry run the step does not hold the key's value.
 type rewindStep struct {
 	action string
 	key    *historypb.Rewound
-	size   int // of the value
+	size   int // size of the value in bytes
 }
 
 func (p *program) rewind(ctx context.Context, args []string) error {
@@ -226,8 +226,8 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	}
 }
 
-// request builds the request for the earlier state. With --namespace the server filters keys by substring, because other
-// namespaces may have very many keys. run drops the false matches.
+// request builds the request for the keys' earlier state. With --namespace the server filters keys by substring, because other
+// namespaces may have very many keys. The method run drops the keys that match the substring but are outside the namespace.
 func (c *rewindCommand) request(keys *historypb.Range) *historypb.RewoundRequest {
 	r := &historypb.RewoundRequest{Keys: keys, Except: c.except.ranges(), To: c.to}
 	if c.namespace != "" {
@@ -316,7 +316,7 @@ func (c *rewindCommand) actionFor(k *historypb.Rewound) string {
 	case k.Same:
 		return asItWas
 	case k.Then != nil && k.Then.Lease != 0 && (k.LeaseEnded || !c.leases[k.Then.Lease]):
-		return leftAlone // the key would never expire, or would join another lease with the same ID
+		return leftAlone // the key's lease has ended. If restored, the key would never expire, or would join a new lease with the same ID.
 	case k.Then == nil:
 		return deleted
 	case k.Now == nil:

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// rewindServer is a fake server at revision 400. It offers keys to rewind to revision 309.
+// rewindServer is a fake server at revision 400. It answers a rewind request with its field keys, as the state at revision 309.
 type rewindServer struct {
 	pb.UnimplementedMaintenanceServer
 	pb.UnimplementedKVServer
@@ -118,7 +118,7 @@ func TestRewindNamesItsRevision(t *testing.T) {
 	for _, to := range []string{"5m", "309", "2026-11-26T21:50:08Z"} {
 		got := run(t, nil, "rewind", "--prefix=/a/", "--to="+to, endpoint)
 		if got.code != 0 || !strings.HasSuffix(got.stdout, "Nothing has been changed yet: --to 309 --apply does it.\n") {
-			t.Errorf("to %s: %+v", to, got)
+			t.Errorf("--to %s: got %+v, want the advice to use --to 309 --apply", to, got)
 		}
 	}
 	got := run(t, nil, "rewind", "--prefix=/a/", "--to=2026-11-26T21:50:08Z", "--apply", "--max-txn-ops=2", endpoint)
@@ -144,7 +144,7 @@ func TestRewindConflictOfBytes(t *testing.T) {
 			Bytes []byte `json:"key_base64"`
 		}
 		if err := json.Unmarshal([]byte(line), &j); err != nil {
-			t.Errorf("%q: %v", line, err)
+			t.Errorf("line %q is not valid JSON: %v", line, err)
 		}
 		if j.What == "conflict" {
 			if conflicts++; string(j.Bytes) != "/a/\xff\x01" {
@@ -215,7 +215,7 @@ func TestRewindToDeletion(t *testing.T) {
 		"--to 4 --prefix / --namespace other": "",
 	} {
 		if got := run(t, environ, append([]string{"rewind"}, strings.Fields(args)...)...); got.code != 0 || got.stderr != want {
-			t.Errorf("%s: %+v", args, got)
+			t.Errorf("%s: got %+v, want exit code 0, and a hint only if the revision deleted a selected key", args, got)
 		}
 	}
 }

@@ -30,10 +30,10 @@ The command reads the whole store in small parts, which takes about 20 seconds f
 
 `
 
-// maxGroups limits the memory of keelson size. Above this number, groups are merged under shorter prefixes.
+// maxGroups limits the number of key groups, to bound memory. Above this number, groups are merged under shorter prefixes.
 const maxGroups = 100_000
 
-// sizeCommand is keelson size.
+// sizeCommand implements "keelson size". It adds up sizes for groups of keys that share a prefix.
 type sizeCommand struct {
 	client    clientOptions
 	prefix    string
@@ -191,7 +191,7 @@ func (c *sizeCommand) group(key string) string {
 	return strings.Clone(key[:end])
 }
 
-// print prints the largest groups and the sum of all.
+// print prints the largest groups and the sum of all groups.
 func (c *sizeCommand) print(out io.Writer, old bool) error {
 	names := slices.SortedFunc(maps.Keys(c.groups), func(a, b string) int {
 		x, y := c.groups[a], c.groups[b]

@@ -37,7 +37,7 @@ For a new cluster, restore the same file for each member, with its own --name an
 
 `
 
-// restoreCommand is keelson snapshot restore.
+// restoreCommand implements "keelson snapshot restore".
 type restoreCommand struct {
 	opts          config.Options // only the options for the data's location and the member's identity are used
 	file          string
@@ -67,7 +67,7 @@ func (p *program) snapshotRestore(ctx context.Context, args []string) error {
 	return c.report(p.stdout, restored, meta)
 }
 
-// open opens the snapshot. It first downloads a snapshot that is in a bucket.
+// open opens the snapshot. If the snapshot is in an S3 bucket, open downloads it first.
 func (c *restoreCommand) open(ctx context.Context, p *program, bar *progressLine) (*etcdfile.File, error) {
 	if strings.HasPrefix(c.file, backup.Scheme) {
 		bar.set("fetching the snapshot")

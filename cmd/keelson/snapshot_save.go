@@ -32,7 +32,7 @@ The other flags are etcdctl's, and so are their variables: ETCDCTL_ENDPOINTS, ET
 
 `
 
-// saveCommand is keelson snapshot save.
+// saveCommand implements "keelson snapshot save".
 type saveCommand struct {
 	file       string
 	client     clientOptions
@@ -118,7 +118,7 @@ func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdcli
 	if err != nil {
 		return s, err
 	}
-	// Close releases the lock, so the file must be renamed or removed first.
+	// Closing the file releases its lock. So the code below must rename or remove the file before closing it.
 	to.bar.set("waiting for the server to make the snapshot")
 	show := to.bar.meter(formatBytes)
 	s, err = etcdclient.Download(ctx, conn, file, func(done, total int64) { show("saving", done, total) })

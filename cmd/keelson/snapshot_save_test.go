@@ -33,7 +33,7 @@ type source struct {
 	pb.UnimplementedKVServer
 	revision int64 // returned by linearizable reads
 	noLeader bool
-	version  string // of the server
+	version  string // returned by Status
 	blob     []byte
 	err      error
 	hang     bool
@@ -122,17 +122,17 @@ func TestSnapshotSave(t *testing.T) {
 	} {
 		o := run(t, append(c.env, longDial), append([]string{"snapshot", "save"}, c.args...)...)
 		if want := "Snapshot saved at " + path + "\nServer version " + c.version + "\n"; o.code != 0 || o.stdout != want || o.stderr != "" {
-			t.Errorf("%v: %+v", c.args, o)
+			t.Errorf("%v: got %+v, want exit code 0, the path and the server version", c.args, o)
 		}
 		if !bytes.Equal(contents(t, path), blob) {
 			t.Errorf("%v: the file differs from the snapshot", c.args)
 		}
 		if left, err := os.ReadDir(filepath.Dir(path)); err != nil || len(left) != 1 {
-			t.Errorf("%v, %v", left, err)
+			t.Errorf("directory holds %v (error %v), want only the snapshot", left, err)
 		}
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 {
-		t.Errorf("%v, %v", info, err)
+		t.Errorf("Stat = %v, %v; want mode 0600", info, err)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestSnapshotSaveFails(t *testing.T) {
 			t.Errorf("want %q: %+v", text, o)
 		}
 		if left, err := os.ReadDir(filepath.Dir(path)); err != nil || len(left) != 1 || string(contents(t, path)) != "the last one" {
-			t.Errorf("%s: %v, %v", text, left, err)
+			t.Errorf("%s: directory holds %v (error %v), want only the old file, unchanged", text, left, err)
 		}
 	}
 	if o := run(t, nil, "snapshot", "save", filepath.Join(path, "under a file"), "--endpoints", none); o.code != 1 {
@@ -179,7 +179,7 @@ func TestSnapshotSaveFails(t *testing.T) {
 
 // TestSnapshotSaveLags checks that a lagging or leaderless server is refused without --lost-quorum.
 func TestSnapshotSaveLags(t *testing.T) {
-	blob := contents(t, snapshotFile(t, 100, plain())) // of revision 101
+	blob := contents(t, snapshotFile(t, 100, plain())) // a snapshot at revision 101
 	path := filepath.Join(t.TempDir(), "saved.db")
 	level := serveSource(t, &source{blob: blob, revision: 101})
 	if o := run(t, []string{longDial}, "snapshot", "save", path, "--endpoints", level); o.code != 0 {
@@ -209,7 +209,7 @@ func TestSnapshotSaveLags(t *testing.T) {
 		}
 		for _, below := range []string{filepath.Dir(path), dir, filepath.Dir(to)} {
 			if left, err := os.ReadDir(below); err != nil || len(left) > 0 {
-				t.Errorf("%s: %v, %v", text, left, err)
+				t.Errorf("%s: directory holds %v (error %v), want no files", text, left, err)
 			}
 		}
 		if o := run(t, []string{longDial}, "snapshot", "save", path, "--lost-quorum", "--endpoints", address); o.code != 0 || !bytes.Equal(contents(t, path), blob) {
@@ -320,7 +320,7 @@ func TestSnapshotSaveTLS(t *testing.T) {
 		{"--endpoints", "https://" + address, "--insecure-skip-tls-verify", "--cert", cert, "--key", key},
 	} {
 		if o := run(t, []string{longDial}, append([]string{"snapshot", "save", path}, args...)...); o.code != 0 {
-			t.Errorf("%v: %+v", args, o)
+			t.Errorf("%v: got %+v, want exit code 0", args, o)
 		}
 	}
 	for text, args := range map[string][]string{
@@ -328,7 +328,7 @@ func TestSnapshotSaveTLS(t *testing.T) {
 		address + ": ": {"--endpoints", address, "--cacert", cert}, // the message depends on which side fails first
 	} {
 		if o := run(t, []string{longDial}, append([]string{"snapshot", "save", path}, args...)...); o.code != 1 || !strings.Contains(o.stderr, text) {
-			t.Errorf("%v: %+v", args, o)
+			t.Errorf("%v: got %+v, want exit code 1 and the reason", args, o)
 		}
 	}
 }

@@ -82,7 +82,7 @@ func TestSnapshotStatus(t *testing.T) {
 	line := fmt.Sprintf("%x, 31, 30, %s, 3.6.0\n", want.Hash, size)
 	for _, args := range [][]string{{path}, {"-w", "simple", path}, {path, "--write-out=simple"}} {
 		if o := run(t, nil, append([]string{"snapshot", "status"}, args...)...); o.code != 0 || o.stdout != line || o.stderr != "" {
-			t.Errorf("%v: %+v", args, o)
+			t.Errorf("%v: got %+v, want only the status line", args, o)
 		}
 	}
 	if o := run(t, nil, "snapshot", "status", withoutHash(t, path)); o.stdout != line {
@@ -95,12 +95,12 @@ func TestSnapshotStatus(t *testing.T) {
 	o = run(t, nil, "snapshot", "status", path, "-w", "json")
 	var got etcdfile.Status
 	if err := json.Unmarshal([]byte(o.stdout), &got); err != nil || got != want {
-		t.Errorf("%+v, %v: %+v", o, err, got)
+		t.Errorf("output %+v (error %v) decodes to the wrong status %+v", o, err, got)
 	}
 	o = run(t, nil, "snapshot", "status", path, "-w", "table")
 	if lines := strings.Split(o.stdout, "\n"); len(lines) != 6 || !strings.Contains(lines[1], "│ REVISION │ TOTAL KEYS │ TOTAL SIZE │ VERSION │") ||
 		!strings.Contains(lines[3], "│       31 │         30 │") {
-		t.Errorf("%s", o.stdout)
+		t.Errorf("want a table with revision 31 and 30 keys, got:\n%s", o.stdout)
 	}
 	altered := contents(t, path)
 	altered[len(altered)/2] ^= 4
@@ -185,7 +185,7 @@ func TestSnapshotUsage(t *testing.T) {
 		}
 		for _, args := range [][]string{{}, {"a", "b"}, {"--nonsense", "a"}} {
 			if o := run(t, nil, append([]string{"snapshot", c.name}, args...)...); o.code != 2 || o.stdout != "" || !strings.Contains(o.stderr, "keelson snapshot "+c.name+" --help") {
-				t.Errorf("%s %v: %+v", c.name, args, o)
+				t.Errorf("%s %v: got %+v, want a usage error", c.name, args, o)
 			}
 		}
 	}
@@ -316,7 +316,7 @@ func TestSnapshotRestoreDamaged(t *testing.T) {
 		t.Helper()
 		o := run(t, nil, append([]string{"snapshot", "restore", "--data-dir", filepath.Join(base, "data"), tempFile(t, b)}, args...)...)
 		if o.code != 1 || o.stdout != "" || o.stderr == "" {
-			t.Fatalf("%s: %+v", what, o)
+			t.Fatalf("%s: got %+v, want exit code 1 and an error message", what, o)
 		}
 		if left, err := os.ReadDir(base); err != nil || len(left) > 0 {
 			t.Fatalf("%s: got files %v, %v; want none", what, left, err)

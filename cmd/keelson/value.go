@@ -19,7 +19,7 @@ const (
 	encrypted = "k8s:enc:"
 )
 
-// show formats a value for a terminal. Objects become YAML.
+// show formats a value for a terminal. JSON objects and Kubernetes protobuf objects become YAML.
 func (d *decoder) show(ctx context.Context, value []byte) string {
 	if text, ok := d.object(ctx, value); ok {
 		return escapeControls(text)
@@ -27,7 +27,7 @@ func (d *decoder) show(ctx context.Context, value []byte) string {
 	return raw(value)
 }
 
-// object returns value as YAML, or false if value is not an object.
+// object returns value as YAML, or false if value is neither a JSON object nor a Kubernetes protobuf object.
 func (d *decoder) object(ctx context.Context, value []byte) (string, bool) {
 	switch {
 	case bytes.HasPrefix(value, []byte(kubeMagic)):

@@ -86,7 +86,7 @@ func advice(err error, token string) string {
 	return ""
 }
 
-// check returns an error if the registered members do not form a valid cluster. The token cannot be reused after that.
+// check returns an error if the registered members do not form a valid cluster. The discovery token cannot be reused then.
 func check(o *config.Options, list string) error {
 	found := *o
 	found.InitialCluster = list

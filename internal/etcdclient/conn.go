@@ -82,7 +82,7 @@ func (t *userToken) RequireTransportSecurity() bool { return false }
 type TLS struct {
 	CAFile             string // the authorities to trust instead of the system's
 	CertFile, KeyFile  string // the client's key pair
-	SkipVerify         bool   // do not verify the server
+	SkipVerify         bool   // do not verify the server's certificate
 	CALabel, PairLabel string // prefixes for errors about CAFile and the key pair
 }
 

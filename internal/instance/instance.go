@@ -21,11 +21,11 @@ import (
 const (
 	// requestGrace is how long open requests may delay a stop.
 	requestGrace = 500 * time.Millisecond
-	// closeTimeout keeps the promise that Close returns within two seconds.
+	// closeTimeout is how long Close waits. Package embed promises that Close returns within two seconds.
 	closeTimeout = 1900 * time.Millisecond
 )
 
-// ErrS3 refuses backups to S3 before a takeover. The server itself would refuse them only after it.
+// ErrS3 refuses backups to S3. Callers return it early, because the server's own check runs only after kine's data are taken over.
 var ErrS3 = errors.New("an embedded server cannot make backups to S3: use --backup-dir")
 
 // Instance is a running server. Its methods are safe for concurrent use.
@@ -64,7 +64,7 @@ func Configure(o *config.Options, address string) error {
 	if !o.ClientTLS.Empty() {
 		u.Scheme += "s"
 	}
-	o.ListenClientURLs, o.AdvertiseClientURLs = config.URLs{u}, config.Default().AdvertiseClientURLs // replaced when the socket is bound
+	o.ListenClientURLs, o.AdvertiseClientURLs = config.URLs{u}, config.Default().AdvertiseClientURLs // the advertised URL is replaced after binding
 	o.EnsureDefaults()
 	if err := o.Validate(); err != nil {
 		return err
@@ -76,10 +76,10 @@ func Configure(o *config.Options, address string) error {
 	return nil
 }
 
-// MaxSocketPath is Linux's limit.
+// MaxSocketPath is the maximum length of a Unix socket's path on Linux.
 const MaxSocketPath = 107
 
-// Start returns when the server serves. The server stops when ctx ends, or at Close.
+// Start starts a server, and returns once it is ready for clients. The server runs until ctx ends or Close is called.
 func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -94,7 +94,7 @@ func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, 
 	go func() {
 		err := node.Run(ctx)
 		stop()
-		in.cleanUp() // before the next server can open the store
+		in.cleanUp() // clean up before node.Close lets another server open the store
 		in.err = errors.Join(err, node.Close())
 		close(in.done)
 		in.cleanUp()
@@ -107,7 +107,7 @@ func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, 
 	}
 }
 
-// AtStop has fn called when the server stops, or at once if it has stopped.
+// AtStop registers fn to run when the server stops. If the server has already stopped, fn runs at once.
 func (in *Instance) AtStop(fn func()) {
 	in.mu.Lock()
 	in.cleanups = append(in.cleanups, fn)
@@ -128,7 +128,7 @@ func (in *Instance) cleanUp() {
 	in.cleanups = nil
 }
 
-// Register shows the server's metrics in r until the server stops. r may be nil.
+// Register keeps the server's metrics registered in r until the server stops. r may be nil.
 func (in *Instance) Register(r prometheus.Registerer) error {
 	if r == nil {
 		return nil

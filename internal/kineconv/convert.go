@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// APIRow is the row name under which kine stores kube-apiserver's key compact_rev_key, because kine needs that key's name for
-// itself. The row's value begins with the key's version.
+// APIRow is the name of the row in which kine stores kube-apiserver's key compact_rev_key. kine renames the key because it has an
+// internal row of the same name. The row's value begins with the key's version.
 const APIRow = "compact_rev_key_apiserver"
 
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
@@ -22,10 +22,10 @@ const APIRow = "compact_rev_key_apiserver"
 // A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. Above the compact revision, each run
 // of such ids ends with an empty row, so that no revision is missing. etcdutl does the same when it raises the revision.
 //
-// kine keeps no versions, so they are counted from 1. If a key's first changes were compacted, the count begins at 2.
+// kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, it counts from 2.
 //
-// kine's lease ID is the TTL in seconds. A key expires that long after its last change, or after kine's start. Each such number
-// becomes a lease with that ID and TTL. So keys expire as they would after a restart of kine.
+// kine's lease ID is the TTL in seconds. A key expires that long after its last change, or after kine's start. Each distinct TTL
+// becomes one etcd lease, whose ID equals the TTL. So keys expire as they would after a restart of kine.
 type Converter struct {
 	emit    func(etcdfile.Row) error
 	compact int64
@@ -118,7 +118,7 @@ func (k *Converter) Lost() []string {
 	return []string{fmt.Sprintf("changes that are missing in kine's table: %d existing changes follow a missing one, the first for %s", k.broken, k.first)}
 }
 
-// begin returns a key's state after its first row. That row creates the key, or the earlier rows were compacted.
+// begin returns a key's state after its first row in the table. Either that row creates the key, or the earlier rows were compacted.
 func (k *Converter) begin(c *kinetable.Change, version int64) kineKey {
 	now := kineKey{create: c.ID, version: 1}
 	if !c.Created && c.ID <= k.compact && c.CreateRevision > 1 && c.CreateRevision < c.ID {
@@ -136,7 +136,7 @@ func (k *Converter) row(revision int64, tombstone bool) error {
 	return k.emit(etcdfile.Row{Revision: etcdfile.Revision{Main: revision}, Tombstone: tombstone, KeyValue: k.buf})
 }
 
-// advanceTo raises the last revision to revision by an empty row. Gaps up to the compact revision need no row.
+// advanceTo emits an empty row to raise k.last to revision. No row is needed at or below the compact revision.
 func (k *Converter) advanceTo(revision int64) error {
 	if revision <= max(k.last, k.compact) {
 		return nil

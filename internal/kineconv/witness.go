@@ -56,9 +56,10 @@ func EventOf(c *kinetable.Change) Event {
 type Witness struct {
 	compact int64
 	sum     Sum
-	// deletes holds each delete until the key's previous row arrives. Clients do not see the delete of a missing key.
+	// deletes holds each delete until Add sees the key's previous row. That row shows whether the key existed. Clients see no event for
+	// the delete of a missing key.
 	deletes map[string]Event
-	// kept holds the keys whose last row up to the compact revision has arrived. Their older rows are compacted.
+	// kept holds the keys for which Add has seen a row at or below the compact revision. Their older rows count as compacted.
 	kept map[string]struct{}
 }
 
@@ -67,7 +68,7 @@ func NewWitness(compact int64) *Witness {
 	return &Witness{compact: compact, deletes: map[string]Event{}, kept: map[string]struct{}{}}
 }
 
-// Add takes the next older row.
+// Add processes a row. The caller must add the rows from newest to oldest.
 func (w *Witness) Add(c *kinetable.Change) {
 	if !c.Key() {
 		return

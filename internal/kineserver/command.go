@@ -70,7 +70,7 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 	if slices.Contains(p.Environ, "_K0S_MANAGED=yes") && !c.Shared() {
 		c.Logger.Warn("k0s backup does not include Keelson's data: set KEELSON_BACKUP_SCHEDULE and KEELSON_BACKUP_DIR")
 	}
-	// A wrong or busy address must show before the takeover blocks kine's table.
+	// Detect an invalid or busy address now, before the takeover makes kine's table read-only.
 	if c.metricsAddress != "0" {
 		probe, err := net.Listen("tcp", cmp.Or(c.metricsAddress, ":8080"))
 		if err != nil {
@@ -89,12 +89,12 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 	if err := c.serveMetrics(s); err != nil {
 		return errors.Join(fmt.Errorf("--metrics-bind-address: %w", err), s.Close())
 	}
-	c.Logger.Info("Kine available at " + s.ClientURLs()[0]) // scripts wait for kine's words
+	c.Logger.Info("Kine available at " + s.ClientURLs()[0]) // same text as in kine, because scripts wait for it
 	<-s.Done()
 	return s.Close()
 }
 
-// serveMetrics serves until the server stops. As in kine, it asks for no client certificate.
+// serveMetrics serves /metrics until the server stops. As in kine, it asks for no client certificate.
 func (c *commandLine) serveMetrics(s *instance.Instance) error {
 	if c.metricsAddress == "0" {
 		return nil
@@ -164,7 +164,7 @@ func (p Program) release(ctx context.Context, c *commandLine) error {
 	return err
 }
 
-// newLogger returns a logger with kine's keys and levels.
+// newLogger returns a logger that uses kine's field names and level names.
 func (c *commandLine) newLogger(w io.Writer) *slog.Logger {
 	json := c.LogFormat == "json"
 	o := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {

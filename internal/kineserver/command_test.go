@@ -54,7 +54,7 @@ func TestHelpAndVersion(t *testing.T) {
 	}
 }
 
-// A refusal shows no password, and creates no file.
+// When the command refuses an argument, it must not show the password or create a file.
 func TestRefusals(t *testing.T) {
 	rest := "u:SECRET@" + pg.Run(t, pg.Options{}).Address() + "/d"
 	t.Chdir(t.TempDir())
@@ -69,7 +69,7 @@ func TestRefusals(t *testing.T) {
 		"--endpoint=postgres://%" + rest:               "escaped",
 		"--endpoint=postgres://" + rest + "?sslmode=x": "URL",
 		"---endpoint=postgres://" + rest:               "flag",
-		"--endpoint postgres://" + rest:                "flag", // one argument, as from a mistake in YAML
+		"--endpoint postgres://" + rest:                "flag", // flag and value in one argument, as after a mistake in YAML
 		"postgres://" + rest:                           "only flags",
 		"--endpoint=sqlite://?a":                       "no path",
 		"--endpoint=sqlite://file://h/a":               "absolute path",

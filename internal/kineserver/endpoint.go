@@ -20,7 +20,7 @@ const (
 	defaultPostgres = "postgres:postgres@localhost/"
 )
 
-// minConnections is what the Postgres driver needs.
+// minConnections is the smallest connection pool that the Postgres driver works with.
 const minConnections = 4
 
 func (c Config) hasScheme(schemes ...string) bool {
@@ -68,7 +68,8 @@ func (c Config) table(logger *slog.Logger) (t takeover.Options, err error) {
 	return t, err
 }
 
-// sqliteFile returns the path in a DSN of go-sqlite3, or "" for a database in memory. Only the form file: has escapes, and the parameter mode.
+// sqliteFile returns the path in a DSN of go-sqlite3, or "" for a database in memory. Percent escapes and the parameter "mode" apply
+// only if the DSN begins with "file:".
 func sqliteFile(dsn string) (path string, err error) {
 	path, query, _ := strings.Cut(dsn, "?")
 	if uri, ok := strings.CutPrefix(path, "file:"); ok {
@@ -94,7 +95,8 @@ func sqliteFile(dsn string) (path string, err error) {
 	return path, nil
 }
 
-// postgresURL adds the files for TLS. As in kine, the URL's own parameters win, and an added file turns on verify-full.
+// postgresURL returns the database URL with the TLS files added as parameters. As in kine, parameters that are already in the URL
+// take precedence, and adding a file turns on sslmode=verify-full.
 func (c Config) postgresURL(rest string) (string, error) {
 	u, err := url.Parse("postgres://" + rest)
 	if err != nil {
@@ -111,6 +113,6 @@ func (c Config) postgresURL(rest string) (string, error) {
 			params.Set("sslmode", cmp.Or(params.Get("sslmode"), "verify-full"))
 		}
 	}
-	u.RawQuery = strings.ReplaceAll(params.Encode(), "+", "%20") // libpq's URLs do not know the plus
+	u.RawQuery = strings.ReplaceAll(params.Encode(), "+", "%20") // libpq does not decode "+" as a space
 	return kinetable.PostgresURL(u.String())
 }

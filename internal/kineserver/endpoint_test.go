@@ -46,7 +46,7 @@ func FuzzSQLiteFile(f *testing.F) {
 		path, err := sqliteFile(dsn)
 		switch {
 		case err != nil:
-		case path == "": // a mistake here would lose all data
+		case path == "": // a store in memory; choosing it by mistake would lose all data
 			kt.Equal(t, strings.Contains(dsn, "mem") || strings.Contains(dsn, "%"), true)
 		default:
 			again, err := sqliteFile("file:" + url.PathEscape(path) + "?mode=rwc")

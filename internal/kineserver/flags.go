@@ -20,7 +20,7 @@ type commandLine struct {
 	debug, version          bool
 }
 
-// noEffect is the help text of a flag that means nothing here.
+// noEffect is the help text of a kine flag that Keelson accepts but ignores.
 const noEffect = "has no effect"
 
 func newCommandLine() *commandLine {
@@ -64,7 +64,7 @@ func newCommandLine() *commandLine {
 	return c
 }
 
-// parse reads the variables, and then the flags, which win.
+// parse reads the KINE_ environment variables and then the flags. A flag overrides its variable.
 func (c *commandLine) parse(args, environ []string) error {
 	for _, entry := range environ {
 		variable, value, _ := strings.Cut(entry, "=")
@@ -73,7 +73,7 @@ func (c *commandLine) parse(args, environ []string) error {
 		if !ok || c.set.Lookup(name) == nil || name == "version" || name == "v" {
 			continue
 		}
-		// As in kine, an empty variable counts only for a text.
+		// As in kine, an empty variable is ignored unless its flag takes a string.
 		if _, text := c.set.Lookup(name).Value.(flag.Getter).Get().(string); value == "" && !text {
 			continue
 		}
@@ -85,7 +85,7 @@ func (c *commandLine) parse(args, environ []string) error {
 	case errors.Is(err, flag.ErrHelp), err == nil && (c.set.Arg(0) == "help" || c.set.Arg(0) == "h"):
 		return flag.ErrHelp
 	case err != nil:
-		// Package flag quotes a malformed argument, which may be an endpoint with a password.
+		// The error may quote a malformed argument, such as an endpoint with a password. Cut the URL from the message.
 		if before, _, ok := strings.Cut(err.Error(), "://"); ok {
 			return errors.New(before + "://…")
 		}
@@ -98,7 +98,7 @@ func (c *commandLine) parse(args, environ []string) error {
 	return nil
 }
 
-// ParseConfig returns the configuration that flags and variables describe. Start reports their mistakes.
+// ParseConfig parses kine's flags and environment variables. If one is invalid, Start returns the error later.
 func ParseConfig(args, environ []string) Config {
 	c := newCommandLine()
 	c.parseErr = c.parse(args, environ)

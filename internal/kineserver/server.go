@@ -30,7 +30,7 @@ import (
 // DefaultSocket is where the server listens if Config.Listener is empty.
 const DefaultSocket = "unix://kine.sock"
 
-// Config has the fields of kine's endpoint.Config. Other programs use it under that name, so no field may go.
+// Config has the fields of kine's endpoint.Config. Other programs use it under that name, so no field may be removed.
 type Config struct {
 	// Endpoint names the database. Default: SQLite in ./db/state.db.
 	Endpoint string
@@ -45,12 +45,12 @@ type Config struct {
 	NotifyInterval time.Duration
 	// EmulatedETCDVersion is the version that Status reports.
 	EmulatedETCDVersion string
-	// CompactInterval is how long history is kept, give or take CompactIntervalJitter percent. With 0 only clients compact.
+	// CompactInterval is how long history is kept, plus or minus CompactIntervalJitter percent. 0 disables automatic compaction.
 	CompactInterval       time.Duration
 	CompactIntervalJitter int
 	// CompactMinRetain is how many revisions an automatic compaction keeps at least.
 	CompactMinRetain int64
-	// WaitGroup is held until the server has stopped. Optional.
+	// WaitGroup lets the caller wait until the server has stopped. Optional.
 	WaitGroup *sync.WaitGroup
 	// MetricsRegisterer gets etcd's metrics. Optional.
 	MetricsRegisterer prometheus.Registerer
@@ -59,7 +59,7 @@ type Config struct {
 	// GRPCServer must be nil: Keelson needs its own codec and interceptors.
 	GRPCServer *grpc.Server
 
-	// These have no effect.
+	// These fields exist for compatibility with kine. They have no effect.
 	CompactTimeout                  time.Duration
 	CompactBatchSize, PollBatchSize int64
 	PeerConfig                      drivers.PeerConfig
@@ -70,13 +70,13 @@ type Config struct {
 	// Flags are further flags of the keelson command. kine does not have this field.
 	Flags []string
 
-	parseErr error // of ParseConfig
+	parseErr error // set by ParseConfig, returned by Start
 }
 
-// maxRequestBytes is what kine accepts. Objects of that size may be in its table.
+// maxRequestBytes is kine's limit on the size of a request. Objects of that size may be in kine's table.
 const maxRequestBytes = 2 << 20
 
-// Start takes over kine's data, and returns when the server serves.
+// Start takes over kine's data and starts a server. It returns once the server is ready for clients.
 func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error) {
 	table, err := c.table(p.Host.Logger)
 	if err != nil {
@@ -105,9 +105,9 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 	return s, err
 }
 
-// options translates the configuration. It finds mistakes before the takeover changes anything.
+// options converts c to server options. It validates them before the takeover changes kine's database.
 func (c Config) options(table takeover.Options, p Program) (config.Options, error) {
-	// kine has no quota, and ignores etcd's variables.
+	// Like kine, set no quota and ignore the ETCD_ environment variables.
 	args := append([]string{"--name=kine", "--quota-backend-bytes=-1", fmt.Sprint("--max-request-bytes=", maxRequestBytes)}, c.Flags...)
 	own := slices.DeleteFunc(slices.Clone(p.Environ), func(v string) bool { return !strings.HasPrefix(v, "KEELSON_") })
 	o, _, err := config.Parse(config.Input{Args: args, Environ: own})

@@ -7,36 +7,36 @@ import (
 	"strings"
 )
 
-// A block makes the database refuse all writes to kine's table. It consists of triggers, and of the table keelson_takeover.
+// A "block" makes the database refuse all writes to kine's table. It consists of triggers and the table keelson_takeover.
 // Both are created and removed in one transaction. kine's rows do not change.
 
 // Phase is the progress of a takeover.
 type Phase int
 
 const (
-	// Free means that there is no block.
+	// Free means that writes to kine's table are not blocked.
 	Free Phase = iota
-	// Copying means that the table is blocked, and that Keelson has not served yet.
+	// Copying means that writes to the table are blocked, and that Keelson has not served clients yet.
 	Copying
-	// Owned means that Keelson may have newer data than the table.
+	// Owned means that the takeover is complete. Keelson may have newer data than the table.
 	Owned
 )
 
-// Status describes kine's table and its block.
+// Status describes kine's table, and whether writes to it are blocked.
 type Status struct {
 	Exists bool
 	Phase  Phase
-	// Revision is the table's highest id. BlockedAt is the highest id at the time of the block.
+	// Revision is the table's highest id. BlockedAt was the highest id when writes were blocked.
 	Revision, BlockedAt int64
-	// Schema is where the table is in Postgres, or would be created.
+	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string
 	// Searched lists the schemas in the search path of Postgres, including missing ones.
 	Searched []string
-	// PublicBlocked reports whether the schema public has a block.
+	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
 	PublicBlocked bool
 }
 
-// blockedText is the error that kine gets.
+// blockedText is the error that kine gets when it writes to a blocked table.
 const blockedText = `'Keelson has taken over this table. To go back to kine, stop Keelson and run: keelson kine release'`
 
 func blockSQL(d Dialect) []string {
@@ -45,7 +45,7 @@ func blockSQL(d Dialect) []string {
 		fmt.Sprintf(`INSERT INTO keelson_takeover SELECT %d, COALESCE(MAX(id), 0) FROM kine`, Copying),
 	}
 	if d == Postgres {
-		// CREATE TRIGGER waits for open writes. So the revision is read after it.
+		// CREATE TRIGGER waits for running writes to finish. It comes first, so that the recorded revision includes them.
 		return append([]string{
 			`CREATE OR REPLACE FUNCTION keelson_block() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION ` + blockedText + `; END $$`,
 			`CREATE TRIGGER keelson_block BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON kine FOR EACH STATEMENT EXECUTE FUNCTION keelson_block()`,
@@ -65,14 +65,14 @@ func unblockSQL(d Dialect) []string {
 	return append(all, `DROP TRIGGER IF EXISTS keelson_block_insert`, `DROP TRIGGER IF EXISTS keelson_block_update`, `DROP TRIGGER IF EXISTS keelson_block_delete`)
 }
 
-// OpenFile opens an SQLite file for reading and blocking.
+// OpenFile opens an SQLite file, so that the caller can read kine's table and block writes to it.
 func OpenFile(ctx context.Context, source string) (*DB, error) {
 	d, err := open(ctx, SQLite, sqliteURI(source, "mode=rw&_busy_timeout=5000&_synchronous=EXTRA&_mutex=no"))
 	if err != nil {
 		return nil, wrapDamage(err, source)
 	}
 	d.path = source
-	d.db.SetMaxIdleConns(0) // Unused would count an idle connection
+	d.db.SetMaxIdleConns(0) // DB.Unused would mistake an idle connection for a running kine
 	return d, nil
 }
 
@@ -101,7 +101,8 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	return s, wrapDamage(err, d.path)
 }
 
-// Block enters the phase Copying. It creates the table if necessary, so that kine cannot start an empty store there.
+// Block makes the table refuse writes, and sets the phase to Copying. If the table is missing, Block creates it first, so that kine
+// cannot start an empty store there.
 func (d *DB) Block(ctx context.Context) error {
 	create := createSQLite
 	if d.dialect == Postgres {
@@ -116,7 +117,7 @@ func (d *DB) Own(ctx context.Context) error {
 	return d.transact(ctx, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned))
 }
 
-// Unblock removes the block. The phase is then Free.
+// Unblock makes the table writable again. The phase is then Free.
 func (d *DB) Unblock(ctx context.Context) error { return d.transact(ctx, unblockSQL(d.dialect)...) }
 
 func (d *DB) transact(ctx context.Context, statements ...string) error {

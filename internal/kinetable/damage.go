@@ -50,7 +50,7 @@ func (v *View) Hidden(ctx context.Context) (map[int64]bool, error) {
 	}
 	err := v.each(ctx, selectIndexed, func(c *Change) error { delete(hidden, c.ID); return nil }, v.state.Compact, v.state.Compact)
 	if errors.Is(wrapDamage(err, v.path), ErrDamaged) {
-		return map[int64]bool{}, nil // the older Keelson failed as well, and so missed nothing
+		return map[int64]bool{}, nil // an older Keelson also failed on this query, so it made no incomplete copy
 	}
 	return hidden, err
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// unfinished is the suffix of an incomplete file. MySQL cannot create a table in a transaction, so it uses kine_migrating
-// likewise.
+// unfinished is the suffix of an incomplete SQLite file. In MySQL the temporary table name kine_migrating has the same purpose,
+// because MySQL cannot create a table in a transaction.
 const unfinished = ".migrating"
 
 // The definitions of the tables and indexes are copied from kine.
@@ -66,7 +66,7 @@ func indexes(d Dialect) []string {
 	}
 }
 
-// Vacant returns nil if Fill may make a table there, and ErrExists if there is one.
+// Vacant returns nil if Fill may create kine's table in source, and ErrExists if the table exists.
 func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	if dialect == SQLite {
 		return vacantFile(source)
@@ -78,7 +78,7 @@ func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	return errors.Join(d.vacant(ctx), d.Close())
 }
 
-// vacantFile also refuses leftover journal files, because SQLite would apply them to the new database.
+// vacantFile is Vacant for SQLite. It also refuses leftover journal files, because SQLite would apply them to the new database.
 func vacantFile(path string) error {
 	for _, suffix := range []string{"", "-wal", "-journal", "-shm"} {
 		switch _, err := os.Lstat(path + suffix); {
@@ -176,7 +176,7 @@ func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error)
 	}
 	statements := append([]string{create}, indexes(d.dialect)...)
 	if d.dialect == MySQL {
-		// In MySQL, CREATE ends the transaction, so these statements run before it.
+		// In MySQL, CREATE would end the transaction. So run these statements before the transaction begins.
 		if err := exec(ctx, d.db, append([]string{dropMySQL}, statements...)...); err != nil {
 			return err
 		}

@@ -18,7 +18,7 @@ const disableTimeouts = `SELECT set_config(name, '0', true) FROM pg_settings
 	WHERE name IN ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')`
 
 // TryLock takes the takeover lock of a Postgres database. unlock is nil if another process holds the lock. The lock belongs to a
-// transaction, so it works through a pooler. It is held until unlock is called, even after ctx ends.
+// transaction, so it works through a connection pooler. It is held until unlock is called, even after ctx ends.
 func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 	held, release := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, release)()
@@ -42,7 +42,7 @@ func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 	return unlock, nil
 }
 
-// Connect opens a Postgres database for reading and blocking.
+// Connect opens a Postgres database, so that the caller can read kine's table and block writes to it.
 func Connect(ctx context.Context, config *pgconn.Config) (*DB, error) {
 	db := pgclient.OpenDB(config)
 	if err := db.PingContext(ctx); err != nil {

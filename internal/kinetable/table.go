@@ -36,7 +36,7 @@ const CompactName = "compact_rev_key"
 // GapName returns the name of the row that fills an unused id.
 func GapName(id int64) string { return fmt.Sprintf("gap-%d", id) }
 
-// Key reports whether the row changes a key.
+// Key reports whether the row changes a client's key. It returns false for kine's internal rows.
 func (c *Change) Key() bool {
 	return c.Name != CompactName && !(c.Deleted && !c.Created && c.PrevRevision == 0 && c.Name == GapName(c.ID))
 }
@@ -47,7 +47,7 @@ type State struct {
 	Compact int64
 	// Current is the current revision: the greatest id.
 	Current int64
-	// Rows is the number of rows in the table. Kept leaves some of them out.
+	// Rows is the number of rows in the table, including the compacted rows that View.Kept skips.
 	Rows int64
 }
 
@@ -60,7 +60,7 @@ var ErrExists = errors.New("the table kine exists already")
 type DB struct {
 	db      *sql.DB
 	dialect Dialect
-	path    string // of an SQLite file
+	path    string // the database file; set only for SQLite
 }
 
 // Open opens a database for reading. source is a path for SQLite, a URL for Postgres, and a DSN for MySQL. URLs and DSNs have

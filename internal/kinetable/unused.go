@@ -15,13 +15,13 @@ import (
 // ErrInUse means that a kine still runs on the table.
 var ErrInUse = errors.New("kine's table is still in use: stop every kine on this database, and start again")
 
-// observeFor must be longer than the poll interval of an idle kine, which is one second.
+// observeFor is how long Unused watches for activity. It must exceed the poll interval of an idle kine, which is one second.
 const observeFor = 1500 * time.Millisecond
 
 // ownQuery marks Keelson's queries, so that probeSessions does not mistake them for kine's.
 const ownQuery = "/* keelson */"
 
-// Unused returns ErrInUse if it finds a running kine. It may miss an idle kine; the block then refuses that kine's next write.
+// Unused returns ErrInUse if it finds a running kine. It may miss an idle kine. After Block, that kine's next write fails.
 func (d *DB) Unused(ctx context.Context) error {
 	before, err := d.Status(ctx)
 	if err != nil {
@@ -80,8 +80,8 @@ func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err 
 	return false, err
 }
 
-// probeSessions looks for recent queries on the table. It sees only the queries of its own role. It reports nothing if several
-// schemas have a table kine, because a query does not show its schema.
+// probeSessions looks for recent queries on the table. It sees only queries made by its own Postgres role. It reports nothing if
+// several schemas have a table named kine, because the text of a query does not show the schema.
 func (d *DB) probeSessions(ctx context.Context, within time.Duration) (certain bool, err error) {
 	var found bool
 	err = d.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM pg_tables WHERE tablename = 'kine') = 1 AND EXISTS (SELECT FROM pg_stat_activity

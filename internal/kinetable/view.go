@@ -17,7 +17,7 @@ import (
 type View struct {
 	tx      *sql.Tx
 	dialect Dialect
-	path    string // of an SQLite file
+	path    string // the database file; set only for SQLite
 	state   State
 }
 
@@ -29,7 +29,7 @@ type statements struct {
 	forward, backward []string
 	// invalid is a condition that matches rows which kine would never write.
 	invalid string
-	// id is the placeholder of a revision.
+	// id is the SQL placeholder for a revision argument.
 	id string
 }
 
@@ -46,7 +46,7 @@ var dialects = map[Dialect]statements{
 		forward:  []string{disableTimeouts, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},
-	// InnoDB keeps the table in its primary key.
+	// InnoDB stores the rows in the primary key index, so that index is the table itself.
 	MySQL: {table: "kine FORCE INDEX (PRIMARY)", reverse: "kine FORCE INDEX (PRIMARY)", id: "?", invalid: `COALESCE(name, '') = ''`},
 }
 
@@ -73,7 +73,7 @@ func (d *DB) View(ctx context.Context, fn func(*View) error) error {
 	return nil
 }
 
-// begin reads the state, and refuses rows that kine does not write.
+// begin loads v.state. It fails if the table has a row that kine would never write.
 func (v *View) begin(ctx context.Context) error {
 	s := dialects[v.dialect]
 	if err := exec(ctx, v.tx, s.forward...); err != nil {
@@ -169,7 +169,7 @@ func (v *View) each(ctx context.Context, query string, fn func(*Change) error, a
 	var created, deleted integer
 	dest := []any{(*integer)(&c.ID), &c.Name, &created, &deleted, (*integer)(&c.CreateRevision), (*integer)(&c.PrevRevision), (*integer)(&c.Lease), (*sql.RawBytes)(&c.Value)}
 	for rows.Next() {
-		c.Value = nil // or Scan may write into the driver's buffer
+		c.Value = nil // otherwise Scan may write into the driver's buffer
 		if err := rows.Scan(dest...); err != nil {
 			return err
 		}

@@ -42,7 +42,8 @@ type Services struct {
 	calls sync.WaitGroup
 }
 
-// Register adds the services to g. They dial the server on the first request, and use passes to act with their clients' rights.
+// Register adds the services to g. They dial the server on the first request. The argument passes lets them call the server with the
+// permissions of their own client.
 // The caller must call Stop before the server stops.
 func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), passes *token.Passes) (*Services, error) {
 	client, err := clientv3.New(clientv3.Config{
@@ -63,7 +64,7 @@ func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), pass
 	return s, nil
 }
 
-// Stop ends all calls, and refuses new ones. It returns when their keys are deleted, or after a second. It may be called again.
+// Stop cancels all calls and refuses new ones. It waits up to a second for the calls to delete their keys. It may be called again.
 func (s *Services) Stop() {
 	s.mu.Lock()
 	s.stop()

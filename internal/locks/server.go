@@ -54,7 +54,7 @@ func (e *electionServer) Observe(r *v3electionpb.LeaderRequest, stream v3electio
 	return e.s.reason(stream.Context(), err)
 }
 
-// bounded is a stream with another context.
+// bounded replaces a stream's context, so that Stop can cancel the stream.
 type bounded struct {
 	grpc.ServerStreamingServer[v3electionpb.LeaderResponse]
 	ctx context.Context

@@ -28,7 +28,7 @@ type File struct {
 	sum    [sha256.Size]byte
 	raw    []byte // the content if it is binary DER; otherwise nil
 	empty  bool
-	begun  int // lines that begin a block
+	begun  int // number of BEGIN lines
 	blocks []*pem.Block
 }
 
@@ -92,7 +92,7 @@ func (f *File) Same(other *File) bool {
 	return f.sum == other.sum
 }
 
-// Damage returns ErrDamaged if the file has a block that cannot be read. The others can be used.
+// Damage returns ErrDamaged if the file has an unreadable PEM block. The other blocks remain usable.
 func (f *File) Damage() error {
 	if f != nil && f.begun > len(f.blocks) {
 		return fmt.Errorf("%s: %w", f.path, ErrDamaged)

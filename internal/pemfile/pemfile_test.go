@@ -91,7 +91,7 @@ func signed(t *testing.T, name string) (*x509.Certificate, *ecdsa.PrivateKey) {
 	return cert, key
 }
 
-// trusts reports for each certificate whether the CA file data verifies it.
+// trusts reports for each certificate whether the CAs in data verify it. data is the content of a CA file.
 func trusts(t *testing.T, data []byte, use x509.ExtKeyUsage, certs ...*x509.Certificate) []bool {
 	t.Helper()
 	pool := x509.NewCertPool()
@@ -114,7 +114,7 @@ func TestAuthorities(t *testing.T) {
 	both := slices.Concat(one, two)
 	for what, data := range forms(t, both) {
 		if got := trusts(t, data, x509.ExtKeyUsageClientAuth, a, b); !slices.Equal(got, []bool{true, true}) {
-			t.Errorf("%s: %v", what, got)
+			t.Errorf("%s: trusted = %v, want both true", what, got)
 		}
 	}
 	for what, data := range map[string][]byte{
@@ -126,7 +126,7 @@ func TestAuthorities(t *testing.T) {
 		"one that Go does not read":  slices.Concat(one, block("CERTIFICATE", []byte{0x30, 0}), two),
 	} {
 		if got := trusts(t, data, x509.ExtKeyUsageClientAuth, a, b); !slices.Equal(got, []bool{true, true}) {
-			t.Errorf("%s: %v", what, got)
+			t.Errorf("%s: trusted = %v, want both true", what, got)
 		}
 	}
 	cut := read(t, both[:len(both)-40])
@@ -183,7 +183,7 @@ func TestKeyPair(t *testing.T) {
 	certPEM, keyPEM := block("CERTIFICATE", cert.Raw), block("PRIVATE KEY", pkcs8)
 	for what, data := range forms(t, certPEM) {
 		if _, err := KeyPair(read(t, data), read(t, forms(t, keyPEM)[what])); err != nil {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: KeyPair failed: %v", what, err)
 		}
 	}
 	for what, both := range map[string][]byte{
@@ -195,7 +195,7 @@ func TestKeyPair(t *testing.T) {
 	} {
 		path := write(t, both)
 		if _, err := LoadKeyPair(path, path); err != nil {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: LoadKeyPair failed: %v", what, err)
 		}
 	}
 	old, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -236,7 +236,7 @@ func TestMessages(t *testing.T) {
 	} {
 		_, err := KeyPair(read(t, []byte(c.cert)), read(t, []byte(c.key)))
 		if err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "file.pem") {
-			t.Errorf("%s: %v", c.what, err)
+			t.Errorf("%s: got %v, want an error that names the file and the problem", c.what, err)
 		}
 	}
 	if _, err := LoadKeyPair(write(t, certPEM), "/nonexistent"); !errors.Is(err, os.ErrNotExist) {
@@ -253,7 +253,7 @@ func otherKey(t *testing.T) []byte {
 	return der
 }
 
-// TestRevoked reads every list of a file.
+// TestRevoked checks that all revocation lists in a file are read.
 func TestRevoked(t *testing.T) {
 	cert, key := signed(t, "a")
 	list := func(serial int64) []byte {
@@ -270,7 +270,7 @@ func TestRevoked(t *testing.T) {
 	for what, data := range forms(t, two) {
 		r, err := read(t, data).Revoked()
 		if err != nil || !r.Has(big.NewInt(1)) || !r.Has(big.NewInt(2)) || r.Has(big.NewInt(3)) {
-			t.Errorf("%s: %v, %v", what, r, err)
+			t.Errorf("%s: Revoked() = %v, %v; want serial numbers 1 and 2", what, r, err)
 		}
 	}
 	if r, err := read(t, list(1)).Revoked(); err != nil || !r.Has(big.NewInt(1)) {
@@ -278,7 +278,7 @@ func TestRevoked(t *testing.T) {
 	}
 	for _, data := range [][]byte{nil, block("CERTIFICATE", cert.Raw), block("X509 CRL", []byte("x")), cert.Raw} {
 		if r, err := read(t, data).Revoked(); err == nil {
-			t.Errorf("%v", r)
+			t.Errorf("Revoked() = %v, want an error", r)
 		}
 	}
 }

@@ -1,6 +1,6 @@
 // Package pgclient connects to Postgres with pgconn, the lower layer of pgx.
 //
-// The product must not import the upper layers (pgx, pgxpool, stdlib). Their type system adds megabytes to the binary, and nothing here needs it.
+// Keelson must not import the upper layers (pgx, pgxpool, stdlib). It does not need their type system, which adds megabytes of code.
 package pgclient
 
 import (
@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Parse reads a URL, or libpq's key=value pairs. It returns the parameters for pgx's upper layers separately, because Postgres would refuse them.
-// An error may show the password.
+// Parse reads a URL, or libpq's key=value pairs. It moves pgx's client-side parameters, such as pool_max_conns, to the map client,
+// because Postgres would refuse them. An error may show the password.
 func Parse(source string) (_ *pgconn.Config, client map[string]string, err error) {
 	config, err := pgconn.ParseConfig(source)
 	if err != nil {
@@ -26,7 +26,7 @@ func Parse(source string) (_ *pgconn.Config, client map[string]string, err error
 	return config, client, nil
 }
 
-// Quote returns a name as an identifier of SQL.
+// Quote quotes name as an SQL identifier.
 func Quote(name string) string {
 	return `"` + strings.NewReplacer(`"`, `""`, "\x00", "").Replace(name) + `"`
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// OpenDB returns a database that knows only booleans, integers, text and bytes. It prepares no named statements, so it works through a pooler.
+// OpenDB returns a sql.DB that supports only booleans, integers, text and bytes. It prepares no named statements, so it works through
+// a connection pooler.
 func OpenDB(config *pgconn.Config) *sql.DB { return sql.OpenDB(connector{config}) }
 
 // The types below implement the interfaces of database/sql/driver.
@@ -46,12 +47,12 @@ func (c conn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, error
 }
 
 type tx struct {
-	ctx context.Context // Commit gets none
+	ctx context.Context // stored because Commit and Rollback take no context
 	pg  *pgconn.PgConn
 }
 
 func (t tx) Commit() error {
-	if t.pg.TxStatus() == 'E' { // Postgres would roll back, and report success
+	if t.pg.TxStatus() == 'E' { // the transaction has failed; COMMIT would roll it back without an error
 		return errors.Join(errors.New("a statement of the transaction has failed"), t.Rollback())
 	}
 	return t.end("COMMIT")
@@ -62,7 +63,7 @@ func (t tx) Rollback() error { return t.end("ROLLBACK") }
 func (t tx) end(statement string) error {
 	err := t.pg.Exec(t.ctx, statement).Close()
 	if t.pg.TxStatus() != 'I' {
-		_ = t.pg.Close(t.ctx) // nobody else must get the open transaction
+		_ = t.pg.Close(t.ctx) // the transaction is still open, so the connection must not be reused
 	}
 	return err
 }
@@ -83,7 +84,7 @@ func (s stmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver
 }
 
 func (s stmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
-	return rows{s.send(ctx, args)}, nil // Next returns the error
+	return rows{s.send(ctx, args)}, nil // rows.Next returns any error of the query
 }
 
 const binaryFormat = 1
@@ -116,7 +117,7 @@ func (r rows) Close() error {
 	return err
 }
 
-// The numbers of types in pg_type.
+// The OIDs of Postgres types, from pg_type.
 const (
 	oidBool    = 16
 	oidBytea   = 17

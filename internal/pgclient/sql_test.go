@@ -18,7 +18,7 @@ func TestDriver(t *testing.T) {
 	kt.Equal(t, len(client), 3)
 	db := pgclient.OpenDB(config)
 	defer db.Close()
-	db.SetMaxOpenConns(1) // each step gets the connection as the one before left it
+	db.SetMaxOpenConns(1) // all steps share one connection, so each sees the state that the previous step left
 	var got any
 	for kind, values := range map[string][]any{
 		"bool": {true, false}, "int2": {int64(-2)}, "int4": {int64(-1 << 31)}, "int8": {int64(-1 << 63), nil}, "bytea": {[]byte{0, 255, '\\'}, []byte{}},
@@ -48,7 +48,7 @@ func TestDriver(t *testing.T) {
 	kt.Fails(t, err, "read-only")
 	kt.Fails(t, tx.Commit(), "has failed")
 
-	// The table can be created again until a transaction commits.
+	// Each transaction creates the same table. That works only if cancelling and rolling back both undo the creation.
 	short, cancel := context.WithCancel(ctx)
 	defer cancel()
 	tx, err = db.BeginTx(short, nil)

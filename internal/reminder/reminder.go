@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// Every is the pause between two lines with the same reason.
+	// Every is the minimum time between two log lines with the same reason.
 	Every = time.Minute
 	// maxLines bounds the lines per interval, even if all reasons differ.
 	maxLines = 8
@@ -46,7 +46,7 @@ func (r *Reminder) Due(reason string) bool {
 	return true
 }
 
-// Over records that the failure has ended. The next failure is due at once.
+// Over records that the failure has ended. The next call of Due returns true.
 func (r *Reminder) Over() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

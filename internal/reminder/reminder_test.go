@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestReminder: a reason is due at once, once a minute while it lasts, and at once when the failure comes again.
+// TestReminder checks that a failure is logged at once, and then once a minute. If it ends and comes back, it is logged at once.
 func TestReminder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Reminder

@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// Strict syncs a directory or a file. A store uses it, because it must not run where a sync is impossible.
+// Strict syncs a directory or a file, and fails if the file system cannot sync. Stores use it, as they must not run without syncs.
 func Strict(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -17,7 +17,7 @@ func Strict(path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// Sync is Strict, but accepts file systems that cannot sync a directory. People keep backups on them.
+// Sync is like Strict, but accepts file systems that cannot sync a directory. People keep backups on them.
 // Examples are SMB shares on older kernels, and the shared folders of VirtualBox.
 func Sync(dir string) error {
 	if err := Strict(dir); !errors.Is(err, syscall.EINVAL) {
@@ -32,7 +32,7 @@ func RenameNoReplace(work, path string) error {
 	if err == nil {
 		return os.Remove(work)
 	}
-	// Not every file system has links.
+	// Some file systems have no hard links. Fall back to a check and a plain rename.
 	if _, statErr := os.Lstat(path); errors.Is(statErr, fs.ErrNotExist) {
 		return os.Rename(work, path)
 	}

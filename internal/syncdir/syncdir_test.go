@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestSync: /proc is a file system that cannot sync a directory.
+// TestSync uses /proc as an example of a file system that cannot sync a directory.
 func TestSync(t *testing.T) {
 	proc, err := os.Open("/proc")
 	if err != nil {
@@ -20,7 +20,7 @@ func TestSync(t *testing.T) {
 	}
 	for _, dir := range []string{t.TempDir(), "/proc"} {
 		if err := Sync(dir); err != nil {
-			t.Errorf("%s: %v", dir, err)
+			t.Errorf("Sync(%s) = %v, want nil", dir, err)
 		}
 	}
 	if err := Sync("/proc/none"); !errors.Is(err, fs.ErrNotExist) {

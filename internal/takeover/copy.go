@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A batch ends at this many entries or bytes. At most three batches are in memory. The rest of the memory grows with the number of keys.
+// A batch ends at this many entries or bytes. At most three batches are in memory. Other memory use grows with the number of keys.
 const (
 	batchEntries = 5_000
 	batchBytes   = 4 << 20
@@ -26,22 +26,22 @@ const (
 
 const progressEvery = 2 * time.Second
 
-// copier fills a draft from the blocked table, and proves the result.
+// copier copies kine's table into a draft, which is a store under a temporary name. Then it verifies the copy.
 type copier struct {
 	*site
 	state   kinetable.State
-	written *xxhash.Digest // of all entries
+	written *xxhash.Digest // hash of all written entries
 	logged  time.Time
 }
 
-// copy has two rounds. First it reads the table and writes the draft. Then it reads both, and compares them.
+// copy makes two passes. The first copies kine's table into a draft store. The second reads both again and compares them.
 func (s *site) copy(ctx context.Context, open opener) error {
 	start := time.Now()
 	c := &copier{site: s, written: xxhash.New(), logged: start}
 	if s.status.Revision > 0 {
 		s.Logger.Info("taking over kine's data", "revision", s.status.Revision, "store", s.store.name())
 	}
-	var failed error // View would call it a failure to read
+	var failed error // kept separately, because View labels every error as a read error
 	err := s.table.View(ctx, func(v *kinetable.View) error {
 		c.state = v.State()
 		if failed = c.write(ctx, v, open); failed == nil {
@@ -116,7 +116,7 @@ func (c *copier) convert(ctx context.Context, v *kinetable.View, batches chan<- 
 		return err
 	}
 	for _, text := range converter.Lost() {
-		c.Logger.Warn(text) // kine did not show them either
+		c.Logger.Warn(text) // only warn: kine could not serve the missing changes either
 	}
 	rest := &mvcc.Metadata{AuthRev: 1}
 	for _, l := range meta.Leases {
@@ -150,7 +150,7 @@ func (c *copier) prove(ctx context.Context, v *kinetable.View, open opener) erro
 
 var errDiffers = errors.New("the copy differs from what was written: examine the disk")
 
-// readBack checks that the draft has the written entries, and sums up the events that clients will see.
+// readBack checks that log holds exactly the written entries. It adds each change that clients will see to the checksum events.
 func (c *copier) readBack(ctx context.Context, log drivers.Log, events *kineconv.Sum) error {
 	dump, read := mvcc.NewDump(mvcc.NewIndex()), xxhash.New()
 	var kv mvccpb.KeyValue

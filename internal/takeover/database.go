@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
-// databasePatience is how long a start waits for Postgres, as kine does.
+// databasePatience is how long a starting server waits for Postgres to become reachable. kine waits in the same way.
 const databasePatience = 5 * time.Minute
 
 func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
@@ -29,7 +29,7 @@ func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
 		case kinetable.IsUnavailable(err) && time.Since(start) < databasePatience:
 			return false, nil
 		case kinetable.NoDatabase(err):
-			creating := kinetable.CreateDatabase(ctx, config) // another server may be first
+			creating := kinetable.CreateDatabase(ctx, config) // may fail because another server has just created it
 			if s.table, err = kinetable.Connect(ctx, config); err != nil {
 				err = errors.Join(err, creating)
 			}
@@ -56,10 +56,11 @@ func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
 // schema is a store in Postgres.
 type schema struct{ opts postgres.Options }
 
-// newSchema returns the store for kine's table in a schema. Each schema gets its own: clusters may share a database by search_path.
+// newSchema returns the store for the kine table in kineSchema. Each such schema gets its own store, because clusters with different
+// search_path settings may share a database.
 func newSchema(o Options, kineSchema string) schema {
 	s := schema{o.Postgres}
-	s.opts.Name, s.opts.Logger = "keelson", slog.New(slog.DiscardHandler) // the server logs the same later
+	s.opts.Name, s.opts.Logger = "keelson", slog.New(slog.DiscardHandler) // the server logs the same messages later
 	if kineSchema != "public" {
 		s.opts.Name += "_" + kineSchema
 	}
@@ -79,11 +80,11 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	}
 	own := newSchema(s.Options, s.status.Schema)
 	if slices.Contains(s.status.Searched, own.name()) {
-		// A role named keelson searches that schema first. A new store there would hide kine's table.
+		// The store's schema is in the search path, as for a role named keelson. Creating that schema would hide kine's table.
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err
 		}
-		own = newSchema(s.Options, s.status.Schema+".") // which gets a hash
+		own = newSchema(s.Options, s.status.Schema+".") // the dot makes the name invalid, so newSchema uses a hashed name
 	}
 	if !hasUsual || own.name() == usual.name() || s.status.Exists || s.status.PublicBlocked || s.IfThere {
 		return own, nil

@@ -2,11 +2,11 @@
 //
 // # Steps
 //
-// All steps run under a lock, so two servers take over once.
+// All steps run under a lock. So if two servers start together, only one does the takeover.
 //
 //  1. Refuse if a kine still runs.
-//  2. Block the table. Its phase is now Copying.
-//  3. Copy the rows into a draft. Read the draft back, and compare it with a second reading of the table.
+//  2. Block all writes to the table. The phase is now Copying.
+//  3. Copy the rows into a draft: a store under a temporary name. Read the draft and the table again, and compare them.
 //  4. Give the draft the store's name, atomically.
 //  5. Set the phase to Owned. Only then does the server serve.
 //
@@ -14,13 +14,13 @@
 //
 // T1. The table is blocked before it is read. So every write of a kine is in the copy, or has failed.
 //
-// T2. A store under its name is complete.
+// T2. A store that has its final name is complete.
 //
-// T3. Keelson serves only in the phase Owned. So a lost store is noticed, and the old rows never replace it in silence.
+// T3. Keelson serves only in the phase Owned. So a lost store is noticed, and is never silently rebuilt from kine's old rows.
 //
-// T4. No row of kine's changes, and no store is deleted.
+// T4. The takeover never changes kine's rows, and never deletes a store.
 //
-// # What a start finds
+// # States at startup
 //
 //	phase    store    meaning                              action
 //	Free     no       first start                          step 1

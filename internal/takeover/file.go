@@ -18,10 +18,10 @@ import (
 	"github.com/keelson-io/keelson/server"
 )
 
-// Suffix turns the name of kine's file into the name of Keelson's data directory.
+// Suffix is appended to the path of kine's file to get the path of Keelson's data directory.
 const Suffix = ".keelson"
 
-// openFile takes the lock first. So a waiting server does not have kine's file open, and is not taken for a kine.
+// openFile takes the takeover lock, then opens kine's file. A waiting server with that file open would be mistaken for a running kine.
 func (s *site) openFile(ctx context.Context) (done func(), err error) {
 	if s.File, err = s.findFile(); err != nil {
 		return nil, err
@@ -31,7 +31,7 @@ func (s *site) openFile(ctx context.Context) (done func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	// A lock file that root leaves must not keep the server's user out.
+	// Give the lock file to the owner of kine's file. Otherwise a run as root would leave a file that the server cannot open.
 	if info, err := os.Stat(s.File); err == nil {
 		_ = lock.Chown(int(info.Sys().(*syscall.Stat_t).Uid), -1)
 	}
@@ -60,11 +60,11 @@ func (s *site) findFile() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	_, noStore := os.Stat(path + Suffix) // before the file, which another server creates first
+	_, noStore := os.Stat(path + Suffix) // check the store first: a concurrent server creates kine's file before the store
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		switch {
 		case noStore == nil:
-			// Users of kine remove its file to begin anew. Users of Keelson may remove it because it is old.
+			// The intent is unclear. The user may have removed kine's file to start with an empty store, or only to clean up.
 			return "", fmt.Errorf("%s is missing, but Keelson's data are in %s. To keep them, create an empty %[1]s. To begin with an empty store, move %[2]s away", path, path+Suffix)
 		case s.IfThere:
 			return "", err
@@ -106,7 +106,7 @@ func (d directory) exists(context.Context) (bool, error) {
 
 func (d directory) create(ctx context.Context, fill func(opener) error) error {
 	work := d.path + ".new"
-	if err := os.RemoveAll(work); err != nil { // left by a crash
+	if err := os.RemoveAll(work); err != nil { // a crash may have left this directory
 		return err
 	}
 	defer os.RemoveAll(work)
@@ -115,7 +115,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 		return err
 	}
 	err = fill(func(readOnly bool) (draft, error) {
-		return openLog(ctx, sqlite.Options{Path: path, Logger: d.logger, ReadOnly: readOnly, Lazy: true}) // Close saves
+		return openLog(ctx, sqlite.Options{Path: path, Logger: d.logger, ReadOnly: readOnly, Lazy: true}) // Close writes the data to disk
 	})
 	if err = errors.Join(err, syncdir.Strict(filepath.Dir(path)), syncdir.Strict(work)); err != nil {
 		return err
@@ -125,7 +125,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 }
 
 func (d directory) setAside(ctx context.Context) (string, error) {
-	// The open database keeps servers out. A damaged one must not bar the way back.
+	// Hold the database open, so that no server starts on it. Go on if it is damaged: a return to kine must remain possible.
 	log, err := openLog(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
 	switch {
 	case err == nil:
@@ -140,7 +140,8 @@ func (d directory) setAside(ctx context.Context) (string, error) {
 	return aside, rename(d.path, aside)
 }
 
-// openLog tries a locked log again for about two seconds. A child of this process holds the lock of a closed log until its exec.
+// openLog opens the log, and retries for about two seconds if the log is locked. Even a closed log can be locked, because a forked
+// child of this process holds the inherited lock until it calls exec.
 func openLog(ctx context.Context, o sqlite.Options) (draft, error) {
 	for pause := time.Millisecond; ; pause *= 2 {
 		log, err := sqlite.Open(ctx, o)

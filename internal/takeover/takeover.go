@@ -19,23 +19,23 @@ type Options struct {
 	File string
 	// Postgres is kine's database. Its Name is ignored.
 	Postgres postgres.Options
-	// IfThere leaves a database without kine's table alone. Otherwise it gets an empty, blocked table.
+	// IfThere skips the takeover if kine's table is missing. By default, Run then creates an empty table that refuses writes.
 	IfThere bool
 	Logger  *slog.Logger
 }
 
-// store is the place of Keelson's data.
+// store is where Keelson keeps its data: a data directory or a Postgres schema.
 type store interface {
 	// name returns the data directory, or the name of the log.
 	name() string
 	exists(ctx context.Context) (bool, error)
-	// create calls fill on a draft, and gives the draft its name if fill succeeds.
+	// create calls fill to write the store under a temporary name. If fill succeeds, the store gets its final name.
 	create(ctx context.Context, fill func(opener) error) error
 	// setAside renames the store, unless a server runs on it. It returns the new name.
 	setAside(ctx context.Context) (string, error)
 }
 
-// opener opens a draft.
+// opener opens a draft: a new store that still has a temporary name.
 type opener func(readOnly bool) (draft, error)
 
 type draft interface {
@@ -43,7 +43,7 @@ type draft interface {
 	io.Closer
 }
 
-// site is kine's table and Keelson's store, under the lock.
+// site holds kine's table and Keelson's store. It is used only while the takeover lock is held.
 type site struct {
 	Options
 	table    *kinetable.DB
@@ -61,7 +61,7 @@ func Run(ctx context.Context, o Options) (name string, err error) {
 		}
 		name = s.store.name()
 		if o.IfThere && o.File == "" && !s.status.Exists && s.status.Phase == kinetable.Free {
-			return nil // Keelson has always had this database
+			return nil // the database has a store but no kine table, so there is nothing to take over
 		}
 		return s.takeOver(ctx)
 	})
@@ -96,7 +96,7 @@ func (s *site) takeOver(ctx context.Context) error {
 	return s.table.Own(ctx)
 }
 
-// undoBlock lets kine run again after a failure. The block stays if a store exists, or may still appear.
+// undoBlock makes kine's table writable after a failed takeover. It does nothing if Keelson's store exists or may still appear.
 func (s *site) undoBlock(ctx context.Context, failure error) error {
 	if errors.Is(failure, drivers.ErrUncertain) || errors.Is(failure, postgres.ErrBusy) {
 		return nil
@@ -115,15 +115,15 @@ func (s *site) undoBlock(ctx context.Context, failure error) error {
 
 // Released describes what Release has done.
 type Released struct {
-	// WasBlocked reports whether there was a block.
+	// WasBlocked reports whether writes to kine's table were blocked.
 	WasBlocked bool
-	// Revision is where kine goes on.
+	// Revision is the table's last revision. kine continues from it.
 	Revision int64
 	// Store is the new name of Keelson's store, or "" if there was none.
 	Store string
 }
 
-// Release gives the table back to kine. It sets Keelson's store aside, so that a later start takes over again.
+// Release makes the table writable for kine again. It renames Keelson's store, so that a later start does a new takeover.
 func Release(ctx context.Context, o Options) (r Released, err error) {
 	o.IfThere = true
 	err = o.locked(ctx, func(s *site) error {
@@ -141,7 +141,7 @@ func Release(ctx context.Context, o Options) (r Released, err error) {
 	return r, err
 }
 
-// locked calls fn while no other process takes over or releases.
+// locked calls fn with the takeover lock held. The lock excludes Run and Release in other processes.
 func (o Options) locked(ctx context.Context, fn func(*site) error) error {
 	s := &site{Options: o}
 	open := s.openFile
@@ -167,7 +167,7 @@ func (o Options) locked(ctx context.Context, fn func(*site) error) error {
 	return fn(s)
 }
 
-// await calls try until it succeeds or fails, and logs once that it waits.
+// await calls try until it returns true or an error. It logs one message if it has to wait.
 func (s *site) await(ctx context.Context, what string, try func() (ok bool, err error)) error {
 	for first := true; ; first = false {
 		if ok, err := try(); ok || err != nil {
@@ -186,10 +186,10 @@ func (s *site) await(ctx context.Context, what string, try func() (ok bool, err 
 
 const otherServer = "another server, which is taking over kine's data"
 
-// releasedSuffix is the time layout that ends the name of a released store.
+// releasedSuffix is the time layout of the suffix that Release appends to a store's name.
 const releasedSuffix = "-released-20060102-150405"
 
-// releasedName returns a free name for a store that is set aside now. If the name is taken, it tries the next second.
+// releasedName returns store with the current time appended. While that name is taken, it adds one second to the time.
 func releasedName(store string, taken func(name string) (bool, error)) (string, error) {
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
 		name := store + at.Format(releasedSuffix)

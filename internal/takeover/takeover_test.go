@@ -34,7 +34,7 @@ func at(t *testing.T, d kt.Database, fn func(*site) error) {
 	kt.OK(t, options(d).locked(kt.Context(t), fn))
 }
 
-// block leads to the phase Copying. It also spares a test the wait for a running kine.
+// block blocks writes to the table, which sets the phase Copying. Run then skips its slow check for a running kine.
 func block(t *testing.T, d kt.Database) {
 	at(t, d, func(s *site) error { return s.table.Block(t.Context()) })
 }
@@ -46,7 +46,7 @@ func run(t *testing.T, d kt.Database) string {
 	return name
 }
 
-// state is a row of the table in doc.go.
+// state is one of the startup states that doc.go lists.
 type state struct {
 	phase kinetable.Phase
 	store bool
@@ -98,7 +98,7 @@ func TestWhatAStartFinds(t *testing.T) {
 				if c.refusal != "" {
 					kt.Fails(t, err, c.refusal)
 					kt.Equal(t, stateOf(t, d), c.state)
-					_, err = Release(kt.Context(t), o) // every refusal recommends it
+					_, err = Release(kt.Context(t), o) // Release must work, because each of these errors recommends it
 					kt.OK(t, err)
 					kt.Equal(t, stateOf(t, d), state{})
 					return
@@ -224,7 +224,7 @@ func TestFailureGivesTheTableBack(t *testing.T) {
 	})
 }
 
-// The draft is intact here, but differs from the table, as after a wrong conversion.
+// The verification must fail if the copy is intact but differs from kine's table, as it would after a conversion bug.
 func TestProofReadsTheTable(t *testing.T) {
 	for change, equal := range map[string]bool{
 		"SELECT 1": true, insert: false, "DELETE FROM kine WHERE id = 3": false, "UPDATE kine SET value = 'w' WHERE id = 3": false,
@@ -278,7 +278,7 @@ func TestFileLinkedOrRemoved(t *testing.T) {
 	kt.Equal(t, run(t, d), store)
 }
 
-// A program that embeds the server also starts processes. Between fork and exec they hold its file locks.
+// A program that embeds the server may start child processes. Between fork and exec, each child holds the program's file locks.
 func TestBesideForks(t *testing.T) {
 	var g errgroup.Group
 	for range 4 {
@@ -295,7 +295,7 @@ func TestBesideForks(t *testing.T) {
 	}
 }
 
-// A role's own schema comes first in its search path. A store there would hide kine's table.
+// Postgres first searches the schema that is named after the role. A store in that schema would hide kine's table.
 func TestRoleNamedKeelson(t *testing.T) {
 	t.Parallel()
 	admin := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}

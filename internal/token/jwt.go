@@ -16,7 +16,7 @@ import (
 // jwts provides JSON Web Tokens with etcd's claims: username, revision and exp. Any holder of the private key may issue tokens.
 type jwts struct {
 	method jwt.SigningMethod
-	sign   any // nil: this server only reads tokens
+	sign   any // the signing key; nil if this server only verifies tokens
 	verify any
 	ttl    time.Duration
 }

@@ -18,7 +18,7 @@ const passKey = "keelson-pass"
 // It is valid only in this process, until the client's call ends.
 type Passes struct{ callers sync.Map }
 
-// Lend returns a context for calls to the server itself, with the rights of the caller in ctx. The caller of Lend must call end.
+// Lend returns a context in which the server can call itself with the rights of the client in ctx. The caller must call end.
 func (p *Passes) Lend(ctx context.Context) (_ context.Context, end func()) {
 	c := sqllog.CallerOf(ctx)
 	if c == nil {

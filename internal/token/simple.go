@@ -19,7 +19,7 @@ import (
 //	 8 bytes   random, so that each login gets a different token
 //	           the name of the user
 //
-// So deleting the user or changing the password invalidates a token. Disabling authentication does too, as it deletes the key.
+// So deleting the user or changing the password invalidates a token. Disabling authentication does too, as it deletes the signing key.
 //
 // A token expires ttl after the login. As in etcd, each use restarts that time, but only on the server that saw the use.
 type simple struct {
@@ -28,7 +28,7 @@ type simple struct {
 
 	mu    sync.Mutex
 	known map[string]*known
-	sweep int // size of known at which expired tokens are removed
+	sweep int // expired tokens are removed when len(known) reaches this number
 }
 
 // known is a token with a verified signature.

@@ -97,7 +97,7 @@ func TestSimpleToken(t *testing.T) {
 	}
 }
 
-// TestSimpleTokenEnds checks that using a token extends its lifetime, but only on that server.
+// TestSimpleTokenEnds checks that using a token extends its lifetime, but only on the server that saw the use.
 func TestSimpleTokenEnds(t *testing.T) {
 	l := enabled(t)
 	now := time.Now()
@@ -190,7 +190,7 @@ func TestJWT(t *testing.T) {
 		t.Error(err)
 	}
 	if c, err := maker.Caller(l.ix, token); err != nil || c.LoginRev != l.ix.AuthRev {
-		t.Errorf("%+v, %v", c, err)
+		t.Errorf("Caller = %+v, %v; want a login at the current auth revision", c, err)
 	}
 	sign := func(method jwt.SigningMethod, key any, c jwt.MapClaims) string {
 		s, err := jwt.NewWithClaims(method, c).SignedString(key)

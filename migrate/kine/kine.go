@@ -23,7 +23,7 @@ const (
 // Change is a row of the table, without old_value.
 type Change kinetable.Change
 
-// Key reports whether the row is the change of a key.
+// Key reports whether the row changes a client's key. It returns false for kine's internal rows.
 func (c *Change) Key() bool { return (*kinetable.Change)(c).Key() }
 
 // State has the revisions of a table, and its number of rows.
@@ -38,7 +38,7 @@ func (d *DB) Close() error { return d.db.Close() }
 // All calls fn with every row of a consistent snapshot, in id order. A row is valid only during the call.
 func (d *DB) All(ctx context.Context, fn func(*Change) error) error { return d.db.All(ctx, adapt(fn)) }
 
-// View calls fn with the table as it is now. kine may go on writing.
+// View calls fn with a consistent snapshot of the table. kine may keep writing.
 func (d *DB) View(ctx context.Context, fn func(*View) error) error {
 	return d.db.View(ctx, func(v *kinetable.View) error { return fn(&View{v}) })
 }
@@ -98,7 +98,7 @@ func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	return kinetable.Vacant(ctx, kinetable.Dialect(dialect), source)
 }
 
-// Fill creates the table from the changes that fill adds, in the order of their ids. After an error or a kill there is no table.
+// Fill creates the table from the changes that fill adds, in the order of their ids. An error or a crash leaves no table.
 func Fill(ctx context.Context, dialect Dialect, source string, fill func(add func(*Change) error) error) error {
 	source, err := complete(dialect, source)
 	if err != nil {

@@ -24,7 +24,7 @@ func TestPostgresURL(t *testing.T) {
 		}
 	}
 	if _, err := kinetable.PostgresURL("postgres://u@h/x?sslmode=verify-ca&sslrootcert=/none/at/all"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want fs.ErrNotExist", err)
 	}
 }
 
@@ -35,10 +35,10 @@ func TestSecrets(t *testing.T) {
 		"u:x(secret@tcp(h)/d", "u:secret@tcp(h)/d?parseTime=secret", "u:secret@unix(/s)/d?x", "u:secret@tcp(h)/%zzsecret",
 	} {
 		if _, err := mysqlDSN(source); err != nil && err != errDSN {
-			t.Errorf("%s: %v", source, err)
+			t.Errorf("%s: got %v, want nil or errDSN", source, err)
 		}
 		if s := Describe(MySQL, source); strings.Contains(s, "secret") {
-			t.Errorf("%s is %s", source, s)
+			t.Errorf("the description of %s shows the password: %s", source, s)
 		}
 	}
 	for _, source := range []string{
@@ -46,10 +46,10 @@ func TestSecrets(t *testing.T) {
 		"postgres://u@h/d?password=secret", "postgres://u@h/d?password=secret&sslmode=x", "postgres://u:secret@h/d?sslmode=x", "postgres://u:%zzsecret@h/d",
 	} {
 		if _, err := kinetable.PostgresURL(source); err != nil && err != kinetable.ErrURL {
-			t.Errorf("%s: %v", source, err)
+			t.Errorf("%s: got %v, want nil or ErrURL", source, err)
 		}
 		if s := Describe(Postgres, source); strings.Contains(s, "secret") {
-			t.Errorf("%s is %s", source, s)
+			t.Errorf("the description of %s shows the password: %s", source, s)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestWithPassword(t *testing.T) {
 	}
 	for dialect, source := range map[Dialect]string{SQLite: "x", Postgres: "postgres://h:port", MySQL: "x"} {
 		if _, err := WithPassword(dialect, source, "secret"); err == nil || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", source, err)
+			t.Errorf("%s: got %v, want an error without the password", source, err)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/server"
 )
 
-// Config returns the configuration that kine's flags and the KINE_ variables describe. If one of them is wrong, endpoint.Listen returns the error.
+// Config parses kine's flags and the KINE_ environment variables. If one is invalid, endpoint.Listen returns the error later.
 func Config(args []string) endpoint.Config { return kineserver.ParseConfig(args, os.Environ()) }
 
 // App is the kine command. Unlike kine's, it is not a cli.App: it can only be run.
@@ -24,7 +24,7 @@ func New() *App { return new(App) }
 // Run serves until SIGINT or SIGTERM. args begins with the program's name.
 func (a *App) Run(args []string) error { return a.RunContext(context.Background(), args) }
 
-// RunContext is Run, and also stops when ctx ends.
+// RunContext is like Run, but also stops when ctx ends.
 func (a *App) RunContext(ctx context.Context, args []string) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()

@@ -97,7 +97,7 @@ func (c client) Delete(ctx context.Context, key string, revision int64) error {
 	return c.change(ctx, revision, clientv3.OpDelete(key))
 }
 
-// change has an Else only because a real kine accepts no other form.
+// change runs op if the key was last changed at revision. The Else branch exists only because a real kine server requires it.
 func (c client) change(ctx context.Context, revision int64, op clientv3.Op) error {
 	key := string(op.KeyBytes())
 	return commit(c.ifAt(ctx, key, revision).Then(op).Else(clientv3.OpGet(key)), fmt.Errorf("revision %d doesnt match", revision))

@@ -1,4 +1,4 @@
-// Package drivers has the types that kine's endpoint.Config takes from kine's package of the same name.
+// Package drivers replaces kine's package of the same name. It has only the types that endpoint.Config needs.
 package drivers
 
 // PeerConfig is for kine's driver t4. It has no effect.

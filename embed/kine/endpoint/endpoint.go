@@ -21,7 +21,7 @@ const (
 	GracefulStopTimeout = 2 * time.Second
 )
 
-// Config has the fields of kine's Config. It adds Logger, and Flags for further flags of the keelson command.
+// Config has the fields of kine's Config, and two more: Logger and Flags. Flags takes further flags of the keelson command.
 type Config = kineserver.Config
 
 // ETCDConfig says how clients reach the store.
@@ -32,8 +32,8 @@ type ETCDConfig struct {
 	LeaderElect bool
 }
 
-// Listen starts a server, and returns when it serves. The server runs until ctx ends.
-// If config.Endpoint has the URLs of an etcd, Listen starts nothing and returns them.
+// Listen starts a server, and returns once it is ready for clients. The server runs until ctx ends.
+// If config.Endpoint has the URLs of an etcd, Listen starts nothing and returns those URLs.
 func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	if config.Remote() {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
@@ -44,7 +44,7 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		return ETCDConfig{}, err
 	}
 	if err := s.Register(config.MetricsRegisterer); err != nil {
-		logger.Warn("the server's metrics are not shown", "error", err) // a program that also links etcd has the same names
+		logger.Warn("the server's metrics are not shown", "error", err) // metric names collide if the program also links etcd
 	}
 	cmp.Or(config.WaitGroup, new(sync.WaitGroup)).Go(func() {
 		<-s.Done()

@@ -9,13 +9,13 @@ import (
 
 // Config names the PEM files of one side of a connection.
 type Config struct {
-	// CAFile has the authorities by which a client checks the server.
+	// CAFile holds the CAs that a client uses to verify the server.
 	CAFile string
-	// CertFile and KeyFile are this side's own.
+	// CertFile and KeyFile are the key pair that this side presents.
 	CertFile, KeyFile string
 	// SkipVerify makes a client accept any server.
 	SkipVerify bool
-	// TrustedCAFile makes a server require client certificates from these authorities.
+	// TrustedCAFile makes a server require client certificates signed by the CAs in this file.
 	TrustedCAFile string
 }
 

@@ -1,4 +1,4 @@
-// Package generic has the type that kine's endpoint.Config takes from kine's package of the same name.
+// Package generic replaces kine's package of the same name. It has only the type that endpoint.Config needs.
 package generic
 
 import "time"
