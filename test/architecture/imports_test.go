@@ -13,7 +13,8 @@ import (
 
 const module = "github.com/keelson-io/keelson/"
 
-// allowed lists the project's packages that each package and its subpackages may import. The longest matching path applies.
+// allowed maps a package path to the project's packages that it may import. An entry also covers subpackages.
+// If several entries match a package, the one with the longest path applies.
 func allowed() map[string][]string {
 	api := []string{"server", "sqllog", "watch", "compact", "drivers", "backup"}
 	return map[string][]string{
@@ -96,7 +97,7 @@ func TestImports(t *testing.T) {
 		return nil
 	})
 	if err != nil || seen < 50 {
-		t.Fatalf("%d files, %v", seen, err)
+		t.Fatalf("checked %d files, error %v; want at least 50 files and no error", seen, err)
 	}
 }
 
@@ -121,7 +122,7 @@ func checkFile(t *testing.T, path, pkg string) {
 		if strings.Contains(name, "jackc/pgx") && !strings.HasSuffix(name, "/pgconn") && !strings.HasSuffix(name, "/pgproto3") {
 			t.Errorf("%s imports %s, which makes the binary much larger: use pgconn", path, name)
 		}
-		// The Raft library is not part of etcd's API.
+		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.
 		raft := strings.HasPrefix(name, "go.etcd.io/raft/") && strings.HasPrefix(pkg, "drivers/raft")
 		if strings.HasPrefix(name, "go.etcd.io/") && strings.HasPrefix(pkg, "drivers") && !raft {
 			t.Errorf("%s imports %s: drivers know nothing of etcd", path, name)

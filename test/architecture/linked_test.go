@@ -12,7 +12,7 @@ func TestEmbedLeavesOut(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", module+"embed/...").Output()
 	packages := strings.Fields(string(out))
 	if err != nil || !slices.Contains(packages, module+"server") {
-		t.Fatalf("%d packages, %v", len(packages), err)
+		t.Fatalf("go list returned %d packages, error %v; want a list with package server", len(packages), err)
 	}
 	for _, name := range []string{"github.com/go-sql-driver/mysql", "github.com/jackc/pgx/v5", module + "migrate", module + "server/restore"} {
 		if slices.Contains(packages, name) {

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// namespaceEnv names the test that runs in its own mount namespace.
+// namespaceEnv is set in the child process of inMountNamespace. Its value is the name of the test.
 const namespaceEnv = "KEELSON_BACKUP_NAMESPACE"
 
 // inMountNamespace reruns the calling test in a child process with private mounts. It returns true in the child.
@@ -76,7 +76,7 @@ func TestFullDisk(t *testing.T) {
 	p.validBackups(t)
 }
 
-// TestNoSpaceForSnapshot checks that a snapshot starts only if it fits: it may share its disk with the store.
+// TestNoSpaceForSnapshot checks that a snapshot starts only if the disk has room for it, because the store may use the same disk.
 // Backups resume when there is space again.
 func TestNoSpaceForSnapshot(t *testing.T) {
 	if !inMountNamespace(t) {

@@ -227,7 +227,7 @@ func (p place) validBackups(t *testing.T) []backup.Backup {
 			continue
 		}
 		if got := f.Meta().Revision; got != b.Revision {
-			t.Errorf("%s has revision %d", b.Name(), got)
+			t.Errorf("backup %s has revision %d, want the revision in its name", b.Name(), got)
 		}
 		if err := f.Close(); err != nil {
 			t.Error(err)
@@ -348,7 +348,7 @@ func TestDrill(t *testing.T) {
 				}
 				// The interrupted backup may have been stored completely.
 				if got := len(p.validBackups(t)); got < 1 || got > 4 {
-					t.Errorf("%d backups", got)
+					t.Errorf("%d backups, want 1 to 4", got)
 				}
 				if err := n.Restart(t.Context()); err != nil {
 					t.Fatal(err)
@@ -376,7 +376,7 @@ func TestDrill(t *testing.T) {
 			if p.server == nil {
 				left, err := filepath.Glob(p.target.String() + "*.part")
 				if err != nil || len(left) > 1 {
-					t.Errorf("found %q, %v", left, err)
+					t.Errorf("partial backups: %q, error %v; want at most one", left, err)
 				}
 			}
 		})
@@ -401,7 +401,7 @@ func (p place) command(t *testing.T, args ...string) (out string, err error) {
 		err = fmt.Errorf("%q: %w\n%s", args, err, stderr.String())
 	}
 	if left, rerr := os.ReadDir(temp); rerr != nil || len(left) > 0 {
-		t.Errorf("%q has left %v, %v", args, left, rerr)
+		t.Errorf("%q left the temporary files %v, error %v; want none", args, left, rerr)
 	}
 	return string(stdout), err
 }
@@ -445,7 +445,7 @@ func TestCommand(t *testing.T) {
 	}
 }
 
-// TestCluster checks that only the leader makes backups, and that the next leader continues.
+// TestCluster checks that only the leader makes backups, and that a new leader takes over this job.
 func TestCluster(t *testing.T) {
 	p := bucket(t)
 	o := launch.Options{Flags: append(p.flags, "--backup-schedule=@every 2s"), Env: p.environ}
@@ -516,7 +516,7 @@ func (n node) checkNoSecretsLogged(t *testing.T) {
 func TestWrongCredentials(t *testing.T) {
 	p := bucket(t)
 	file := filepath.Join(t.TempDir(), "credentials")
-	// The wrong credentials contain both real secrets, so the log check would find a leak.
+	// The wrong credentials contain both real keys as substrings. So searching the log for the real keys also finds the wrong ones.
 	text := "[default]\naws_access_key_id = " + s3.AccessKey + "\naws_secret_access_key = not-" + s3.SecretKey + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
@@ -590,7 +590,7 @@ func TestRefusedAtStart(t *testing.T) {
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 		out, err := cmd.CombinedOutput()
 		if exit := new(exec.ExitError); !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(string(out), says) {
-			t.Errorf("%q: %v\n%s", flags, err, out)
+			t.Errorf("flags %q: %v, want exit code 1 and the reason in the output:\n%s", flags, err, out)
 		}
 	}
 }

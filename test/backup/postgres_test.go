@@ -7,7 +7,8 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// TestPostgres runs two servers on one database. Only the keeper makes backups; when it stops, the other server continues.
+// TestPostgres runs two servers on one database. Only the keeper, the server that does the housekeeping, makes backups.
+// When the keeper stops, the other server must take over the backups.
 func TestPostgres(t *testing.T) {
 	database, err := pg.Start(t.Context(), pg.Options{})
 	if err != nil {

@@ -49,7 +49,7 @@ func TestRestoreAfterDataLoss(t *testing.T) {
 			}
 			for bad, says := range map[string]string{altered: "sha256", from + "x": missing} {
 				if err := restore(bad); err == nil || !strings.Contains(err.Error(), says) {
-					t.Errorf("%s: %v", bad, err)
+					t.Errorf("restore from %s: %v, want an error about the checksum or the missing backup", bad, err)
 				}
 				if left, err := filepath.Glob(data + "*"); err != nil || len(left) > 0 {
 					t.Errorf("the failed restore of %s left %q, %v", bad, left, err)
@@ -114,7 +114,7 @@ func (n node) addHistory(t *testing.T) state {
 	}
 	s := n.state(t, put.Header.Revision)
 	if s.hash.CompactRevision != removed.Header.Revision-20 || len(s.leases.Leases) != 1 {
-		t.Fatalf("%+v", s)
+		t.Fatalf("state %+v, want the requested compact revision and one lease", s)
 	}
 	return s
 }

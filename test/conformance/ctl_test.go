@@ -47,7 +47,7 @@ func TestEtcdctlChecks(t *testing.T) {
 	}
 	for _, r := range results {
 		if !ctl.Judged(r) {
-			t.Errorf("etcdctl %s: %s", r.Args, r)
+			t.Errorf("etcdctl %s: want PASS or FAIL without errors, got %s", r.Args, r)
 		}
 	}
 }

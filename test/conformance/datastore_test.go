@@ -15,7 +15,7 @@ import (
 
 var datastore = flag.String("datastore", "sqlite", "where the server under test keeps its data: sqlite, memory, or postgres for a real PostgreSQL that the tests start")
 
-// database is the PostgreSQL server that all servers under test share. Each uses its own datastore name.
+// database is the PostgreSQL instance that all Keelson servers share. Each Keelson server uses its own datastore name.
 var database struct {
 	sync.Mutex
 	*pg.Server

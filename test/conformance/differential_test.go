@@ -21,7 +21,7 @@ var (
 	rounds = flag.Int("rounds", 20, "random scripts, half of them with authentication on")
 )
 
-// shrinkTries bounds how many scripts are played to shorten one.
+// shrinkTries limits how many shorter variants of a failing script are tried.
 const shrinkTries = 250
 
 // TestDifferential plays random scripts on etcd and on the server under test.
@@ -74,7 +74,7 @@ func compareRandom(t *testing.T, pair differ.Pair, rounds int, generate func(see
 		if err != nil {
 			t.Logf("seed %d: shrinking ended early: %v", n, err)
 		}
-		t.Errorf("seed %d:\n%s", n, short.Script())
+		t.Errorf("seed %d: the answers differ from etcd's:\n%s", n, short.Script())
 	}
 }
 

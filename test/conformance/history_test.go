@@ -27,13 +27,13 @@ var (
 // TestHistory checks that concurrent clients get consistent answers from the server under test.
 func TestHistory(t *testing.T) { checkHistories(t, *server, 0) }
 
-// TestHistoryOfEtcd proves that the checks hold for etcd.
+// TestHistoryOfEtcd runs the checks of TestHistory on etcd, to show that they accept a correct server.
 func TestHistoryOfEtcd(t *testing.T) { checkHistories(t, "etcd", 0) }
 
 // TestHistoryKilled kills the server under load and starts it again.
 func TestHistoryKilled(t *testing.T) { checkHistories(t, *server, *kills) }
 
-// TestHistoryOfEtcdKilled proves that these checks hold for etcd too.
+// TestHistoryOfEtcdKilled runs the checks of TestHistoryKilled on etcd, to show that they accept a correct server.
 func TestHistoryOfEtcdKilled(t *testing.T) { checkHistories(t, "etcd", *kills) }
 
 func checkHistories(t *testing.T, name string, kills int) {
@@ -158,6 +158,6 @@ func (h *recording) awaitViews(ctx context.Context) error {
 		err = errors.Join(err, v.Await(ctx, resp.Header.Revision))
 	}
 	stop()
-	_ = watchers.Wait() // stop canceled the watchers
+	_ = watchers.Wait() // the errors come from the call to stop, which canceled the watchers
 	return err
 }

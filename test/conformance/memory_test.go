@@ -26,7 +26,7 @@ func TestMemorySnapshot(t *testing.T) {
 		{"etcdutl", "snapshot", "restore", dir + "/snapshot", "--data-dir=" + dir + "/data"},
 	} {
 		if out, err := exec.CommandContext(kt.Context(t), binary(t, args[0]), args[1:]...).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %v\n%s", args, err, out)
+			t.Fatalf("command %v failed: %v\n%s", args, err, out)
 		}
 	}
 	etcd := start(t, binary(t, "etcd"), []string{"--data-dir=" + dir + "/data"})

@@ -51,7 +51,7 @@ func metricsOf(t *testing.T, path string, members int) map[string]*family {
 	return families
 }
 
-// useAll makes the requests that metrics have labels for.
+// useAll sends several kinds of requests, so that the metrics with labels appear in /metrics.
 func useAll(t *testing.T, endpoint string) {
 	t.Helper()
 	conn, err := script.Dial(endpoint)
@@ -113,7 +113,7 @@ func readMetrics(t *testing.T, endpoint string, to map[string]*family) {
 	}
 }
 
-// tableOfMetrics returns the type of each etcd metric and Keelson's support for it, by name.
+// tableOfMetrics reads the table of etcd's metrics. It maps each name to the metric's type and to how Keelson supports it.
 func tableOfMetrics(t *testing.T) map[string][2]string {
 	t.Helper()
 	text, err := os.ReadFile("../../server/metrics/testdata/etcd.txt")
@@ -129,7 +129,7 @@ func tableOfMetrics(t *testing.T) map[string][2]string {
 	return table
 }
 
-// TestMetrics compares Keelson with real etcd, alone and in a cluster. The table must list every etcd metric.
+// TestMetrics compares Keelson's metrics with etcd's, on one server and on a cluster. tableOfMetrics must list every etcd metric.
 // Each metric that Keelson serves must have etcd's type, labels and buckets.
 func TestMetrics(t *testing.T) {
 	table := tableOfMetrics(t)

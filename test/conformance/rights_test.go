@@ -23,13 +23,13 @@ import (
 // span is the time from a request to its answer.
 type span struct{ from, to time.Duration }
 
-// flip grants or revokes a user's permission. Its outcome is unknown if the server was killed.
+// flip records a request that grants or revokes a user's permission. Its outcome is unknown if the server was killed.
 type flip struct {
 	span
 	grant, known bool
 }
 
-// use is a user's request, and whether the server permitted it.
+// use records a request that needs the permission, and whether the server permitted it.
 type use struct {
 	span
 	op        string
@@ -43,16 +43,17 @@ type rightsOfUser struct {
 	uses  []use
 }
 
-// wrong returns a use that contradicts the permission at its time. It also counts the uses whose permission is certain.
+// wrong returns the first request that the server wrongly permitted or denied, or nil.
+// decided counts the checked requests for which the user's permission is known for certain.
 func (r *rightsOfUser) wrong() (wrong *use, decided int) {
 	for i := range r.uses {
 		u := &r.uses[i]
-		// The last change answered before the use applies, unless another change overlaps the use.
+		// Find the last permission change that was answered before request u began. Skip u if a change overlaps it in time.
 		last := -1
 		for j, f := range r.flips {
 			if f.from < u.to && (!f.known || f.to > u.from) {
 				last = -1
-				break // the change overlaps the use, or its outcome is unknown
+				break // the change overlaps u, or its outcome is unknown
 			}
 			if f.to <= u.from {
 				last = j
@@ -75,7 +76,7 @@ func TestRightsKilled(t *testing.T) {
 	const users, keysOf = 3, "k/"
 	flags := []string{"--bcrypt-cost=4"}
 	if *server == "keelson" {
-		flags = append(flags, "--history-retention=1h") // checkWriters needs all earlier roles
+		flags = append(flags, "--history-retention=1h") // checkWriters needs the whole history of the roles
 	}
 	p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, *server), Dir: t.TempDir(), Flags: flags})
 	if err != nil {
@@ -149,7 +150,7 @@ func TestRightsKilled(t *testing.T) {
 					continue // the outcome is unknown until a retry succeeds
 				}
 				grant = !grant
-				time.Sleep(50 * time.Millisecond) // let most uses fall between two changes
+				time.Sleep(50 * time.Millisecond) // pause, so that most requests do not overlap a permission change
 			}
 		})
 		for range 2 {
@@ -192,7 +193,7 @@ func TestRightsKilled(t *testing.T) {
 		t.Error(err)
 	}
 	for i, r := range all {
-		// An unanswered attempt ends when its retry is answered.
+		// Treat an unanswered permission change as lasting until its retry is answered.
 		for j := len(r.flips) - 2; j >= 0; j-- {
 			if !r.flips[j].known && r.flips[j+1].known {
 				r.flips[j].to, r.flips[j].known = r.flips[j+1].to, true

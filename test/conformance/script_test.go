@@ -58,7 +58,7 @@ func TestCorpus(t *testing.T) {
 	}
 }
 
-// runUntilRestart plays each script up to its first restart, which would empty a store in memory.
+// runUntilRestart plays each script up to its first restart. An in-memory store would lose its data at the restart.
 func runUntilRestart(t *testing.T) {
 	restart := regexp.MustCompile(`\n(#.*\n)*(restart|kill)\n----`)
 	for _, load := range []func() ([]script.Script, error){script.Corpus, script.Alone} {

@@ -110,7 +110,7 @@ func TestTLSFiles(t *testing.T) {
 			err = s.getHealth(s.pair)
 		}
 		if want := !c.notEtcd || *server != "etcd"; (err == nil) != want {
-			t.Errorf("%s: %v", c.what, err)
+			t.Errorf("%s: error %v, want the opposite outcome", c.what, err)
 		}
 		if err == nil && s.getHealth(s.another) == nil {
 			t.Errorf("%s: an untrusted certificate was accepted", c.what)
@@ -131,7 +131,7 @@ func TestUnusedTLSFiles(t *testing.T) {
 		append(pair, "--client-crl-file=/none"),
 	} {
 		if err := s.restart(flags...); err != nil {
-			t.Errorf("%s: %v", flags, err)
+			t.Errorf("start with %s: %v", flags, err)
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestTLSRejections(t *testing.T) {
 			}
 		}
 		if !strings.HasPrefix(jsonOf(t, line["remote-addr"]), `"127.0.0.1:`) || line["server-name"] != "" || line["level"] != "warn" {
-			t.Errorf("%v", line)
+			t.Errorf("log line %v, want level warn, a loopback remote-addr and an empty server-name", line)
 		}
 	}
 }

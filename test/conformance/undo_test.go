@@ -31,7 +31,7 @@ type undo struct {
 	conn      *grpc.ClientConn
 	rand      *rand.Rand
 	flags     []string // passed to every subcommand
-	stderr    string   // of the last subcommand
+	stderr    string   // the standard error of the last subcommand
 }
 
 func newUndo(t *testing.T, conn *grpc.ClientConn, endpoint string) *undo {
@@ -68,7 +68,7 @@ func TestUndo(t *testing.T) {
 		u.checkAll()
 	})
 	t.Run("small", func(t *testing.T) {
-		// The planned transactions exceed the server's request limit.
+		// The transactions that rewind plans are larger than the server's --max-request-bytes.
 		p := start(t, path, []string{"--history-retention=1h", "--max-request-bytes=20000"})
 		u := newUndo(t, p.conn, p.Endpoint())
 		for i := range 130 {
@@ -171,16 +171,16 @@ func undoTLS(t *testing.T, path string) {
 	for _, command := range [][]string{{"history", "/t"}, {"rewind", "--prefix=/t", "--to=1"}} {
 		u.flags = []string{"--cacert=" + pair.CertFile}
 		if out, code := u.keelson(command...); code != 1 || out != "" {
-			t.Errorf("%s without a certificate: %d\n%s", command[0], code, out)
+			t.Errorf("%s without a certificate: exit code %d, want 1 and no output\n%s", command[0], code, out)
 		}
 		u.flags = append(u.flags, "--cert="+pair.CertFile, "--key="+pair.KeyFile)
 		if out, code := u.keelson(command...); code != 0 || !strings.Contains(out, "/t") {
-			t.Errorf("%s with a certificate: %d\n%s", command[0], code, out)
+			t.Errorf("%s with a certificate: exit code %d, want 0 and the key /t\n%s", command[0], code, out)
 		}
 	}
 }
 
-// undoDifferent checks that each member retains history according to its own flag, and answers from its own log.
+// undoDifferent checks that each member follows its own --history-retention, and answers from its own log.
 func undoDifferent(t *testing.T, keeps, other *launch.Process) {
 	if err := errors.Join(other.Stop(), other.RestartWith(t.Context())); err != nil {
 		t.Fatal(err)
@@ -219,8 +219,8 @@ func (u *undo) untilGone(prefix string, rev int64) {
 	}
 }
 
-// undoShared runs two servers with different retention flags on one log. The keeper's flag applies.
-// Both servers must answer from the log's content, regardless of their own flag.
+// undoShared runs two servers with different --history-retention on one log. Only the flag of the keeper, the server that
+// does the housekeeping, applies. Both servers must answer from the log's content, regardless of their own flag.
 func undoShared(t *testing.T, path string) {
 	first := start(t, path, []string{"--history-retention=1h"})
 	second, err := launch.Start(t.Context(), launch.Options{Binary: path, Dir: t.TempDir(), Name: "second", Flags: first.flags[:2]})
@@ -246,7 +246,7 @@ func undoShared(t *testing.T, path string) {
 	a.put("/other", 0)
 	a.compact()
 	b.checkRewind("/p/", rev, before)
-	// Make the second server the keeper.
+	// Stop the first server, so that the second one takes over the housekeeping.
 	if err := first.Stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -335,7 +335,7 @@ func (u *undo) same(what string, got, want []*mvccpb.KeyValue) {
 	}
 }
 
-// mistake deletes a prefix, compacts, and rewinds it. It does this twice: first to a revision, then to a time.
+// mistake deletes the keys under a prefix, compacts, and rewinds the prefix. It rewinds once to a revision and once to a time.
 func (u *undo) mistake() {
 	u.deleteAll("/a/")
 	lease, err := pb.NewLeaseClient(u.conn).LeaseGrant(u.t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
@@ -353,7 +353,7 @@ func (u *undo) mistake() {
 	for _, by := range []string{"revision", "time"} {
 		to := fmt.Sprint(rev)
 		if by == "time" {
-			// Batch times have millisecond precision, so the mistake must happen in a later millisecond.
+			// The log stores times in milliseconds. So the deletion below must happen in a later millisecond than the rewind's target.
 			to = u.nextMillisecond().Format(time.RFC3339Nano)
 		}
 		u.deleteAll("/a/")
@@ -422,14 +422,14 @@ func (u *undo) changed() {
 	for text := range strings.Lines(out) {
 		last = line{}
 		if err := json.Unmarshal([]byte(text), &last); err != nil {
-			u.t.Errorf("%q: %v", text, err)
+			u.t.Errorf("decode %q: %v", text, err)
 		}
 		if last.Key == "/c/leased" && last.What != "left alone" || last.Key == "/c/x/1" {
-			u.t.Errorf("%s is %s", last.Key, last.What)
+			u.t.Errorf("%s is reported as %s; want the leased key left alone and the excluded key not listed", last.Key, last.What)
 		}
 	}
 	if code != 0 || last.Created != 20 || last.Left_alone != 1 {
-		u.t.Errorf("%+v", last)
+		u.t.Errorf("rewind's summary is %+v, want 20 created, 1 left alone and exit code 0", last)
 	}
 	after, _ := u.all("/c/")
 	u.same("without those with leases", after, before[:20])
@@ -439,7 +439,7 @@ func (u *undo) changed() {
 		u.t.Error("no rewind conflicted with the other client")
 	}
 	if out, code := u.keelson("rewind", "--prefix=/c/0", "--to="+fmt.Sprint(rev), "--apply", "--force"); code != 0 {
-		u.t.Errorf("by force:\n%s", out)
+		u.t.Errorf("rewind --force failed:\n%s", out)
 	}
 	after, _ = u.all("/c/0")
 	u.same("by force", after, before[:20])
@@ -484,13 +484,14 @@ func (u *undo) conflicting(rev int64, before []*mvccpb.KeyValue) (refused int) {
 	return refused
 }
 
-// notOverwritten checks in the history that a rewind skipped every key that another client changed after the listing.
+// notOverwritten uses the history to check a rewind. If another client changed a key after the rewind had listed the keys,
+// the rewind must have skipped that key.
 func (u *undo) notOverwritten(out string, before []*mvccpb.KeyValue) {
 	u.t.Helper()
 	var prefix string
 	var then, listed int64
 	if _, err := fmt.Sscanf(out, "%s as of revision %d; the current revision is %d", &prefix, &then, &listed); err != nil {
-		u.t.Fatalf("%v:\n%s", err, out)
+		u.t.Fatalf("parse rewind's output: %v:\n%s", err, out)
 	}
 	changes, code := u.keelson("history", "/c/0", "-w=json", fmt.Sprint("--since=", listed))
 	if code != 0 {
@@ -503,7 +504,7 @@ func (u *undo) notOverwritten(out string, before []*mvccpb.KeyValue) {
 			Value []byte `json:"value_base64"`
 		}
 		if err := json.Unmarshal([]byte(text), &change); err != nil {
-			u.t.Fatalf("%q: %v", text, err)
+			u.t.Fatalf("decode %q: %v", text, err)
 		}
 		if strings.HasPrefix(string(change.Value), "somebody else's ") {
 			taken[change.Key] = true

@@ -10,13 +10,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestWriteCalls counts the write calls of the server's process for one put. A value of many pages must reach the disk in a
-// few large writes. A storage library that writes page by page still gives right answers, and makes each put many times slower.
+// TestWriteCalls counts the server's write system calls for one put. A value of many pages must reach the disk in a few large writes.
+// A storage library that writes page by page would still give right answers, but each put would be many times slower.
 func TestWriteCalls(t *testing.T) {
 	const (
 		puts  = 21
 		pages = 32
-		most  = pages // the write itself, the answer, flow control and wake-ups of the runtime; some 8 are usual
+		most  = pages // limit of calls per put; about 8 are usual, for the disk, the answer, flow control and runtime wake-ups
 	)
 	p := start(t, binary(t, *server), nil)
 	kv := pb.NewKVClient(p.conn)

@@ -30,7 +30,7 @@ func TestImageRoot(t *testing.T) {
 	checkReadable(t, built)
 	root := t.TempDir()
 	if out, err := exec.Command("cp", "-a", built+"/.", root).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("copy the image's files: %v: %s", err, out)
 	}
 	// In a pod, the kubelet writes this file.
 	if err := os.WriteFile(filepath.Join(root, "etc/hosts"), []byte("127.0.0.1 localhost keelson.test\n"), 0o644); err != nil {
@@ -75,7 +75,7 @@ func TestImageRoot(t *testing.T) {
 	// A Postgres client must be able to look up host names and user names. Nothing listens on port 9 (discard).
 	out, err := chrootCommand(root, "keelson", "check", "--datastore", "postgres://keelson.test:9/kubernetes?sslmode=disable").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "127.0.0.1:9") {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("keelson check: %v: %s; want a failure to connect to 127.0.0.1:9", err, out)
 	}
 }
 
@@ -95,7 +95,7 @@ func checkReadable(t *testing.T, root string) {
 			want = 0o005
 		}
 		if info.Mode()&want != want {
-			t.Errorf("%s is %v", path, info.Mode())
+			t.Errorf("%s has mode %v, want access for every user", path, info.Mode())
 		}
 		return nil
 	})
@@ -119,7 +119,7 @@ func checkStatic(t *testing.T, path string) {
 	}
 }
 
-// chrootCommand returns a command that runs under root with only PATH set, as in a container.
+// chrootCommand returns a command that runs in a chroot at the directory root. Only PATH is set, as in a container.
 func chrootCommand(root, name string, args ...string) *exec.Cmd {
 	return &exec.Cmd{
 		Path: "/usr/local/bin/" + name, Args: append([]string{name}, args...), Dir: "/var/lib/etcd",
@@ -132,7 +132,7 @@ func run(t *testing.T, root, name string, args ...string) string {
 	t.Helper()
 	out, err := chrootCommand(root, name, args...).CombinedOutput()
 	if err != nil {
-		t.Errorf("%s %q: %v: %s", name, args, err, out)
+		t.Errorf("%s %q failed: %v: %s", name, args, err, out)
 	}
 	return string(out)
 }

@@ -169,7 +169,8 @@ func public() map[string][]string {
 	}
 }
 
-// TestMetrics checks that a cluster member serves every metric and label that our own and published alerts and dashboards use.
+// TestMetrics checks that a cluster member serves every metric and label that alerts and dashboards use.
+// It covers the files in deploy/ and the published ones for etcd.
 func TestMetrics(t *testing.T) {
 	var all []launch.Options
 	for _, name := range []string{"s1", "s2"} {

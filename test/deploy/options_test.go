@@ -21,7 +21,7 @@ func load(t *testing.T, in config.Input) config.Options {
 	t.Helper()
 	opts, warnings, err := config.Load(in)
 	if err != nil || len(warnings) > 0 {
-		t.Fatalf("%v: %v, %v", in, err, warnings)
+		t.Fatalf("load %v: error %v, warnings %v; want neither", in, err, warnings)
 	}
 	return opts
 }
@@ -66,7 +66,7 @@ func TestUnit(t *testing.T) {
 	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+opts.BackupDir+"\n") {
 		t.Errorf("%q is read as %+v", backups, opts)
 	}
-	// A missing directory must not keep the unit from starting. The same holds for the examples in the docs.
+	// A missing directory must not keep the unit from starting. So each ReadWritePaths needs the prefix "-", also in the docs.
 	guide, err := os.ReadFile("../../docs/install.md")
 	if err != nil {
 		t.Fatal(err)
@@ -125,7 +125,7 @@ func TestNotify(t *testing.T) {
 	message := make([]byte, 100)
 	n, err := socket.Read(message)
 	if err != nil || string(message[:n]) != "READY=1" {
-		t.Errorf("%q, %v", message[:n], err)
+		t.Errorf("notification %q, error %v; want READY=1", message[:n], err)
 	}
 }
 
@@ -145,6 +145,6 @@ func TestVerify(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command(analyze, "verify", path).CombinedOutput(); err != nil || len(out) > 0 {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("systemd-analyze verify: error %v, output %s; want neither", err, out)
 	}
 }

@@ -31,7 +31,7 @@ func TestReleaseEnvironment(t *testing.T) {
 		cmd := exec.Command("../../deploy/tools/release", "--binary", runtime.GOARCH)
 		cmd.Env = append(withoutGo(), append(environ, "GO="+fake, "CC=true")...)
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("release build: %v: %s", err, out)
 		}
 		got, err := os.ReadFile(seen)
 		if want := "https://proxy.example\nexample.com\n\noff\n-trimpath\n-O2 -g\n"; err != nil || string(got) != want {

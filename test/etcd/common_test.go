@@ -127,7 +127,7 @@ func write(t *testing.T, file string, content []byte) {
 	}
 }
 
-// binaries returns a directory where the server under test is called etcd.
+// binaries returns a directory of links to etcdctl, etcdutl and the server under test. The link to the server is named "etcd".
 func binaries(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -157,7 +157,7 @@ func listTests(t *testing.T, binary, dir string) []string {
 	return strings.Fields(string(out))
 }
 
-// results are etcd's own verdicts, by test.
+// results holds the outcome and the output of each of etcd's tests.
 type results struct {
 	verdict map[string]string   // "pass", "fail" or "skip"
 	output  map[string][]string // the output of each test and its subtests
@@ -181,7 +181,7 @@ func runTests(t *testing.T, binary, dir, pattern string) *results {
 	runErr := cmd.Run() // the results show which tests failed
 	r, err := readResults(log)
 	if err != nil {
-		t.Fatalf("%v (%v)", err, runErr)
+		t.Fatalf("read the test results: %v (the run returned %v)", err, runErr)
 	}
 	return r
 }
@@ -234,7 +234,7 @@ func (r *results) judge(t *testing.T, name, cases string) {
 		case verdict == "skip" && strings.Count(test, "/") > 1 && tables[path.Dir(test)]:
 			// Allow etcd's test to skip single cases of a table.
 		default:
-			t.Errorf("%s: %s", test, verdict)
+			t.Errorf("%s: verdict %s, want pass", test, verdict)
 		}
 	}
 	if !ran {

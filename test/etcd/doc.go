@@ -4,8 +4,8 @@
 // in a directory with etcdctl and etcdutl. TestCluster runs tests/common unchanged: clusters have three members by default,
 // and peer TLS where a test asks for it. TestOne changes the default to one member, and is faster.
 //
-// RUN.md lists the tests that these two run. LEFT_OUT.md lists the others, with reasons. The run fails if a test is
+// RUN.md lists the tests that TestCluster and TestOne run. LEFT_OUT.md lists the others, with reasons. The run fails if a test is
 // in neither list or skips itself. So an update of etcd cannot drop a test unnoticed.
 //
-// TestE2E runs tests/e2e, and E2E.md has both of its lists. It leaves out tests that listen on or dial non-loopback addresses.
+// TestE2E runs tests/e2e, except tests that listen on or dial non-loopback addresses. E2E.md lists the tests run and those left out.
 package etcd

@@ -8,13 +8,13 @@ import (
 	"testing"
 )
 
-// all in a cell of RUN.md stands for all cases of a test.
+// all is the word in RUN.md's table that selects every case of a test.
 const all = "all"
 
 // lists selects the tests of a run. It is read from RUN.md and LEFT_OUT.md, or from E2E.md.
 type lists struct {
 	name    string            // name of the run
-	run     map[string]string // for each test, the pattern that selects its cases, or all
+	run     map[string]string // for each test, the pattern that selects its cases, or the word "all"
 	leftOut map[string]string // for each "Test" or "Test/cases", the reason
 }
 

@@ -1,5 +1,5 @@
-// Package kinetest has the fixtures for the tests of kine's replacement: databases, clients, certificates and logs.
-// All of them end with their test.
+// Package kinetest has fixtures for testing Keelson as a replacement for kine: databases, clients, certificates and logs.
+// Each fixture is cleaned up when its test ends.
 package kinetest
 
 import (
@@ -43,7 +43,7 @@ func Fails(t testing.TB, err error, text string) {
 	}
 }
 
-// Equal checks that got is want.
+// Equal reports a test error if got != want.
 func Equal[T comparable](t testing.TB, got, want T) {
 	t.Helper()
 	if got != want {
@@ -51,7 +51,7 @@ func Equal[T comparable](t testing.TB, got, want T) {
 	}
 }
 
-// Context returns a context that ends a call which hangs.
+// Context returns a context with a timeout of one minute, so that no call hangs forever.
 func Context(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
@@ -78,7 +78,7 @@ func Dir(t testing.TB) string {
 	return dir
 }
 
-// Database is a place for kine's table. Either File or URL is set.
+// Database locates an SQLite or Postgres database for kine's table. Either File or URL is set.
 type Database struct{ File, URL string }
 
 // File returns an SQLite file that does not exist yet.
@@ -99,7 +99,7 @@ func (d Database) Endpoint() string {
 	return "sqlite://" + d.File + "?_journal=WAL&_busy_timeout=30000&_txlock=immediate"
 }
 
-// Fill creates kine's table. The keys /1 to /n have the value v, and their number plus 1 as revision.
+// Fill creates kine's table with the keys /1 to /n. Key /i has the value "v" and the revision i+1.
 func (d Database) Fill(t testing.TB, n int) {
 	t.Helper()
 	dialect := kinetable.SQLite
@@ -118,7 +118,7 @@ func (d Database) Fill(t testing.TB, n int) {
 	}
 }
 
-// Try runs a statement, and returns its rows as text. It leaves no connection, which would look like a running kine.
+// Try runs a statement and returns its rows as text. It closes its connection, because an open one would look like a running kine.
 func (d Database) Try(t testing.TB, query string) (string, error) {
 	var db *sql.DB
 	if d.File == "" {
@@ -150,7 +150,7 @@ func (d Database) Try(t testing.TB, query string) (string, error) {
 	return strings.Join(all, "|"), rows.Err()
 }
 
-// Query is Try for a statement that must succeed.
+// Query is like Try, but ends the test on an error.
 func (d Database) Query(t testing.TB, query string) string {
 	t.Helper()
 	text, err := d.Try(t, query)
@@ -158,7 +158,7 @@ func (d Database) Query(t testing.TB, query string) string {
 	return text
 }
 
-// Rows returns all of kine's table.
+// Rows returns all rows of kine's table as text.
 func (d Database) Rows(t testing.TB) string { return d.Query(t, "SELECT * FROM kine ORDER BY id") }
 
 // Client returns a client that logs nothing.
@@ -170,7 +170,7 @@ func Client(t testing.TB, config clientv3.Config) *clientv3.Client {
 	return c
 }
 
-// Create creates a key in the one way that kine accepts, and returns the revision.
+// Create creates a key and returns the revision. It uses the only form of transaction that kine accepts for this.
 func Create(t testing.TB, c *clientv3.Client, key, value string, opts ...clientv3.OpOption) int64 {
 	t.Helper()
 	r, err := c.Txn(Context(t)).If(clientv3.Compare(clientv3.ModRevision(key), "=", 0)).Then(clientv3.OpPut(key, value, opts...)).Commit()
@@ -190,7 +190,7 @@ func Get(t testing.TB, c *clientv3.Client, key string) string {
 	return string(r.Kvs[0].Value)
 }
 
-// Certificate returns the files of a certificate for servers and clients. It is its own authority.
+// Certificate writes a self-signed certificate and its key, and returns their paths. It works for a server, a client and as their CA.
 func Certificate(t testing.TB) (cert, key string) {
 	public, private, err := ed25519.GenerateKey(nil)
 	OK(t, err)

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// BouncerOptions configure pgbouncer. The zero value pools transactions over a few connections.
+// BouncerOptions configure pgbouncer. The zero value selects the pool mode "transaction", with 5 connections.
 type BouncerOptions struct {
 	// PoolMode is session, transaction or statement. Empty means transaction.
 	PoolMode string
@@ -69,7 +69,7 @@ func findBouncer() (string, error) {
 
 // supportsPrepared reports whether pgbouncer has the setting max_prepared_statements, added in 1.21.
 func supportsPrepared(program string) (bool, error) {
-	out, err := exec.Command(program, "--version").Output() // PgBouncer 1.18.0
+	out, err := exec.Command(program, "--version").Output() // prints, for example, "PgBouncer 1.18.0"
 	if err != nil {
 		return false, err
 	}

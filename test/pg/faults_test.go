@@ -24,7 +24,7 @@ func TestPause(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
 	if _, err := s.Query(ctx, "SELECT 1"); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a paused server: %v", err)
+		t.Errorf("query on a paused server: %v, want DeadlineExceeded", err)
 	}
 	check(t, s.Resume())
 	query(t, s, "SELECT 1")
@@ -50,10 +50,10 @@ func TestTerminateBackends(t *testing.T) {
 	}()
 	check(t, s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%sleep(60)' AND wait_event = 'PgSleep'", "1"))
 	if n, err := s.TerminateBackends(t.Context()); n != 1 || err != nil {
-		t.Errorf("%d, %v", n, err)
+		t.Errorf("TerminateBackends = %d, %v; want 1, nil", n, err)
 	}
 	if err := <-failed; err == nil || !strings.Contains(err.Error(), "terminating connection") {
-		t.Errorf("the sleeper: %v", err)
+		t.Errorf("the sleeping query returned %v, want a terminated connection", err)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestBouncer(t *testing.T) {
 	check(t, err)
 	t.Cleanup(func() { check(t, b.Close()) })
 	var pids []string
-	for range 2 { // two clients, one connection
+	for range 2 { // both clients must get the same server connection
 		got, err := s.queryURL(t.Context(), b.URL("pooled"), "SELECT pg_backend_pid(), current_database()")
 		if err != nil {
 			t.Fatal(err, b.LogTail())
@@ -142,7 +142,7 @@ func TestBouncer(t *testing.T) {
 		t.Error("pgbouncer answers without its server")
 	}
 	check(t, s.Restart(t.Context()))
-	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(shortTimeout / 5) { // server_login_retry has to pass
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(shortTimeout / 5) { // pgbouncer reconnects only after server_login_retry
 		got, err := s.queryURL(t.Context(), b.URL("pooled"), "SELECT 1")
 		if err == nil && got == "1" {
 			break
@@ -193,7 +193,7 @@ func TestNothingOutlivesAKilledProcess(t *testing.T) {
 	}
 	check(t, cmd.Process.Kill())
 	_, _ = io.Copy(io.Discard, lines)
-	_ = cmd.Wait() // killed
+	_ = cmd.Wait() // the error only says that the process was killed
 	base := filepath.Dir(filepath.Dir(dirs[0]))
 	deadline := time.Now().Add(20 * time.Second)
 	for {

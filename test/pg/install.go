@@ -20,7 +20,7 @@ var ErrNotInstalled = errors.New("not installed; make postgres installs it, or s
 // minVersion is the oldest major version of PostgreSQL that is accepted.
 const minVersion = 15
 
-// binEnv is the environment variable that sets the directory of the programs and disables the search.
+// binEnv is the environment variable that names the directory of PostgreSQL's programs. If it is set, no other one is searched.
 const binEnv = "KEELSON_PG_BINDIR"
 
 // installation holds the location of the PostgreSQL programs and the user that runs them.
@@ -64,7 +64,7 @@ func binDirs() []string {
 
 // debianMajor returns 15 for /usr/lib/postgresql/15/bin.
 func debianMajor(dir string) int {
-	n, _ := strconv.Atoi(filepath.Base(filepath.Dir(dir))) // 0 sorts last
+	n, _ := strconv.Atoi(filepath.Base(filepath.Dir(dir))) // on an error n is 0, which sorts last
 	return n
 }
 
@@ -106,7 +106,7 @@ func unprivileged() (*syscall.Credential, error) {
 	return nil, fmt.Errorf("no user to run Postgres, which does not run as root: %w", failed)
 }
 
-// chown makes the user that runs the programs the owner of paths.
+// chown changes the owner of paths to the user that runs PostgreSQL.
 func (i installation) chown(paths ...string) error {
 	if i.runAs == nil {
 		return nil
@@ -119,7 +119,7 @@ func (i installation) chown(paths ...string) error {
 	return nil
 }
 
-// writeFile writes a file that only the programs, and root, can read.
+// writeFile writes a file that only root and the user that runs PostgreSQL can read.
 func (i installation) writeFile(path string, content []byte) error {
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		return err
@@ -127,7 +127,7 @@ func (i installation) writeFile(path string, content []byte) error {
 	return i.chown(path)
 }
 
-// command prepares a PostgreSQL program, or a program with an absolute path, to run in dir.
+// command returns a command that runs in dir. name is one of PostgreSQL's programs, or an absolute path.
 // The program inherits no Postgres client settings from the environment or the home directory.
 func (i installation) command(dir, name string, args ...string) *exec.Cmd {
 	if !filepath.IsAbs(name) {

@@ -29,7 +29,7 @@ func (s *Server) Pause() error {
 	}
 }
 
-// moving counts the server's processes that are not stopped.
+// moving counts the server's processes that SIGSTOP has not suspended yet.
 func (s *Server) moving() int {
 	n := 0
 	for _, pid := range workingIn(s.data()) {
@@ -60,7 +60,7 @@ func (s *Server) TerminateBackends(ctx context.Context) (int, error) {
 }
 
 // Set changes a setting permanently, and waits until new connections use it. Existing connections use it
-// from their next statement. Set does not restart the server, which some settings need.
+// from their next statement. Some settings take effect only after a restart, and Set does not restart the server.
 func (s *Server) Set(ctx context.Context, name, value string) error {
 	const loaded = "SELECT pg_conf_load_time()"
 	before, err := s.Query(ctx, loaded)

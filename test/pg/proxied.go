@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// Messages of the Postgres protocol, version 3. A message begins with a letter and a four-byte length that includes itself.
-// The client's first message has no letter.
+// Messages of the Postgres protocol, version 3. A message begins with a type byte (a letter) and a four-byte length.
+// The length counts its own four bytes. The client's first message has no type byte.
 const (
 	msgQuery        = 'Q'
 	msgParse        = 'P'
@@ -22,7 +22,7 @@ const (
 	msgFunctionCall = 'F'
 	msgReady        = 'Z' // from the server: the answer to a Query, Sync or FunctionCall is complete
 
-	askTLS      = 80877103 // replaces the version in the first message
+	askTLS      = 80877103 // a client that asks for TLS sends this instead of the protocol version
 	askGSS      = 80877104
 	longestMsg  = 1 << 30
 	queueLength = 1024 // limit of queued messages in each direction
@@ -43,8 +43,8 @@ type proxied struct {
 	statements map[string][]byte
 
 	mu      sync.Mutex
-	asked   int      // number of answers that the client has requested, including the greeting
-	cutting *trigger // fires at answer number dropAt, which is not forwarded
+	asked   int      // number of answers that the client has requested, including the answer to its startup message
+	cutting *trigger // the scheduled cut; it happens at answer number dropAt, which is not forwarded
 	dropAt  int
 }
 
@@ -55,7 +55,7 @@ type message struct {
 	due  time.Time
 }
 
-// body returns the bytes after the letter and the length.
+// body returns the bytes after the type byte and the length.
 func (m message) body() []byte {
 	if m.kind == 0 {
 		return m.raw[4:]
@@ -68,7 +68,7 @@ func newProxied(p *Proxy, client net.Conn) *proxied {
 	return &proxied{proxy: p, client: client, ctx: ctx, cancel: cancel, statements: map[string][]byte{}, asked: 1}
 }
 
-// cut resets both sides. If the server side is not connected yet, serve notices that ctx is canceled.
+// cut resets the connections to the client and the server. If the server is not connected yet, c.serve sees the canceled ctx.
 func (c *proxied) cut() { c.end(true) }
 
 // end closes both sides once, with a TCP reset or gracefully.
@@ -101,7 +101,7 @@ func (c *proxied) serve() {
 	c.mu.Lock()
 	c.server = server
 	c.mu.Unlock()
-	if c.ctx.Err() != nil { // end ran before c.server was set
+	if c.ctx.Err() != nil { // c.end ran before c.server was set, so it did not close this connection
 		_ = server.Close()
 		return
 	}
@@ -111,8 +111,8 @@ func (c *proxied) serve() {
 	work.Wait()
 }
 
-// forward writes each message from read at its due time, until reading or writing fails.
-// A black hole holds back the close of a connection, just like its data.
+// forward runs the function read, and writes each queued message at its due time. It stops when reading or writing fails.
+// While Proxy.BlackHole is in effect, forward delays closing the connection, just as it delays data.
 func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	queue := make(chan message, queueLength)
 	var reading sync.WaitGroup
@@ -159,7 +159,7 @@ func (c *proxied) write(to net.Conn, queue <-chan message) error {
 	return nil
 }
 
-// readClient reads the client's messages. If one matches the trigger, it cuts the connection or schedules the cut.
+// readClient reads the client's messages. If one matches the pattern of CutAt, readClient cuts the connection or schedules the cut.
 func (c *proxied) readClient(queue chan<- message) error {
 	r := bufio.NewReader(c.client)
 	if err := c.readGreeting(r, queue); err != nil {
@@ -191,7 +191,7 @@ func (c *proxied) readClient(queue chan<- message) error {
 	}
 }
 
-// readGreeting declines requests for encryption, then reads the startup message, which has no letter.
+// readGreeting declines requests for encryption, then reads the startup message. That message has no type byte.
 func (c *proxied) readGreeting(r *bufio.Reader, queue chan<- message) error {
 	for {
 		m, err := readBody(r, nil)
@@ -274,7 +274,7 @@ func readMessage(r *bufio.Reader) (message, error) {
 	return m, err
 }
 
-// readBody reads a message's length and body, and appends both to the letter that the caller has read.
+// readBody reads a message's length and body. It appends both to letter, the type byte that the caller has already read.
 func readBody(r *bufio.Reader, letter []byte) (message, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {

@@ -20,7 +20,7 @@ type Target interface {
 	URL(database string) string
 }
 
-// Moment is when a connection is cut.
+// Moment selects the point in a request at which CutAt cuts the connection.
 type Moment int
 
 const (
@@ -39,7 +39,7 @@ type Proxy struct {
 	target   Target
 	listener net.Listener // nil while connections are refused
 	conns    map[*proxied]struct{}
-	gate     chan struct{} // closed while bytes may pass
+	gate     chan struct{} // a closed channel lets data pass; BlackHole replaces it with an open one
 	delay    time.Duration
 	trigger  *trigger // the pending cut, or nil
 
@@ -209,7 +209,7 @@ func (p *Proxy) accept(l net.Listener) {
 	}
 }
 
-// dial waits for the end of any black hole, then connects to the target.
+// dial connects to the target. While BlackHole is in effect, it waits first.
 func (p *Proxy) dial(ctx context.Context) (net.Conn, error) {
 	if err := p.awaitGate(ctx); err != nil {
 		return nil, err
@@ -220,7 +220,7 @@ func (p *Proxy) dial(ctx context.Context) (net.Conn, error) {
 	return (&net.Dialer{}).DialContext(ctx, "tcp", to)
 }
 
-// awaitGate blocks while the proxy is a black hole.
+// awaitGate blocks while BlackHole is in effect.
 func (p *Proxy) awaitGate(ctx context.Context) error {
 	p.mu.Lock()
 	gate := p.gate

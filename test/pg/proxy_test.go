@@ -28,17 +28,17 @@ func TestProxyForwards(t *testing.T) {
 	p := startProxy(t, s)
 	const big = "SELECT length(string_agg(x::text, '')) FROM (SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)) AS y"
 	if got, err := queryThrough(t.Context(), s, p, big); err != nil || got != "5000000" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("query returned %q, %v; want 5000000", got, err)
 	}
 	got, err := queryThrough(t.Context(), s, p, "SELECT repeat('x', 1000) FROM generate_series(1, 20000)")
 	if err != nil || len(got) != 20000*1001-1 {
-		t.Errorf("%d bytes, %v", len(got), err)
+		t.Errorf("query returned %d bytes, error %v; want 20000 rows of 1000 bytes", len(got), err)
 	}
 	other := Run(t, Options{})
 	query(t, other, "CREATE TABLE here ()")
 	p.Redirect(other)
 	if got, err := queryThrough(t.Context(), s, p, "SELECT count(*) FROM here"); err != nil || got != "0" {
-		t.Errorf("redirected: %q, %v", got, err)
+		t.Errorf("query after Redirect returned %q, %v; want 0", got, err)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestProxyRefusesAndCuts(t *testing.T) {
 		t.Error("connected after Refuse")
 	}
 	if got := query(t, s, sleepers); got != "1" {
-		t.Errorf("%s sleepers", got)
+		t.Errorf("%s sleeping queries, want 1", got)
 	}
 	p.Cut()
 	if err := <-failed; err == nil {
@@ -102,7 +102,7 @@ func TestProxyBlackHole(t *testing.T) {
 	check(t, p.Heal())
 	check(t, <-answered)
 
-	// The server does not see that a client is gone.
+	// While BlackHole is in effect, the server must not notice that a client has disconnected.
 	ctx, cancel = context.WithTimeout(t.Context(), 2*shortTimeout)
 	defer cancel()
 	go func() {
@@ -134,7 +134,7 @@ func TestProxyDelay(t *testing.T) {
 	}
 	// Expect four round trips: the greeting, two for the password, and the query. The delay must not apply per row.
 	if took := time.Since(began); took < 400*time.Millisecond || took > 20*time.Second {
-		t.Errorf("%v", took)
+		t.Errorf("the query took %v, want between 400ms and 20s", took)
 	}
 }
 
@@ -200,10 +200,10 @@ func TestProxyCutAtPrepared(t *testing.T) {
 	}
 	bench(BeforeRequest)
 	if got := query(t, s, "SELECT count(*) FROM t"); got != "0" {
-		t.Errorf("%s rows", got)
+		t.Errorf("%s rows after a cut before the request, want 0", got)
 	}
 	bench(BeforeAnswer)
 	if got := query(t, s, "SELECT count(*) FROM t"); got != "1" {
-		t.Errorf("%s rows", got)
+		t.Errorf("%s rows after a cut before the answer, want 1", got)
 	}
 }

@@ -69,7 +69,7 @@ func (s *Server) create(ctx context.Context) error {
 	if err := s.configure(); err != nil {
 		return err
 	}
-	if s.opts.Durable { // sync the copy now, so that writing it does not disturb a benchmark
+	if s.opts.Durable { // sync the copied data directory now, so that the kernel's writeback does not disturb a benchmark
 		if _, err := run(ctx, s.workspace.command(s.dir, "initdb", "--sync-only", "--pgdata="+s.data())); err != nil {
 			return err
 		}
@@ -220,7 +220,7 @@ func (s *Server) Restart(ctx context.Context) error {
 	if err := s.Stop(ctx); err != nil {
 		return err
 	}
-	// The process in the lock file is gone, but another process may have its ID by now.
+	// Remove the stale lock file. If another process has reused the PID in it, Postgres could refuse to start.
 	if err := os.Remove(s.lockFile()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("pg: restart: %w", err)
 	}

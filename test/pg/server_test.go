@@ -34,14 +34,14 @@ func TestTwoServers(t *testing.T) {
 		t.Fatal("two servers share an address or a directory")
 	}
 	if got := query(t, a, "SHOW max_connections; SHOW fsync; SHOW synchronous_commit"); got != "100\noff\non" {
-		t.Errorf("settings: %q", got)
+		t.Errorf("max_connections, fsync and synchronous_commit are %q, want 100, off and on", got)
 	}
 	if got := query(t, b, "SHOW max_connections"); got != "17" {
-		t.Errorf("max_connections: %q", got)
+		t.Errorf("max_connections is %q, want 17", got)
 	}
 	Database(t, a, `odd "name"`)
 	if got, err := a.QueryIn(t.Context(), `odd "name"`, "SELECT current_database()"); err != nil || got != `odd "name"` {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("current_database() = %q, %v; want the name with quotes", got, err)
 	}
 	if _, err := b.QueryIn(t.Context(), `odd "name"`, "SELECT 1"); err == nil {
 		t.Error("the database is in both servers")
@@ -55,7 +55,7 @@ func TestPasswordIsChecked(t *testing.T) {
 	check(t, err)
 	u.User = url.UserPassword(Superuser, "wrong")
 	if _, err := s.queryURL(t.Context(), u.String(), "SELECT 1"); err == nil || !strings.Contains(err.Error(), "password authentication failed") {
-		t.Errorf("a wrong password: %v", err)
+		t.Errorf("query with a wrong password: %v, want an authentication failure", err)
 	}
 	if got, err := s.queryURL(t.Context(), s.SocketURL("postgres"), "SELECT inet_client_addr() IS NULL"); err != nil || got != "t" {
 		t.Errorf("by the socket: %q, %v", got, err)
@@ -66,7 +66,7 @@ func TestStopAndKillKeepWhatIsCommitted(t *testing.T) {
 	t.Parallel()
 	s, other := Run(t, Options{Durable: true}), Run(t, Options{})
 	if got := query(t, s, "SHOW fsync; CREATE TABLE t (n int); INSERT INTO t VALUES (1)"); got != "on" {
-		t.Errorf("fsync: %q", got)
+		t.Errorf("fsync is %q, want on", got)
 	}
 	url := s.URL("postgres")
 	check(t, s.Stop(t.Context()))
@@ -115,7 +115,7 @@ func TestStartFails(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := Start(ctx, Options{}); !errors.Is(err, context.Canceled) {
-		t.Errorf("a canceled context: %v", err)
+		t.Errorf("Start with a canceled context: %v, want Canceled", err)
 	}
 }
 
@@ -126,10 +126,10 @@ func TestCloseLeavesNothing(t *testing.T) {
 	pid := s.proc.cmd.Process.Pid
 	check(t, s.Close())
 	if _, err := os.Stat(s.dir); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the directory: %v", err)
+		t.Errorf("stat of the directory after Close: %v, want ErrNotExist", err)
 	}
 	if err := syscall.Kill(pid, 0); !errors.Is(err, syscall.ESRCH) {
-		t.Errorf("the postmaster: %v", err)
+		t.Errorf("signal to the postmaster after Close: %v, want ESRCH", err)
 	}
 	check(t, s.Close())
 }

@@ -13,7 +13,7 @@ func (s *Server) Query(ctx context.Context, sql string) (string, error) {
 	return s.QueryIn(ctx, Superuser, sql)
 }
 
-// QueryIn is Query in another database.
+// QueryIn is like Query, but runs in the given database.
 func (s *Server) QueryIn(ctx context.Context, database, sql string) (string, error) {
 	return s.queryURL(ctx, s.URL(database), sql)
 }

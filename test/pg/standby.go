@@ -8,7 +8,8 @@ import (
 	"path/filepath"
 )
 
-// Standby starts a streaming replica that serves reads, and waits until it streams. Use its Name in synchronous_standby_names.
+// Standby starts a read-only replica and waits until it streams from s. To make it synchronous, put its Name
+// in the synchronous_standby_names of s.
 // The replica inherits all settings except synchronous_standby_names, so after a promotion it waits for no standby.
 func (s *Server) Standby(ctx context.Context) (*Server, error) {
 	standby, err := newServer(s.workspace, s.opts)

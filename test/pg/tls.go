@@ -98,7 +98,7 @@ func certificate(serial int64, name string) *x509.Certificate {
 	}
 }
 
-// issuer signs a certificate. Without a key, the certificate signs itself.
+// issuer is the CA that signs a new certificate. If key is nil, the new certificate is self-signed.
 type issuer struct {
 	cert *x509.Certificate
 	key  crypto.Signer

@@ -15,8 +15,8 @@ import (
 // Superuser is the name of the superuser of every server.
 const Superuser = "postgres"
 
-// guardScript waits until this process exits for any reason. It then kills the processes that work under the directory,
-// and removes the directory. The kill is needed because paused processes do not notice that their postmaster is gone.
+// guardScript waits until this process exits for any reason. It then kills the processes whose working directory is under $1,
+// and removes $1. The kill is needed because paused processes do not notice that their postmaster is gone.
 const guardScript = `cat >/dev/null
 for try in 1 2 3; do
 	for cwd in $(find /proc/[0-9]*/cwd -maxdepth 0 -lname "$1/*" 2>/dev/null); do
@@ -29,7 +29,7 @@ done`
 // workspace holds the files and settings that all servers of this process share.
 type workspace struct {
 	installation
-	// dir holds the template and the servers' directories. The guard removes it.
+	// dir holds the template data directory and the servers' directories. guardScript removes it.
 	dir      string
 	password string
 	// guard is the pipe to the guard script's stdin. Only the kernel closes it, when this process exits.
@@ -40,7 +40,7 @@ type workspace struct {
 	tls  TLSFiles
 }
 
-// openWorkspace creates the workspace for the first server. An error is cached too, because a retry would fail again.
+// openWorkspace returns the workspace, and creates it on the first call. An error is cached too, because a retry would fail again.
 var openWorkspace = sync.OnceValues(newWorkspace)
 
 func newWorkspace() (*workspace, error) {
@@ -73,7 +73,7 @@ func newWorkspace() (*workspace, error) {
 }
 
 // startGuard starts the script that cleans up after this process. The script has its own session,
-// so it survives a signal to this process's group. init reaps it.
+// so it survives a signal to this process's group. The init process reaps the script.
 func startGuard(dir string) (io.Closer, error) {
 	cmd := exec.Command("/bin/sh", "-c", guardScript, "guard", dir)
 	cmd.Dir = "/"

@@ -191,7 +191,7 @@ func (s *Server) Pause() error {
 	}
 }
 
-// stopped reports whether all threads have stopped. On a busy machine the signal arrives late.
+// stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine this takes a while.
 func (s *Server) stopped() (bool, error) {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.cmd.Process.Pid))
 	if err != nil || len(threads) == 0 {

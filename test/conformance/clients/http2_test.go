@@ -60,7 +60,7 @@ func TestOneConnection(t *testing.T) {
 						got = resp.Trailer.Get("Grpc-Status")
 					}
 					if resp.StatusCode != http.StatusOK || got != want || err != nil {
-						t.Errorf("TLS %t, %s: request %d: %s %q (%v)", secure, order, i, resp.Status, got, err)
+						t.Errorf("TLS %t, order %s: request %d: got %s %q (%v), want 200 with a healthy report or gRPC status 0", secure, order, i, resp.Status, got, err)
 					}
 				}
 			}
@@ -68,7 +68,7 @@ func TestOneConnection(t *testing.T) {
 	})
 }
 
-// TestManyPings sends pings without a pause, with and without an open call. gRPC closes such connections.
+// TestManyPings sends HTTP/2 pings without a pause, with and without an open call. gRPC's own server closes such connections.
 // net/http, which serves etcd's TLS connections, keeps them open.
 func TestManyPings(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {

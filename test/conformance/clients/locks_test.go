@@ -33,7 +33,7 @@ func (s *server) grpcConn(t *testing.T) *grpc.ClientConn {
 // awaitKeys waits until n keys begin with the prefix.
 func awaitKeys(t *testing.T, conn *grpc.ClientConn, prefix string, n int64) {
 	t.Helper()
-	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix[:len(prefix)-1] + "0"), CountOnly: true} // 0 comes after /
+	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix[:len(prefix)-1] + "0"), CountOnly: true} // "0" follows "/"
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		resp, err := pb.NewKVClient(conn).Range(t.Context(), request)
 		if err != nil {
@@ -115,7 +115,7 @@ func TestLocksAsJSON(t *testing.T) {
 				err = json.Unmarshal(text, answer)
 			}
 			if err != nil || resp.StatusCode != http.StatusOK {
-				t.Fatalf("%s: %s: %s, %v", path, resp.Status, text, err)
+				t.Fatalf("POST %s: status %s, body %s, error %v; want 200 and valid JSON", path, resp.Status, text, err)
 			}
 		}
 		encoded := base64.StdEncoding.EncodeToString
@@ -137,7 +137,7 @@ func TestLocksAsJSON(t *testing.T) {
 				t.Fatalf("the stream has ended: %v", observed.Err())
 			}
 			if err := json.Unmarshal(observed.Bytes(), &m); err != nil {
-				t.Fatalf("%s: %v", observed.Text(), err)
+				t.Fatalf("decode %s: %v", observed.Text(), err)
 			}
 			return string(m.Result.Kv.Value)
 		}
@@ -156,7 +156,7 @@ func TestLocksAsJSON(t *testing.T) {
 		}
 		call("/v3/election/resign", `{"leader": `+string(won.Leader)+"}", &none)
 		if resp := s.post(t, "/v3/election/leader", "{"+election+"}"); resp.StatusCode != http.StatusInternalServerError {
-			t.Errorf("without a leader: %s", resp.Status)
+			t.Errorf("without a leader: status %s, want 500", resp.Status)
 		}
 	})
 }

@@ -97,10 +97,10 @@ func TestWebSocketLargeMessages(t *testing.T) {
 			}
 		}
 		if _, message, err := conn.ReadMessage(); err != nil || json.Unmarshal(message, &got) != nil {
-			t.Fatalf("%d bytes: %v", len(message), err)
+			t.Fatalf("read %d bytes, error %v; want a JSON message", len(message), err)
 		}
 		if e := got.Result.Events; len(e) != 1 || e[0].Kv.Value != value {
-			t.Errorf("%d events", len(e))
+			t.Errorf("got %d events, want one with the large value", len(e))
 		}
 	})
 }

@@ -27,7 +27,7 @@ var (
 
 const answers = "testdata/etcd.txt"
 
-// TestMembers plays the script and compares the answers with etcd's.
+// TestMembers runs the membership changes in script_test.go and compares the answers with etcd's recorded answers.
 func TestMembers(t *testing.T) {
 	c := newCluster(t)
 	c.play()
@@ -200,7 +200,7 @@ func (c *cluster) awaitLeader() (leader, follower *node) {
 }
 
 // awaitAllConnected waits until every node has been connected to the others for five seconds.
-// It polls with a MemberAdd that always fails, but with a different error once that time has passed.
+// It polls by adding a peer URL that is in use. The server reports the duplicate URL only after the five seconds have passed.
 func (c *cluster) awaitAllConnected() {
 	c.t.Helper()
 	for _, n := range c.nodes {

@@ -9,7 +9,7 @@ import (
 )
 
 // TestHashOfCompactions checks that HashKV at a compacted revision returns etcd's hash on every member.
-// The result must not depend on how far the member has scrubbed.
+// The result must not depend on how many compacted entries the member has already removed (scrubbed) from its log.
 func TestHashOfCompactions(t *testing.T) {
 	c := newCluster(t)
 	_, follower := c.awaitLeader()

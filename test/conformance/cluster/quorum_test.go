@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestAliveWithoutQuorum checks that /livez succeeds without a quorum. A blocked write is no reason to restart the last member.
+// TestAliveWithoutQuorum checks that /livez succeeds without a quorum. Writes block then, but restarting the member would not help.
 func TestAliveWithoutQuorum(t *testing.T) {
 	c := newCluster(t)
 	leader, _ := c.awaitLeader()

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// callTimeout is the deadline of calls that the server must end. An etcd request takes at most seven seconds.
+// callTimeout is the client's deadline. It is long, so that the server times out first. An etcd request takes at most seven seconds.
 // A linearizable read takes up to fourteen, because it first waits until earlier reads are confirmed.
 const callTimeout = 20 * time.Second
 
@@ -26,7 +26,7 @@ type call struct {
 	name string
 	node *node
 	do   func(ctx context.Context) (proto.Message, error)
-	// deadline replaces callTimeout, for calls that the client must end.
+	// deadline replaces callTimeout, for calls that the server does not time out.
 	deadline time.Duration
 }
 

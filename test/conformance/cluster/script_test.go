@@ -88,7 +88,8 @@ func (c *cluster) addLearner() *pb.Member {
 	learner := added.Member
 	c.record(list("list with it", leader, true))
 	c.record(addLearner("add a second learner", leader, c.freeURL()))
-	// Add a second URL. Equal URLs in the same second would yield the same member ID, and a different error.
+	// Give each new member a second URL. The member ID depends on the URLs and the current second, and a duplicate ID
+	// would cause a different error.
 	c.record(addLearner("add a second learner of its URL", leader, url, c.freeURL()))
 	c.record(add("add a voter of its URL", follower, url, c.freeURL()))
 	c.record(promote("promote what has not started", leader, learner.ID))
@@ -163,7 +164,7 @@ func (c *cluster) learner(m *pb.Member) {
 	c.record(promote("promote it again", leader, n.id))
 }
 
-// removeLeader removes the leader through a follower. The leader's own answer would vary: etcd reports success or that it stopped.
+// removeLeader asks a follower to remove the leader. If an etcd leader is asked itself, it reports either success or that it stopped.
 func (c *cluster) removeLeader() {
 	c.awaitAllConnected()
 	leader, follower := c.awaitLeader()

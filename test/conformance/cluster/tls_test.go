@@ -45,7 +45,7 @@ func TestToPeerTLS(t *testing.T) {
 		}
 		for _, m := range l.Members {
 			if len(m.PeerURLs) != 1 || !strings.HasPrefix(m.PeerURLs[0], "https:") {
-				t.Errorf("%v", m)
+				t.Errorf("member %v, want one https peer URL", m)
 			}
 		}
 	}

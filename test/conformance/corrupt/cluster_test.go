@@ -134,7 +134,7 @@ func (c *cluster) allExcept(some ...*member) []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return slices.Contains(some, m) })
 }
 
-// put writes a key through one member, and checks that the members in all can read it.
+// put writes a key through the member by. It then checks that each of the listed members can read the key.
 func (c *cluster) put(by *member, key, value string, all ...*member) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
@@ -145,7 +145,7 @@ func (c *cluster) put(by *member, key, value string, all ...*member) {
 	for _, m := range all {
 		r, err := m.Range(ctx, &pb.RangeRequest{Key: []byte(key)})
 		if err != nil || len(r.Kvs) != 1 || string(r.Kvs[0].Value) != value {
-			c.t.Fatalf("member %x has %v: %v", m.id, r, err)
+			c.t.Fatalf("member %x returned %v, error %v; want the written value", m.id, r, err)
 		}
 	}
 }
@@ -173,7 +173,7 @@ func (c *cluster) alarm(by *member, action pb.AlarmRequest_AlarmAction, id uint6
 	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := by.Alarm(ctx, &pb.AlarmRequest{Action: action, MemberID: id, Alarm: pb.AlarmType_CORRUPT}); err != nil {
-		c.t.Fatalf("%v %x: %v", action, id, err)
+		c.t.Fatalf("%v the alarm of member %x: %v", action, id, err)
 	}
 }
 

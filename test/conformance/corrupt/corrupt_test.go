@@ -43,7 +43,7 @@ func TestPeriodicCheck(t *testing.T) {
 	for name, m := range map[string]*member{"leader": leader, "follower": c.allExcept(leader)[0]} {
 		c.alter(m, replaceValue("before", "BEFORE"))
 		if err := m.Restart(t.Context()); err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("restart the altered %s: %v", name, err)
 		}
 		others := c.allExcept(m)
 		c.awaitAlarms(others[0], m.id)
@@ -53,12 +53,12 @@ func TestPeriodicCheck(t *testing.T) {
 		for _, o := range others {
 			c.checkServes(o)
 		}
-		// The alarm returns as long as the databases differ, whichever member disarms it.
+		// While the databases differ, a disarmed alarm is raised again. It does not matter which member disarmed it.
 		c.alarm(m, pb.AlarmRequest_DEACTIVATE, m.id)
 		c.awaitAlarms(m, m.id)
 		c.alter(m, replaceValue("BEFORE", "before"))
 		if err := m.Restart(t.Context()); err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("restart the repaired %s: %v", name, err)
 		}
 		c.alarm(m, pb.AlarmRequest_DEACTIVATE, m.id)
 		c.until("the member to serve", func(ctx context.Context) bool {
@@ -94,7 +94,8 @@ func TestNoMajority(t *testing.T) {
 	}
 }
 
-// TestDivergedLog checks that a member that applied a different command is detected, even as the leader and with equal data.
+// TestDivergedLog changes a member's log hash, as if the member had applied a different command.
+// The cluster must detect this even if the member is the leader and has the same keys as the others.
 func TestDivergedLog(t *testing.T) {
 	c := newCluster(t)
 	c.put(c.members[0], "k", "v", c.members...)
@@ -118,8 +119,8 @@ func TestDivergedLog(t *testing.T) {
 	c.put(c.members[0], "k", "w", c.members[:2]...)
 }
 
-// TestAlarm raises alarms as a client. An alarm for the leader ends its watches and its leadership until it is disarmed.
-// An alarm for member 0 stops all members.
+// TestAlarm raises CORRUPT alarms as a client. A leader with an alarm must end its watches, and must not lead while the alarm is set.
+// An alarm for member ID 0 makes all members stop serving.
 func TestAlarm(t *testing.T) {
 	c := newCluster(t)
 	c.put(c.members[0], "k", "v", c.members...)
@@ -191,7 +192,7 @@ func (c *cluster) checkRefuses(m *member) {
 		},
 	} {
 		if err := ask(); !errors.Is(err, rpctypes.ErrGRPCCorrupt) {
-			c.t.Errorf("%s at member %x: %v", what, m.id, err)
+			c.t.Errorf("%s at member %x: %v, want ErrGRPCCorrupt", what, m.id, err)
 		}
 	}
 	if code, body := c.health(m); code != 503 || !strings.Contains(body, "ALARM CORRUPT") {

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// twoServers returns the names of two servers with different addresses and IDs.
+// twoServers returns the placeholder tables of two servers with different addresses and IDs.
 func twoServers() (*names, *names) {
 	var n [2]*names
 	for i := range uint64(len(n)) {
@@ -53,7 +53,7 @@ func TestMasks(t *testing.T) {
 			step := run(test.command)
 			a, b := e.mask(step, test.format, []byte(test.etcd)), s.mask(step, test.format, []byte(test.tested))
 			if bytes.Equal(a, b) != test.same {
-				t.Errorf("equal: %v\n%s\n%s", !test.same, a, b)
+				t.Errorf("masked outputs are equal: %v, want the opposite\n%s\n%s", !test.same, a, b)
 			}
 		})
 	}
@@ -71,10 +71,10 @@ func TestMasksOfMessages(t *testing.T) {
 	}
 	etcd := e.mask(run("get a"), "protobuf", message(0x123456789abcdef, 1))
 	if !strings.Contains(string(etcd), `"count":"1"`) {
-		t.Errorf("%s", etcd)
+		t.Errorf("masked message %s, want JSON with count 1", etcd)
 	}
 	if same := s.mask(run("get a"), "protobuf", message(0x123456789abce00, 1)); !bytes.Equal(etcd, same) {
-		t.Errorf("%s\n%s", etcd, same)
+		t.Errorf("masked messages differ, want them equal:\n%s\n%s", etcd, same)
 	}
 	if other := s.mask(run("get a"), "protobuf", message(0x123456789abce00, 2)); bytes.Equal(etcd, other) {
 		t.Errorf("no difference: %s", other)
@@ -84,7 +84,7 @@ func TestMasksOfMessages(t *testing.T) {
 	}
 }
 
-// TestCompare checks that Compare finds each kind of difference, and an outdated Step.Differs.
+// TestCompare checks that Compare finds each kind of difference. It must also report a step that sets Differs but has equal results.
 func TestCompare(t *testing.T) {
 	all := func() []Result {
 		return []Result{
@@ -112,7 +112,7 @@ func TestCompare(t *testing.T) {
 	}
 	for _, test := range tests {
 		if found := Compare(all(), test.tested); len(found) != test.found {
-			t.Errorf("%s: %q", test.name, found)
+			t.Errorf("%s: wrong number of differences: %q", test.name, found)
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 
 // names maps server-specific values to their placeholders in masked output.
 type names struct {
-	values map[string]string // name by value
-	vars   map[string]string // value by name, for the variables in steps
+	values map[string]string // maps a value to its placeholder
+	vars   map[string]string // maps the name of a step variable to its value
 	leases int
 }
 
@@ -71,7 +71,7 @@ type rule struct {
 func masks() []rule {
 	status := []string{"endpoint status"}
 	return []rule{
-		// etcdctl's own log on standard error.
+		// Mask times and addresses in the log that etcdctl writes to standard error.
 		{what: regexp.MustCompile(`"ts":"[^"]*"`), with: `"ts":"<time>"`},
 		{what: regexp.MustCompile(`etcd-endpoints://0x[0-9a-f]+/`), with: `etcd-endpoints://<pointer>/`},
 		{what: regexp.MustCompile(`LocalAddr: '127\.0\.0\.1:\d+'`), with: `LocalAddr: '<local>'`},
@@ -103,7 +103,7 @@ func masks() []rule {
 	}
 }
 
-// lines matches table borders, whose width depends on the unmasked values.
+// lines matches table borders. They need masking, because their width depends on the values before masking.
 var lines = regexp.MustCompile(`─+`)
 
 var blanks = regexp.MustCompile(` +`)
@@ -122,7 +122,7 @@ func (n *names) mask(step Step, format string, out []byte) []byte {
 			text = m.what.ReplaceAllString(text, m.with)
 		}
 	}
-	for value, name := range n.values { // addresses and directories span several words
+	for value, name := range n.values { // replace addresses and directories first: the word pattern would split them
 		if _, _, err := net.SplitHostPort(value); err == nil || strings.HasPrefix(value, "/") {
 			text = strings.ReplaceAll(text, value, name)
 		}

@@ -10,7 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Known differences.
+// These are the reasons for known differences between etcd and Keelson. See Step.Differs.
 const (
 	hashCompacted = "on Postgres the hash at the compact revision is computed anew, as by an etcd that was restarted"
 	olderFormat   = "Keelson's snapshots are of the storage version that etcd 3.6 takes as well"
@@ -65,7 +65,7 @@ func Steps(format string) []Step {
 	return all
 }
 
-// Shared adapts steps to a server that may share its database with other servers.
+// Shared returns a copy of steps for a server on a shared database. In the copy, DiffersShared replaces Differs where it is set.
 func Shared(steps []Step) []Step {
 	steps = slices.Clone(steps)
 	for i := range steps {
@@ -86,7 +86,7 @@ func puts() []Step {
 		run("put a 4 --ignore-lease"),
 		words("put", "--", "-d", "-1"),
 		words("put", "zz", "last"),
-		// Errors.
+		// The remaining commands test error cases.
 		run("put missing --ignore-value"), run("put missing 1 --ignore-lease"), run("put a 1 --ignore-value"),
 		run("put a 1 --lease=4d2"), words("put", "", "x"), run("put a 1 --lease=xyz").only("simple"), run("put").only("simple"), run("put a 1 2").only("simple"),
 	)
@@ -110,7 +110,7 @@ func gets() []Step {
 	return steps
 }
 
-// deletes writes revisions 14 to 19.
+// deletes returns the steps for "etcdctl del". They write revisions 14 to 19.
 func deletes() []Step {
 	return append(append(invalid("del", "del a b c", "del d/ d/9 --prefix"), each("put d/1 1", "put d/2 2", "put d/3 3", "put d/4 4",
 		"del nothing", "del d/1", "del d/2 d/4 --range --prev-kv", "del d/ --prefix --prev-kv", "del nothing --prefix --prev-kv",
@@ -118,7 +118,7 @@ func deletes() []Step {
 		words("del", ""))
 }
 
-// txns reads transactions from standard input, first without and then with -i.
+// txns returns the steps for "etcdctl txn". They pass transactions on standard input, first without and then with -i.
 func txns() []Step {
 	inputs := []string{
 		"\n\n\n",
@@ -139,7 +139,7 @@ func txns() []Step {
 	return append(steps, run("txn -i").in(inputs[1]).only("simple", "json", "fields"), run("txn --hex").in(inputs[1]))
 }
 
-// watches covers past and future events.
+// watches returns the steps for "etcdctl watch", with past and future events.
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
 	// Text output is compared only up to the start of the last awaited event.
@@ -167,7 +167,7 @@ func leases() []Step {
 		"put l/1 kept --ignore-lease --prev-kv", "put l/1 dropped", "lease timetolive --keys $lease1", "lease revoke $lease1", "get l/ --prefix",
 		"lease list", "lease timetolive $lease1", "lease keep-alive --once $lease1", "lease revoke $lease1",
 		"lease revoke $lease2", "lease revoke $lease3", "lease list",
-		// Errors.
+		// The remaining commands test error cases.
 		"lease grant 0", "lease grant -- -1", "lease grant 9999999999", "lease timetolive 4d2",
 		"lease timetolive 4d2 --keys", "lease keep-alive --once 4d2", "lease keep-alive 4d2", "lease revoke 4d2")
 	return append(steps, invalid("lease", "lease grant x", "lease grant", "lease revoke", "lease revoke xyz", "lease timetolive", "lease timetolive xyz", "lease keep-alive")...)
@@ -214,7 +214,8 @@ func users() []Step {
 		invalid("user add", "role add", "user grant-role u", "role grant-permission r fly a", "role grant-permission r read a b --prefix", "user get", "role get")...)
 }
 
-// compactions compares hashes before and after the compact revision. No key may have a server-chosen lease ID yet.
+// compactions returns steps that compact, and request hashes before and after the compact revision.
+// They must run before any key has a lease ID that the server chose, because such an ID makes the hashes differ.
 func compactions() []Step {
 	return append(each("compaction 5", "get a --rev=4", "get a --rev=5", "compaction 5", "compaction 4", "compaction 9999", "compaction", "compaction x", "compaction -- -1",
 		"compaction 12 --physical", "get a --rev=11", "get a --rev=12", "txn"),
@@ -225,7 +226,7 @@ func compactions() []Step {
 
 // locks covers locks and elections, which the client builds from leases, transactions and watches.
 func locks() []Step {
-	text := []string{"simple", "fields"} // the lease is in the key's name
+	text := []string{"simple", "fields"} // the key contains a lease ID, which can be masked only in plain text
 	elected := run("elect theelection me").until(1).only(text...).during(
 		run("elect theelection --listen").until(1).only(text...),
 		run("get theelection --prefix --count-only").only(text...))
@@ -261,7 +262,7 @@ func last() []Step {
 	}
 }
 
-// Checks returns "etcdctl check" steps. They load the server and judge its speed; the tests ignore that verdict.
+// Checks returns "etcdctl check" steps. These commands put load on the server and rate its speed. The tests ignore the rating.
 func Checks(names ...string) ([]Step, error) {
 	var steps []Step
 	for _, name := range names {

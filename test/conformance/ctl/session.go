@@ -169,7 +169,7 @@ func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
 	if err := s.awaitWatchers(ctx, step); err != nil {
 		return err
 	}
-	if !step.is("watch") { // the output of other commands does not depend on step.During
+	if !step.is("watch") { // only a watch needs step.During to produce output; other commands print first
 		if err := s.awaitShown(ctx, step, stdout); err != nil {
 			return err
 		}
@@ -194,8 +194,8 @@ func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) err
 
 var watcherTotal = regexp.MustCompile(`(?m)^etcd_debugging_mvcc_watcher_total (\d+)`)
 
-// awaitWatchers waits until the server has s.watches watchers, if the step watches from the current revision.
-// The watchers of earlier steps must be gone first. Otherwise the count would not show that the new watch has started.
+// awaitWatchers waits until the server has s.watches watchers. It does nothing unless the step watches from the current revision.
+// Call it before the command starts, so that old watchers are gone. Call it again to wait for the command's own watcher.
 func (s *Session) awaitWatchers(ctx context.Context, step Step) error {
 	if !step.watchesFromNow() {
 		return nil
@@ -247,7 +247,7 @@ func (s *Session) learnMember(ctx context.Context) error {
 	return nil
 }
 
-// learnLeases names the new leases, numbered in the order of their grants.
+// learnLeases registers the server's new leases as $lease1, $lease2 and so on, in the order of their grants.
 func (s *Session) learnLeases(ctx context.Context) error {
 	resp, err := pb.NewLeaseClient(s.target.Conn).LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 	if err != nil {

@@ -24,7 +24,7 @@ type Step struct {
 	Stays bool
 	// During lists the steps to run while this command is running.
 	During []Step
-	// Alarm is raised instead of running a command. etcdctl cannot raise alarms.
+	// Alarm, if set, makes the step raise this alarm through gRPC instead of running a command. etcdctl cannot raise alarms.
 	Alarm pb.AlarmType
 	// Takes extends the timeout for a slow command.
 	Takes time.Duration
@@ -69,7 +69,7 @@ func (s Step) is(command ...string) bool {
 	return len(s.Args) >= len(command) && slices.Equal(s.Args[:len(command)], command)
 }
 
-// watchesFromNow reports whether the step watches from the current revision. Such a watch must start before the changes.
+// watchesFromNow reports whether the step watches from the current revision. Such a watch must be active before s.During runs.
 func (s Step) watchesFromNow() bool {
 	return s.is("watch") && s.During != nil && !slices.ContainsFunc(s.Args, func(a string) bool { return strings.HasPrefix(a, "--rev") })
 }

@@ -12,7 +12,7 @@ import (
 // Start starts an empty server. The returned function ends it.
 type Start func(ctx context.Context) (script.Server, func(), error)
 
-// Pair is the two sides of a comparison.
+// Pair holds the functions that start the two servers to compare.
 type Pair struct{ Etcd, Tested Start }
 
 // Result holds the answers of both servers to a script, and locates the first difference.
@@ -25,7 +25,7 @@ type Result struct {
 	Step int
 }
 
-// Compare plays the steps on a new server for each side.
+// Compare starts a new etcd and a new server under test, plays the steps on both, and compares the answers.
 func (p Pair) Compare(ctx context.Context, steps []Step) (*Result, error) {
 	r := &Result{At: -1}
 	var stepOf []int

@@ -4,7 +4,7 @@
 // A script is a list of steps. A step is one or more commands that shrinking must keep together. Most revisions are relative
 // to the newest one, so a step keeps its meaning when earlier steps are removed.
 //
-// Requests are sequential, so each has only one correct answer. Leases are too long to expire.
+// Requests are sequential, so each has only one correct answer. No lease expires while a script runs.
 // No transaction deletes an open-ended range and puts a key in that range, because that crashes etcd.
 //
 // Some scripts enable authentication and have several users. They avoid two cases from docs/differences.md:

@@ -9,10 +9,11 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
 
-// Step is one command, or some that have to stay together.
+// Step is one command, or several commands that Shrink must keep or remove together.
 type Step []string
 
-// keys returns few keys, so that requests collide. They cover edge cases: prefixes of each other, and 0 or 0xff at either end.
+// keys returns the keys that scripts use. The set is small, so that requests often touch the same key.
+// It covers edge cases: keys that are prefixes of other keys, and keys that begin or end with the byte 0 or 0xff.
 func keys() []string {
 	return []string{
 		"a", "a\x00", "a\x00\x00", "a\xff", "aa", "ab", "b", "b/", "b/1", "b/\xff", "c",
@@ -25,7 +26,7 @@ type generator struct {
 	keys    []string
 	watches int
 	grants  int
-	// forward suppresses ranges that end before they begin.
+	// forward, if set, keeps the generator from making ranges that end before they begin.
 	forward bool
 }
 
@@ -170,7 +171,8 @@ func (g *generator) leaseID() string {
 	return pick(g, "1", "2", "3", "4", "5", "-3", "max", "77", "$g1", "$g2")
 }
 
-// ownLease returns a client-chosen or unused lease ID. A key with a server-chosen lease would make HashKV differ.
+// ownLease returns a lease ID that the script chooses itself, or one that is never granted.
+// It avoids IDs that the server chooses: a key with such a lease would make HashKV differ between servers.
 func (g *generator) ownLease() string {
 	return pick(g, "1", "2", "1", "2", "3", "4", "5", "-3", "max", "77")
 }

@@ -11,7 +11,7 @@ func GenerateWithTokens(seed uint64, n int) []Step { return generateWithAuth(see
 // GenerateWithJWT is like GenerateWithTokens, for JWTs. All users log in again after each change of users or roles.
 func GenerateWithJWT(seed uint64, n int) []Step { return generateWithAuth(seed, n, everybodyLogsIn()) }
 
-// generateWithAuth appends afterChange to each step that calls the Auth service.
+// generateWithAuth returns a script with authentication on. It appends afterChange to each step that calls the Auth service.
 func generateWithAuth(seed uint64, n int, afterChange Step) []Step {
 	g := newGenerator(seed)
 	g.forward = true // in etcd, the permission for an empty range depends on the order of grants
@@ -31,8 +31,9 @@ func generateWithAuth(seed uint64, n int, afterChange Step) []Step {
 	return append(steps, asUser("auditor", everyAuth()), asUser("auditor", finalStep()))
 }
 
-// enableAuth creates users and roles, enables authentication and logs everyone in. Only reader and auditor can keep watches,
-// because their permissions never change. Unlike etcd, Keelson ends a watch whose user loses the permission.
+// enableAuth creates users and roles, enables authentication and logs everyone in.
+// Only the users "reader" and "auditor" keep watches open, because their permissions never change.
+// For other users the answers could differ: unlike etcd, Keelson ends a watch whose user loses the permission.
 func enableAuth() Step {
 	s := Step{
 		"call Auth.RoleAdd name=readers",
@@ -84,8 +85,8 @@ func (g *generator) stepOfSomebody() Step {
 	case "cancel", "cancelid", "closestream", "progress":
 		return asUser(pick(g, "auditor", "reader"), s)
 	case "call":
-		// The auditor, who may make changes, sends half of these calls. It also sends all passwords that are too long,
-		// because etcd reports that error even to users without permission.
+		// The user "auditor" has the role root, and sends half of these calls. It also sends every call whose password is
+		// too long, because etcd reports that error even to users without permission.
 		if g.oneIn(2) || strings.Contains(s[0], "p*73") {
 			return asUser("auditor", s)
 		}

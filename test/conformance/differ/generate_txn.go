@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// txn makes the lines below a txn command.
+// txn returns the indented lines that form the body of a txn command.
 func (g *generator) txn() string {
 	lines := g.txnLines("  ", 0)
 	if hasPut(lines) {
@@ -90,8 +90,8 @@ func hasPut(lines []string) bool {
 	return false
 }
 
-// avoidFromKey adds an end to open-ended deletes, which etcd's overlap check misses.
-// A put in such a range makes etcd panic, immediately and at every later start.
+// avoidFromKey gives each open-ended delete a range end. etcd's check for overlapping operations misses open-ended deletes.
+// If the same transaction puts a key in such a range, etcd panics immediately and at every later start.
 func avoidFromKey(lines []string) []string {
 	fromKey := regexp.MustCompile(`( del \S+) "\\x00"( prev_kv)?$`)
 	for i := range lines {

@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// Shrink returns the result of the shortest script it finds that still differs in the same kind of command.
+// Shrink looks for a shorter script whose answers still differ at the same kind of command. It returns the shortest one's result.
 // It removes steps, then lines of transactions, then reduces relative revisions, then removes steps again.
-// It plays at most tries scripts, each on new servers.
+// tries limits the number of scripts that it plays. Each script runs on new servers.
 func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int) (*Result, error) {
 	s := &shrinker{
 		pair: p, steps: slices.Clone(steps[:found.Step+1]), best: found, left: tries,
@@ -32,7 +32,7 @@ func kind(command string) string {
 	return name
 }
 
-// whole removes runs of steps. It starts at the end of the script, with the longest runs.
+// whole tries to remove groups of consecutive steps. It tries the largest groups first, starting at the end of the script.
 func (s *shrinker) whole(ctx context.Context) error {
 	for size := len(s.steps) / 2; size > 0; size /= 2 {
 		for from := len(s.steps) - size; from > -size; {
@@ -47,7 +47,7 @@ func (s *shrinker) whole(ctx context.Context) error {
 	return nil
 }
 
-// distances moves relative revisions closer to the newest one, so that fewer steps are needed in between.
+// distances tries to move relative revisions closer to the newest one, such as @-9 to @-1. More steps can then be removed.
 func (s *shrinker) distances(ctx context.Context) error {
 	relative := regexp.MustCompile(`@-\d+`)
 	for i := 0; i < len(s.steps); i++ {
@@ -77,7 +77,7 @@ type shrinker struct {
 	kind  string
 }
 
-// try keeps the steps if they still show a difference.
+// try plays steps and reports whether they still show the difference. If so, they become the shrinker's current script.
 func (s *shrinker) try(ctx context.Context, steps []Step) (bool, error) {
 	if s.left == 0 || len(steps) == 0 {
 		return false, nil

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// block is a piece of a page that a reader pastes into a shell.
+// block is a code block in the documentation that a reader pastes into a shell.
 type block struct {
-	heading string // of the section that contains the block
+	heading string // the heading of the section that contains the block
 	script  string
 }
 

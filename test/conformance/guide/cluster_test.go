@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// TestCluster pastes the block of docs/cluster.md that starts three members on one machine, and expects all of them to serve.
+// TestCluster runs the code block of docs/cluster.md that starts three members on one machine. All three must serve.
 func TestCluster(t *testing.T) {
 	bin, err := filepath.Abs(*binDir)
 	if err != nil {
@@ -48,7 +48,7 @@ etcdctl --endpoints http://127.0.0.1:2379 get member --print-value-only
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	out, err := cmd.CombinedOutput()
 	if err != nil || string(out) != "OK\nOK\nOK\ns3\n" {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("script: error %v, want three lines OK and then s3; output:\n%s", err, out)
 		logs, _ := filepath.Glob(filepath.Join(dir, "*.log"))
 		for _, path := range logs {
 			text, _ := os.ReadFile(path)

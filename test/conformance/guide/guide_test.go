@@ -23,13 +23,13 @@ var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson, et
 
 const page = "../../../docs/operate.md"
 
-// node simulates one or more control plane nodes, with kubeadm's certificates and flags and the page's directories.
+// node simulates one or more control plane nodes. It has kubeadm's certificates and flags, and the directories of docs/operate.md.
 type node struct {
 	t         *testing.T
 	dir, bin  string
 	tools     string // the first directory searched for etcdctl and etcdutl
 	members   []*member
-	prelude   string   // runs before every script
+	prelude   string   // shell commands that run before every script
 	datastore []string // datastore flags; nil if the data is in the data directory
 }
 
@@ -137,12 +137,13 @@ func (n *node) sh(m *member, script string) string {
 	cmd.Env = append(os.Environ(), "PATH="+n.tools+":"+n.bin+":"+os.Getenv("PATH"))
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		n.t.Fatalf("%v\n%s\n%s", err, script, out)
+		n.t.Fatalf("script failed: %v\n%s\noutput:\n%s", err, script, out)
 	}
 	return string(out)
 }
 
-// restore restarts the members on the data that the page's block restored. etcdutl cannot restore to Postgres, so keelson does.
+// restore restarts the members on the data that script restores with etcdutl, and checks their keys.
+// On Postgres it uses "keelson snapshot restore", because etcdutl cannot write to Postgres.
 func (n *node) restore(script string) {
 	n.t.Helper()
 	const all = "etcdctl get /registry --prefix\n"
@@ -174,7 +175,7 @@ func (n *node) restore(script string) {
 	}
 }
 
-// fill writes until there is no space.
+// fill puts large values until the server refuses them for lack of space.
 func (n *node) fill() {
 	n.t.Helper()
 	n.sh(n.members[0], `
@@ -185,16 +186,16 @@ exit 1
 `)
 }
 
-// expectation describes the output that a block of the page must print.
+// expectation describes the output that a code block of docs/operate.md must print.
 type expectation struct {
 	heading string
-	writes  []string // regular expressions
+	writes  []string // regular expressions that the output must match
 	before  func(n *node)
 	after   func(n *node, script string)
 }
 
 func expectations(members int) []expectation {
-	// Before 3.6, etcdutl counts the keys of all buckets.
+	// The pattern for TOTAL KEYS below accepts 14 as well as 7: before version 3.6, etcdutl counts the keys of all bbolt buckets.
 	rows := strings.Repeat(`[^\n]*started[^\n]*\n`, members)
 	const healthy = `https://127.0.0.1:\d+ is healthy: successfully committed proposal: took = `
 	return []expectation{
@@ -233,7 +234,8 @@ func TestGuide(t *testing.T) {
 	})
 }
 
-// TestOldTools uses older tools, which operators keep when they change the server. A missing etcdutl is replaced by a newer one.
+// TestOldTools runs the guide with older versions of etcdctl and etcdutl, which operators keep when they replace the server.
+// If a version has no etcdutl, the test uses a newer etcdutl.
 func TestOldTools(t *testing.T) {
 	for _, tools := range []string{"etcd36", "etcd35", "distribution"} {
 		t.Run(tools, func(t *testing.T) {
@@ -248,7 +250,7 @@ func TestOldTools(t *testing.T) {
 	}
 }
 
-// follow runs the page's blocks and checks their output.
+// follow runs the code blocks of docs/operate.md and checks their output.
 func follow(t *testing.T, n *node) {
 	want := expectations(len(n.members))
 	all := blocks(t, page)

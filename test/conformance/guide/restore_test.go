@@ -8,13 +8,13 @@ import (
 	"testing"
 )
 
-// present lists the sections whose restore needs no revision bump, because no client has seen a later revision.
-// They restore the current state, or start a separate server.
+// present lists the documentation sections that may restore without --bump-revision. They restore the current state,
+// or start a separate server. So no client has seen a revision newer than the restored one.
 var present = map[string]bool{
-	"restore.md: Move a store between etcd and Keelson": true, // saved with every kube-apiserver stopped
+	"restore.md: Move a store between etcd and Keelson": true, // the snapshot is saved with every kube-apiserver stopped
 	"undo.md: If the history is gone":                   true, // starts a separate server
 	"restore.md: Practise a restore":                    true,
-	"kubernetes.md: Move from etcd to Keelson":          true, // saved with every kube-apiserver stopped
+	"kubernetes.md: Move from etcd to Keelson":          true, // the snapshot is saved with every kube-apiserver stopped
 	"kubernetes.md: Move back to etcd":                  true,
 }
 

@@ -51,7 +51,7 @@ func Check(ops []*Op, views []*View) error {
 	return errors.Join(c.found...)
 }
 
-// Changed reports whether a response shows a change. It returns false for LeaseRevoke, whose response does not show one.
+// Changed reports whether a response shows that keys changed. It returns false for LeaseRevoke, whose response does not tell.
 func Changed(response proto.Message) bool {
 	switch r := response.(type) {
 	case *pb.PutResponse:
@@ -144,7 +144,7 @@ func SameEvents(a, b []*mvccpb.Event) bool {
 	return slices.EqualFunc(a, b, func(a, b *mvccpb.Event) bool { return a.Type == b.Type && proto.Equal(a.Kv, b.Kv) })
 }
 
-// realTime checks that revisions follow the order of requests that did not overlap.
+// realTime checks that revisions agree with real time: a request that begins after another has ended must not get an older revision.
 func (c *checker) realTime() {
 	made := map[*Op]int64{}
 	for rev, op := range c.by {

@@ -236,7 +236,7 @@ func faults() map[string]func(*recorded) {
 	}
 }
 
-// deletedKeys reports whether the revocation op deleted keys itself, rather than a request just before it.
+// deletedKeys reports whether op, a lease revocation, deleted keys. It returns false if another request created op's revision.
 func (r *recorded) deletedKeys(op *Op) bool {
 	rev := op.header().Revision
 	_, events := r.model.execute(op.Request, rev-1, rev)
@@ -277,7 +277,7 @@ func TestRealTime(t *testing.T) {
 	for _, test := range tests {
 		err := Check(test.ops, []*View{all})
 		if (err == nil) != test.ok || err != nil && !strings.Contains(err.Error(), "was known") {
-			t.Errorf("%s: %v", test.name, err)
+			t.Errorf("%s: Check returned %v, want an error exactly if real-time order is violated", test.name, err)
 		}
 	}
 }

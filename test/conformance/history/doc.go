@@ -4,11 +4,12 @@
 // The server supplies that order: a watch from revision 1 shows it. So the check needs no search. The rules are:
 //
 //   - Revisions rise by one. A key's create_revision and version follow from its earlier values.
-//   - An answered change matches all events of its revision. No two changes share a revision.
+//   - The events of a revision are exactly those of the answered request that created it. No two changes share a revision.
 //   - Every answer follows from the state at its header's revision. For a change, it follows from the state before.
 //   - If request B began after A ended, B's revision is at least A's, and higher if B changed something.
 //     Only serializable reads may return older data.
-//   - Each remaining revision comes from a distinct unanswered request or lease revocation. A revoked lease has no keys.
+//   - If no answered change created a revision, an unanswered request or a lease revocation did. Each creates at most one.
+//   - A revoked lease has no keys.
 //   - All watchers see the same events in the same order, once each, with correct previous values.
 //     A revision is never split, and a progress notification is never ahead of an event.
 //   - A lease is refused only if a client may have revoked it. A past revision is refused only if it may be compacted.

@@ -18,13 +18,13 @@ import (
 type Load struct {
 	// Seed determines the requests of each client.
 	Seed uint64
-	// Round makes values and leases differ from those of other rounds.
+	// Round is the number of this round. It makes values and lease IDs differ from those of other rounds.
 	Round int
 	// Clients is the number of concurrent clients.
 	Clients int
 	// Roaming is the number of clients that pick a random connection for each request.
 	Roaming int
-	// Requests is the number of requests per client. Zero means until Stop.
+	// Requests is the number of requests per client. Zero means that clients continue until Stop is closed.
 	Requests int
 	// Stop ends the load when it is closed. Requests in flight still finish. It may be nil.
 	Stop <-chan struct{}
@@ -36,7 +36,7 @@ type Load struct {
 	Pause time.Duration
 	// Patience bounds the wait for one answer. Zero means 10 s.
 	Patience time.Duration
-	// Keys is how many keys there are, nine at most.
+	// Keys is the number of distinct keys, nine at most.
 	Keys int
 	// CompactTo returns the highest revision that may be compacted. Nil disables compactions.
 	CompactTo func() int64
@@ -49,7 +49,7 @@ type Load struct {
 }
 
 // Run sends the requests. Each client uses one connection at a time, and stops at a missing answer unless Persistent is set.
-// Run calls then once, after the given number of answers, while other requests are in flight.
+// After the given number of answers, Run calls the callback then() once. Other requests are still in flight at that time.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {
@@ -78,7 +78,7 @@ type client struct {
 	sent  int
 	known map[string]*mvccpb.KeyValue // the last seen state of each key, for compares
 	rev   int64                       // the highest revision of an answer
-	fresh int64                       // the lease that the last request granted, for the next request
+	fresh int64                       // the lease that the last request granted; the next request may use it
 }
 
 // wait pauses before a request, and reports whether the client should continue.
@@ -106,7 +106,8 @@ func (c *client) sleep(ctx context.Context, d time.Duration) bool {
 	return false
 }
 
-// recover reports whether the client continues after an unanswered request. Unless Pinned, it usually picks a new connection.
+// recover is called after an unanswered request, and reports whether the client should continue.
+// Unless Pinned is set, it usually picks a random connection for the next request.
 func (c *client) recover(ctx context.Context) bool {
 	if !c.Persistent {
 		return false

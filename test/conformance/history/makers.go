@@ -8,15 +8,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// makers assigns requests to the revisions that no answer claims. A revision may fit several requests, and a request
-// several revisions. So this is a bipartite matching, found by augmenting paths.
+// makers finds which request created each revision that no response accounts for. A revision may fit several requests,
+// and a request may fit several revisions. So this is a bipartite matching, found by augmenting paths.
 type makers struct {
 	candidates []*Op
 	could      map[int64][]int // for each revision, the indexes of the candidates that fit
 	made       map[int]int64   // for each candidate, its assigned revision
 }
 
-// unanswered finds the request behind each revision that no answer claims.
+// unanswered checks the revisions that no response accounts for. Each must come from an unanswered request or a lease revocation.
 func (c *checker) unanswered() {
 	m := &makers{could: map[int64][]int{}, made: map[int]int64{}}
 	for _, op := range c.ops {
@@ -69,7 +69,7 @@ func (c *checker) couldMake(op *Op, rev int64) bool {
 	return h == nil || h.Revision >= rev
 }
 
-// known holds the bounds that the answers put on the revision at each time.
+// known holds lower and upper bounds for the store's revision over time. The bounds come from the answered requests.
 type known struct{ begins, ends []moment }
 
 // knownRevisions sorts the answers by time. Each entry of ends has the highest revision answered up to its time.

@@ -51,7 +51,7 @@ func put(key, value string) *pb.PutRequest {
 	return &pb.PutRequest{Key: []byte(key), Value: []byte(value)}
 }
 
-// TestMakers uses unanswered deletions that fit several revisions.
+// TestMakers checks that unanswered deletions are matched to the right revisions, even if a deletion fits several.
 func TestMakers(t *testing.T) {
 	s := newStory()
 	s.do(put("k1", "a"))
@@ -110,7 +110,7 @@ func TestRefusals(t *testing.T) {
 		}
 		s.ops = append(s.ops, &Op{Request: test.asked, Err: test.err, Begin: 100, End: 101})
 		if err := Check(s.ops, []*View{s.view}); (err == nil) != test.ok {
-			t.Errorf("%s: %v", test.name, err)
+			t.Errorf("%s: Check returned %v, want an error exactly if the refusal is unjustified", test.name, err)
 		}
 	}
 }
@@ -133,6 +133,6 @@ func TestViewFrom(t *testing.T) {
 		}
 	}
 	if got := s.view.Events(); len(got) != 4 || got[0].Type != mvccpb.Event_PUT {
-		t.Errorf("events: %v", got)
+		t.Errorf("events %v, want 4 that begin with a put", got)
 	}
 }

@@ -115,7 +115,7 @@ type Outcome struct {
 	State State
 }
 
-// Execute runs a request on a state. Any changes get revision rev. Reads of older revisions call past.
+// Execute runs a request on the state now. Any changes get revision rev. To read an older revision, Execute calls the function past.
 // The caller must check that leases exist.
 func Execute(now State, request proto.Message, rev int64, past func(rev int64) State) Outcome {
 	x := &run{past: past, now: maps.Clone(now), rev: rev}
@@ -152,8 +152,8 @@ func (s State) held(lease int64) []*mvccpb.KeyValue {
 // Holds reports whether a lease has keys.
 func (s State) Holds(lease int64) bool { return len(s.held(lease)) > 0 }
 
-// execute runs a request on the state at revision before. It returns the response, without headers, and the events.
-// For a read, before is the revision in the response header. For a change, it is one less.
+// execute runs a request on m.states[before]. It returns the response, without headers, and the events.
+// For a read, pass the revision of the response header as before. For a change, pass that revision minus one.
 func (m *Model) execute(r proto.Message, before, rev int64) (proto.Message, []*mvccpb.Event) {
 	o := Execute(m.states[before], r, rev, m.State)
 	return o.Response, o.Events
@@ -233,7 +233,7 @@ func (s State) Branch(r *pb.TxnRequest) ([]*pb.RequestOp, bool) {
 	return r.Success, true
 }
 
-// holds evaluates a compare. A missing key has zero in all fields, but comparing its value always fails.
+// holds reports whether a compare succeeds. All numeric fields of a missing key count as 0. A compare of its value always fails.
 func (s State) holds(c *pb.Compare) bool {
 	kv := s[string(c.Key)]
 	if kv == nil && c.Target == pb.Compare_VALUE {

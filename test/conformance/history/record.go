@@ -18,7 +18,7 @@ import (
 // Op is one request and its outcome.
 type Op struct {
 	Client int
-	// Server is the number of the connection that was used.
+	// Server is the index of the connection that carried the request.
 	Server int
 	// Request is a RangeRequest, PutRequest, DeleteRangeRequest, TxnRequest, LeaseGrantRequest, LeaseRevokeRequest
 	// or CompactionRequest.
@@ -117,7 +117,7 @@ func (r *Recorder) Do(ctx context.Context, conn grpc.ClientConnInterface, op *Op
 	return true
 }
 
-// Served is called when a restarted server serves. From then on, earlier unanswered requests can no longer take effect.
+// Served is called when a restarted server is ready. From then on, earlier unanswered requests can no longer take effect.
 func (r *Recorder) Served() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -76,7 +76,7 @@ func (c *checker) checkLeaseUnused(lease, from int64) {
 	}
 }
 
-// refusals checks that the history justifies each error.
+// refusals checks that each error from the server has a cause in the history, such as a revoked lease or a compaction.
 func (c *checker) refusals() {
 	r := reasons{}
 	for _, op := range c.ops {

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// next generates the next request. It often uses a new lease at once, on another connection.
+// next generates the next request. After a lease grant, that request often uses the new lease, on another connection.
 func (c *client) next() proto.Message {
 	if c.n < c.Roaming {
 		c.at = c.rng.IntN(len(c.conns))
@@ -105,7 +105,8 @@ func (c *client) txn() *pb.TxnRequest {
 	return r
 }
 
-// guarded returns a transaction like kube-apiserver's. It writes a key that is unchanged since last seen, and otherwise reads it.
+// guarded returns a transaction like kube-apiserver's. If the key is unchanged since the client last saw it,
+// the transaction writes the key. Otherwise it reads the key.
 func (c *client) guarded(key []byte) *pb.TxnRequest {
 	var mod int64
 	if kv := c.known[string(key)]; kv != nil && c.rng.IntN(4) > 0 {

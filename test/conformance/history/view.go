@@ -22,7 +22,7 @@ type watchResponse struct {
 	events []*mvccpb.Event
 }
 
-// View is a range of keys as one watcher saw it, over all its streams.
+// View records the responses that one watcher received for a range of keys, across reconnections.
 type View struct {
 	Name          string
 	Key, RangeEnd []byte
@@ -59,7 +59,7 @@ func (v *View) Events() []*mvccpb.Event {
 // ErrCancelled means that the server ended a watch.
 var ErrCancelled = errors.New("history: a watcher was cancelled")
 
-// Watch resumes after the last seen revision. It runs until the stream breaks, and returns the cause.
+// Watch watches the view's range, starting after the last revision seen. It runs until the stream breaks, and returns that error.
 func (v *View) Watch(ctx context.Context, conn grpc.ClientConnInterface) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

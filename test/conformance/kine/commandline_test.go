@@ -23,13 +23,13 @@ func TestEveryFlagOfKine(t *testing.T) {
 	help, ours := spawn(t, binary(t, "kine"), "--help"), link(t)
 	help.exits(0, "GLOBAL OPTIONS")
 	flags := regexp.MustCompile(`(?m)^ +--([a-z0-9-]+)( value)? .*?(?:\[\$(\w+)\])?$`).FindAllStringSubmatch(help.String(), -1)
-	kt.Equal(t, len(flags), strings.Count(help.String(), "\n   --")-2) // without help and version
+	kt.Equal(t, len(flags), strings.Count(help.String(), "\n   --")-2) // all flags except --help and --version
 	var args []string
 	for _, f := range flags {
 		if args = append(args, "--"+f[1]); f[2] != "" {
 			args = append(args, "0")
 		}
-		if strings.HasPrefix(f[3], "KINE_") { // Keelson derives the variable from the flag
+		if strings.HasPrefix(f[3], "KINE_") { // Keelson derives the environment variable's name from the flag's name
 			kt.Equal(t, f[3], "KINE_"+strings.ToUpper(strings.ReplaceAll(f[1], "-", "_")))
 		}
 	}

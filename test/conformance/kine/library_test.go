@@ -10,14 +10,14 @@ import (
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
-// build builds testdata/distro in a module, with kine's packages taken from prefix.
+// build compiles testdata/distro in the given module. It first replaces the import path of kine's packages with prefix.
 func build(t *testing.T, module, prefix string) string {
 	source, err := os.ReadFile("testdata/distro/main.go")
 	kt.OK(t, err)
 	program := t.TempDir() + "/distro"
 	kt.OK(t, os.WriteFile(program+".go", bytes.ReplaceAll(source, []byte(kinePackages), []byte(prefix)), 0o600))
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-C", module, "-ldflags=-s", "-o", program, program+".go").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	return program
 }

@@ -24,7 +24,7 @@ func binary(t *testing.T, name string) string {
 	return path
 }
 
-// link returns a link named kine to keelson.
+// link creates a symlink named "kine" that points to the keelson binary, and returns its path.
 func link(t *testing.T) string {
 	path := kt.Dir(t) + "/kine"
 	kt.OK(t, os.Symlink(binary(t, "keelson"), path))
@@ -40,7 +40,7 @@ type process struct {
 	done   chan struct{}
 }
 
-// spawn starts a program. Variables replace kine's default addresses, which are not on loopback.
+// spawn starts a program. It sets environment variables to override kine's default addresses, which are not on loopback.
 func spawn(t *testing.T, path string, args ...string) *process {
 	dir := kt.Dir(t)
 	p := &process{t: t, cmd: exec.CommandContext(kt.Context(t), path, args...), socket: "unix://" + dir + "/s", done: make(chan struct{})}

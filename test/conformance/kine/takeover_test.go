@@ -110,7 +110,8 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	kt.Equal(t, d.Rows(t), rows)
 }
 
-// The first kill aims at the copy, and the second at its publication. The result must be right wherever they land.
+// TestKilledDuringTakeover kills Keelson twice: while it copies kine's rows, and while it puts the finished copy in place.
+// The timing is not exact, and the data must be correct whenever the kills happen.
 func TestKilledDuringTakeover(t *testing.T) {
 	kt.Each(t, func(t *testing.T, d kt.Database) {
 		const keys = 30_000

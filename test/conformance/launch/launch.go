@@ -24,7 +24,7 @@ import (
 const readyLine = "ready to serve client requests"
 
 // inUseText is logged when another process has the server's address. etcd then exits.
-// Keelson first waits for a while, because the other process may be its predecessor.
+// Keelson first waits for a while, because the other process may be an earlier Keelson that is about to exit.
 const inUseText = "address already in use"
 
 // ErrExited means that the process ended before it was asked to.
@@ -40,7 +40,7 @@ type Options struct {
 	Name string
 	// Flags come after the flags for addresses, name and data directory, and so override them.
 	Flags []string
-	// Discovers omits --initial-cluster. Flags must then configure discovery.
+	// Discovers, if set, leaves out the flag --initial-cluster. Flags must then configure discovery.
 	Discovers bool
 	// Env is appended to this process's environment.
 	Env []string
@@ -191,25 +191,25 @@ func (p *Process) run(ctx context.Context) error {
 	})
 	go p.wait(in)
 	if p.served {
-		inUse = nil // the previous process still has the address, and will release it
+		inUse = nil // on a restart, keep waiting if the address is in use: the previous process will release it
 	}
 	return p.awaitReady(ctx, ready, inUse)
 }
 
-// wait ends the log pipe and announces the exit. It runs once per process.
+// wait waits for the process to exit, then closes the log pipe and p.exited. It runs once per process.
 func (p *Process) wait(in *io.PipeWriter) {
 	p.exitErr = p.cmd.Wait()
 	in.Close()
 	close(p.exited)
 }
 
-// scanLog copies the server's output to logFile until the pipe closes. If a line contains a key of texts, it calls that function.
+// scanLog copies the server's output to logFile until the pipe closes. When a line contains a text, scanLog calls texts[text].
 func scanLog(out io.Reader, logFile *os.File, texts map[string]func()) {
 	defer logFile.Close()
 	r := bufio.NewReader(out)
 	for {
 		line, err := r.ReadString('\n')
-		// A log that cannot be written must not stop the server's output.
+		// Ignore write errors and keep reading. Otherwise the server would block on its output.
 		_, _ = logFile.WriteString(line)
 		for text, found := range texts {
 			if strings.Contains(line, text) {

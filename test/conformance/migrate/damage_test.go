@@ -25,7 +25,8 @@ func hideRows(t *testing.T, s *pg.Server, database, index string, statements ...
 	}
 }
 
-// TestPostgresIndexes checks that a damaged index hides no rows, even if Postgres prefers indexes as it does for large tables.
+// TestPostgresIndexes checks that a migration loses no rows because of a damaged index.
+// This must hold even if Postgres prefers index scans, as it does for large tables.
 func TestPostgresIndexes(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	for _, index := range []string{"kine_name_id_index", "kine_list_query_index", "kine_pkey", "kine_id_deleted_index"} {
@@ -47,7 +48,7 @@ func TestPostgresIndexes(t *testing.T) {
 		whole := err == nil && strings.Contains(out, "revision 111, compact revision 105, 110 keys, 110 changes")
 		refused := err != nil && strings.Contains(out, "REINDEX TABLE kine")
 		if !whole && !refused {
-			t.Errorf("with %s: %v\n%s", index, err, out)
+			t.Errorf("with damaged %s: error %v, want all rows or advice to reindex:\n%s", index, err, out)
 		}
 		t.Logf("with %s: whole %v, refused %v", index, whole, refused)
 	}
@@ -90,7 +91,7 @@ func TestCheckRunning(t *testing.T) {
 			}
 		}
 		if ok != (err == nil) || ok != strings.Contains(out, "complete: ") {
-			t.Errorf("%v\n%s", err, out)
+			t.Errorf("the check gave the wrong verdict: error %v, output:\n%s", err, out)
 		}
 	}
 	key := func(i int) []byte { return fmt.Appendf(nil, "/registry/k%09d", i) }

@@ -82,7 +82,7 @@ type extent struct{ from, to int64 }
 // compare checks that two servers have the same history, lease and user.
 func (s *server) compare(want *server, e extent) {
 	s.t.Helper()
-	// Skip the compact revision. Until it restarts, etcd returns the hash from before the compaction there.
+	// Skip the compact revision. For that revision, etcd returns the hash from before the compaction until etcd restarts.
 	checkSame(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
 	checkSame(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
 	if w, g := want.events("/", "0", e.from+1, e.to, true), s.events("/", "0", e.from+1, e.to, true); w != g {
@@ -147,7 +147,7 @@ func TestEtcdDir(t *testing.T) {
 	late := []string{"--backend-batch-interval=1h"}
 	etcd := start(t, "etcd", dir, late...)
 	compact, current := etcd.fill(2)
-	// Some requests force a commit, but puts do not.
+	// These puts reach only etcd's WAL. Unlike some other requests, a put does not force a commit of the database.
 	for range 3 {
 		must[*pb.PutResponse](t)(etcd.Put(t.Context(), &pb.PutRequest{Key: []byte("/late"), Value: []byte("x"), Lease: 77}))
 	}
@@ -215,7 +215,7 @@ func (s *server) awaitLeaseExpiry() {
 	s.t.Helper()
 	id := must[*pb.LeaseGrantResponse](s.t)(s.LeaseGrant(s.t.Context(), &pb.LeaseGrantRequest{TTL: 1})).ID
 	for must[*pb.LeaseTimeToLiveResponse](s.t)(s.LeaseTimeToLive(s.t.Context(), &pb.LeaseTimeToLiveRequest{ID: id})).GrantedTTL > 0 {
-		time.Sleep(50 * time.Millisecond) // etcd sends no notification
+		time.Sleep(50 * time.Millisecond) // poll, because etcd does not announce the expiry
 	}
 }
 
@@ -233,7 +233,7 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Delay between the writes, and again after the keys are read back and before the leases are.
+				// Let a short TTL pass between the writes. Do so again between reading back the keys and reading back the leases.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
 						steps[step] = true

@@ -81,7 +81,7 @@ func (k *kube) claimCompaction(version int64) {
 	}
 }
 
-// gap creates a revision without a change, if the database supports that.
+// gap skips one revision, if the database supports that, and then makes one change.
 func (k *kube) gap() {
 	k.t.Helper()
 	before := k.revision()
@@ -164,7 +164,7 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 	if got := seen(keelson, false); got != events {
 		t.Errorf("a watch on Keelson sees\n%s\nwant\n%s", got, events)
 	}
-	// kine does keep a version for the API server's compact_rev_key. Keelson must preserve it.
+	// compact_rev_key, which kube-apiserver writes, is the exception: kine keeps a version for it. Keelson must preserve the version.
 	resp := must[*pb.RangeResponse](t)(keelson.Range(t.Context(), &pb.RangeRequest{Key: []byte("compact_rev_key")}))
 	if len(resp.Kvs) != 1 || resp.Kvs[0].Version != 3 {
 		t.Errorf("compact_rev_key is %v", resp.Kvs)

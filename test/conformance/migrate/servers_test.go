@@ -51,7 +51,7 @@ func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	out, err := try(t, name, args...)
 	if err != nil {
-		t.Fatalf("%s %q: %v\n%s", name, args, err, out)
+		t.Fatalf("%s %q failed: %v\n%s", name, args, err, out)
 	}
 	return out
 }
@@ -229,7 +229,7 @@ func checkSame(t *testing.T, what string, want, got map[int64]string) {
 	}
 }
 
-// events returns the watch events of the revisions [from, to], with previous values if before is set.
+// events returns the watch events of the revisions [from, to]. The parameter before says whether to include previous values.
 // kine lacks previous values that are older than the compact revision.
 func (s *server) events(prefix, end string, from, to int64, before bool) string {
 	s.t.Helper()

@@ -93,7 +93,7 @@ func (a *authority) startSecure(name, dir string) *server {
 	return &server{a.t, clientsOf(conn), p.Stop, p.Kill, "https://" + address}
 }
 
-// TestTLS migrates between servers that require client certificates. Source and target may use different ones.
+// TestTLS migrates between servers that require client certificates. The source and the target may need different certificates.
 func TestTLS(t *testing.T) {
 	ours, theirs := newAuthority(t), newAuthority(t)
 	from, to := ours.startSecure("etcd", t.TempDir()), theirs.startSecure("keelson", t.TempDir())

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// call sends any unary request of the API, its fields given by name.
+// call plays the command "call", which sends any unary request of the API. The arguments set the request's fields by name.
 func (p *Player) call(ctx context.Context, w *words, _ []string) (string, error) {
 	service, method, _ := strings.Cut(w.next("method"), ".")
 	if w.err != nil {
@@ -66,7 +66,7 @@ func newMessage(d protoreflect.MessageDescriptor) (proto.Message, error) {
 	return t.New().Interface(), nil
 }
 
-// set sets a field, found by its path.
+// set parses text and stores it in a field of m. path names the field, with dots for nested fields.
 func (w *words) set(m protoreflect.Message, path, text string) error {
 	name, inner, nested := strings.Cut(path, ".")
 	fd := m.Descriptor().Fields().ByName(protoreflect.Name(name))

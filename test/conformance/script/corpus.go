@@ -26,7 +26,7 @@ type Script struct {
 // Corpus returns the scripts of testdata.
 func Corpus() ([]Script, error) { return scripts("testdata") }
 
-// Alone returns the scripts that need a server with its own database. In a shared one, another server may scrub compacted data.
+// Alone returns the scripts that need a server with its own database. In a shared database, another server may remove compacted data.
 func Alone() ([]Script, error) { return scripts("testdata/alone") }
 
 func scripts(dir string) ([]Script, error) {
@@ -48,7 +48,7 @@ func scripts(dir string) ([]Script, error) {
 	return scripts, nil
 }
 
-// Parse finds the flags in a script's source.
+// Parse returns the Script for src. It takes the server's flags from the line that begins with "server".
 func Parse(name string, src []byte) Script {
 	s := Script{Name: name, Source: src}
 	for line := range strings.Lines(string(src)) {

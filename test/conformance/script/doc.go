@@ -59,8 +59,8 @@
 //	as USER COMMAND       plays a command with the user's token, and without one if there is none
 //	restart; kill         ends the server, cleanly or not, and starts it on the same data
 //
-// The player has its own watch of all keys. So a script that enables authentication must create the user auditor
-// with the role root, and log it in before the next write.
+// The player has its own watch of all keys, which runs as the user "auditor". So a script that enables authentication
+// must create that user with the role root, and log it in before the next write.
 //
 // A script's first command may be "server FLAG=VALUE ...": flags that the
 // server needs.

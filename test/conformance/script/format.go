@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// ttlTolerance is how many seconds a lease may have lost while its TTL still prints as "~granted".
+// ttlTolerance is in seconds. A remaining TTL this close to the granted TTL is printed as "~granted".
 const ttlTolerance = 10
 
 // printer formats messages as text. It uses reflection, so that no field is overlooked.
@@ -98,7 +98,7 @@ func unknown(m protoreflect.Message) []string {
 	return []string{fmt.Sprintf("unknown_fields=%x", m.GetUnknown())}
 }
 
-// message writes one line with the words in line and m's scalar fields. Nested messages follow, indented.
+// message writes one line: the given words, then the scalar fields of m. Nested messages follow, indented.
 func (pr *printer) message(margin string, line []string, m protoreflect.Message) {
 	var inner []func()
 	fields := m.Descriptor().Fields()
@@ -178,7 +178,7 @@ func (pr *printer) responseOp(margin string, op *pb.ResponseOp) {
 	pr.message(margin, append([]string{name}, headerOf(m)...), m.ProtoReflect())
 }
 
-// keyValue writes every field of a key-value pair; an unset value is not written.
+// keyValue formats all fields of a key-value pair. It leaves out a value that is not set.
 func (p *Player) keyValue(kv *mvccpb.KeyValue) string {
 	if kv == nil {
 		return "none"

@@ -198,7 +198,7 @@ func send[Req any, Resp proto.Message](p *Player, w *words, r Req,
 	return p.answer(resp, err), nil
 }
 
-// compact first waits for the watches to catch up. Otherwise timing would decide whether the compaction cancels them.
+// compact plays a compaction after the watches have caught up. Otherwise timing would decide whether the compaction cancels them.
 func (p *Player) compact(ctx context.Context, w *words) (string, error) {
 	r := &pb.CompactionRequest{Revision: w.nextNumber("revision"), Physical: w.flag("physical")}
 	if err := w.done(); err != nil {
@@ -213,7 +213,7 @@ func (p *Player) compact(ctx context.Context, w *words) (string, error) {
 	return late + p.answer(resp, err), nil
 }
 
-// rangeStream merges and checks the chunks by the rules in the API's documentation.
+// rangeStream calls RangeStream and merges the chunks of the response. It checks them against the rules in etcd's API documentation.
 func (p *Player) rangeStream(ctx context.Context, w *words) (string, error) {
 	r := w.rangeRequest()
 	if err := w.done(); err != nil {
@@ -310,7 +310,7 @@ func (p *Player) keepAlive(ctx context.Context, w *words) (string, error) {
 	return out, nil
 }
 
-// restart also ends the watches: their streams break with the server.
+// restart stops or kills the server and starts it again. It closes all watches first, because their streams would break.
 func (p *Player) restart(ctx context.Context, w *words, kill bool) (string, error) {
 	if err := w.done(); err != nil {
 		return "", err
@@ -318,7 +318,7 @@ func (p *Player) restart(ctx context.Context, w *words, kill bool) (string, erro
 	late := p.watch.settle(ctx, p)
 	seen := p.watch.auditor.lastRevision()
 	p.watch.closeAll()
-	// A start may be slower than a request.
+	// Drop the request's deadline, because starting a server may take longer.
 	if err := p.server.Restart(context.WithoutCancel(ctx), kill); err != nil {
 		return "", fmt.Errorf("script: restart: %w", err)
 	}

@@ -6,7 +6,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// switches are the words that need no value.
+// switches lists the named arguments that are written without "=value".
 var switches = map[string]bool{
 	"serializable": true, "keys_only": true, "count_only": true, "prev_kv": true,
 	"ignore_value": true, "ignore_lease": true, "physical": true, "taken": true, "keys": true,
@@ -125,7 +125,7 @@ func (p *Player) txnLine(r *pb.TxnRequest, line string, nested []string) error {
 	return syntaxErrorf("txn line %q", line)
 }
 
-// parseCompare keeps the operator "=" from being read as a named word.
+// parseCompare splits a compare into its arguments. Unlike parseWords, it does not mistake the operator "=" for a name=value pair.
 func (p *Player) parseCompare(line string) (*words, error) {
 	all, err := split(line)
 	if err != nil {

@@ -30,14 +30,14 @@ type watchState struct {
 	changed chan struct{} // closed and replaced whenever a stream received something
 }
 
-// open resets the watches and starts the auditor at a revision. 0 means the current revision.
+// open forgets all watches and starts ws.auditor, the watch of all keys, at revision start. 0 means the current revision.
 func (ws *watchState) open(p *Player, start int64) error {
 	ws.streams, ws.byName, ws.watches = map[string]*stream{}, map[string]*watch{}, nil
 	ws.changed = make(chan struct{})
 	return ws.audit(p, start)
 }
 
-// audit starts a new auditor at a revision, and keeps the events of the previous one.
+// audit replaces ws.auditor with a new watch of all keys from revision start. The new watch inherits the old one's events.
 func (ws *watchState) audit(p *Player, start int64) error {
 	var seen []*mvccpb.Event
 	if ws.auditor != nil {
@@ -110,7 +110,7 @@ func (ws *watchState) create(w *watch) error {
 	return nil
 }
 
-// settle waits until every watch has its expected events. It returns a BREACH line the first time that a watch is late.
+// settle waits until every watch has its expected events. It returns a BREACH line for a watch that times out, once per watch.
 func (ws *watchState) settle(_ context.Context, p *Player) string {
 	var late strings.Builder
 	timeout := settleTimeout
@@ -132,8 +132,8 @@ func (ws *watchState) settle(_ context.Context, p *Player) string {
 }
 
 // catchUp waits until the watches from past revisions have caught up, even those without events. Until then a compaction
-// would cancel them. A progress response proves that a stream has caught up. If none is expected, catchUp creates
-// one more watch: etcd sends its events only when the earlier watches have caught up.
+// would cancel them. A progress response proves that a stream has caught up. If etcd would not answer a progress request,
+// catchUp creates an extra watch instead. etcd sends events to that watch only after the earlier watches have caught up.
 func (ws *watchState) catchUp(ctx context.Context, p *Player) string {
 	late := ws.settle(ctx, p)
 	barrier := false
@@ -302,7 +302,7 @@ func (s *stream) handleProgress(resp *pb.WatchResponse) {
 	}
 }
 
-// entry is an item in a watch's log: an event, a response without events, or a breach.
+// entry is an item in a watch's log: an event, a response without events, or a violated guarantee (a breach).
 type entry struct {
 	event   *mvccpb.Event
 	control *pb.WatchResponse
@@ -318,7 +318,7 @@ type watch struct {
 	// dropped means that the client has cancelled the watch.
 	compacted, dropped bool
 	gaveUp, caughtUp   bool
-	due, audited       int // number of expected events, and of the auditor's events examined so far
+	due, audited       int // due counts the expected events; audited counts the events of watchState.auditor examined so far
 
 	created    *pb.WatchResponse
 	canceled   bool
@@ -331,7 +331,7 @@ type watch struct {
 	largest    int
 }
 
-// lastRevision may be called by the player's goroutine between requests.
+// lastRevision returns the revision of the last event. It takes no lock: the player's goroutine may call it between requests.
 func (w *watch) lastRevision() int64 { return w.last }
 
 // from returns the first revision whose events the watch must get.
@@ -342,7 +342,7 @@ func (w *watch) from() int64 {
 	return w.created.GetHeader().GetRevision() + 1
 }
 
-// settled reports whether the watch has all expected events, judged by the auditor's events.
+// settled reports whether w has received all expected events. It derives them from auditor, the watch of all keys.
 func (w *watch) settled(auditor *watch) bool {
 	if w.created == nil || w.created.Canceled || w.canceled || w.dropped || w.stream.err != nil {
 		return true

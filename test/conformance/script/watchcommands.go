@@ -59,7 +59,8 @@ func (p *Player) watchCreate(_ context.Context, w *words, _ []string) (string, e
 	return "BREACH: the watch was not created in time\n", nil
 }
 
-// named returns the watch with the given name, or nil. An unknown name is allowed: shrinking may have removed the watch.
+// named returns the watch that the next argument names, or nil. An unknown name is no error: package differ may have removed
+// the watch while it shortened the script.
 func (p *Player) named(w *words) (*watch, error) {
 	name := w.next("name of a watch")
 	return p.watch.byName[name], w.done()
@@ -78,7 +79,7 @@ func (p *Player) watchCancel(ctx context.Context, w *words, _ []string) (string,
 	return p.cancelWatch(ctx, target), nil
 }
 
-// cancelWatch waits for the events first: etcd drops those that a cancel overtakes.
+// cancelWatch cancels a watch after its expected events have arrived. etcd drops the unsent events of a cancelled watch.
 func (p *Player) cancelWatch(ctx context.Context, target *watch) string {
 	late := p.watch.settle(ctx, p)
 	target.dropped = true
@@ -188,7 +189,7 @@ func (p *Player) entry(e entry) string {
 }
 
 // progressIsDue reports whether etcd answers a progress request on s. The stream needs at least one watch,
-// and no watch may start in the future. The behavior is undefined if a compaction cancelled one of the watches.
+// and no watch may start at a future revision. If a compaction cancelled one of the watches, it returns defined=false.
 func (p *Player) progressIsDue(s *stream) (due, defined bool) {
 	due, defined = false, true
 	for _, w := range p.watch.watches {
@@ -262,7 +263,7 @@ func (p *Player) fragments(ctx context.Context, w *words, _ []string) (string, e
 		target.fragments > 0, target.largest > p.fragmentSizeLimit, target.unfinished), nil
 }
 
-// awaitRevision waits for something the server does by itself, such as an expiry.
+// awaitRevision waits until the store reaches a revision. Scripts use it for changes without a request, such as a lease expiry.
 func (p *Player) awaitRevision(_ context.Context, w *words, _ []string) (string, error) {
 	revision := w.nextNumber("revision")
 	if err := w.done(); err != nil {

@@ -15,7 +15,7 @@ func syntaxErrorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrSyntax, fmt.Sprintf(format, args...))
 }
 
-// split cuts a line into words. It keeps the quotes; literal removes them.
+// split cuts a line into words. It keeps the quotes, which the function literal removes later.
 func split(line string) ([]string, error) {
 	var words []string
 	var word strings.Builder
@@ -160,7 +160,7 @@ func (w *words) next(what string) string {
 
 func (w *words) bytes(what string) []byte { return w.literal(w.next(what)) }
 
-// optional takes an optional positional word as bytes.
+// optional consumes the next positional word and returns its bytes, or nil if no word is left.
 func (w *words) optional() []byte {
 	if len(w.pos) == 0 {
 		return nil

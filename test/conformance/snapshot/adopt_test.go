@@ -157,7 +157,8 @@ func checkRefused(t *testing.T, dir, says string, flags ...string) {
 	}
 }
 
-// TestAdoptRefused checks that Keelson refuses a directory that may lack acknowledged writes, or that it cannot move aside.
+// TestAdoptRefused checks that Keelson refuses an etcd directory that may lack acknowledged writes.
+// Keelson must also refuse if it cannot move etcd's files aside.
 func TestAdoptRefused(t *testing.T) {
 	dir := t.TempDir()
 	s := start(t, dir)
@@ -204,7 +205,7 @@ func TestAdoptRefused(t *testing.T) {
 	dir, _ = stoppedEtcd(t, 75)
 	files, err := filepath.Glob(filepath.Join(dir, "data", "member", "wal", "*.wal"))
 	if err != nil || len(files) == 0 {
-		t.Fatalf("%q, %v", files, err)
+		t.Fatalf("WAL files: %q, error %v; want at least one", files, err)
 	}
 	for _, size := range []int64{5000, 0} {
 		if err := os.Truncate(files[len(files)-1], size); err != nil {

@@ -49,10 +49,10 @@ func TestRestoreKeepsAuth(t *testing.T) {
 				t.Errorf("the own key: %v, %v", r, err)
 			}
 			if _, err := to.as(t, "u").Get(ctx, "secret"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
-				t.Errorf("another key: %v", err)
+				t.Errorf("get a forbidden key: %v, want ErrPermissionDenied", err)
 			}
 			if _, err := to.as(t, "").Get(ctx, "a"); !errors.Is(err, rpctypes.ErrUserEmpty) {
-				t.Errorf("without a login: %v", err)
+				t.Errorf("get without a login: %v, want ErrUserEmpty", err)
 			}
 			if _, err := to.as(t, "root").UserDelete(ctx, "u"); err != nil {
 				t.Error(err)

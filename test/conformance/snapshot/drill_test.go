@@ -27,7 +27,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// datastores returns a function for each datastore. It restores a snapshot and starts Keelson on it.
+// datastores returns a function for each kind of datastore. The function restores a snapshot there and starts Keelson on the result.
 func datastores(t *testing.T) map[string]func(t *testing.T, path string, flags ...string) *server {
 	t.Helper()
 	postgres := pg.Run(t, pg.Options{})
@@ -57,7 +57,8 @@ func sameTools(t *testing.T, path string) {
 	}
 }
 
-// filledEtcd starts an etcd with history, tombstones, leases and a compaction. from is the first revision with a comparable hash.
+// filledEtcd starts an etcd with history, tombstones, leases and a compaction.
+// It also returns the first revision after the compact revision. Hashes can be compared from that revision on.
 func filledEtcd(t *testing.T, seed uint64) (s *server, from int64) {
 	t.Helper()
 	return filledIn(t, t.TempDir(), seed)
@@ -104,7 +105,8 @@ func TestDrill(t *testing.T) {
 	}
 }
 
-// TestDrillBumped checks that --bump-revision has the same effect in both tools, and that both servers' snapshots preserve it.
+// TestDrillBumped checks that --bump-revision has the same effect in etcdutl and keelson.
+// Later snapshots of both servers must keep the raised revision.
 func TestDrillBumped(t *testing.T) {
 	original, _ := filledEtcd(t, 21)
 	saved, at := original.save(), original.revision()
@@ -123,13 +125,13 @@ func TestDrillBumped(t *testing.T) {
 			}
 			checkSame(t, k, start(t, restore(t, k.save())), bumped)
 			checkSame(t, e, restored(t, e.save()), bumped)
-			// Later writes must also agree: the versions of keys continue.
+			// The servers must also agree after more writes: each key's version continues from its restored value.
 			x, y := restored(t, e.save()), start(t, restore(t, k.save()))
 			for _, s := range []*server{x, y} {
 				s.change(rand.New(rand.NewPCG(22, 22)), 30)
 			}
 			checkSame(t, x, y, bumped+1)
-			// Bump again, each time with the other tool.
+			// Bump the revision again. Data that etcdutl bumped first is now bumped by keelson, and the reverse.
 			p, q := restored(t, x.save(), bump...), start(t, restore(t, y.save(), bump...))
 			checkSame(t, p, q, p.revision())
 		})
@@ -207,7 +209,7 @@ func (s *server) awaitSameRevision(with *server) {
 // catchUp waits until a member has applied all committed writes.
 func (s *server) catchUp() {
 	s.t.Helper()
-	if _, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte("none")}); err != nil { // linearizable
+	if _, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte("none")}); err != nil { // a linearizable read waits for them
 		s.t.Fatal(err)
 	}
 }
@@ -390,10 +392,10 @@ func TestDrillEmpty(t *testing.T) {
 	saved := k.save()
 	own, err := filepath.Glob(filepath.Join(dir, "keelson-*"))
 	if err != nil || len(own) != 1 {
-		t.Fatalf("%v, %v", own, err)
+		t.Fatalf("subdirectories of --snapshot-dir: %v, error %v; want one", own, err)
 	}
 	if left, err := os.ReadDir(own[0]); err != nil || len(left) != 0 {
-		t.Errorf("%v, %v", left, err)
+		t.Errorf("temporary files left: %v, error %v; want none", left, err)
 	}
 	sameTools(t, saved)
 	e := start(t, restore(t, saved))
@@ -401,9 +403,9 @@ func TestDrillEmpty(t *testing.T) {
 	checkSame(t, e, startBinary(t, "keelson", restoreBy(t, "keelson", e.save())), 1)
 	var s struct{ Revision int64 }
 	if err := json.Unmarshal(run(t, "keelson", "snapshot", "status", saved, "-w", "json"), &s); err != nil || s.Revision > 1 {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("snapshot status %+v, error %v; want a revision of at most 1", s, err)
 	}
 	if info, err := os.Stat(saved); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("%v, %v", info, err)
+		t.Errorf("snapshot file %v, error %v; want mode 0600", info, err)
 	}
 }

@@ -45,7 +45,7 @@ func run(t *testing.T, name string, args ...string) []byte {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s %q: %v\n%s", name, args, err, stderr.Bytes())
+		t.Fatalf("%s %q failed: %v\n%s", name, args, err, stderr.Bytes())
 	}
 	return out
 }
@@ -135,7 +135,7 @@ func status(t *testing.T, path string) (s etcdfile.Status) {
 func unmarshal(t *testing.T, b []byte, v any) {
 	t.Helper()
 	if err := json.Unmarshal(b, v); err != nil {
-		t.Fatalf("%s: %v", b, err)
+		t.Fatalf("decode %s: %v", b, err)
 	}
 }
 
@@ -144,7 +144,7 @@ func (s *server) keys(revision int64) []string {
 	s.t.Helper()
 	r, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: revision})
 	if err != nil {
-		s.t.Fatalf("revision %d: %v", revision, err)
+		s.t.Fatalf("Range at revision %d: %v", revision, err)
 	}
 	var all []string
 	for _, kv := range r.Kvs {
@@ -167,7 +167,7 @@ func (s *server) hash(revision int64) string {
 	s.t.Helper()
 	r, err := s.HashKV(s.t.Context(), &pb.HashKVRequest{Revision: revision})
 	if err != nil {
-		s.t.Fatalf("revision %d: %v", revision, err)
+		s.t.Fatalf("HashKV at revision %d: %v", revision, err)
 	}
 	return fmt.Sprintf("%08x at %d, compacted at %d", r.Hash, r.HashRevision, r.CompactRevision)
 }
@@ -213,7 +213,7 @@ func (s *server) change(rng *rand.Rand, n int) {
 	}
 }
 
-// grant grants the leases that change uses.
+// grant grants the leases 1 to 4, for use by s.change.
 func (s *server) grant() {
 	s.t.Helper()
 	for id := int64(1); id <= 4; id++ {

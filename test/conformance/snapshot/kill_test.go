@@ -37,7 +37,8 @@ func largeSnapshot(t *testing.T) (path string) {
 	})
 }
 
-// runAndKill runs a restore and kills it at random within 1.5 times its usual duration. It reports whether it finished first.
+// runAndKill starts a restore and kills it after a random delay of up to 1.5 times its usual duration.
+// It reports whether the restore finished before the kill.
 func runAndKill(t *testing.T, rng *rand.Rand, takes time.Duration, args []string) (ended bool) {
 	t.Helper()
 	cmd := exec.Command(tool(t, "keelson"), args...)
@@ -53,7 +54,7 @@ func runAndKill(t *testing.T, rng *rand.Rand, takes time.Duration, args []string
 		return false
 	}
 	if err != nil {
-		t.Fatalf("%v: %v\n%s", args, err, out.Bytes())
+		t.Fatalf("keelson %v failed: %v\n%s", args, err, out.Bytes())
 	}
 	return true
 }
@@ -76,10 +77,10 @@ func TestKilled(t *testing.T) {
 	whole := func() {
 		t.Helper()
 		if out := run(t, "keelson", "check", "--data-dir", data); !bytes.Contains(out, []byte("15000 keys")) || !bytes.HasPrefix(out, []byte("sound")) {
-			t.Fatalf("%s", out)
+			t.Fatalf("keelson check printed %s, want a sound store with 15000 keys", out)
 		}
 		if entries, err := os.ReadDir(wal); err != nil || len(entries) == 0 {
-			t.Fatalf("%v, %v", entries, err)
+			t.Fatalf("WAL directory has %v, error %v; want at least one file", entries, err)
 		}
 		if err := errors.Join(os.RemoveAll(data), os.RemoveAll(wal)); err != nil {
 			t.Fatal(err)
@@ -125,7 +126,7 @@ func TestKilledPostgres(t *testing.T) {
 	whole := func() {
 		t.Helper()
 		if out := run(t, "keelson", "check", "--datastore", server.URL("postgres")); !bytes.Contains(out, []byte("15000 keys")) || !bytes.HasPrefix(out, []byte("sound")) {
-			t.Fatalf("%s", out)
+			t.Fatalf("keelson check printed %s, want a sound store with 15000 keys", out)
 		}
 		if _, err := server.Query(t.Context(), "DROP SCHEMA keelson CASCADE"); err != nil {
 			t.Fatal(err)
@@ -182,14 +183,14 @@ func TestConcurrentRestores(t *testing.T) {
 				done++
 			case strings.Contains(string(r.out), "is running"), strings.Contains(string(r.out), "another process"), strings.Contains(string(r.out), "not empty"), strings.Contains(string(r.out), "already"):
 			default:
-				t.Errorf("%v: %s", r.err, r.out)
+				t.Errorf("restore failed with %v: %s; want success or a refusal because of another restore", r.err, r.out)
 			}
 		}
 		if done != 1 {
 			t.Errorf("%v: %d of 3 restores succeeded, want 1", place, done)
 		}
 		if out := run(t, "keelson", append([]string{"check"}, place...)...); !bytes.Contains(out, []byte("15000 keys")) {
-			t.Errorf("%s", out)
+			t.Errorf("keelson check printed %s, want 15000 keys", out)
 		}
 	}
 }

@@ -22,7 +22,7 @@ var many = flag.Int("keys", 20_000, "how many keys TestMany has")
 // valueSize is the size of each value in TestMany.
 const valueSize = 128
 
-// A server or a restore may use floor bytes of memory, plus perKey bytes for each key in its index.
+// The memory limit of a server or a restore, in bytes, is floor + perKey * (number of keys in its index).
 const (
 	perKey = 700
 	floor  = 200 << 20
@@ -135,7 +135,7 @@ func measured(t *testing.T, name string, args ...string) (c cost) {
 		case err := <-ended:
 			looks.Stop()
 			if c.took = time.Since(begun); err != nil || c.peak == 0 {
-				t.Fatalf("%s %q: %v, %d bytes\n%s", name, args, err, c.peak, out.Bytes())
+				t.Fatalf("%s %q: error %v, peak memory %d bytes; want success and a peak above 0\n%s", name, args, err, c.peak, out.Bytes())
 			}
 			return c
 		case <-looks.C:

@@ -68,7 +68,8 @@ func startTogether(t *testing.T, some ...*memberConfig) (members []*server) {
 	return members
 }
 
-// checkRejected starts a member that must not serve. It kills the member once its log and the logs of others contain the text.
+// checkRejected starts a member that must not serve. It waits until this member and the others have logged the given text,
+// then kills the member.
 func (o *memberConfig) checkRejected(what string, others ...*server) {
 	o.t.Helper()
 	c := exec.CommandContext(o.t.Context(), tool(o.t, "keelson"), append([]string{
@@ -126,7 +127,7 @@ func TestMismatchedRestore(t *testing.T) {
 	all[2].checkRejected(elsewhere)
 	for i, m := range members {
 		if r, err := m.Range(t.Context(), &pb.RangeRequest{Key: []byte("later")}); err != nil || r.Count > 0 {
-			t.Errorf("m%d has %v, %v", i, r, err)
+			t.Errorf("m%d returned %v, error %v; want no key from the later snapshot", i, r, err)
 		}
 	}
 	all[2].restore(saved)

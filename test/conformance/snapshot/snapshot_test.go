@@ -92,18 +92,18 @@ func sameStatus(t *testing.T, path string) etcdfile.Status {
 func checkSame(t *testing.T, a, b *server, from int64) {
 	t.Helper()
 	if a.revision() != b.revision() {
-		t.Fatalf("revisions %d and %d", a.revision(), b.revision())
+		t.Fatalf("revisions %d and %d, want them equal", a.revision(), b.revision())
 	}
 	for r := from; r <= a.revision(); r++ {
 		if x, y := a.keys(r), b.keys(r); !slices.Equal(x, y) {
-			t.Fatalf("at revision %d:\n%q\n%q", r, x, y)
+			t.Fatalf("the keys differ at revision %d:\n%q\n%q", r, x, y)
 		}
 		if x, y := a.hash(r), b.hash(r); x != y {
-			t.Errorf("hash %s, and %s", x, y)
+			t.Errorf("the hashes differ: %s, and %s", x, y)
 		}
 	}
 	if x, y := a.leases(), b.leases(); !slices.Equal(x, y) {
-		t.Errorf("leases:\n%q\n%q", x, y)
+		t.Errorf("the leases differ:\n%q\n%q", x, y)
 	}
 }
 
@@ -160,7 +160,7 @@ func (s *server) fillBuckets() {
 	if _, err := s.Alarm(s.t.Context(), &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 7, Alarm: pb.AlarmType_NOSPACE}); err != nil {
 		s.t.Fatal(err)
 	}
-	// A learner that was removed, and one that stays.
+	// Add two learners, and remove the first one again.
 	gone := s.learner("http://127.0.0.1:1", "http://127.0.0.1:2")
 	if _, err := s.MemberRemove(s.t.Context(), &pb.MemberRemoveRequest{ID: gone}); err != nil {
 		s.t.Fatal(err)
@@ -236,7 +236,7 @@ func TestWritten(t *testing.T) {
 	sameStatus(t, path)
 	s := start(t, restore(t, path))
 	if s.revision() != last {
-		t.Errorf("revision %d", s.revision())
+		t.Errorf("revision %d, want the last one written", s.revision())
 	}
 	for r := int64(compact); r <= last; r++ {
 		want := history[r]
@@ -254,10 +254,10 @@ func TestWritten(t *testing.T) {
 		}
 	}
 	if got := s.leases(); len(got) != 2 {
-		t.Errorf("%q", got)
+		t.Errorf("leases %q, want 2", got)
 	}
 	if r, err := s.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 2}); err != nil || r.GrantedTTL != 6000 || r.TTL > 3000 {
-		t.Errorf("%v, %v", r, err)
+		t.Errorf("lease 2: %v, error %v; want a granted TTL of 6000 and at most 3000 left", r, err)
 	}
 }
 
@@ -274,7 +274,7 @@ func TestAuth(t *testing.T) {
 	}}
 	s := start(t, restore(t, write(t, m, func(func(etcdfile.Row)) {})))
 	if _, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a")}); rpctypes.Error(err) != rpctypes.ErrUserEmpty {
-		t.Errorf("without a user: %v", err)
+		t.Errorf("Range without a user: %v, want ErrUserEmpty", err)
 	}
 	var r struct {
 		Enabled  bool   `json:"enabled"`
@@ -282,7 +282,7 @@ func TestAuth(t *testing.T) {
 	}
 	unmarshal(t, run(t, "etcdctl", "--endpoints", s.Endpoint(), "--user", "root:secret", "auth", "status", "--write-out", "json"), &r)
 	if !r.Enabled || r.Revision != 5 {
-		t.Errorf("%+v", r)
+		t.Errorf("auth status %+v, want enabled at revision 5", r)
 	}
 }
 
@@ -329,7 +329,8 @@ func TestBumped(t *testing.T) {
 	}
 }
 
-// TestUnfinishedCompaction reads a file with a scheduled compaction. etcdfile must keep the same rows as etcd does at startup.
+// TestUnfinishedCompaction reads a file whose compaction was scheduled but not finished.
+// etcdfile must keep the same rows as etcd, which finishes the compaction at startup.
 func TestUnfinishedCompaction(t *testing.T) {
 	s := start(t, t.TempDir())
 	s.grant()

@@ -1,5 +1,6 @@
-// A client that is not written in Go: it logs in, reads and writes, watches, takes a lock and runs for election. It prints what it has seen as JSON.
-// Arguments: the address of the server, a user, the user's password, and the prefix of the keys that the user may have.
+// This client tests a library that is not written in Go. It logs in, reads, writes, watches, takes a lock and runs for election.
+// It prints the results as JSON.
+// Arguments: the server's address, a user, the user's password, and the key prefix that the user may access.
 const { Etcd3 } = require('etcd3');
 
 const [address, username, password, prefix] = process.argv.slice(2);
