@@ -40,7 +40,7 @@ type Replica interface {
 
 	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only if it
 	// exceeds the other servers' timeout. Requests to this server then block, and another server may become leader. After the stall
-	// Halted returns a new channel. It returns nil for a single server.
+	// Halted returns a new channel. It returns nil before the log has started.
 	Halted() <-chan struct{}
 }
 

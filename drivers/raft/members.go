@@ -41,13 +41,16 @@ type Status struct {
 }
 
 // Status returns the current Raft state.
-func (l *Log) Status(ctx context.Context) (s Status, err error) {
+func (l *Log) Status(ctx context.Context) (Status, error) {
 	n := l.node.Load()
 	if n == nil {
 		return Status{}, nil
 	}
-	err = n.do(ctx, func() { s = n.status() })
-	return s, err
+	var s Status
+	if err := n.do(ctx, func() { s = n.status() }); err != nil {
+		return Status{}, err // the loop may still write s
+	}
+	return s, nil
 }
 
 // Applied returns the index of the last applied Raft entry, or 0 before Start. It does not block.
