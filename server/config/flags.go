@@ -161,8 +161,8 @@ func (f *flags) clustering(o *Options) {
 	f.uint64(&o.SnapshotCount, "snapshot-count", "The number of Raft entries after which the Raft log is cut.")
 	f.uint64(&o.SnapshotCatchUpEntries, "snapshot-catchup-entries", "The number of Raft entries that stay for slow followers when the Raft log is cut.")
 	f.text(&o.WALDir, "wal-dir", "A separate directory for the Raft log, for example on another disk.")
-	f.duration(&o.RaftReadTimeout, "raft-read-timeout", "Read timeout of connections between members (at least 5s).")
-	f.duration(&o.RaftWriteTimeout, "raft-write-timeout", "Write timeout of connections between members (at least 5s).")
+	f.duration(&o.RaftReadTimeout, "raft-read-timeout", "Accepted, but has no effect.")
+	f.duration(&o.RaftWriteTimeout, "raft-write-timeout", "Accepted, but has no effect.")
 	f.duration(&o.CorruptCheckTime, "corrupt-check-time", "The interval at which the leader compares the data of all members. Each member reads all of its data for that. 0: never.")
 	f.duration(&o.CompactHashCheckTime, "compact-hash-check-time", "How often the leader checks whether there was a compaction. After one it compares the members' data. See CompactHashCheck in --feature-gates.")
 }
@@ -234,8 +234,8 @@ func (f *flags) compaction(o *Options) {
 	f.text(&o.AutoCompactionMode, "auto-compaction-mode", "The unit of --auto-compaction-retention: 'periodic' (time) or 'revision'.")
 	f.text(&o.AutoCompactionRetention, "auto-compaction-retention",
 		"How much history a compaction keeps: a duration or a number of hours in mode periodic, a number of revisions in mode revision. 0: no compaction.")
-	f.int(&o.CompactionBatchLimit, "compaction-batch-limit", "The largest number of revisions that a compaction deletes at once. 0: 1000.")
-	f.duration(&o.CompactionSleepInterval, "compaction-sleep-interval", "The pause before a compaction deletes more. 0: 10ms.")
+	f.int(&o.CompactionBatchLimit, "compaction-batch-limit", "Accepted, but has no effect: the server paces a compaction itself.")
+	f.duration(&o.CompactionSleepInterval, "compaction-sleep-interval", "Accepted, but has no effect: the server paces a compaction itself.")
 }
 
 func (f *flags) unsafe(o *Options) {

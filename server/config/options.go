@@ -93,7 +93,7 @@ type Options struct {
 	SnapshotCount uint64 `json:"snapshot-count"`
 	// SnapshotCatchUpEntries is how many entries from before a snapshot Raft keeps, so that slow followers can catch up.
 	SnapshotCatchUpEntries uint64 `json:"snapshot-catchup-entries"`
-	// RaftReadTimeout and RaftWriteTimeout are the timeouts for one read and one write on a connection between members.
+	// RaftReadTimeout and RaftWriteTimeout are accepted, but have no effect.
 	RaftReadTimeout  time.Duration `json:"-"`
 	RaftWriteTimeout time.Duration `json:"-"`
 
@@ -136,7 +136,7 @@ type Options struct {
 	// read: as a duration (a bare number counts hours), or as a number of revisions. "0" compacts nothing.
 	AutoCompactionMode      string `json:"auto-compaction-mode"`
 	AutoCompactionRetention string `json:"auto-compaction-retention"`
-	// CompactionBatchLimit is how many compacted revisions one batch deletes. CompactionSleepInterval is the pause between batches.
+	// CompactionBatchLimit and CompactionSleepInterval are accepted, but have no effect.
 	CompactionBatchLimit    int           `json:"compaction-batch-limit"`
 	CompactionSleepInterval time.Duration `json:"compaction-sleep-interval"`
 	// CompactHashCheckTime and CorruptCheckTime are how often members compare their hashes.
