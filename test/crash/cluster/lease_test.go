@@ -40,7 +40,7 @@ func (d *drill) keepLease(home int, members []int) {
 	err := d.until("a lease to keep", func(ctx context.Context) error {
 		k.renewed = time.Now()
 		err := d.send(ctx, home, &pb.LeaseGrantRequest{ID: k.lease, TTL: keptTTL})
-		if err != nil && !history.Is(err, rpctypes.ErrGRPCDuplicateKey) {
+		if err != nil && !history.Is(err, rpctypes.ErrGRPCLeaseExist) {
 			return err
 		}
 		return d.send(ctx, home, &pb.PutRequest{Key: []byte(k.key), Value: []byte("kept"), Lease: k.lease})
