@@ -82,7 +82,7 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options) error {
 	switch own, taken := exists(filepath.Join(c.Dir, "member", "keelson.db")), exists(file+takeover.Suffix); {
 	case c.Dir != "" && own && taken:
 		return fmt.Errorf("%s has two stores, in member and in state.db%s: move one of them away", c.Dir, takeover.Suffix)
-	case c.Dir != "" && !own && (exists(file) || taken):
+	case c.Dir != "" && (exists(file) || taken):
 		t.File = file
 	case c.Postgres != "" && o.DatastoreName == config.Default().DatastoreName:
 		t.Postgres, store = postgres.Options{URL: c.Postgres, PasswordFile: o.DatastorePasswordFile}, &o.DatastoreName

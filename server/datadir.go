@@ -18,8 +18,13 @@ const Restoring = "restoring"
 // unfinished restore.
 func DatabasePath(dataDir string) (string, error) {
 	dir := filepath.Join(dataDir, "member")
+	if _, err := os.Stat(filepath.Join(dir, databaseName)); err != nil {
+		if taken := filepath.Join(dataDir, "state.db.keelson"); isDir(taken) {
+			return "", fmt.Errorf("%s is kine's directory: Keelson's data directory is %s", dataDir, taken)
+		}
+	}
 	for _, foreign := range []string{"snap", "wal"} {
-		if info, err := os.Stat(filepath.Join(dir, foreign)); err == nil && info.IsDir() {
+		if isDir(filepath.Join(dir, foreign)) {
 			if _, err := os.Stat(filepath.Join(dir, databaseName)); err == nil {
 				return "", fmt.Errorf("the data directory %s holds data of Keelson (%s) and of an etcd (%s), which must have been started on it later: decide which data you need, and move the others away", dataDir, filepath.Join("member", databaseName), filepath.Join("member", foreign))
 			}
@@ -71,4 +76,9 @@ func guard(dataDir string) error {
 	}
 	_, err = f.WriteString(guardText)
 	return errors.Join(err, f.Close())
+}
+
+func isDir(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
 }

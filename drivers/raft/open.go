@@ -157,9 +157,9 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 // valid once Start calls net. After it turns false, it stays false across restarts.
 func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
-// isUnbegun reports whether w has received no entry since Bootstrap. A stored vote does not count as an entry. It returns false if
+// awaitsFirstEntry reports whether w has received no entry since Bootstrap. A stored vote does not count as an entry. It returns false if
 // this member is the only voter, as after Log.Found.
-func isUnbegun(w *wal.WAL) (bool, error) {
+func awaitsFirstEntry(w *wal.WAL) (bool, error) {
 	snap, err := w.Snapshot()
 	if err != nil {
 		return false, err
@@ -184,7 +184,7 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 	if l.known.diverged != nil {
 		return nil, l.known.diverged
 	}
-	unbegun, err := isUnbegun(w)
+	unbegun, err := awaitsFirstEntry(w)
 	if err != nil {
 		return nil, err
 	}

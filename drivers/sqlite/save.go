@@ -43,8 +43,8 @@ const (
 	// Run. At stopLimit, appends fail unless a save succeeds. Check can delay saves until the WAL reaches stopLimit.
 	hardLimit = 4
 	stopLimit = 16
-	// An append retries a failed save when the WAL has grown by CheckpointBytes/retryAfter.
-	retryAfter = 4
+	// An append retries a failed save when the WAL has grown by CheckpointBytes/retryDivisor.
+	retryDivisor = 4
 	// A save syncs after writesPerSync writes to keep the disk's queue short. A sync of the Raft log waits in the same queue.
 	writesPerSync = 512
 
@@ -413,7 +413,7 @@ func (s *saver) report(err error) {
 	s.failed = err != nil
 	s.mu.Unlock()
 	if err != nil {
-		s.retryAt.Store(s.size.Load() + s.log.opts.CheckpointBytes/retryAfter)
+		s.retryAt.Store(s.size.Load() + s.log.opts.CheckpointBytes/retryDivisor)
 	} else {
 		s.retryAt.Store(0)
 	}

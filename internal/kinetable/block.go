@@ -34,6 +34,8 @@ type Status struct {
 	Searched []string
 	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
 	PublicBlocked bool
+	// Shadowed reports whether Schema is named after the role, and a later schema in the search path has a table kine.
+	Shadowed bool
 }
 
 // blockedText is the error that kine gets when it writes to a blocked table.
@@ -92,7 +94,9 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	if err == nil && d.dialect == Postgres {
 		var path string
 		err = d.db.QueryRowContext(ctx, `SELECT lower(replace(current_setting('search_path'), '$user', current_user)),
-			EXISTS (SELECT FROM pg_tables WHERE schemaname = 'public' AND tablename = 'keelson_takeover')`).Scan(&path, &s.PublicBlocked)
+			EXISTS (SELECT FROM pg_tables WHERE schemaname = 'public' AND tablename = 'keelson_takeover'),
+			EXISTS (SELECT FROM pg_tables WHERE tablename = 'kine' AND current_schema() = current_user
+				AND schemaname = ANY ((current_schemas(false))[2:]))`).Scan(&path, &s.PublicBlocked, &s.Shadowed)
 		s.Searched = strings.FieldsFunc(path, func(r rune) bool { return r == ',' || r == '"' || r == ' ' })
 	}
 	if err == nil && blocked {

@@ -40,6 +40,8 @@ func (s *site) copy(ctx context.Context, open opener) error {
 	c := &copier{site: s, written: xxhash.New(), logged: start}
 	if s.status.Revision > 0 {
 		s.Logger.Info("taking over kine's data", "revision", s.status.Revision, "store", s.store.name())
+	} else {
+		s.Logger.Info("kine has no data here: creating an empty store", "store", s.store.name())
 	}
 	var failed error // kept separately, because View labels every error as a read error
 	err := s.table.View(ctx, func(v *kinetable.View) error {

@@ -73,6 +73,13 @@ func newSchema(o Options, kineSchema string) schema {
 
 // findSchema returns the store that belongs to kine's table.
 func (s *site) findSchema(ctx context.Context) (store, error) {
+	if s.status.Shadowed && !s.status.Exists {
+		return nil, fmt.Errorf("the role's own schema %s hides kine's table: add search_path to the URL, with only the schema that has your data", s.status.Schema)
+	}
+	hashed := newSchema(s.Options, s.status.Schema+".") // the dot is invalid in a name, so newSchema uses a hash
+	if has, err := hashed.exists(ctx); has || err != nil {
+		return hashed, err
+	}
 	usual := newSchema(s.Options, "public")
 	hasUsual, err := usual.exists(ctx)
 	if err != nil || hasUsual && s.status.Schema == usual.name() {
@@ -84,7 +91,7 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err
 		}
-		own = newSchema(s.Options, s.status.Schema+".") // the dot makes the name invalid, so newSchema uses a hashed name
+		own = hashed
 	}
 	if !hasUsual || own.name() == usual.name() || s.status.Exists || s.status.PublicBlocked || s.IfThere {
 		return own, nil

@@ -69,9 +69,6 @@ func (s *site) findFile() (string, error) {
 		case s.IfThere:
 			return "", err
 		}
-		if _, err := os.Stat(directory{path: filepath.Dir(path)}.database()); err == nil {
-			return "", fmt.Errorf("%s is a data directory of Keelson: serve it with keelson --data-dir, or choose another directory", filepath.Dir(path))
-		}
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			return "", err
 		}
@@ -79,7 +76,7 @@ func (s *site) findFile() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if err := errors.Join(f.Close(), syncdir.Strict(filepath.Dir(filepath.Dir(path)))); err != nil {
+		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(filepath.Dir(path)))); err != nil {
 			return "", err
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"path/filepath"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -79,6 +80,11 @@ func (s *site) takeOver(ctx context.Context) error {
 		return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's, drop the table kine", s.store.name())
 	case phase == kinetable.Owned && s.status.Exists:
 		return nil
+	}
+	if s.File != "" && !s.hasStore {
+		if has, _ := (directory{path: filepath.Dir(s.File)}).exists(ctx); has {
+			return fmt.Errorf("%s is a data directory of Keelson: move %s or the directory member away", filepath.Dir(s.File), filepath.Base(s.File))
+		}
 	}
 	if s.status.Exists && s.status.Phase == kinetable.Free {
 		if err := s.table.Unused(ctx); err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/server"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -304,8 +305,17 @@ func TestRoleNamedKeelson(t *testing.T) {
 	d.Fill(t, 3)
 	rows := d.Rows(t)
 	block(t, d)
-	kt.Equal(t, run(t, d), run(t, d))
+	store := run(t, d)
+	kt.Equal(t, run(t, d), store)
 	kt.Equal(t, d.Rows(t), rows)
+	// A plain server creates an empty store in the role's own schema.
+	log, err := postgres.Open(kt.Context(t), options(d).Postgres)
+	kt.OK(t, err)
+	kt.OK(t, log.Close())
+	_, err = Run(kt.Context(t), options(d))
+	kt.Fails(t, err, "hides kine's table")
+	d.URL += "&search_path=public"
+	kt.Equal(t, run(t, d), store)
 	r, err := Release(kt.Context(t), options(d))
 	kt.OK(t, err)
 	kt.Equal(t, r.Revision, 4)
@@ -317,6 +327,10 @@ func TestNoEmptyStoreBesideAnother(t *testing.T) {
 	inside := kt.Database{File: filepath.Join(run(t, kt.File(t)), "state.db")}
 	_, err := Run(kt.Context(t), options(inside))
 	kt.Fails(t, err, "is a data directory")
+	_, err = Run(kt.Context(t), options(inside)) // now the file exists
+	kt.Fails(t, err, "is a data directory")
+	_, err = server.DatabasePath(filepath.Dir(filepath.Dir(inside.File)))
+	kt.Fails(t, err, "is kine's directory")
 
 	d := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
 	log, err := postgres.Open(kt.Context(t), options(d).Postgres)
