@@ -24,7 +24,7 @@ var (
 	seed   = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
 )
 
-// keptRevisions is how much of the checked history is kept for verifyReplay.
+// keptRevisions is the number of already checked revisions that are kept for verifyReplay.
 const keptRevisions = 20_000
 
 // crasher repeatedly kills a server and checks its data.
@@ -103,7 +103,7 @@ func TestTerminate(t *testing.T) {
 	}
 }
 
-// crash runs one round: it starts the server, verifies the previous round, starts the load and calls end.
+// crash runs one round: it starts the server, verifies the previous round and starts the load. Then it calls end to stop the server.
 func (c *crasher) crash(ctx context.Context, end func() error) error {
 	if err := c.startAndVerify(ctx); err != nil {
 		return err
@@ -360,7 +360,7 @@ func (c *crasher) finish(ctx context.Context) error {
 	return checkStore(ctx, c.srv)
 }
 
-// awaitExpiry waits for the abandoned leases to expire.
+// awaitExpiry waits for the expiry of the leases that the load does not renew.
 func (c *crasher) awaitExpiry(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()

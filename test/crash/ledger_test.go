@@ -57,7 +57,7 @@ type leaseState struct {
 	ttl time.Duration
 	// renewed is when the last answered renewal was sent. The lease must not expire before renewed+ttl.
 	renewed time.Time
-	// left is the most time that the lease can have left, counted from the time at.
+	// left is an upper limit on the lease's remaining time. The field at is the moment from which it counts.
 	left time.Duration
 	at   time.Time
 	// unsure is set if a grant or revocation had no answer, so the lease may or may not exist.

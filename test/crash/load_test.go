@@ -77,7 +77,7 @@ func (l *load) run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// failed turns the error of a request into errEnded if the server was ended.
+// failed returns errEnded if the test is stopping the server. Otherwise it wraps the request's error.
 func (l *load) failed(what string, err error) error {
 	if l.ending.Load() {
 		return errEnded
@@ -185,7 +185,7 @@ func (l *load) put(ctx context.Context, known map[string]int64, e effect) error 
 	return err
 }
 
-// guarded is a create or an update as kube-apiserver sends it.
+// guarded creates or updates a key as kube-apiserver does: in a transaction that compares the key's mod revision.
 func (l *load) guarded(ctx context.Context, known map[string]int64, e effect) error {
 	rev, err := l.change([]effect{e}, func() (int64, map[string]*kv, error) {
 		resp, err := l.client.Txn(ctx).

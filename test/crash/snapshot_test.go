@@ -20,7 +20,7 @@ import (
 // snapshotKeys is the number of 100 kB values in TestFullDiskSnapshot.
 const snapshotKeys = 60
 
-// fillBut fills the disk but leaves room bytes free.
+// fillBut fills the disk almost completely. room is the number of bytes that stay free.
 func fillBut(t *testing.T, path string, room int64) {
 	t.Helper()
 	fill(t, path)
@@ -45,7 +45,7 @@ func saveSnapshot(ctx context.Context, client *clientv3.Client, path string) err
 	return os.WriteFile(path, b, 0o600)
 }
 
-// files lists the files under dir, except the ballast.
+// files lists the files under dir, except the ballast file that fills the disk.
 func files(t *testing.T, dir string) (all []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
@@ -113,7 +113,7 @@ func TestFullDiskSnapshot(t *testing.T) {
 			t.Errorf("with %d bytes: %v, %s", room, err, out)
 		}
 		left, err := os.ReadDir(disk)
-		if err != nil || len(left) != 2 { // the ballast, and the directory for snapshots
+		if err != nil || len(left) != 2 { // the file that fills the disk, and the directory for snapshots
 			t.Errorf("with %d bytes: there is %v left, %v", room, left, err)
 		}
 	}
@@ -126,7 +126,7 @@ func TestFullDiskSnapshot(t *testing.T) {
 		}
 		out, err := exec.CommandContext(t.Context(), srv.binary, "check", "--data-dir", data).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), fmt.Sprintf(" %d keys", snapshotKeys)) {
-			t.Errorf("%s: %v, %s", data, err, out)
+			t.Errorf("keelson check of %s: error %v, output %s; want success with all keys of the snapshot", data, err, out)
 		}
 	}
 }

@@ -84,7 +84,7 @@ func TestVersionsInCluster(t *testing.T) {
 	}
 }
 
-// addKeys checks that the server has exactly the keys of the earlier calls, and adds more.
+// addKeys checks that the server has exactly the keys that earlier calls of addKeys wrote. Then it adds more keys.
 func addKeys(t *testing.T, s *server, calls int) {
 	t.Helper()
 	const each = 50

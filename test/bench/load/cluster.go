@@ -21,8 +21,8 @@ type target int
 
 const (
 	everywhere target = iota
-	atLeader          // without a cluster: the first server
-	atFollower        // without a cluster: the last server
+	atLeader          // the leader, or the first server if there is no cluster
+	atFollower        // a follower, or the last server if there is no cluster
 )
 
 // at returns the indexes of the selected servers.

@@ -18,14 +18,14 @@ const (
 	quietTick    = 100 * time.Millisecond
 )
 
-// diskWrites are writes of 1 KiB on new keys.
+// diskWrites describes a load that writes values of 1 KiB to new keys.
 type diskWrites struct {
 	clients int
 	name    string // the operation's name
 	op      func(*writes, *Values) operation
 }
 
-// disk counts the bytes written to disk for w until the server is quiet.
+// disk returns a load that performs w and counts the bytes written to disk, until the server has stopped writing.
 // A second figure also counts the shutdown, so it includes deferred writes. With several servers, the figures are their mean.
 func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	name, total := fmt.Sprintf("disk-%d.%s", w.clients, w.name), diskPutsOne

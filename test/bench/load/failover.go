@@ -18,7 +18,7 @@ import (
 const (
 	failoverKills   = 10
 	failoverClients = 9                      // three per member
-	failoverAttempt = 100 * time.Millisecond // then a client tries the next member
+	failoverAttempt = 100 * time.Millisecond // timeout of one attempt, after which the client tries the next member
 	failoverPause   = 5 * time.Millisecond   // a client's pause after each attempt
 	failoverRest    = 2 * time.Second        // how long the complete cluster runs before the next kill
 )
@@ -171,7 +171,7 @@ func (f *failoverRun) kill(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := f.awaitWrite(ctx); err != nil { // a gap begins with a write
+	if err := f.awaitWrite(ctx); err != nil { // the time without writes is measured from this write
 		return 0, err
 	}
 	f.gap.begin()
@@ -218,7 +218,7 @@ func (n *node) restart(ctx context.Context, at int) error {
 type gap struct {
 	mu          sync.Mutex
 	last        time.Time     // the last success
-	longest     time.Duration // since begin, up to the last success
+	longest     time.Duration // the longest gap that has ended since begin was called
 	nextSuccess chan struct{} // closed by the next success; nil when nobody waits
 }
 

@@ -58,7 +58,7 @@ func large(ctx context.Context, r *Run) (Figures, error) {
 	return figures, n.maintain(ctx, figures)
 }
 
-// fillLarge writes each object twice, and reads the memory that the server has then.
+// fillLarge writes each object twice, and then measures the server's memory.
 func (r *Run) fillLarge(ctx context.Context, total int, figures Figures) error {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -90,7 +90,7 @@ func (r *Run) fillLarge(ctx context.Context, total int, figures Figures) error {
 	return err
 }
 
-// maintain compacts, defragments and saves the store, and measures the longest put meanwhile.
+// maintain runs a compaction, a defragmentation and a snapshot. It measures the latency of the slowest put during each.
 func (n *node) maintain(ctx context.Context, figures Figures) error {
 	client, address := n.conns[0].Client, "http://"+n.procs[0].Client
 	revision, err := n.revision(ctx)
@@ -143,7 +143,7 @@ func (n *node) longestPut(ctx context.Context, do func(context.Context) error) (
 	for {
 		before := time.Now()
 		_, err := writer.Put(ctx, "/bench/pause", "x")
-		for errors.Is(err, rpctypes.ErrTimeout) { // the pause is over when a put succeeds
+		for errors.Is(err, rpctypes.ErrTimeout) { // retry, so that the latency covers the whole time in which puts were blocked
 			_, err = writer.Put(ctx, "/bench/pause", "x")
 		}
 		if err != nil {

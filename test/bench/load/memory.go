@@ -35,7 +35,7 @@ func memory(ctx context.Context, r *Run) (Figures, error) {
 }
 
 // lifecycle creates listKeys keys and reads the resident memory.
-// Then it lists, updates and deletes the keys, and reads the anonymous memory.
+// Then it lists, updates and deletes the keys, and reads the anonymous memory (the resident memory without mapped files).
 func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -68,7 +68,7 @@ func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 }
 
 // memoryOfMembers reads the members' resident memory after listKeys creates, and again after many updates without a compaction.
-// It verifies the keys last, because that would affect the measurement.
+// It verifies the keys last, because reading them would affect the measurement.
 func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {

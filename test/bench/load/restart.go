@@ -20,7 +20,7 @@ const (
 
 var configmaps = keyspace{resource: "configmaps", namespaces: 100}
 
-// restart starts the server on a million keys. It measures the time to the first answer, and then the memory.
+// restart starts a server that holds a million keys. It measures the time to the first answer, and then the memory.
 // The first round puts the keys, and later rounds reuse the data.
 func restart(ctx context.Context, r *Run) (Figures, error) {
 	total, err := r.filled(ctx)
@@ -43,13 +43,13 @@ func restart(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"restart.memory": rss.largest, "restart.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, nil
 }
 
-// startBig starts the server on the kept data and waits until it serves the last key.
+// startBig starts the server on the data in r.Keep and waits until it serves the last key.
 func (r *Run) startBig(ctx context.Context, total int) (*node, error) {
 	last := total - 1
 	return r.start(ctx, r.keptData(), known{key: configmaps.key(last), value: r.Values.at(last, 0, bigValue)})
 }
 
-// verifyBig checks the number of the kept keys and a sample of their values.
+// verifyBig checks the key count and a sample of the values of the data in r.Keep.
 func (r *Run) verifyBig(ctx context.Context, n *node, total int) error {
 	ws := &writes{keys: configmaps, size: bigValue, clients: bigClients}
 	all := &outcome{done: total, least: total / bigClients}

@@ -193,7 +193,7 @@ func (n *node) awaitOne(ctx context.Context, at int, k known) error {
 	return poll(ctx, n.procs[at], 2*time.Millisecond, func() error { return n.ask(ctx, at, k) })
 }
 
-// poll waits for the server's port, and calls try until it succeeds or returns ErrWrong.
+// poll waits until the server's port is open. Then it calls try until try succeeds or returns ErrWrong.
 func poll(ctx context.Context, p *server.Process, interval time.Duration, try func() error) error {
 	var lastErr error
 	tick := time.NewTicker(interval)
@@ -206,7 +206,7 @@ func poll(ctx context.Context, p *server.Process, interval time.Duration, try fu
 			return server.ErrExited
 		case <-tick.C:
 		}
-		// A plain dial first: gRPC would wait a second after its first failure.
+		// Test the port with plain TCP first. After a failed dial, gRPC would wait a second before it tries again.
 		conn, err := net.Dial("tcp", p.Client)
 		if err != nil {
 			lastErr = err

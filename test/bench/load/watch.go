@@ -25,7 +25,7 @@ type watcher struct {
 	events clientv3.WatchChan
 
 	count      int
-	sum        uint64  // sum of mix over the events
+	sum        uint64  // checksum of the events; see mix
 	last       int64   // revision of the last event
 	byKey      []int64 // with prevKV: the last revision seen for each key, or 0
 	finishedAt time.Time
@@ -219,7 +219,7 @@ func watchPrefixes(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"watch-1000.rate": out.rate(), "watch-1000.lag": lag.Seconds()}, nil
 }
 
-// endAll writes the marker of every prefix.
+// endAll writes the marker key under every prefix. The marker tells the prefix's watcher that the writes have ended.
 func (ws *writes) endAll(ctx context.Context, r *Run, n *node) error {
 	p := plan{clients: watchWriters, ops: ws.keys.namespaces / watchWriters}
 	_, err := r.drive(ctx, n, p, func(ctx context.Context, w *worker) error {

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	startSettle = 500 * time.Millisecond // for files that a server prepares in the background
+	startSettle = 500 * time.Millisecond // time for a new server to prepare its files in the background
 	writtenPuts = 50_000
 	writtenIdle = 6 * time.Second // idle time before the data directory is measured
 	slowPuts    = 300
@@ -24,7 +24,7 @@ type metered struct {
 	begin server.IO
 }
 
-// meter starts a server in a directory of the given name. The count begins after one put, so that the files exist.
+// meter starts a server in a directory of the given name. It starts counting written bytes after one put, when the files exist.
 func (r *Run) meter(ctx context.Context, name string) (*metered, error) {
 	own := *r
 	own.Dir = filepath.Join(r.Dir, name)
@@ -98,9 +98,10 @@ type trickle struct {
 	worker worker
 }
 
-// writtenSlowly counts the bytes and the processor time for 20 puts a second. Each size of value has its own server, and the
-// two take turns, which halves the time. The cost of a stop would distort the cost of so few puts, so it is measured and subtracted.
-// The figures named "running" end with the last put: they leave out the deferred writes.
+// writtenSlowly measures the bytes written and the processor time at 20 puts a second. Each of the two value sizes has its own server.
+// Both servers run at once and get their puts in turn, which halves the duration of the load.
+// With so few puts, the bytes written by a shutdown would distort the result. So they are measured on an unused server and subtracted.
+// The figures whose names end in "-running" are taken right after the last put, so they leave out deferred writes.
 func writtenSlowly(ctx context.Context, r *Run) (Figures, error) {
 	unused, err := r.meter(ctx, "unused")
 	if err != nil {

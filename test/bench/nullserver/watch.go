@@ -18,7 +18,7 @@ const (
 	eventsField  protowire.Number = 11 // WatchResponse.events
 )
 
-// watcher is one watch of a stream: a prefix that ends in a slash.
+// watcher is one watch of a stream. It watches a key prefix that ends in a slash.
 type watcher struct {
 	id     int64
 	prevKV bool
@@ -67,7 +67,7 @@ func (s *watchServer) receive(ws grpc.BidiStreamingServer[pb.WatchRequest, pb.Wa
 		}
 		create := req.GetCreateRequest()
 		if create == nil {
-			continue // a cancel: the stream ends soon
+			continue // ignore a cancel request, because the stream ends soon after it
 		}
 		if create.StartRevision > s.store.revision()+1 || !strings.HasSuffix(string(create.Key), "/") {
 			return status.Error(codes.Unimplemented, "nullserver: only watches of a path from the next revision on")
@@ -142,7 +142,7 @@ func (st *stream) wakeLocked() {
 	}
 }
 
-// send sends everything queued, the events of each watcher in one response.
+// send sends everything that is queued. It puts all events of one watcher into one response.
 func (st *stream) send(ws grpc.ServerStream) error {
 	st.mu.Lock()
 	control, pending, rev := st.control, st.pending, st.rev

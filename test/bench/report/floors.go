@@ -163,7 +163,7 @@ type Verdict struct {
 	Met   bool `json:"met"`
 }
 
-// Judge compares the floor with the row's median ratio, or with its median figure for an absolute target.
+// Judge checks whether the row meets the target. It uses the median ratio for a relative target, and the median figure otherwise.
 func (f Floor) Judge(row Row) Verdict {
 	v := Verdict{Floor: f}
 	ours, theirs := row.Values[f.Of], row.Values[f.Against]

@@ -301,7 +301,7 @@ func TestPage(t *testing.T) {
 func TestEachTableHasAPlaceOnItsPage(t *testing.T) {
 	for _, table := range Tables("", "") {
 		if err := table.CheckPage(filepath.Join("../../..", table.Page)); err != nil {
-			t.Errorf("%s: %v", table.Name, err)
+			t.Errorf("CheckPage of table %s: %v", table.Name, err)
 		}
 	}
 }

@@ -39,7 +39,7 @@ type Table struct {
 	Loads   []load.Load
 	// Floors are Keelson's targets.
 	Floors []Floor
-	// Ours and Reference name the servers whose ratio has a column.
+	// Ours and Reference name two servers. The ratio column shows the figure of Ours divided by the figure of Reference.
 	Ours, Reference string
 	// Note is appended to the text below the table. It must start with a space.
 	Note string

@@ -21,7 +21,7 @@ var ErrNotDurable = errors.New("server: Postgres is not durable")
 type Postgres struct{ server *pg.Server }
 
 // StartPostgres starts a server with its files on disk, which takes a second or two. It raises max_connections for kine.
-// That does not slow the other servers.
+// The higher limit does not slow the other benchmarked servers.
 func StartPostgres(ctx context.Context) (*Postgres, error) {
 	s, err := pg.Start(ctx, pg.Options{Durable: true, Settings: map[string]string{"max_connections": strconv.Itoa(kineAtMost)}})
 	if err != nil {

@@ -73,7 +73,8 @@ func DiskSpecs(bin, self string) []Spec {
 	return withReleased(Before, slices.DeleteFunc(Specs(bin, self), func(s Spec) bool { return s.Name == Kine || s.Name == KineFull }))
 }
 
-// withReleased inserts the released version in front of Keelson, under the given name. Both are started the same way.
+// withReleased inserts Keelson's released version into specs, before the current version and under the given name.
+// Both versions are started the same way.
 func withReleased(name string, specs []Spec) []Spec {
 	i := slices.IndexFunc(specs, func(s Spec) bool { return filepath.Base(s.Binary) == "keelson" })
 	old := specs[i]
@@ -164,7 +165,7 @@ func keelsonPostgresArgs(p ports, o Options) []string {
 	return append(etcdArgs(p, o), "--datastore="+o.Database)
 }
 
-// kineAtMost exceeds the number of connections that kine opens by default.
+// kineAtMost is the max_connections setting of Postgres. It exceeds the number of connections that kine opens by default.
 // If Postgres refuses a connection, kine loses acknowledged writes: the benchmark's checks found 4,990 of 5,000 keys.
 const kineAtMost = 400
 

@@ -25,7 +25,7 @@ import (
 const (
 	// perMember is the number of clients that are pinned to each member.
 	perMember = 2
-	// roaming is how many clients change members with every request.
+	// roaming is the number of clients that switch between members with every request.
 	roaming = 2
 	// clients is higher than the ID of any load client. The drill's own client IDs start here.
 	clients = 100
@@ -58,7 +58,7 @@ type drill struct {
 	full     bool // "no space" errors are expected
 	views    []*history.View
 	watching sync.WaitGroup
-	ctx      context.Context // stops the watchers and keepers
+	ctx      context.Context // cancelled to stop the watchers and the lease renewals
 	stop     context.CancelFunc
 
 	mu        sync.Mutex
@@ -68,7 +68,7 @@ type drill struct {
 	keepers   []*keeper
 }
 
-// link is a connection that the drill can close to the load. A closed link fails requests without sending them.
+// link is the connection that load clients use to reach a member. While closed is set, their requests fail without being sent.
 type link struct {
 	*grpc.ClientConn
 	closed atomic.Bool
@@ -135,10 +135,10 @@ func (d *drill) dial(n int) *link {
 	return &link{ClientConn: conn}
 }
 
-// conn returns a connection to member n that works even if the member is closed to the load.
+// conn returns a connection to member n that works even while admit blocks the load clients.
 func (d *drill) conn(n int) *grpc.ClientConn { return d.links[n].ClientConn }
 
-// admit opens or closes members to the load.
+// admit allows or blocks the load clients' requests to the given members.
 func (d *drill) admit(open bool, members ...int) {
 	for _, n := range members {
 		for i := n; i < len(d.links); i += len(d.members) {
@@ -162,7 +162,7 @@ func (d *drill) form(n int) {
 	d.startCluster(n)
 }
 
-// startCluster starts the first n members and opens them to the load. It also starts the watchers and lease keepers.
+// startCluster starts the first n members and lets the load clients use them. It also starts the watchers and lease renewals.
 func (d *drill) startCluster(n int) {
 	d.t.Helper()
 	var all []int
@@ -195,7 +195,7 @@ func (d *drill) follow(name string, maxAge time.Duration, members ...int) {
 	d.watching.Go(func() {
 		for d.ctx.Err() == nil {
 			ctx, cancel := context.WithCancel(d.ctx)
-			if maxAge > 0 { // no deadline, because gRPC would pass it to the server
+			if maxAge > 0 { // cancel by a timer, because gRPC would pass a context deadline to the server
 				time.AfterFunc(time.Duration(rng.Int64N(int64(maxAge))), cancel)
 			}
 			n := members[rng.IntN(len(members))]

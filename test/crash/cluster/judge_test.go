@@ -40,7 +40,7 @@ func (d *drill) verify() error {
 	}
 	ops := d.recorder.Ops()
 	if d.full {
-		// Treat refused requests as never sent. If one of them took effect, the checks report an unexplained change.
+		// Treat requests that failed with "no space" as never sent. If one of them took effect, the checks report an unexplained change.
 		ops = withoutError(ops, rpctypes.ErrGRPCNoSpace)
 	}
 	errs = append(errs, d.checkCounts(), goesBack(ops, len(d.members), d.began))
@@ -50,7 +50,8 @@ func (d *drill) verify() error {
 	slices.SortStableFunc(views, func(a, b *history.View) int { return cmp.Compare(b.Reached(), a.Reached()) })
 	// Skip the watchers of removed members: they saw only the start of the history.
 	errs = append(errs, history.Check(ops, slices.DeleteFunc(views, func(v *history.View) bool { return v.Reached() < views[0].Reached() && d.memberRemoved(v) })))
-	// Treat "no leader" errors as never sent. history.Check still needs them: such a failed grant explains later errors.
+	// For linear.Check, treat requests that failed with "no leader" as never sent.
+	// history.Check above needs them, because a lease grant that failed in this way explains later errors.
 	v, err := linear.Check(withoutError(ops, rpctypes.ErrGRPCNoLeader), views[0].Events(), checkTimeout)
 	if v != nil {
 		d.t.Logf("settled in %v; judged, with %d of %d requests perhaps done, in %v", settled.Round(time.Millisecond), v.Open, v.Calls, (time.Since(began) - settled).Round(time.Millisecond))

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/history"
 )
 
-// TestKubeadm grows a single member to three as kubeadm does: it adds and promotes one learner at a time.
+// TestKubeadm grows a cluster from one member to three as kubeadm does: it adds and promotes one learner at a time.
 // The first member must answer every request and keep every watch open.
 func TestKubeadm(t *testing.T) {
 	d := newDrill(t, 3)

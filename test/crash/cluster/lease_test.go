@@ -33,7 +33,7 @@ type keeper struct {
 	over    error     // why the lease ended; nil while it is alive
 }
 
-// keepLease grants a lease and keeps renewing it through member home. After an error it tries the other members.
+// keepLease grants a lease and keeps renewing it through the member with index home. After an error it tries the other members.
 func (d *drill) keepLease(home int, members []int) {
 	d.t.Helper()
 	k := &keeper{lease: int64(home+1) << 56, key: fmt.Sprintf("kz%d", home)}
@@ -68,7 +68,8 @@ func (k *keeper) ended() error {
 	return k.over
 }
 
-// renew renews a lease once. It records a legitimate expiry as an unanswered revocation, which explains the deletion.
+// renew renews a lease once. If the lease has expired after its full TTL, renew adds an unanswered revocation to the history.
+// The checks then accept the deletion of the lease's key.
 func (d *drill) renew(k *keeper, n int) error {
 	ctx, cancel := context.WithTimeout(d.ctx, 2*time.Second)
 	defer cancel()
@@ -95,7 +96,7 @@ func (d *drill) renew(k *keeper, n int) error {
 }
 
 var (
-	// errExpired is not a failure: no renewal was answered within the TTL.
+	// errExpired means that no renewal was answered within the TTL, so the expiry was correct. It does not fail the test.
 	errExpired = errors.New("the lease was not renewed in time, and has expired")
 	errEarly   = errors.New("the lease has expired before its time")
 )
@@ -115,7 +116,7 @@ func (k *keeper) judge(sent, answered time.Time, ttl int64) {
 	}
 }
 
-// checkLeases checks that every kept lease still exists, unless it expired legitimately.
+// checkLeases checks that each keeper's lease still exists, unless it expired because no renewal was answered in time.
 func (d *drill) checkLeases(ctx context.Context, n int) error {
 	var errs []error
 	for _, k := range d.keepers {

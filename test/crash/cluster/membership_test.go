@@ -80,7 +80,7 @@ func (d *drill) id(n int) (id uint64, err error) {
 	})
 }
 
-// join adds member n through member by, starts it, and promotes it if it is a learner. Then it opens n to the load.
+// join asks the member with index by to add member n. It starts n, promotes it if it is a learner, and lets the load clients use it.
 func (d *drill) join(n, by int, learner bool) error {
 	m := d.members[n]
 	cluster := append(d.running(), m)
@@ -150,7 +150,7 @@ func (d *drill) leave(n int) error {
 	return err
 }
 
-// remove asks member by to remove the member with the given ID.
+// remove removes the member with the given ID. by is the index of the member that receives the request.
 func (d *drill) remove(id uint64, by int) error {
 	return d.until("a member removed", func(ctx context.Context) error {
 		l, err := pb.NewClusterClient(d.conn(by)).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// networks gives each network a new ID, because the kernel may take a while to remove the previous one.
+// networks counts the networks, so that each gets a new ID. The kernel may take a while to remove the previous network.
 var networks int
 
 // network is a bridge that connects the hosts and the test process.
@@ -110,7 +110,7 @@ func (n *network) heal() error {
 	return errors.Join(errs...)
 }
 
-// slow delays the hosts' packets and drops some. It returns the qdisc that it used, or "" if the kernel supports none.
+// slow delays the hosts' packets and drops some. It returns the tc queueing discipline that it used, or "" if the kernel has none.
 func (n *network) slow() (string, error) {
 	var last error
 	for _, how := range []string{"netem delay 40ms 20ms loss 3%", "tbf rate 3mbit burst 8kb latency 150ms"} {

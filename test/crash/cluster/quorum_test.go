@@ -27,7 +27,7 @@ func (d *drill) loadAndSettle() {
 	}
 }
 
-// TestQuorumLost kills two of three members. Until one returns, requests that need a majority must fail with etcd's errors.
+// TestQuorumLost kills two of three members. Until one is restarted, requests that need a majority must fail with etcd's errors.
 // Other requests must succeed.
 func TestQuorumLost(t *testing.T) {
 	d := newDrill(t, 3)

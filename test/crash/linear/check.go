@@ -142,7 +142,7 @@ func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 // around is how many requests the page shows before and after the failure.
 const around = 150
 
-// explain finds the longest valid order and sets v.Page. Its error describes the requests that cannot follow that order.
+// explain finds the longest valid order of requests and sets v.Page. Its error describes the requests that cannot come next.
 func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
 	_, info := porcupine.CheckOperationsVerbose(j.model(initial()), calls, explainTimeout)
 	var longest []int

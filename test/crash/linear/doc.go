@@ -7,10 +7,10 @@
 //
 // An unanswered request may have taken effect at any time after its call, or never:
 //
-//   - A write may have created any revision that matches its effect and that no answer claims. If there is no such
+//   - A write may have created any revision that matches its effect and that no answered request created. If there is no such
 //     revision, the write had no effect, because the watch covers the whole history.
 //   - A grant, revocation or compaction may leave no event. The state marks it as possibly done until an answer
-//     decides the question. This is exact, because nothing else depends on these requests.
+//     shows whether it was done. This loses no precision, because nothing else depends on these requests.
 //   - A read is ignored.
 //
 // Like etcd, a server fills in the header of a lease or compaction response after it has executed the request. So that

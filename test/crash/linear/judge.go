@@ -95,7 +95,7 @@ func (j *judge) announce(s *state, request proto.Message) *state {
 	return s
 }
 
-// answer executes a key-value request. It returns the new state, or nil if the recorded response differs.
+// answer executes a key-value request on the model. It returns the new state, or nil if the response differs from the recorded one.
 func (j *judge) answer(s *state, c *call) *state {
 	rev := c.op.Revision()
 	if rev != s.rev && rev != s.rev+1 {
@@ -115,7 +115,7 @@ func (j *judge) answer(s *state, c *call) *state {
 	return s
 }
 
-// asShown executes a request. It returns the new state, or nil if the events differ from the watched events.
+// asShown executes a request on the model. It returns the new state, or nil unless it produces the events that the watch received.
 func (j *judge) asShown(s *state, request proto.Message) *state {
 	leases, revs := s.requirements(request)
 	if s = s.assumeLeases(j.seed, leases); s == nil || !s.canRead(revs) {
@@ -150,7 +150,7 @@ func (j *judge) revoke(s *state, op *history.Op) *state {
 	return s
 }
 
-// refuse returns nil if op's error is impossible in s.
+// refuse checks a request that the server refused. It returns nil if op's error is impossible in s.
 // Otherwise it returns the state that the error implies: an error can prove that an unanswered request took effect.
 func (j *judge) refuse(s *state, op *history.Op) *state {
 	leases, revs := s.requirements(op.Request)

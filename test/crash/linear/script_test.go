@@ -182,12 +182,12 @@ func TestDeletions(t *testing.T) {
 	})
 }
 
-// verify checks that Check accepts the right histories and rejects the wrong ones.
+// verify checks that Check accepts every history in the map right, and rejects every history in the map wrong.
 func verify(t *testing.T, right, wrong map[string]script) {
 	t.Helper()
 	for name, s := range right {
 		if _, err := Check(s.ops, s.events, time.Minute); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Check rejected a valid history: %v", name, err)
 		}
 	}
 	for name, s := range wrong {

@@ -128,7 +128,7 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 		}
 	}
 	for _, id := range leases {
-		// Revoking a lease with keys would have created a revision.
+		// Only a lease without keys can be revoked unnoticed. Deleting its keys would have created a revision.
 		if l := s.leases[id]; l.revoking && !s.keys.Holds(id) {
 			return s.withLease(seed, id, nil)
 		}

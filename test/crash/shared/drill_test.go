@@ -21,7 +21,7 @@ import (
 
 const (
 	clients = 8
-	// roaming is how many clients change servers with every request.
+	// roaming is the number of clients that switch between servers with every request.
 	roaming = 3
 	keys    = 6
 	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
@@ -86,7 +86,7 @@ func everything(name string, from int64) *history.View {
 	return history.NewViewFrom(name, []byte("k"), []byte("l"), from)
 }
 
-// follow runs v through a random one of the servers, and reconnects when the stream breaks.
+// follow runs the watcher v on a random one of the servers, and reconnects when the stream breaks.
 // If maxAge is positive, it also reconnects after a random time below maxAge.
 func (d *drill) follow(v *history.View, maxAge time.Duration, servers ...int) {
 	d.views = append(d.views, v)

@@ -30,10 +30,10 @@ func (d *drill) lull() {
 	held := d.value("k2")
 	held.Lease = lease
 	switch d.rng.IntN(5) {
-	case 0: // a lease that was granted elsewhere
+	case 0: // use a lease that the other server granted
 		d.once(other, granted)
 		d.once(first, held)
-	case 1: // a lease that was revoked elsewhere
+	case 1: // use a lease that the other server revoked
 		d.once(first, granted)
 		d.once(other, &pb.LeaseRevokeRequest{ID: lease})
 		d.once(first, held)

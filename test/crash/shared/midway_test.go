@@ -75,7 +75,8 @@ func TestStoppedMidway(t *testing.T) {
 	}
 }
 
-// valve is a TCP proxy. When a connection has sent valveLimit bytes, the valve closes full and blocks until open is closed.
+// valve is a TCP proxy that stalls a connection after valveLimit bytes.
+// It then closes the channel v.full, and forwards the rest once the test closes the channel v.open.
 type valve struct {
 	net.Listener
 	full, open chan struct{}

@@ -45,7 +45,7 @@ func TestShared(t *testing.T) {
 }
 
 // TestEtcdCluster validates the checks on etcd. make test-shared skips it because etcd sometimes fails it.
-// After a watcher switched servers, etcd sent a progress notification ahead of a pending event.
+// The failure seen: after a watcher switched servers, etcd sent a progress notification ahead of a pending event.
 func TestEtcdCluster(t *testing.T) {
 	faults := serverFaults()
 	run(t, cluster(t, 3), theSeed(), next(&faults, (*rounds+1)/2))

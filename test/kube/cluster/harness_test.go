@@ -106,7 +106,7 @@ func (h *harness) startAPI(t *testing.T, o Options) {
 	o.EventTTL, o.CompactionInterval = eventTTL, compactionInterval
 	c, err := Start(t.Context(), o)
 	if err != nil {
-		t.Fatalf("%v\n%s", err, h.storageTails(40))
+		t.Fatalf("start kube-apiserver: %v\n%s", err, h.storageTails(40))
 	}
 	h.cluster, h.access = c, o
 	t.Cleanup(func() {

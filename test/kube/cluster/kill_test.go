@@ -110,7 +110,7 @@ func informer(t *testing.T, h *harness, namespace string) listers.ConfigMapNames
 type load struct {
 	client    kubernetes.Interface
 	namespace string
-	next      atomic.Int64  // the number in the last name
+	next      atomic.Int64  // the number in the name of the latest config map
 	more      chan struct{} // signalled after an acknowledged write
 
 	mu           sync.Mutex

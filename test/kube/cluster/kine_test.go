@@ -102,7 +102,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	if err := os.Symlink(keelson, link); err != nil {
 		t.Fatal(err)
 	}
-	// Turn off the watch cache for config maps. It has no events from before its start, so the watch must reach the store.
+	// Turn off the watch cache for config maps, so that watches reach the store. The cache has no events from before its own start.
 	api := Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}}
 	stop := func() {
 		t.Helper()
@@ -115,7 +115,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 		t.Helper()
 		k.binary = binary
 		if err := k.Restart(t.Context()); err != nil {
-			t.Fatalf("%v\n%s", err, k.Tail(40))
+			t.Fatalf("restart the storage server: %v\n%s", err, k.Tail(40))
 		}
 		h.startAPI(t, api)
 		if got := h.objects(t, kineNamespace); got != want || !strings.Contains(got, "object-1\n") {
@@ -146,7 +146,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	}
 	t.Logf("keelson kine release:\n%s", out)
 
-	// kine serves the table as it left it, without the writes to Keelson.
+	// kine's table is unchanged since kine stopped. It lacks the writes that went to Keelson.
 	start(original, objects)
 	h.watchAcross(t, onKine, "on-kine-again")
 }
@@ -157,7 +157,7 @@ type mapChange struct {
 	object *corev1.ConfigMap
 }
 
-// changeMaps updates a config map of writeObjects. Then it creates two, and deletes one of them.
+// changeMaps updates a config map that writeObjects created. Then it creates two config maps, and deletes one of them.
 func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	t.Helper()
 	ctx, maps := t.Context(), h.kube.CoreV1().ConfigMaps(kineNamespace)
@@ -180,7 +180,7 @@ func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 }
 
 // watchAcross starts a watch after earlier[0], which a previous server wrote.
-// The watch must report the rest of earlier, and then new changes.
+// The watch must report earlier[1:], and then new changes.
 func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)

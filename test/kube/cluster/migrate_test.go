@@ -113,7 +113,7 @@ func (h *harness) objects(t *testing.T, namespace string) string {
 }
 
 // resume starts the control plane on the migrated data, compares the namespace with objects, and scales the deployment.
-// It ignores resource versions if objects contains none.
+// If the YAML in objects has no resource versions, the comparison ignores them.
 func (h *harness) resume(t *testing.T, namespace, objects string, replicas int) {
 	t.Helper()
 	h.startAPI(t, Options{})

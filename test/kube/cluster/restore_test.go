@@ -28,7 +28,7 @@ type restorable interface {
 	Place() []string
 }
 
-// bump exceeds the number of revisions written since the snapshot.
+// bump is added to the revision during a restore. It exceeds the number of revisions written since the snapshot.
 const bump = 1_000_000_000
 
 // restore kills all storage servers, deletes their data, and restarts them from a snapshot.

@@ -150,7 +150,7 @@ func testUndo(t *testing.T, h *harness) {
 	if now := stored(); !maps.Equal(keys, now) {
 		t.Errorf("the keys are %q, want %q", now, keys)
 	}
-	// Poll, because kube-apiserver can answer after it has applied only a part of a revision.
+	// Poll, because kube-apiserver can answer when it has applied only some of a revision's events.
 	h.await(t, "what was there", func(ctx context.Context) error {
 		_, after, err := list(ctx)
 		if err == nil && !maps.Equal(before, after) {

@@ -22,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// The load is 1,500 puts a second of 3 kB. Keys are overwritten and compacted, so pages change all over the database.
+// The load puts 1,500 values of 3 kB each second. Keys are overwritten and compacted, so pages change all over the database.
 const (
 	writers  = 15
 	putPause = 10 * time.Millisecond
@@ -37,7 +37,7 @@ type busy struct {
 	stop   func() // ends the load
 
 	mu   sync.Mutex
-	puts map[int64][2]int // the writer and its count, by revision
+	puts map[int64][2]int // by revision: the put's writer and its sequence number
 	last int64            // the highest revision that was acknowledged
 }
 
@@ -120,7 +120,7 @@ func keelson(t *testing.T, args ...string) {
 	}
 }
 
-// verify starts the stopped server. Its revision must be least or higher, and it must have every put up to that revision.
+// verify starts the stopped server and checks that its revision is >= least. The server must have every put up to its revision.
 func (b *busy) verify(t *testing.T, least int64) {
 	keelson(t, "check", "--data-dir", b.DataDir())
 	must(t, b.Restart(t.Context()))
@@ -192,7 +192,7 @@ func TestRollbackIntoDataDir(t *testing.T) {
 	b.verify(t, b.acknowledged())
 }
 
-// TestCommandsAfterKill: a migration and a snapshot of a killed server's directory have its last acknowledged write.
+// TestCommandsAfterKill migrates and snapshots a killed server's data directory. Both results must have the last acknowledged write.
 func TestCommandsAfterKill(t *testing.T) {
 	t.Parallel()
 	b := startBusy(t)

@@ -1,4 +1,4 @@
-// Package envtest has a small controller, and tests it with controller-runtime's envtest as operators are tested.
+// Package envtest has a small controller, and tests it with controller-runtime's envtest, the usual tool for Kubernetes operators.
 //
 // The code knows nothing of Keelson. Two variables put Keelson in the place of etcd:
 //

@@ -25,7 +25,7 @@ const (
 
 // Options configure a server.
 type Options struct {
-	// Binary is the program. If it is empty, Start calls the function Binary.
+	// Binary is the path of the server's executable. If it is empty, Start uses the result of the package's function Binary.
 	Binary string
 	// Dir gets the data directory and the log. It must exist.
 	Dir string
@@ -33,9 +33,9 @@ type Options struct {
 	Flags []string
 	// Name is the server's name, or "default" if empty. Servers that share a Datastore need different names.
 	Name string
-	// Datastore holds the server's data. If it is zero, STORAGE_DATASTORE chooses between Postgres and Dir.
+	// Datastore holds the server's data. If it is zero, the environment variable STORAGE_DATASTORE chooses between Postgres and Dir.
 	Datastore Datastore
-	// Secure makes the client URL https; the flags name the certificates.
+	// Secure makes the client URL use https. The caller must name the certificate files in Flags.
 	Secure bool
 	// Detached lets the server outlive the process that starts it.
 	Detached bool

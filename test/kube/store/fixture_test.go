@@ -197,7 +197,7 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 	}
 }
 
-// increaseRevision writes a key outside the store.
+// increaseRevision raises the server's revision by writing a key that does not belong to the store.
 func (f *fixture) increaseRevision(ctx context.Context, t *testing.T) int64 {
 	t.Helper()
 	put, err := f.client.Put(ctx, "outside", "x")
@@ -242,7 +242,7 @@ func (f *fixture) checkStored(ctx context.Context, t *testing.T, key string) {
 	}
 }
 
-// checkCalls checks the number of objects and requests of a list, given that the page size doubles each time.
+// checkCalls checks how many objects a list read and how many requests it sent. The page size doubles with each request.
 func (f *fixture) checkCalls(t *testing.T, pageSize, objects uint64) {
 	t.Helper()
 	if got := f.transformer.get().(*storagetesting.PrefixTransformer).GetReadsAndReset(); got != objects {

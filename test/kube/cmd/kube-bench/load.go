@@ -121,7 +121,7 @@ func firstWrite(ctx context.Context, server *storage.Server) (time.Duration, err
 func write(ctx context.Context, endpoint string) bool {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	const put = `{"key": "L2JlbmNo", "value": "eA=="}` // /bench, x
+	const put = `{"key": "L2JlbmNo", "value": "eA=="}` // base64 of the key "/bench" and the value "x"
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, endpoint+"/v3/kv/put", strings.NewReader(put))
 	if err != nil {
 		return false
