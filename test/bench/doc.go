@@ -1,6 +1,6 @@
 // Command bench is the benchmark behind `make bench`.
 //
-// Each load runs on each server for several rounds, with a new process and data directory each time. The order of the
+// Each load (a workload) runs on each server for several rounds, with a new process and data directory each time. The order of the
 // servers changes every round. The executables are first evicted from the page cache, as after a boot.
 //
 // A table shows medians, Keelson's ratio to etcd, and whether each floor (a performance target) is met. Tables are printed
@@ -9,8 +9,8 @@
 // There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
 // the cost of durable writes, and the start on an empty store. Each has its own servers, loads and floors.
 //
-// Each run on Postgres starts a new, durable Postgres. If two servers share it, the clients are spread over both.
-// A cluster is three local processes with etcd's default timeouts. Its leader is checked before and after each load.
+// Each run on Postgres starts a new Postgres with durable commits. If two servers share it, the clients are spread over both.
+// A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.
 //
 //	bench -root ../..                                    everything
 //	bench -root ../.. -table postgres                    one complete table
@@ -26,5 +26,5 @@
 // where report.Results.AddElsewhere reads them.
 //
 // Package load runs the loads, server manages processes, and nullserver shows the upper limit of any server's speed.
-// Package stats does the arithmetic, and report has the tables and floors. Imports run report → load → server, stats.
+// Package stats does the arithmetic, and report has the tables and floors. report imports load, and load imports server and stats.
 package main

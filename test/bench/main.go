@@ -35,7 +35,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	// The client's memory is not measured, so trade it for CPU time.
+	// Collect garbage less often to save CPU time. The memory of this process is not measured.
 	debug.SetGCPercent(400)
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	var sessions []*session

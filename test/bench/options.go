@@ -19,7 +19,7 @@ var errUsage = errors.New("wrong usage")
 // fullRounds is the number of rounds that a published table needs.
 const fullRounds = 3
 
-// options are the command line.
+// options holds the parsed command line.
 type options struct {
 	// root is the repository's root. The paths of binaries (.build/bin), results (.build/bench) and pages are relative to it.
 	root string
@@ -33,11 +33,11 @@ type options struct {
 	profile string
 	// tables are the selected tables, reduced to the selected loads and servers. Empty tables are dropped.
 	tables []report.Table
-	// complete is set if the tables run in full with the default settings. Only then are their pages updated.
+	// complete is set if the tables run in full with the default settings. Only then are their pages under docs/ updated.
 	complete bool
 }
 
-// page returns the path of the table's page.
+// page returns the path of the documentation page that shows the table.
 func (o options) page(t report.Table) string { return filepath.Join(o.root, t.Page) }
 
 func parse(args []string) (options, error) {
@@ -134,7 +134,7 @@ func (o *options) narrow(loads, servers string) error {
 	return nil
 }
 
-// choose is like listed, but returns an error for an unknown name.
+// choose returns the items that the comma-separated list names, as the function listed does. An unknown name is an error.
 func choose[T any](all []T, list string, name func(T) string) ([]T, error) {
 	var names []string
 	for _, item := range all {

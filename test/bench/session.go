@@ -58,7 +58,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 	return s, s.describe(ctx)
 }
 
-// describe records the machine, the data's disk and the database in the results.
+// describe records in the results which machine, disk and Postgres version the benchmark uses.
 func (s *session) describe(ctx context.Context) error {
 	dir := s.out
 	var err error
@@ -81,7 +81,7 @@ func (s *session) run(ctx context.Context) error {
 	if s.logs, err = os.MkdirTemp(s.out, "logs-"); err != nil {
 		return fmt.Errorf("make a directory for logs: %w", err)
 	}
-	// Every executable starts uncached, however recently it was built.
+	// Evict all executables from the page cache, so that it does not matter how recently each was built.
 	for _, spec := range s.table.Servers {
 		if err := spec.Uncache(); err != nil {
 			return err
@@ -167,7 +167,8 @@ func logAttrs(l load.Load, figures load.Figures, took time.Duration) []any {
 	return append(out, "took", took.Round(100*time.Millisecond))
 }
 
-// finish writes the results. A missed floor is only reported, but a failed run of Keelson or its reference is an error.
+// finish writes the results. It returns an error if a run of Keelson or of the reference server failed.
+// A missed performance target is only reported.
 func (s *session) finish() error {
 	for _, l := range s.table.Loads {
 		if l.Elsewhere() {

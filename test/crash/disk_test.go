@@ -115,7 +115,7 @@ func (f *filler) fillUp(ctx context.Context, most int) error {
 	return g.Wait()
 }
 
-// valueOf returns the value for a key. The key's last path element is the length of the padding.
+// valueOf returns the key followed by padding. The key's last path element gives the length of the padding.
 func valueOf(key string) string {
 	size, err := strconv.Atoi(key[strings.LastIndexByte(key, '/')+1:])
 	if err != nil {
@@ -196,7 +196,7 @@ func awaitPut(ctx context.Context, client *clientv3.Client, key string) (int64, 
 	}
 }
 
-// TestFullDisk fills and frees the disk twice under writes. Then it kills the server while the disk is full.
+// TestFullDisk fills the disk, writes until puts fail, and frees the disk, twice. Then it kills the server while the disk is full.
 func TestFullDisk(t *testing.T) {
 	if !ownMounts(t) {
 		return

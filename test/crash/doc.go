@@ -2,7 +2,7 @@
 //
 // The server is a process that takes etcd's flags, so running etcd (-server=etcd) validates the tests. The load consists of
 // writes, reads, leases, compactions and defragmentations. Watchers record the history, and a ledger records the requests
-// and responses. After each kill the test compares the two:
+// and responses. After each kill the test compares the history with the ledger:
 //
 //   - Revisions rise by one and are never reused.
 //   - An acknowledged change appears exactly once, at the revision of its response.

@@ -24,7 +24,7 @@ var (
 	seed   = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
 )
 
-// keptRevisions is how much of the checked history is kept for verifyReplay.
+// keptRevisions is the number of already checked revisions that stay in the history, for verifyReplay.
 const keptRevisions = 20_000
 
 // crasher repeatedly kills a server and checks its data.
@@ -35,8 +35,8 @@ type crasher struct {
 	round     int
 	ledger    *ledger
 	history   map[int64]*revision
-	main      *watcher         // reopened after each start
-	prefix    *watcher         // reopened after each start
+	main      *watcher         // watches all keys; reopened after each start
+	prefix    *watcher         // watches one prefix; reopened after each start
 	resuming  *watcher         // resumed automatically by the etcd client
 	client    *clientv3.Client // the current round's client
 	stop      context.CancelFunc
@@ -103,7 +103,7 @@ func TestTerminate(t *testing.T) {
 	}
 }
 
-// crash runs one round: it starts the server, verifies the previous round, starts the load and calls end.
+// crash runs one round. It starts the server, verifies the previous round and starts the load. Then it calls end to stop the server.
 func (c *crasher) crash(ctx context.Context, end func() error) error {
 	if err := c.startAndVerify(ctx); err != nil {
 		return err
@@ -148,7 +148,7 @@ func (c *crasher) loadDuration() time.Duration {
 	return time.Duration(100+c.rng.IntN(3000)) * time.Millisecond
 }
 
-// compactTo returns a revision that all watchers have safely passed.
+// compactTo returns a revision that is safe to compact, because all watchers are well past it.
 func (c *crasher) compactTo() int64 {
 	return min(c.main.position(), c.prefix.position(), c.resuming.position()) - 200
 }
@@ -313,7 +313,7 @@ func (c *crasher) verifyState(ctx context.Context, end int64) error {
 	return nil
 }
 
-// verifyCompaction checks that an acknowledged compaction still holds.
+// verifyCompaction checks that the last acknowledged compaction has survived the restart.
 func (c *crasher) verifyCompaction(ctx context.Context) error {
 	if c.compacted < 2 {
 		return nil
@@ -335,7 +335,7 @@ func (c *crasher) prune() error {
 	return nil
 }
 
-// finish waits for the abandoned leases to expire and compacts everything. Then it restarts the server for a final check.
+// finish waits for the short, unrenewed leases to expire and compacts everything. Then it restarts the server for a final check.
 func (c *crasher) finish(ctx context.Context) error {
 	if err := c.startAndVerify(ctx); err != nil {
 		return err
@@ -360,7 +360,7 @@ func (c *crasher) finish(ctx context.Context) error {
 	return checkStore(ctx, c.srv)
 }
 
-// awaitExpiry waits for the abandoned leases to expire.
+// awaitExpiry waits for the expiry of the short leases, which the load never renews.
 func (c *crasher) awaitExpiry(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()

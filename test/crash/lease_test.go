@@ -16,18 +16,18 @@ import (
 // It is the checkpoint interval, plus 1 s for rounding and 2 s for a slow disk.
 const checkpointSlack = 8 * time.Second
 
-// holder grants leases, puts keys on them, renews, revokes, and leaves some to expire.
+// holder returns a worker that grants leases and attaches keys to them. It renews and revokes most leases, and lets some expire.
 func (l *load) holder(id int, rng *rand.Rand) func(context.Context) error {
 	l.mu.Lock()
 	var mine []*leaseState
 	for _, le := range l.ledger.leases {
-		// Also abandon a lease whose keys were not written before the kill.
+		// Take over this worker's leases from earlier rounds. Skip a lease if the server was killed before its keys were written.
 		if le.id%leaseHolders == int64(id) && !le.gone && !le.unsure && le.ttl > abandoned && len(l.ledger.leaseKeys(le.id)) > 0 {
 			mine = append(mine, le)
 		}
 	}
 	l.mu.Unlock()
-	left := 2 // leases to abandon
+	left := 2 // the number of leases that this worker will let expire
 	return func(ctx context.Context) error {
 		if len(mine) < leasesEach {
 			le := &leaseState{id: rng.Int64N(1<<40)*leaseHolders + int64(id) + leaseHolders, ttl: time.Duration(20+rng.IntN(40)) * time.Second}
@@ -102,7 +102,7 @@ func (l *load) renew(ctx context.Context, le *leaseState) error {
 	sent := time.Now()
 	resp, err := l.client.KeepAliveOnce(ctx, clientv3.LeaseID(le.id))
 	l.mu.Lock()
-	// An unanswered renewal may have happened.
+	// Update the upper bound even after an error, because an unanswered renewal may have taken effect.
 	le.left, le.at = le.ttl, time.Now()
 	if err == nil {
 		le.renewed = sent
@@ -146,7 +146,7 @@ func (l *ledger) ended(at time.Time) {
 	}
 }
 
-// restarted records that the leases count down again.
+// restarted records that the server runs again, so the leases count down again.
 func (l *ledger) restarted(at time.Time) {
 	for _, le := range l.leases {
 		le.at = at

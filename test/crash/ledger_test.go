@@ -57,7 +57,7 @@ type leaseState struct {
 	ttl time.Duration
 	// renewed is when the last answered renewal was sent. The lease must not expire before renewed+ttl.
 	renewed time.Time
-	// left is the most time that the lease can have left, counted from the time at.
+	// left is an upper bound for the lease's remaining time. It applies at the moment in the field at.
 	left time.Duration
 	at   time.Time
 	// unsure is set if a grant or revocation had no answer, so the lease may or may not exist.
@@ -97,7 +97,7 @@ func (l *ledger) record(o *op) error {
 	return nil
 }
 
-// settle checks the revisions after l.settled, up to end, against the recorded writes and reads. It also sets each event's prev.
+// settle checks the revisions in (l.settled, end] against the recorded writes and reads. It also sets the prev field of each event.
 func (l *ledger) settle(history map[int64]*revision, end int64) error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -157,7 +157,7 @@ func (l *ledger) findRequest(rev int64, r *revision, fail func(string, ...any)) 
 	return nil
 }
 
-// endLease marks a lease as revoked if r deletes its keys. No other request of the load deletes them.
+// endLease marks a lease as revoked if r deletes its keys. Among the load's requests, only a revocation deletes such keys.
 func (l *ledger) endLease(r *revision) {
 	if le := l.leaseOf(r.events); le != nil {
 		le.gone = true

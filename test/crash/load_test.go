@@ -77,7 +77,7 @@ func (l *load) run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// failed turns the error of a request into errEnded if the server was ended.
+// failed returns errEnded if the test is stopping the server. Otherwise it returns err with the request's name.
 func (l *load) failed(what string, err error) error {
 	if l.ending.Load() {
 		return errEnded
@@ -85,7 +85,7 @@ func (l *load) failed(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// saw checks an answer's revision and raises l.floor. before is the value of l.floor when the request was sent.
+// saw checks an answer's revision and raises l.floor to it. rev must be at least before, l.floor's value when the request was sent.
 func (l *load) saw(rev, before int64) error {
 	if rev < before {
 		return fmt.Errorf("header revision %d, but %d was answered before it was asked", rev, before)
@@ -185,7 +185,7 @@ func (l *load) put(ctx context.Context, known map[string]int64, e effect) error 
 	return err
 }
 
-// guarded is a create or an update as kube-apiserver sends it.
+// guarded puts a key in a transaction that compares its mod revision, as kube-apiserver does for a create or an update.
 func (l *load) guarded(ctx context.Context, known map[string]int64, e effect) error {
 	rev, err := l.change([]effect{e}, func() (int64, map[string]*kv, error) {
 		resp, err := l.client.Txn(ctx).

@@ -42,7 +42,7 @@ type server struct {
 	cmd    *exec.Cmd
 	exited chan struct{} // closed when the process has ended
 	err    error         // the result of cmd.Wait; valid once exited is closed
-	ready  chan struct{} // closed when it serves
+	ready  chan struct{} // closed when the server accepts requests
 }
 
 // newServer prepares a server with a data directory under dir.
@@ -155,7 +155,8 @@ func (s *server) kill() error {
 	return nil
 }
 
-// terminate sends SIGTERM and waits. An exit by that signal counts as success, because etcd re-raises it after a clean shutdown.
+// terminate sends SIGTERM and waits for the process to exit.
+// Death by SIGTERM counts as success, because etcd sends itself the signal again after a clean shutdown.
 func (s *server) terminate() error {
 	if err := s.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return err

@@ -20,7 +20,7 @@ import (
 // snapshotKeys is the number of 100 kB values in TestFullDiskSnapshot.
 const snapshotKeys = 60
 
-// fillBut fills the disk but leaves room bytes free.
+// fillBut fills the disk, but leaves the given number of bytes free.
 func fillBut(t *testing.T, path string, room int64) {
 	t.Helper()
 	fill(t, path)
@@ -45,7 +45,7 @@ func saveSnapshot(ctx context.Context, client *clientv3.Client, path string) err
 	return os.WriteFile(path, b, 0o600)
 }
 
-// files lists the files under dir, except the ballast.
+// files lists the files under dir, except the file "ballast", which fills the disk.
 func files(t *testing.T, dir string) (all []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
@@ -87,7 +87,7 @@ func TestFullDiskSnapshot(t *testing.T) {
 		fillBut(t, ballast, room)
 		err := saveSnapshot(t.Context(), client, saved)
 		if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "no space left on device") {
-			t.Errorf("with %d bytes: %v", room, err)
+			t.Errorf("snapshot with %d bytes free: %v, want ResourceExhausted for lack of space", room, err)
 		}
 		if left := files(t, disk); len(left) > 0 {
 			t.Errorf("with %d bytes: there is %q left", room, left)
@@ -110,11 +110,11 @@ func TestFullDiskSnapshot(t *testing.T) {
 		fillBut(t, ballast, room)
 		out, err := restore(data)
 		if err == nil || !strings.Contains(string(out), "disk is full") && !strings.Contains(string(out), "no space left") {
-			t.Errorf("with %d bytes: %v, %s", room, err, out)
+			t.Errorf("restore with %d bytes free: error %v, output %s, want a failure for lack of space", room, err, out)
 		}
 		left, err := os.ReadDir(disk)
-		if err != nil || len(left) != 2 { // the ballast, and the directory for snapshots
-			t.Errorf("with %d bytes: there is %v left, %v", room, left, err)
+		if err != nil || len(left) != 2 { // the file that fills the disk, and the directory for snapshots
+			t.Errorf("after a restore with %d bytes free the disk has %v (error %v), want only ballast and snapshots", room, left, err)
 		}
 	}
 	if err := os.Remove(ballast); err != nil {
@@ -126,7 +126,7 @@ func TestFullDiskSnapshot(t *testing.T) {
 		}
 		out, err := exec.CommandContext(t.Context(), srv.binary, "check", "--data-dir", data).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), fmt.Sprintf(" %d keys", snapshotKeys)) {
-			t.Errorf("%s: %v, %s", data, err, out)
+			t.Errorf("keelson check of %s: error %v, output %s, want all keys of the snapshot", data, err, out)
 		}
 	}
 }

@@ -58,7 +58,8 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	}
 }
 
-// TestVersionsInCluster upgrades, downgrades and upgrades three members, one at a time. It kills all members before each change.
+// TestVersionsInCluster upgrades three members, downgrades them, and upgrades them again.
+// It changes one member at a time, and kills all members before each change.
 func TestVersionsInCluster(t *testing.T) {
 	var members []*server
 	var peers []string
@@ -84,7 +85,7 @@ func TestVersionsInCluster(t *testing.T) {
 	}
 }
 
-// addKeys checks that the server has exactly the keys of the earlier calls, and adds more.
+// addKeys checks that the server has exactly the keys that earlier calls added, and adds more. calls is the number of earlier calls.
 func addKeys(t *testing.T, s *server, calls int) {
 	t.Helper()
 	const each = 50

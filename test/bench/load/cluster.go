@@ -25,7 +25,7 @@ const (
 	atFollower        // without a cluster: the last server
 )
 
-// at returns the indexes of the selected servers.
+// at returns the indexes of the servers that w selects.
 func (n *node) at(w target) []int {
 	switch w {
 	case atLeader:
@@ -48,7 +48,7 @@ func (n *node) all() []int {
 // follower returns the index of a follower, or 0 if there is only one server.
 func (n *node) follower() int { return (n.leadership.leader + len(n.procs) - 1) % len(n.procs) }
 
-// first returns the first connection to a server.
+// first returns the first connection to the server with the given index.
 func (n *node) first(at int) conn {
 	return n.conns[slices.IndexFunc(n.conns, func(c conn) bool { return c.at == at })]
 }

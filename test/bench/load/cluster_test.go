@@ -95,7 +95,7 @@ func TestALoadIsRunAgainUntilTheLeaderStays(t *testing.T) {
 	}
 }
 
-// etcdCluster returns a very short run on a real etcd cluster.
+// etcdCluster returns the settings for a very short run on a real etcd cluster.
 func etcdCluster(t *testing.T) *Run {
 	bin, err := filepath.Abs("../../../.build/bin")
 	if err != nil {

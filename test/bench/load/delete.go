@@ -11,7 +11,7 @@ import (
 const (
 	deleteKeys    = 50_000
 	deleteClients = 100
-	deleteProfile = 2 * time.Second // about as long as the deletes take
+	deleteProfile = 2 * time.Second // the length of the CPU profile: about as long as the deletes take
 )
 
 // deletes creates keys and measures how fast they are deleted.

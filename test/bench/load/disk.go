@@ -18,15 +18,15 @@ const (
 	quietTick    = 100 * time.Millisecond
 )
 
-// diskWrites are writes of 1 KiB on new keys.
+// diskWrites describes a load that writes values of 1 KiB to new keys.
 type diskWrites struct {
 	clients int
 	name    string // the operation's name
 	op      func(*writes, *Values) operation
 }
 
-// disk counts the bytes written to disk for w until the server is quiet.
-// A second figure also counts the shutdown, so it includes deferred writes. With several servers, the figures are their mean.
+// disk returns a load that measures the bytes written to disk per write of w. With several servers, it reports their mean.
+// The first figure counts until the disk writes pause. The second also counts the shutdown, so it includes deferred writes.
 func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	name, total := fmt.Sprintf("disk-%d.%s", w.clients, w.name), diskPutsOne
 	if w.clients > 1 {
@@ -61,7 +61,7 @@ func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	}
 }
 
-// warmDisk writes a few keys, so that the server creates and grows its files. It returns the I/O counters once the server is quiet.
+// warmDisk writes a few keys, so that the server creates and grows its files. It returns the I/O counters once the disk writes pause.
 func (r *Run) warmDisk(ctx context.Context, n *node, w diskWrites) (server.IO, error) {
 	ws := &writes{keys: keyspace{resource: "warm", namespaces: 100}, size: valueSize, clients: w.clients}
 	if _, err := r.drive(ctx, n, plan{clients: w.clients, ops: diskWarmPuts / w.clients}, w.op(ws, r.Values)); err != nil {

@@ -7,5 +7,5 @@
 //   - Clients do not retry, except in the failover load. A whole load is repeated if the cluster's leader changes.
 //   - Writes are verified: the key count and a sample of the values must be right, and each client's revisions must rise.
 //   - Keys look like kube-apiserver's. Values are random bytes.
-//   - Clients do little work, because they use half the machine. An operation reads the clock, builds a key and sends a request.
+//   - Clients must be cheap, because they take half the machine. An operation only reads the clock, builds a key and sends a request.
 package load

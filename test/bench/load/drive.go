@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/stats"
 )
 
-// plan limits the clients' work by time and by number of operations. The first limit reached ends it. Zero means no limit.
+// plan limits the clients' work by time and by number of operations. A client stops at the first limit it reaches. 0 means no limit.
 type plan struct {
 	clients int
 	warm    time.Duration // operations that end during the warm-up are not counted
@@ -20,7 +20,7 @@ type plan struct {
 	ops     int // per client
 }
 
-// worker is one client in a closed loop: its next operation begins when the last one has ended.
+// worker is one client. It starts its next operation as soon as the previous one has ended.
 type worker struct {
 	id     int
 	client *clientv3.Client
@@ -28,7 +28,7 @@ type worker struct {
 	done   int   // operations answered
 	last   int64 // revision of its last write
 
-	sum  uint64 // sum of mix over the worker's writes
+	sum  uint64 // checksum of the worker's writes, see mix
 	hist stats.Histogram
 }
 
@@ -44,9 +44,9 @@ func (w *worker) wrote(index int, revision int64) error {
 
 // outcome is the combined result of all workers.
 type outcome struct {
-	done    int           // all answered operations, counted or not
+	done    int           // all answered operations, including those outside the measurement
 	least   int           // operations of the slowest client
-	sum     uint64        // sum of mix over all writes
+	sum     uint64        // checksum of all writes, see mix
 	counted int           // operations that ended during the measurement
 	elapsed time.Duration // length of the measurement
 	hist    stats.Histogram

@@ -18,7 +18,7 @@ import (
 const (
 	failoverKills   = 10
 	failoverClients = 9                      // three per member
-	failoverAttempt = 100 * time.Millisecond // then a client tries the next member
+	failoverAttempt = 100 * time.Millisecond // the timeout after which a client tries the next member
 	failoverPause   = 5 * time.Millisecond   // a client's pause after each attempt
 	failoverRest    = 2 * time.Second        // how long the complete cluster runs before the next kill
 )
@@ -95,7 +95,7 @@ func (f *failoverRun) run(ctx context.Context, kills int) ([]float64, error) {
 	return gaps, err
 }
 
-// create is the loop of one client.
+// create runs one client, which creates keys until f.stop is closed.
 func (f *failoverRun) create(ctx context.Context, client int) error {
 	for {
 		i := f.done[client]*failoverClients + client
@@ -171,7 +171,7 @@ func (f *failoverRun) kill(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := f.awaitWrite(ctx); err != nil { // a gap begins with a write
+	if err := f.awaitWrite(ctx); err != nil { // the time without writes is measured from a successful write
 		return 0, err
 	}
 	f.gap.begin()
@@ -182,7 +182,7 @@ func (f *failoverRun) kill(ctx context.Context) (time.Duration, error) {
 	if _, err := f.n.awaitLeader(ctx, others); err != nil {
 		return 0, err
 	}
-	if err := f.awaitWrite(ctx); err != nil { // a write under the new leader
+	if err := f.awaitWrite(ctx); err != nil { // wait for a write under the new leader
 		return 0, err
 	}
 	longest := f.gap.end()
@@ -214,11 +214,11 @@ func (n *node) restart(ctx context.Context, at int) error {
 	return err
 }
 
-// gap measures the longest time between two consecutive successes. It is safe for concurrent use.
+// gap measures the longest time between two consecutive successful writes. It is safe for concurrent use.
 type gap struct {
 	mu          sync.Mutex
 	last        time.Time     // the last success
-	longest     time.Duration // since begin, up to the last success
+	longest     time.Duration // the longest gap that has ended since the call of begin
 	nextSuccess chan struct{} // closed by the next success; nil when nobody waits
 }
 

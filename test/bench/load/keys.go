@@ -8,7 +8,8 @@ import (
 // poolSize is the size of the random text from which values are cut. It is prime so that offsets do not repeat early.
 const poolSize = 16<<20 + 43
 
-// Values slices values out of a fixed pool of random bytes. So a value needs no allocation, and a reader can verify it.
+// Values provides the values that the loads write. Each is a slice of a fixed pool of random bytes.
+// So a value needs no allocation, and a reader can compute the value that it expects.
 type Values struct{ pool string }
 
 // NewValues fills the pool, which takes about 20 ms. All loads can share the result.
@@ -18,7 +19,7 @@ func NewValues() *Values {
 	return &Values{pool: string(pool)}
 }
 
-// at returns the value of key i in its given generation, size bytes long.
+// at returns a value of size bytes for key i. generation is the number of times that the key has been overwritten.
 func (v *Values) at(i, generation, size int) string {
 	span := uint64(len(v.pool) - size)
 	off := (uint64(i)*2_654_435_761 + uint64(generation)*40_503_001) % span

@@ -8,11 +8,11 @@ import (
 
 const (
 	killedClients = 100
-	// killedPuts is the number of puts before the kill. With a fixed time instead, a faster server would have more to load.
+	// killedPuts is the number of puts before the kill. With a fixed duration, a faster server would have more data to read at startup.
 	killedPuts = 30_000
 )
 
-// killed kills a server with a million keys under load, and measures its next start. Later rounds use the data again.
+// killed kills a server that holds a million keys while clients write, and times its next start. Later rounds reuse the data.
 func killed(ctx context.Context, r *Run) (Figures, error) {
 	total, err := r.filled(ctx)
 	if err != nil {
@@ -37,8 +37,8 @@ func killed(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"killed.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, r.verifyBig(ctx, n, total)
 }
 
-// killUnderLoad starts the server on the kept data and kills it while clients put the same keys and values again. It returns
-// the revision that the acknowledged puts have reached.
+// killUnderLoad starts the server on the data in r.Keep. It kills the server while clients put the same keys and values again.
+// It returns the revision that the acknowledged puts have reached.
 func (r *Run) killUnderLoad(ctx context.Context, total int) (int64, error) {
 	n, err := r.startBig(ctx, total)
 	if err != nil {
@@ -64,7 +64,7 @@ func (r *Run) killUnderLoad(ctx context.Context, total int) (int64, error) {
 		}
 		if done.Add(1) == int64(puts) {
 			killErr = n.procs[0].Kill()
-			cancel() // the clients would wait for the server to come back
+			cancel() // otherwise the clients would wait for the server to come back
 		}
 		return nil
 	})

@@ -25,13 +25,13 @@ const (
 // controlPlane describes a load on a Kubernetes control plane.
 type controlPlane struct {
 	name    string        // the load's name
-	pods    int           // 0: no nodes either
+	pods    int           // the number of pods; with 0, no nodes are created either
 	idle    time.Duration // how long to measure the idle cluster; 0: measure the creation of the pods
 	compact time.Duration // compaction interval; 0: kube-apiserver's default
 }
 
 // Kube lists the loads of a Kubernetes control plane. program is the binary of test/kube/cmd/kube-bench.
-// It is separate because only that module depends on Kubernetes.
+// kube-bench is a separate program because only the module test/kube depends on Kubernetes.
 func Kube(program string) []Load {
 	var (
 		pods          = controlPlane{name: "kube-pods", pods: kubePods}
@@ -61,7 +61,7 @@ func Kube(program string) []Load {
 	}
 }
 
-// kube runs the program on the server, and returns the figures that it prints.
+// kube returns a load that runs program against the server. The program prints the load's figures.
 func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		args := []string{"-server=" + r.Spec.Binary, "-dir=" + r.Dir,
@@ -73,7 +73,7 @@ func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, 
 	}
 }
 
-// figuresOf runs a program of test/kube, and returns the figures that it prints, under the name of the load.
+// figuresOf runs a program of test/kube and returns the figures that it prints. It prefixes their names with the load's name.
 func (r *Run) figuresOf(cmd *exec.Cmd, load string) (Figures, error) {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // lets the program stop its control plane
 	cmd.WaitDelay = time.Minute

@@ -58,7 +58,7 @@ func large(ctx context.Context, r *Run) (Figures, error) {
 	return figures, n.maintain(ctx, figures)
 }
 
-// fillLarge writes each object twice, and reads the memory that the server has then.
+// fillLarge writes each object twice. Then it records the server's resident memory in figures.
 func (r *Run) fillLarge(ctx context.Context, total int, figures Figures) error {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -90,7 +90,7 @@ func (r *Run) fillLarge(ctx context.Context, total int, figures Figures) error {
 	return err
 }
 
-// maintain compacts, defragments and saves the store, and measures the longest put meanwhile.
+// maintain runs a compaction, a defragmentation and a snapshot. It records the highest latency of a put during each of them.
 func (n *node) maintain(ctx context.Context, figures Figures) error {
 	client, address := n.conns[0].Client, "http://"+n.procs[0].Client
 	revision, err := n.revision(ctx)
@@ -143,7 +143,7 @@ func (n *node) longestPut(ctx context.Context, do func(context.Context) error) (
 	for {
 		before := time.Now()
 		_, err := writer.Put(ctx, "/bench/pause", "x")
-		for errors.Is(err, rpctypes.ErrTimeout) { // the pause is over when a put succeeds
+		for errors.Is(err, rpctypes.ErrTimeout) { // retry, so that the latency covers the whole stall
 			_, err = writer.Put(ctx, "/bench/pause", "x")
 		}
 		if err != nil {

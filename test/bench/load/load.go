@@ -28,13 +28,13 @@ const (
 // MoreIsBetter reports whether a higher figure is better.
 func (u Unit) MoreIsBetter() bool { return u == PerSecond || u == Share }
 
-// Measure is one figure of a load.
+// Measure describes one quantity that a load measures. A measured value is called a figure.
 type Measure struct {
-	// ID names the figure in results and floors.
+	// ID names the measure in the results and in the performance targets (report.Floor).
 	ID string
 	// Title labels the row in tables. A measure without a title appears only in the JSON.
 	Title string
-	// Unit also determines whether more is better.
+	// Unit is the figure's unit. It also determines whether a higher figure is better.
 	Unit Unit
 }
 
@@ -49,25 +49,25 @@ type Load struct {
 	Measures []Measure
 	// Timeout limits one run, including the server's start.
 	Timeout time.Duration
-	// Without maps the name of each skipped server to the reason.
+	// Without lists the servers on which the load does not run. It maps a server's name to the reason.
 	Without map[string]string
 	// Shares are the IDs of the measures that apply only if several servers share the data.
 	Shares []string
-	// repeats is how many runs make a round at full scale; 0 means one.
+	// repeats is the number of runs in a round when Run.Scale is 1. 0 means one run.
 	repeats int
 	// summed makes a round's figure the sum of its runs, instead of their median.
 	summed bool
-	// run is nil when the figures come from elsewhere (see Elsewhere).
+	// run performs the load once. It is nil if another program measures the figures (see Elsewhere).
 	run func(ctx context.Context, r *Run) (Figures, error)
 }
 
 // Elsewhere reports whether another program runs this load and leaves the figures in a file.
 func (l Load) Elsewhere() bool { return l.run == nil }
 
-// Runs returns how many runs on each server make a round. The servers take turns run by run.
+// Runs returns how often the load runs on each server in one round. The servers take turns after each run.
 func (l Load) Runs(scale float64) int { return max(1, int(float64(l.repeats)*scale)) }
 
-// Combine merges the figures of a round's runs. A failed run has nil figures; then Combine returns nil.
+// Combine returns the medians, or the sums, of the figures of a round's runs. It returns nil if a run failed, that is, has nil figures.
 func (l Load) Combine(runs []Figures) Figures {
 	round, values := Figures{}, map[string][]float64{}
 	for _, run := range runs {

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// settleTime is how long a server is left alone before its memory is read.
+	// settleTime is how long a server stays idle before its memory is measured.
 	settleTime    = 3 * time.Second
 	memoryUpdates = 1_000_000
 	memoryClients = 100
@@ -35,7 +35,7 @@ func memory(ctx context.Context, r *Run) (Figures, error) {
 }
 
 // lifecycle creates listKeys keys and reads the resident memory.
-// Then it lists, updates and deletes the keys, and reads the anonymous memory.
+// Then it lists, updates and deletes the keys, and reads the anonymous memory (resident memory without mapped files).
 func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -68,7 +68,7 @@ func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 }
 
 // memoryOfMembers reads the members' resident memory after listKeys creates, and again after many updates without a compaction.
-// It verifies the keys last, because that would affect the measurement.
+// It verifies the keys last, because reading them would affect the measurement.
 func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {
@@ -97,10 +97,10 @@ func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 	}, u.verify(ctx, n)
 }
 
-// resident is how much memory the servers have, in bytes.
+// resident is the largest and the mean resident memory of the servers, in bytes.
 type resident struct{ largest, mean float64 }
 
-// settledRSS leaves the servers alone for a while and reads their resident memory.
+// settledRSS lets the servers idle for the given time, and then reads their resident memory.
 func (n *node) settledRSS(ctx context.Context, settle time.Duration) (resident, error) {
 	if err := n.rest(ctx, settle); err != nil {
 		return resident{}, err

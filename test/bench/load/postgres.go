@@ -11,7 +11,7 @@ import (
 // Postgres lists the loads for servers on Postgres. They are a subset of All, with extra measures.
 func Postgres() []Load {
 	const (
-		enough = 3 * time.Minute // allows for the start of Postgres and for kine's speed
+		enough = 3 * time.Minute // long enough for Postgres to start, and for kine, which is slow
 		same   = "it is read as from one"
 	)
 	var loads []Load

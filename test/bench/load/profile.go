@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// profile records a CPU profile of the server, or the leader, during the measurement if r.Profile is set.
+// profile records the server's CPU profile during the measurement, if r.Profile is set. In a cluster it profiles the leader.
 // The returned function waits for the profile. Profiling slows the server, so do not compare the run's figures.
 func (r *Run) profile(ctx context.Context, n *node, p plan) func() error {
 	if r.Profile == "" || r.Spec.Pprof == "" {

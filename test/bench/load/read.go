@@ -32,7 +32,7 @@ func (r *Run) fill(ctx context.Context, n *node, total int) (*writes, error) {
 	return ws, ws.verify(ctx, n, r.Values, result{before, out})
 }
 
-// keys returns the number of keys for the read loads. It is a multiple of fill's client count.
+// keys returns the number of keys for the read loads. It is a multiple of 100, because fill divides the keys among 100 clients.
 func (r *Run) keys() int { return r.number(listKeys/100, 10) * 100 }
 
 // get reads single keys in scattered order from the selected servers. Reads are linearizable by default.
@@ -51,7 +51,7 @@ func get(name string, at target, opts ...clientv3.OpOption) func(context.Context
 		p := plan{clients: 100, warm: r.time(warmTime), measure: r.time(getTime)}
 		profiled := r.profile(ctx, n, p)
 		out, err := r.drive(ctx, n, p, func(ctx context.Context, w *worker) error {
-			// The stride is coprime to the number of keys, so it visits every key.
+			// The step 7919 has no common factor with the number of keys, so a client visits every key.
 			i := (w.id*total/100 + w.done*7919) % total
 			return checkValue(ctx, w.client, ws.keys.key(i), r.Values.at(i, 0, ws.size), opts...)
 		})
@@ -123,7 +123,7 @@ func (l *lister) count(ctx context.Context, w *worker) error {
 	return nil
 }
 
-// check verifies a list's length, order and value sizes. After a client's first list it checks only a sample of the keys.
+// check verifies a list's length, order and value sizes. It checks all keys of a client's first list, and a sample of later lists.
 func (l *lister) check(w *worker, resp *clientv3.GetResponse, size int) error {
 	if len(resp.Kvs) != l.total || resp.Count != int64(l.total) || resp.More {
 		return fmt.Errorf("%w: a list of %d keys, count %d, want %d", ErrWrong, len(resp.Kvs), resp.Count, l.total)

@@ -43,13 +43,13 @@ func restart(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"restart.memory": rss.largest, "restart.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, nil
 }
 
-// startBig starts the server on the kept data and waits until it serves the last key.
+// startBig starts the server on the data in r.Keep, and waits until it answers a read of the last key.
 func (r *Run) startBig(ctx context.Context, total int) (*node, error) {
 	last := total - 1
 	return r.start(ctx, r.keptData(), known{key: configmaps.key(last), value: r.Values.at(last, 0, bigValue)})
 }
 
-// verifyBig checks the number of the kept keys and a sample of their values.
+// verifyBig checks the number of keys that fillBig wrote, and a sample of their values.
 func (r *Run) verifyBig(ctx context.Context, n *node, total int) error {
 	ws := &writes{keys: configmaps, size: bigValue, clients: bigClients}
 	all := &outcome{done: total, least: total / bigClients}

@@ -21,7 +21,7 @@ import (
 // Connections is how many connections the clients of a load share, the same for every server.
 const Connections = 4
 
-// probe is a key that nobody writes.
+// probe is a key that is never written. Clients read it to check that a server answers.
 const probe = "/bench/probe"
 
 // Run is one run of one load on one server.
@@ -63,13 +63,13 @@ func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
 	return figures, nil
 }
 
-// time scales a duration.
+// time multiplies d by r.Scale.
 func (r *Run) time(d time.Duration) time.Duration { return time.Duration(float64(d) * r.Scale) }
 
-// number scales n. The result is never below least.
+// number multiplies n by r.Scale. The parameter least is a lower bound for the result.
 func (r *Run) number(n, least int) int { return max(least, int(float64(n)*r.Scale)) }
 
-// node is a running server, or several that serve the same data, with connections to them.
+// node is the system under test: one running server, or several that serve the same data. It also holds the connections to them.
 type node struct {
 	spec       server.Spec
 	procs      []*server.Process
@@ -107,7 +107,7 @@ func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 	return n, nil
 }
 
-// startAll starts the processes. After an error, n holds those that have started.
+// startAll starts the server processes. If it fails, n holds the processes that have started, so that the caller can stop them.
 func (r *Run) startAll(ctx context.Context, n *node, dir string) error {
 	opts := server.Options{Dir: dir, Log: r.LogFile, Pprof: r.Profile != ""}
 	if r.Spec.Raft {
@@ -206,7 +206,7 @@ func poll(ctx context.Context, p *server.Process, interval time.Duration, try fu
 			return server.ErrExited
 		case <-tick.C:
 		}
-		// A plain dial first: gRPC would wait a second after its first failure.
+		// Try a plain TCP connection first, because gRPC would wait a second after its first failure to connect.
 		conn, err := net.Dial("tcp", p.Client)
 		if err != nil {
 			lastErr = err
@@ -219,7 +219,7 @@ func poll(ctx context.Context, p *server.Process, interval time.Duration, try fu
 	}
 }
 
-// ask opens a connection and reads the known key. The connection is kept when the answer is right.
+// ask opens a connection and reads k.key. If the value equals k.value, it adds the connection to n.conns.
 func (n *node) ask(ctx context.Context, at int, k known) error {
 	client, err := dial(n.procs[at].Client, n.user)
 	if err != nil {

@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// starts is large because etcd waits for a random election timeout.
+	// starts is the number of starts per round. It is high because etcd's start time varies with a random election timeout.
 	starts        = 15
 	envtestPlanes = 20
-	// startPoll is the resolution of timers in an idle Go program.
+	// startPoll is the pause between attempts to reach a starting server. Timers in an idle Go program are no more precise than this.
 	startPoll = time.Millisecond
 )
 
-// Start lists the loads of a server that starts on an empty store. bin has kube-apiserver and test/kube/cmd/envtest-bench.
+// Start lists the loads that start a server on an empty store. bin is the directory of kube-apiserver and envtest-bench (test/kube).
 func Start(bin string) []Load {
 	const otherFlags = "does not take etcd's flags"
 	return []Load{
@@ -104,7 +104,8 @@ func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	// strip has read the whole file. Cached pages are mapped ahead, and would raise the next round's resident memory.
+	// strip has read the whole binary into the page cache, so evict it. The kernel maps cached pages before a process needs them,
+	// which would raise the server's resident memory in the next round.
 	return Figures{"binary.stripped": float64(info.Size())}, r.Spec.Uncache()
 }
 

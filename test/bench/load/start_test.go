@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Every server yields its figures. Only the in-memory servers leave no files.
+// The start loads must return figures for every server. In-memory servers must leave no files, and the others must leave some.
 func TestStart(t *testing.T) {
 	bin := filepath.Dir(etcdCluster(t).Spec.Binary)
 	for _, spec := range server.StartSpecs(bin) {

@@ -11,7 +11,7 @@ import (
 type updates struct {
 	keys    keyspace
 	values  *Values
-	writers int // a divisor of the number of keys
+	writers int // the number of writers; it must divide the number of keys
 	names   []string
 	revs    []int64
 	times   []int
@@ -57,7 +57,7 @@ func (u *updates) update(ctx context.Context, w *worker) error {
 	return w.wrote(i, resp.Header.Revision)
 }
 
-// verify checks at every server that each key has the revision of its last acknowledged write, and a sample of the values.
+// verify checks on every server that each key has the revision of its last acknowledged write. It also checks a sample of the values.
 func (u *updates) verify(ctx context.Context, n *node) error {
 	for at := range n.procs {
 		c := n.first(at).Client

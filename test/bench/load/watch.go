@@ -25,7 +25,7 @@ type watcher struct {
 	events clientv3.WatchChan
 
 	count      int
-	sum        uint64  // sum of mix over the events
+	sum        uint64  // checksum of the events, see mix
 	last       int64   // revision of the last event
 	byKey      []int64 // with prevKV: the last revision seen for each key, or 0
 	finishedAt time.Time
@@ -45,7 +45,7 @@ func (w *watcher) watch(ctx context.Context, c *clientv3.Client, from int64) err
 	return nil
 }
 
-// follow records events until the marker key arrives.
+// follow records events until it receives a write to the key marker, which signals the end of the writes.
 func (w *watcher) follow(ctx context.Context, marker string) error {
 	for resp := range w.events {
 		if err := resp.Err(); err != nil {
@@ -219,7 +219,7 @@ func watchPrefixes(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"watch-1000.rate": out.rate(), "watch-1000.lag": lag.Seconds()}, nil
 }
 
-// endAll writes the marker of every prefix.
+// endAll writes a marker key under every prefix. The marker tells the prefix's watcher that the writes have ended.
 func (ws *writes) endAll(ctx context.Context, r *Run, n *node) error {
 	p := plan{clients: watchWriters, ops: ws.keys.namespaces / watchWriters}
 	_, err := r.drive(ctx, n, p, func(ctx context.Context, w *worker) error {
@@ -230,7 +230,7 @@ func (ws *writes) endAll(ctx context.Context, r *Run, n *node) error {
 }
 
 // checkDelivered checks that the watchers together received every write. Each watcher has already checked prefix and order.
-// It returns the time from the last write to the arrival of the last marker.
+// It returns the time from the last write until every watcher had received its end marker.
 func checkDelivered(watchers []*watcher, out *outcome, stopped time.Time) (time.Duration, error) {
 	var count int
 	var sum uint64

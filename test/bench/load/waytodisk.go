@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// WayToDisk lists the loads that show what durable writes cost a single server.
+// WayToDisk lists the loads that measure the cost of durable writes on a single server.
 func WayToDisk() []Load {
 	const minute = time.Minute
 	without := map[string]string{server.Null: noDisk}
@@ -42,7 +42,7 @@ func WayToDisk() []Load {
 	}
 }
 
-// byName returns the named load of All. It panics if there is none.
+// byName returns the load with the given name from All(). It panics if there is none.
 func byName(name string) Load {
 	all := All()
 	return all[slices.IndexFunc(all, func(l Load) bool { return l.Name == name })]

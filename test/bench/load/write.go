@@ -75,7 +75,7 @@ func (r *Run) writeLoad(ctx context.Context, n *node, w *writes, do named) (Figu
 // operation is one operation of one client.
 type operation = func(context.Context, *worker) error
 
-// writes are writes of new keys: operation k of client c writes the key of index k*clients + c.
+// writes describes a load that writes new keys. Operation k of client c writes the key with index k*clients + c.
 type writes struct {
 	keys    keyspace
 	size    int

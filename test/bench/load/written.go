@@ -9,22 +9,22 @@ import (
 )
 
 const (
-	startSettle = 500 * time.Millisecond // for files that a server prepares in the background
+	startSettle = 500 * time.Millisecond // the wait for a new server to prepare its files in the background
 	writtenPuts = 50_000
 	writtenIdle = 6 * time.Second // idle time before the data directory is measured
 	slowPuts    = 300
 	slowPeriod  = time.Second / 20
-	slowSmall   = 300 // bytes of a value
+	slowSmall   = 300 // the size of a small value in bytes
 )
 
-// metered is a new server whose writes to disk are counted until it has stopped. A server may defer writes for longer than
-// a load waits, but a clean stop completes them.
+// metered is a new server whose disk writes are counted until it has stopped. The count includes the shutdown, because a server
+// may defer writes until after the load has ended. A clean shutdown completes them.
 type metered struct {
 	*node
 	begin server.IO
 }
 
-// meter starts a server in a directory of the given name. The count begins after one put, so that the files exist.
+// meter starts a server in the named subdirectory of r.Dir. It starts to count disk writes after one put, when the files exist.
 func (r *Run) meter(ctx context.Context, name string) (*metered, error) {
 	own := *r
 	own.Dir = filepath.Join(r.Dir, name)
@@ -46,7 +46,7 @@ func (r *Run) meter(ctx context.Context, name string) (*metered, error) {
 	return m, nil
 }
 
-// finish stops the server and returns the bytes that were counted.
+// finish stops the server and returns the bytes that it has written to disk since m.begin.
 func (m *metered) finish(ctx context.Context) (float64, error) {
 	end, err := m.stop(ctx)
 	return float64(end.WriteBytes - m.begin.WriteBytes), err
@@ -98,9 +98,10 @@ type trickle struct {
 	worker worker
 }
 
-// writtenSlowly counts the bytes and the processor time for 20 puts a second. Each size of value has its own server, and the
-// two take turns, which halves the time. The cost of a stop would distort the cost of so few puts, so it is measured and subtracted.
-// The figures named "running" end with the last put: they leave out the deferred writes.
+// writtenSlowly measures the bytes written to disk and the processor time per put, at 20 puts a second.
+// Each of the two value sizes has its own server. The puts alternate between the servers, which halves the duration of the load.
+// The bytes written by a shutdown would distort the result of so few puts. So they are measured on an unused server and subtracted.
+// The figures whose IDs end in "-running" count only until the last put, so they leave out deferred writes.
 func writtenSlowly(ctx context.Context, r *Run) (Figures, error) {
 	unused, err := r.meter(ctx, "unused")
 	if err != nil {

@@ -18,7 +18,7 @@ const (
 	eventsField  protowire.Number = 11 // WatchResponse.events
 )
 
-// watcher is one watch of a stream: a prefix that ends in a slash.
+// watcher is one watch on a stream. It watches a prefix that ends in a slash.
 type watcher struct {
 	id     int64
 	prevKV bool
@@ -67,7 +67,7 @@ func (s *watchServer) receive(ws grpc.BidiStreamingServer[pb.WatchRequest, pb.Wa
 		}
 		create := req.GetCreateRequest()
 		if create == nil {
-			continue // a cancel: the stream ends soon
+			continue // ignore a cancel request, because the client ends the stream soon after
 		}
 		if create.StartRevision > s.store.revision()+1 || !strings.HasSuffix(string(create.Key), "/") {
 			return status.Error(codes.Unimplemented, "nullserver: only watches of a path from the next revision on")
@@ -103,7 +103,7 @@ func (s *store) drop(st *stream) {
 	}
 }
 
-// publishLocked queues the event for every watcher of a prefix of key. It encodes the event at most twice.
+// publishLocked queues the event for every watcher of a prefix of key. It encodes the event at most twice: with and without prev_kv.
 func (s *store) publishLocked(key string, kv, prev *mvccpb.KeyValue) {
 	if len(s.watchers) == 0 {
 		return
@@ -142,7 +142,7 @@ func (st *stream) wakeLocked() {
 	}
 }
 
-// send sends everything queued, the events of each watcher in one response.
+// send sends all queued responses and events. It combines the events of each watcher into one response.
 func (st *stream) send(ws grpc.ServerStream) error {
 	st.mu.Lock()
 	control, pending, rev := st.control, st.pending, st.rev

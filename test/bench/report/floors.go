@@ -14,12 +14,12 @@ type Floor struct {
 	Measure string
 	// Of names the Keelson server that must meet the target.
 	Of string
-	// Against names the other server. It is empty for an absolute target.
+	// Against names the server that Keelson is compared with. It is empty for an absolute target.
 	Against string
 	// Factor is the limit for Keelson's figure divided by the other server's. For an absolute target, it limits the figure itself.
-	// It is a minimum if more is better, and a maximum otherwise.
+	// The limit is a minimum if a higher figure is better, and a maximum otherwise.
 	Factor float64
-	// Margin is added to the other server's figure before the division, in the measure's unit.
+	// Margin is added to the other server's figure before the ratio is computed. It has the measure's unit.
 	Margin float64
 	// Strict means that a figure exactly at the limit fails.
 	Strict bool
@@ -163,7 +163,7 @@ type Verdict struct {
 	Met   bool `json:"met"`
 }
 
-// Judge compares the floor with the row's median ratio, or with its median figure for an absolute target.
+// Judge decides whether the row meets the floor. It uses the median ratio of the rounds, or the median figure for an absolute target.
 func (f Floor) Judge(row Row) Verdict {
 	v := Verdict{Floor: f}
 	ours, theirs := row.Values[f.Of], row.Values[f.Against]

@@ -56,7 +56,7 @@ func DescribeMachine(dir string) (Machine, error) {
 	return m, err
 }
 
-// value finds the first "name : value" line.
+// value returns the value of the first line of the form "name : value", or "" if text has no such line.
 func value(text, name string) string {
 	for line := range strings.Lines(text) {
 		label, rest, ok := strings.Cut(line, ":")

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Values are a server's figures of one measure, one for each round; NaN where a round has failed.
+// Values holds one server's figures for one measure, one per round. NaN marks a failed round.
 type Values []float64
 
 // MarshalJSON writes a failed round as null.
@@ -41,7 +41,7 @@ func (v Values) plus(d float64) Values {
 	return out
 }
 
-// Row is one measure with the figures of all servers, by name.
+// Row holds the figures of one measure, by server name.
 type Row struct {
 	load.Measure
 	Values map[string]Values
@@ -101,7 +101,7 @@ func (r *Results) row(id string) *Row {
 	return &r.Rows[i]
 }
 
-// AddElsewhere reads the figures of a load that another program ran from dir/<load>.json, if that file exists.
+// AddElsewhere adds the figures of a load that another program ran. It reads them from dir/<load>.json, if that file exists.
 // The format is {"memory-kube.idle": {"etcd": [1.0], "keelson": [1.0]}}.
 func (r *Results) AddElsewhere(l load.Load, dir string) error {
 	path := filepath.Join(dir, l.Name+".json")
@@ -125,7 +125,7 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 }
 
 // Judgeable reports whether all runs of Keelson, the reference server and the released version succeeded.
-// A failure of any other server is only a finding.
+// A failure of any other server is reported, but does not invalidate the results.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {
 		return f.Server == r.Table.Reference || f.Server == server.Before ||

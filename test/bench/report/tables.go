@@ -34,12 +34,12 @@ type Table struct {
 	Page string
 	// Marker locates the table in its page: between <!-- Marker:begin --> and <!-- Marker:end -->.
 	Marker string
-	// Servers are its columns and Loads its rows, in the order in which they are run and shown.
+	// Servers are the table's columns, and Loads are its rows. Both are in the order in which they are run and shown.
 	Servers []server.Spec
 	Loads   []load.Load
 	// Floors are Keelson's targets.
 	Floors []Floor
-	// Ours and Reference name the servers whose ratio has a column.
+	// Ours and Reference name the two servers of the ratio column, which shows Ours divided by Reference.
 	Ours, Reference string
 	// Note is appended to the text below the table. It must start with a space.
 	Note string

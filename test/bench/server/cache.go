@@ -9,14 +9,14 @@ import (
 
 // Uncache evicts the server's executable from the page cache, except for pages that a process has mapped.
 // The kernel caches a freshly built file in large chunks, and maps a whole chunk when a process touches it.
-// That would add about 10 MB to the server's resident memory.
+// Without the eviction, that would add about 10 MB to the server's resident memory.
 func (s Spec) Uncache() error {
 	f, err := os.Open(s.Binary)
 	if err != nil {
 		return fmt.Errorf("open the executable of %s: %w", s.Name, err)
 	}
 	defer f.Close()
-	// The kernel cannot evict dirty pages.
+	// Sync first, because the kernel cannot evict dirty pages.
 	if err := f.Sync(); err != nil {
 		return fmt.Errorf("write the executable of %s to disk: %w", s.Name, err)
 	}

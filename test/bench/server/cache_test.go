@@ -11,7 +11,7 @@ import (
 )
 
 func TestUncache(t *testing.T) {
-	dir, err := os.MkdirTemp(".", "uncache-") // the temporary directory may be in memory
+	dir, err := os.MkdirTemp(".", "uncache-") // not t.TempDir, which may be on an in-memory file system
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,8 +20,8 @@ var ErrNotDurable = errors.New("server: Postgres is not durable")
 // So no run inherits checkpoints, dead rows, recycled WAL segments or pending writes.
 type Postgres struct{ server *pg.Server }
 
-// StartPostgres starts a server with its files on disk, which takes a second or two. It raises max_connections for kine.
-// That does not slow the other servers.
+// StartPostgres starts Postgres with its files on disk, which takes a second or two.
+// It raises max_connections, because kine needs more connections. The higher limit does not slow the other servers.
 func StartPostgres(ctx context.Context) (*Postgres, error) {
 	s, err := pg.Start(ctx, pg.Options{Durable: true, Settings: map[string]string{"max_connections": strconv.Itoa(kineAtMost)}})
 	if err != nil {
@@ -53,7 +53,7 @@ func (p *Postgres) URL(i int) string {
 	return p.server.URL(pg.Superuser) + "&application_name=" + url.QueryEscape(application(i))
 }
 
-// application names the connections of the i-th server.
+// application returns the application_name that server i uses for its connections.
 func application(i int) string { return "bench-" + strconv.Itoa(i+1) }
 
 // Connections samples pg_stat_activity at regular intervals, and returns the highest connection count of any one server.

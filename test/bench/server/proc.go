@@ -27,7 +27,7 @@ func ReadIO(pid int) (IO, error) {
 	return IO{WriteBytes: n}, err
 }
 
-// ReadRSS reads a process's resident memory in bytes, files it has mapped included.
+// ReadRSS reads a process's resident memory in bytes, including mapped files.
 func ReadRSS(pid int) (int64, error) {
 	kib, err := figure(fmt.Sprintf("/proc/%d/status", pid), "VmRSS")
 	return kib << 10, err
@@ -39,10 +39,10 @@ func ReadAnonymous(pid int) (int64, error) {
 	return kib << 10, err
 }
 
-// ReadCPU reads the processor time that all threads of a process have used. It asks the process's clock, because /proc
-// counts in steps of 10 ms.
+// ReadCPU reads the processor time that all threads of a process have used.
+// It reads the process's CPU clock, because /proc only counts in steps of 10 ms.
 func ReadCPU(pid int) (time.Duration, error) {
-	clock := int32(^pid<<3 | 2) // as clock_getcpuclockid(3) computes it
+	clock := int32(^pid<<3 | 2) // the ID of the CPU clock, as clock_getcpuclockid(3) computes it
 	var used unix.Timespec
 	if err := unix.ClockGettime(clock, &used); err != nil {
 		return 0, fmt.Errorf("read a process's processor time: %w", err)

@@ -51,7 +51,7 @@ type Process struct {
 
 // Start starts the server and returns at once, usually before it serves.
 func Start(spec Spec, opts Options) (*Process, error) {
-	// kine creates ./db only for its default endpoint. The other servers ignore the directory.
+	// kine needs the directory ./db, but creates it only if --endpoint has its default value. The other servers ignore the directory.
 	if err := os.MkdirAll(filepath.Join(opts.Dir, "db"), 0o700); err != nil {
 		return nil, fmt.Errorf("make the data directory of %s: %w", spec.Name, err)
 	}
@@ -141,7 +141,7 @@ func (p *Process) Kill() error {
 	}
 	p.stopped = true
 	<-p.exited
-	_ = p.cmd.Wait() // it was killed
+	_ = p.cmd.Wait() // the error only says that the process was killed
 	return nil
 }
 

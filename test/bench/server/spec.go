@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// The names by which servers are known on the command line and in floors.
+// The servers' names, as used on the command line and in the performance targets (report.Floor).
 const (
 	Etcd     = "etcd"
 	KineFull = "kine-full"
@@ -28,7 +28,7 @@ const (
 	BeforeRaft  = "before-raft"
 )
 
-// released is the commit of the released version. It must equal RELEASED in the Makefile, which builds it.
+// released is the Git commit of Keelson's released version. It must equal RELEASED in the Makefile, which builds that version.
 const released = "20a2900"
 
 // Spec says how one server is started.
@@ -68,12 +68,12 @@ func Specs(bin, self string) []Spec {
 	}
 }
 
-// DiskSpecs lists the servers of Specs, with the released version in the place of kine.
+// DiskSpecs lists the servers of Specs, but without kine and with Keelson's released version.
 func DiskSpecs(bin, self string) []Spec {
 	return withReleased(Before, slices.DeleteFunc(Specs(bin, self), func(s Spec) bool { return s.Name == Kine || s.Name == KineFull }))
 }
 
-// withReleased inserts the released version in front of Keelson, under the given name. Both are started the same way.
+// withReleased inserts Keelson's released version into specs, before the current version. It gets the given name and the same flags.
 func withReleased(name string, specs []Spec) []Spec {
 	i := slices.IndexFunc(specs, func(s Spec) bool { return filepath.Base(s.Binary) == "keelson" })
 	old := specs[i]
@@ -125,7 +125,7 @@ func StartSpecs(bin string) []Spec {
 		{Name: Kine, Title: "kine 0.17.6", Binary: kine, args: kineArgs},
 		{Name: KineMemory, Title: "kine 0.17.6 in memory", Binary: kine, args: kineMemoryArgs},
 		{Name: Keelson, Title: "Keelson", Binary: keelson, args: etcdArgs},
-		// An environment variable also works under envtest, which builds the command line itself.
+		// Use an environment variable instead of a flag, because envtest builds the command line itself.
 		{Name: KeelsonMemory, Title: "Keelson in memory", Binary: keelson, Env: []string{"KEELSON_DATASTORE=memory:"}, args: etcdArgs},
 	}
 }
@@ -164,7 +164,7 @@ func keelsonPostgresArgs(p ports, o Options) []string {
 	return append(etcdArgs(p, o), "--datastore="+o.Database)
 }
 
-// kineAtMost exceeds the number of connections that kine opens by default.
+// kineAtMost is the max_connections setting for Postgres. It exceeds the number of connections that kine opens by default.
 // If Postgres refuses a connection, kine loses acknowledged writes: the benchmark's checks found 4,990 of 5,000 keys.
 const kineAtMost = 400
 
@@ -173,7 +173,7 @@ func kinePostgresArgs(p ports, o Options) []string {
 	return append(kineArgs(p, o), "--endpoint="+o.Database)
 }
 
-// kineConnections is a tuned limit: with 100 clients, kine is fastest with 110 to 150 connections.
+// kineConnections is the connection limit of the tuned kine. With 100 clients, kine is fastest with 110 to 150 connections.
 // Each write holds two connections, one for an empty transaction and one for the insert.
 // So kine deadlocks unless the limit exceeds the number of concurrent writers.
 const kineConnections = 120

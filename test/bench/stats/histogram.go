@@ -52,7 +52,7 @@ func (h *Histogram) Quantile(q float64) time.Duration {
 	return middle(buckets - 1)
 }
 
-// bucket returns the index of d's bucket: linear below 2^minExp, then 64 for each doubling.
+// bucket returns the index of d's bucket. Below 2^minExp ns all buckets have the same width. Above, each doubling has 64 buckets.
 func bucket(d time.Duration) int {
 	if d < 1<<minExp {
 		return int(max(d, 0)) >> (minExp - subBits)

@@ -14,7 +14,7 @@ func readAt(server int, rev int64, begin, end time.Duration) *history.Op {
 	return &history.Op{Server: server, Begin: begin, End: end, Request: &pb.RangeRequest{Serializable: true}, Response: &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: rev}}}
 }
 
-// goesBack reports a revision that decreases within one process, and nothing else.
+// goesBack must report a revision that decreases while one server process runs. It must accept all other histories.
 func TestGoesBack(t *testing.T) {
 	began := [][]time.Duration{{0, 100}, {0}}
 	for name, c := range map[string]struct {
@@ -34,12 +34,12 @@ func TestGoesBack(t *testing.T) {
 		"a write is missing in a read afterwards": {[]*history.Op{{Server: 1, Begin: 1, End: 2, Request: &pb.PutRequest{}, Response: &pb.PutResponse{Header: &pb.ResponseHeader{Revision: 9}}}, readAt(1, 8, 3, 4)}, true},
 	} {
 		if err := goesBack(c.ops, 2, began); (err != nil) != c.back {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: goesBack returned %v, want an error exactly if the case has back set", name, err)
 		}
 	}
 }
 
-// The keeper distinguishes a lease that ended early from a lease that expired.
+// keeper.judge must distinguish a lease that ended before its TTL from a lease that expired on time.
 func TestLeaseJudge(t *testing.T) {
 	start := time.Now()
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }

@@ -17,7 +17,7 @@ import (
 const shortTTL = 2
 
 // TestClocks changes the members' wall clocks, but not their monotonic clocks.
-// Renewed leases must stay, and other leases must expire on time. The test needs the binary of make clock-server.
+// Renewed leases must stay alive, and other leases must expire on time. The test needs the binary that `make clock-server` builds.
 func TestClocks(t *testing.T) {
 	d := newDrill(t, 3)
 	for _, m := range d.members {

@@ -17,7 +17,7 @@ const (
 	attemptTimeout = 10 * time.Second
 )
 
-// until calls holds until it returns nil. After a timeout, the error includes the end of every member's log.
+// until polls the given function until it returns nil. After a timeout, the error includes the end of every member's log.
 func (d *drill) until(what string, holds func(ctx context.Context) error) error {
 	all, cancel := context.WithTimeout(d.t.Context(), waitTimeout)
 	defer cancel()
@@ -76,7 +76,7 @@ func (d *drill) settle() error {
 	defer cancel()
 	var errs []error
 	for i, v := range d.views {
-		if n := i / 2; n >= len(d.members) || d.members[n].up { // each member has two views; the last view uses all members
+		if n := i / 2; n >= len(d.members) || d.members[n].up { // each member has two watchers; the last watcher uses all members
 			errs = append(errs, v.Await(ctx, rev))
 		}
 	}
@@ -110,7 +110,7 @@ func (d *drill) each(members []int, f func(n int) error) error {
 	return errors.Join(errs...)
 }
 
-// awaitProgress waits until the watchers on the members have seen further writes.
+// awaitProgress waits until a watcher on each of the members has seen progressRevisions more revisions.
 func (d *drill) awaitProgress(members ...int) error {
 	return d.each(members, func(n int) error {
 		ctx, cancel := context.WithTimeout(d.t.Context(), waitTimeout)
@@ -160,7 +160,7 @@ func (d *drill) leader(among ...int) (int, error) {
 	return leader, err
 }
 
-// awaitProgressWithout waits until all other members have a leader among themselves and accept further writes.
+// awaitProgressWithout waits until the running members, except the excluded ones, have their own leader and accept further writes.
 func (d *drill) awaitProgressWithout(excluded ...int) error {
 	rest := d.others(excluded...)
 	if _, err := d.leader(rest...); err != nil {

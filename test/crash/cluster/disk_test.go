@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// diskSize is in megabytes. etcd preallocates a part of it.
+	// diskSize is the size of the disk that the test fills, in megabytes. etcd preallocates a part of it.
 	diskSize = 256
 	// The test writes largeWrites values of this size to use up the space that a server has preallocated.
 	large       = 900 << 10
@@ -33,7 +33,7 @@ func TestFullDisk(t *testing.T) {
 // fullDisk fills the disk of the leader or a follower. If separateWAL is set, that disk holds only the Raft log.
 func fullDisk(t *testing.T, isLeader, separateWAL bool) {
 	d := newDrill(t, 3)
-	d.full = isLeader // a follower's full disk must not cause refused requests
+	d.full = isLeader // requests may fail with "no space" only if the leader's disk is full
 	full := 2
 	m := d.members[full]
 	m.separateWAL = separateWAL
@@ -84,7 +84,7 @@ func fullDisk(t *testing.T, isLeader, separateWAL bool) {
 	d.finish()
 }
 
-// awaitNoLeader waits until member n reports no leader, and refuses reads and writes with that error instead of blocking.
+// awaitNoLeader waits until member n reports that it has no leader. Its reads and writes must fail with "no leader", not block.
 func (d *drill) awaitNoLeader(n int) error {
 	return d.until("the member to report no leader", func(ctx context.Context) error {
 		s, err := d.status(ctx, n)

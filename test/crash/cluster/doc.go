@@ -2,7 +2,7 @@
 //
 // The servers are processes of any program with etcd's flags and API. Running etcd (-server etcd) validates the tests.
 // Each member has its own network namespace on a shared bridge, so a test can drop its packets in either direction.
-// The tests also run in namespaces. However they end, they leave no server, network or mount behind.
+// The test process also runs in its own namespaces. So it leaves no server, network or mount behind, even if it is killed.
 //
 // A drill is one such test. Its clients send each request to exactly one member. Meanwhile the drill
 //

@@ -25,9 +25,9 @@ import (
 const (
 	// perMember is the number of clients that are pinned to each member.
 	perMember = 2
-	// roaming is how many clients change members with every request.
+	// roaming is the number of clients that switch between members with every request.
 	roaming = 2
-	// clients is higher than the ID of any load client. The drill's own client IDs start here.
+	// clients is the first client ID for the requests that the drill sends itself. The clients of the load have lower IDs.
 	clients = 100
 	keys    = 6
 	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
@@ -68,7 +68,7 @@ type drill struct {
 	keepers   []*keeper
 }
 
-// link is a connection that the drill can close to the load. A closed link fails requests without sending them.
+// link is a connection for the load's clients. While closed is set, their requests fail without being sent.
 type link struct {
 	*grpc.ClientConn
 	closed atomic.Bool
@@ -135,10 +135,10 @@ func (d *drill) dial(n int) *link {
 	return &link{ClientConn: conn}
 }
 
-// conn returns a connection to member n that works even if the member is closed to the load.
+// conn returns a connection to member n that ignores link.closed. The drill uses it for its own requests.
 func (d *drill) conn(n int) *grpc.ClientConn { return d.links[n].ClientConn }
 
-// admit opens or closes members to the load.
+// admit sets whether the load's clients may send requests to the given members.
 func (d *drill) admit(open bool, members ...int) {
 	for _, n := range members {
 		for i := n; i < len(d.links); i += len(d.members) {
@@ -162,7 +162,7 @@ func (d *drill) form(n int) {
 	d.startCluster(n)
 }
 
-// startCluster starts the first n members and opens them to the load. It also starts the watchers and lease keepers.
+// startCluster starts the first n members and lets the load's clients use them. It also starts the watchers and the lease renewals.
 func (d *drill) startCluster(n int) {
 	d.t.Helper()
 	var all []int
@@ -195,7 +195,7 @@ func (d *drill) follow(name string, maxAge time.Duration, members ...int) {
 	d.watching.Go(func() {
 		for d.ctx.Err() == nil {
 			ctx, cancel := context.WithCancel(d.ctx)
-			if maxAge > 0 { // no deadline, because gRPC would pass it to the server
+			if maxAge > 0 { // cancel by a timer, because gRPC would pass a context's deadline to the server
 				time.AfterFunc(time.Duration(rng.Int64N(int64(maxAge))), cancel)
 			}
 			n := members[rng.IntN(len(members))]

@@ -11,7 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// fault is one kind of failure. inject must leave all processes running. The drill heals the network afterwards.
+// fault is one kind of failure. All members must be running again when inject returns. The caller then repairs the network.
 type fault struct {
 	name   string
 	inject func(d *drill) error
@@ -99,7 +99,7 @@ func longFaults() []fault {
 		err = d.members[n].pause()
 		for range 4 { // change the leader several times during the pause
 			err = errors.Join(err, d.handOverAmong(d.others(n)))
-			time.Sleep(5 * time.Second) // part of the fault
+			time.Sleep(5 * time.Second) // extends the pause
 		}
 		return errors.Join(err, d.members[n].resume())
 	}
@@ -210,12 +210,12 @@ func (d *drill) pauseAndResume(which func() (int, error)) error {
 		return err
 	}
 	err = d.awaitProgressWithout(n)
-	time.Sleep(time.Duration(d.rng.IntN(2500)) * time.Millisecond) // part of the fault
+	time.Sleep(time.Duration(d.rng.IntN(2500)) * time.Millisecond) // extends the pause
 	return errors.Join(err, d.members[n].resume())
 }
 
 // partition drops a member's inbound or outbound peer traffic, or both, until the others have made progress.
-// Probe clients keep sending requests to the member.
+// Meanwhile extra clients keep sending requests to the member (see drill.probe).
 func (d *drill) partition(which func() (int, error), inbound, outbound bool) error {
 	n, err := which()
 	if err != nil {
@@ -250,7 +250,7 @@ func (d *drill) flapping() error {
 		if err := d.cut(from, to); err != nil {
 			return err
 		}
-		time.Sleep(time.Duration(50+d.rng.IntN(300)) * time.Millisecond) // part of the fault
+		time.Sleep(time.Duration(50+d.rng.IntN(300)) * time.Millisecond) // how long the link stays cut
 		if err := d.members[from].host.reach(d.members[to].host, true); err != nil {
 			return err
 		}

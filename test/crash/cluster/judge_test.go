@@ -40,17 +40,18 @@ func (d *drill) verify() error {
 	}
 	ops := d.recorder.Ops()
 	if d.full {
-		// Treat refused requests as never sent. If one of them took effect, the checks report an unexplained change.
+		// Treat requests that failed with "no space" as never sent. If one took effect, the checks report an unexplained change.
 		ops = withoutError(ops, rpctypes.ErrGRPCNoSpace)
 	}
 	errs = append(errs, d.checkCounts(), goesBack(ops, len(d.members), d.began))
 	settled := time.Since(began)
-	// The most advanced watcher comes first, because the checks use it as the reference.
+	// Put the watcher with the highest revision first, because the checks use the first watcher as the reference.
 	views := slices.Clone(d.views)
 	slices.SortStableFunc(views, func(a, b *history.View) int { return cmp.Compare(b.Reached(), a.Reached()) })
 	// Skip the watchers of removed members: they saw only the start of the history.
 	errs = append(errs, history.Check(ops, slices.DeleteFunc(views, func(v *history.View) bool { return v.Reached() < views[0].Reached() && d.memberRemoved(v) })))
-	// Treat "no leader" errors as never sent. history.Check still needs them: such a failed grant explains later errors.
+	// For linear.Check, treat requests that failed with "no leader" as never sent.
+	// history.Check above needs them, because a lease grant that failed in this way explains later errors.
 	v, err := linear.Check(withoutError(ops, rpctypes.ErrGRPCNoLeader), views[0].Events(), checkTimeout)
 	if v != nil {
 		d.t.Logf("settled in %v; judged, with %d of %d requests perhaps done, in %v", settled.Round(time.Millisecond), v.Open, v.Calls, (time.Since(began) - settled).Round(time.Millisecond))
@@ -166,7 +167,7 @@ func (d *drill) checkCounts() error {
 	return errors.Join(errs...)
 }
 
-// goesBack returns an error if a process answered with a lower revision than it had before.
+// goesBack returns an error if a server process answered with a lower revision than in one of its earlier answers.
 // It skips requests that overlap a restart. history.Check verifies the content of the answers, including serializable reads.
 func goesBack(ops []*history.Op, members int, began [][]time.Duration) error {
 	type life struct{ n, of int }
@@ -228,7 +229,7 @@ func (d *drill) saveArtifacts() {
 	d.t.Errorf("the history and the members' logs are in %s (%v)", dir, errors.Join(errs...))
 }
 
-// savePage saves porcupine's visualization, if there is one.
+// savePage saves the HTML page on which the linearizability checker shows a failure. It does nothing if page is nil.
 func (d *drill) savePage(page []byte) {
 	if page == nil {
 		return

@@ -33,7 +33,7 @@ type keeper struct {
 	over    error     // why the lease ended; nil while it is alive
 }
 
-// keepLease grants a lease and keeps renewing it through member home. After an error it tries the other members.
+// keepLease grants a lease and keeps renewing it through the member with index home. After an error it tries the other members.
 func (d *drill) keepLease(home int, members []int) {
 	d.t.Helper()
 	k := &keeper{lease: int64(home+1) << 56, key: fmt.Sprintf("kz%d", home)}
@@ -52,7 +52,7 @@ func (d *drill) keepLease(home int, members []int) {
 	d.watching.Go(func() {
 		for n := 0; d.ctx.Err() == nil && k.ended() == nil; n++ {
 			if d.renew(k, members[(home+n)%len(members)]) == nil {
-				n = -1 // the next renewal goes to home
+				n = -1 // start again at member home
 			}
 			select {
 			case <-time.After(keepEvery):
@@ -68,7 +68,8 @@ func (k *keeper) ended() error {
 	return k.over
 }
 
-// renew renews a lease once. It records a legitimate expiry as an unanswered revocation, which explains the deletion.
+// renew renews a lease once. If the lease has expired after its full TTL, renew adds an unanswered revocation to the history.
+// The checks then accept the deletion of the lease's key.
 func (d *drill) renew(k *keeper, n int) error {
 	ctx, cancel := context.WithTimeout(d.ctx, 2*time.Second)
 	defer cancel()
@@ -95,7 +96,7 @@ func (d *drill) renew(k *keeper, n int) error {
 }
 
 var (
-	// errExpired is not a failure: no renewal was answered within the TTL.
+	// errExpired means that a lease expired because no renewal was answered within its TTL. It does not fail the test.
 	errExpired = errors.New("the lease was not renewed in time, and has expired")
 	errEarly   = errors.New("the lease has expired before its time")
 )
@@ -115,7 +116,7 @@ func (k *keeper) judge(sent, answered time.Time, ttl int64) {
 	}
 }
 
-// checkLeases checks that every kept lease still exists, unless it expired legitimately.
+// checkLeases checks that the lease of every keeper still exists. It skips leases that were not renewed in time.
 func (d *drill) checkLeases(ctx context.Context, n int) error {
 	var errs []error
 	for _, k := range d.keepers {

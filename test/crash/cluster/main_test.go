@@ -27,7 +27,7 @@ var (
 // insideEnv is set once the tests run in their namespaces. Its value is the directory for saved logs.
 const insideEnv = "CLUSTER_INSIDE"
 
-// Reserve the main thread. inNamespace discards the thread that it runs on, and the main thread must not exit.
+// Keep other goroutines off the main thread. inNamespace ends the thread that it runs on, and the main thread must not exit.
 func init() { runtime.LockOSThread() }
 
 func TestMain(m *testing.M) {
@@ -70,7 +70,7 @@ func reexec() int {
 	}
 	go func() {
 		<-signals
-		_ = cmd.Process.Kill() // it may have ended
+		_ = cmd.Process.Kill() // the process may have exited already
 	}()
 	err = cmd.Wait()
 	var exit *exec.ExitError

@@ -22,7 +22,7 @@ type member struct {
 	dir         string // holds the log and, by default, the data
 	disk        string // mount point of the member's small disk, if any
 	separateWAL bool   // the small disk holds only the Raft log
-	clock       string // the CLOCK_FILE of a binary built with cmd/clock
+	clock       string // the file with the wall clock's offset (CLOCK_FILE, see cmd/clock)
 	flags       []string
 	extra       []string // extra flags for joining the cluster
 
@@ -87,7 +87,7 @@ func (m *member) start(more ...string) error {
 	if m.clock != "" {
 		cmd.Env = append(os.Environ(), "CLOCK_FILE="+m.clock)
 	}
-	// The process is in the namespace of the thread that starts it.
+	// A process inherits the network namespace of the thread that starts it.
 	if err := inNamespace(m.host, cmd.Start); err != nil {
 		return fmt.Errorf("start %s: %w", m.name, err)
 	}
@@ -199,5 +199,5 @@ func (m *member) fill() error {
 	return f.Close()
 }
 
-// free undoes fill.
+// free deletes the file with which fill has filled the disk.
 func (m *member) free() error { return os.Remove(m.ballast()) }

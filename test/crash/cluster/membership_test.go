@@ -39,7 +39,7 @@ func TestMembership(t *testing.T) {
 	d.finish()
 }
 
-// TestLeaderLeaves removes the leader of four members while another member is down. The other two are then a majority.
+// TestLeaderLeaves removes the leader of four members while a follower is down. The other two are a majority of the remaining three.
 func TestLeaderLeaves(t *testing.T) {
 	d := newDrill(t, 4)
 	d.form(4)
@@ -80,7 +80,8 @@ func (d *drill) id(n int) (id uint64, err error) {
 	})
 }
 
-// join adds member n through member by, starts it, and promotes it if it is a learner. Then it opens n to the load.
+// join adds member n to the cluster, starts it, and promotes it if it is a learner. Then it lets the load's clients use it.
+// The parameter by is the index of the member that receives the membership requests.
 func (d *drill) join(n, by int, learner bool) error {
 	m := d.members[n]
 	cluster := append(d.running(), m)
@@ -150,7 +151,7 @@ func (d *drill) leave(n int) error {
 	return err
 }
 
-// remove asks member by to remove the member with the given ID.
+// remove removes the member with the given ID. The parameter by is the index of the member that receives the request.
 func (d *drill) remove(id uint64, by int) error {
 	return d.until("a member removed", func(ctx context.Context) error {
 		l, err := pb.NewClusterClient(d.conn(by)).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// networks gives each network a new ID, because the kernel may take a while to remove the previous one.
+// networks counts the networks. Each needs a new ID, because the kernel may take a while to remove the previous network.
 var networks int
 
 // network is a bridge that connects the hosts and the test process.
@@ -61,7 +61,7 @@ func (h *host) hardware(nobody bool) string {
 
 var truth = map[bool]int{true: 1}
 
-// add adds a host, which reaches all others.
+// add adds a host that can reach all other hosts.
 func (n *network) add() (*host, error) {
 	h := &host{net: n, n: len(n.hosts) + 1}
 	err := inNamespace(nil, func() (err error) {
@@ -110,7 +110,7 @@ func (n *network) heal() error {
 	return errors.Join(errs...)
 }
 
-// slow delays the hosts' packets and drops some. It returns the qdisc that it used, or "" if the kernel supports none.
+// slow delays the hosts' packets and drops some. It returns the tc queueing discipline that it used, or "" if the kernel has none.
 func (n *network) slow() (string, error) {
 	var last error
 	for _, how := range []string{"netem delay 40ms 20ms loss 3%", "tbf rate 3mbit burst 8kb latency 150ms"} {
@@ -125,7 +125,7 @@ func (n *network) slow() (string, error) {
 	return "", last
 }
 
-// inNamespace runs f on a disposable thread in h's network namespace. If h is nil, it uses the test's namespace.
+// inNamespace runs f in h's network namespace, on a thread that exits afterwards. If h is nil, it uses the test's namespace.
 func inNamespace(h *host, f func() error) error {
 	done := make(chan error, 1)
 	go func() {

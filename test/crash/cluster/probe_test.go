@@ -21,7 +21,7 @@ import (
 const probeTimeout = 300 * time.Millisecond
 
 // probe starts clients that keep sending requests to member n. The returned function heals the network and stops them.
-// It returns an error unless the member answered every serializable read.
+// That function returns an error unless the member answered every serializable read.
 func (d *drill) probe(n int) (over func() error) {
 	ctx, cancel := context.WithCancel(d.t.Context())
 	var all sync.WaitGroup
@@ -90,7 +90,7 @@ func (c stale) Invoke(ctx context.Context, method string, request, response any,
 	return c.ClientConnInterface.Invoke(ctx, method, request, response, opts...)
 }
 
-// wrap returns the connection for probe clients.
+// wrap returns c, or a connection that makes all reads serializable if d.stale is set.
 func (d *drill) wrap(c grpc.ClientConnInterface) grpc.ClientConnInterface {
 	if d.stale {
 		return stale{c}

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// loadAndSettle runs a round without faults. Afterwards every member has all writes.
+// loadAndSettle runs the load for a while without faults. Afterwards every member has all writes.
 func (d *drill) loadAndSettle() {
 	d.t.Helper()
 	if err := d.during(func() error { return d.awaitProgress(d.up()...) }); err != nil {
@@ -27,7 +27,7 @@ func (d *drill) loadAndSettle() {
 	}
 }
 
-// TestQuorumLost kills two of three members. Until one returns, requests that need a majority must fail with etcd's errors.
+// TestQuorumLost kills two of three members. Until one is restarted, requests that need a majority must fail with etcd's errors.
 // Other requests must succeed.
 func TestQuorumLost(t *testing.T) {
 	d := newDrill(t, 3)
@@ -86,8 +86,8 @@ func (d *drill) checkWithoutQuorum(n int) error {
 	return errors.Join(err, d.checkWatchEnds(n))
 }
 
-// isUnavailable reports whether etcd returns this error when it lacks a majority.
-// A write without a leader hits the server's own deadline after a few seconds.
+// isUnavailable reports whether err is one of the errors that etcd returns when it lacks a majority.
+// DeadlineExceeded is among them: without a leader, a write reaches the server's own deadline after a few seconds.
 func isUnavailable(err error) bool {
 	return status.Code(err) == codes.DeadlineExceeded || slices.ContainsFunc([]error{
 		rpctypes.ErrGRPCTimeout, rpctypes.ErrGRPCTimeoutDueToLeaderFail, rpctypes.ErrGRPCTimeoutDueToConnectionLost,

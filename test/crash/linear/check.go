@@ -18,7 +18,7 @@ import (
 var (
 	// ErrIllegal means that no order of the requests explains their answers.
 	ErrIllegal = errors.New("linear: the history is not linearizable")
-	// ErrUndecided means that the search took too long.
+	// ErrUndecided means that the search for a valid order of the requests timed out.
 	ErrUndecided = errors.New("linear: the search for an order took too long")
 )
 
@@ -33,7 +33,7 @@ type Verdict struct {
 	Open int
 	// Took is how long the search took.
 	Took time.Duration
-	// Page is an HTML page that shows the requests around those that cannot be explained.
+	// Page is an HTML page that shows the requests near the point where the check failed. It is nil after a success.
 	Page []byte
 }
 
@@ -127,7 +127,8 @@ func (j *judge) prepare(ops []*history.Op) []porcupine.Operation {
 	return calls
 }
 
-// couldMake finds the revisions that a request without an answer may have made.
+// couldMake returns the revisions that the unanswered request op may have created.
+// The candidates are in unclaimed: the revisions that no answered request is known to have created.
 func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 	var makes []int64
 	for _, rev := range unclaimed {
@@ -139,10 +140,10 @@ func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 	return makes
 }
 
-// around is how many requests the page shows before and after the failure.
+// around is how many requests Verdict.Page shows before and after the failure.
 const around = 150
 
-// explain finds the longest valid order and sets v.Page. Its error describes the requests that cannot follow that order.
+// explain finds the longest valid order of requests and sets v.Page. Its error describes the requests that cannot come next.
 func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
 	_, info := porcupine.CheckOperationsVerbose(j.model(initial()), calls, explainTimeout)
 	var longest []int

@@ -29,7 +29,7 @@ func TestAcceptsCorrectServer(t *testing.T) {
 					t.Fatal(err)
 				}
 				if open := v.Open > 0; open != (f == lostAnswers) {
-					t.Errorf("%d of %d requests were open", v.Open, v.Calls)
+					t.Errorf("%d of %d requests were open, want some with lost answers and none without", v.Open, v.Calls)
 				}
 				t.Logf("%d requests, %d open, %d revisions, %v", v.Calls, v.Open, fake.rev, v.Took)
 			})
@@ -68,7 +68,7 @@ func TestDetectsEachFault(t *testing.T) {
 				return // the gap in the events is reported before the search
 			}
 			if !errors.Is(err, ErrIllegal) {
-				t.Fatalf("%d faults: %v", fake.faults, err)
+				t.Fatalf("after %d faults Check returned %v, want ErrIllegal", fake.faults, err)
 			}
 			if !bytes.Contains(v.Page, []byte("<html")) {
 				t.Error("there is no page")

@@ -7,14 +7,14 @@
 //
 // An unanswered request may have taken effect at any time after its call, or never:
 //
-//   - A write may have created any revision that matches its effect and that no answer claims. If there is no such
-//     revision, the write had no effect, because the watch covers the whole history.
-//   - A grant, revocation or compaction may leave no event. The state marks it as possibly done until an answer
-//     decides the question. This is exact, because nothing else depends on these requests.
+//   - A write may have created any revision that matches its effect and belongs to no answered request. If there is no such
+//     revision, the write had no effect, because the watched events cover the whole history.
+//   - A lease grant, revocation or compaction may cause no event. The model marks it as possibly done until a later answer
+//     shows whether it took effect. The check loses no precision, because nothing else depends on these requests.
 //   - A read is ignored.
 //
 // Like etcd, a server fills in the header of a lease or compaction response after it has executed the request. So that
-// header counts as a separate read of the revision. Package history checks watches, and serializable reads, which may be stale.
+// header counts as a separate read of the revision. Watches and serializable (possibly stale) reads are left to package history.
 //
 // The check uses only the recorded data.
 package linear

@@ -22,7 +22,7 @@ type fault int
 
 const (
 	none fault = iota
-	// This fault is legal: an answer is lost, and its request is executed now, later or never.
+	// Check must accept this fault: an answer is lost, and its request is executed now, later or never.
 	lostAnswers
 	// Check must detect the following faults.
 	lostWrite
@@ -68,7 +68,7 @@ func (f *fake) injects(is fault, possible bool) bool {
 	switch is {
 	case lostAnswers:
 		rare = 15
-	case compactionForgotten: // compactions are rare
+	case compactionForgotten: // inject this fault at every chance, because compactions are rare
 		rare = 1
 	}
 	if f.fault != is || !possible || f.rev < 20 || f.rng.IntN(rare) > 0 {
@@ -110,7 +110,7 @@ func (f *fake) Invoke(_ context.Context, _ string, args, reply any, opts ...grpc
 	return nil
 }
 
-// pause makes requests overlap.
+// pause sleeps for a short random time, so that requests overlap.
 func (f *fake) pause() { time.Sleep(time.Duration(rand.IntN(100)) * time.Microsecond) }
 
 // doFaulty executes a request and may simulate the fault.

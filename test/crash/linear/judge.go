@@ -34,7 +34,7 @@ const (
 	shownLater
 )
 
-// judge implements porcupine's model. shown holds the watched events.
+// judge implements the model of etcd for porcupine. The field shown holds the events that a watcher received.
 type judge struct {
 	shown *history.Model
 	seed  maphash.Seed

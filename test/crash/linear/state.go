@@ -102,7 +102,7 @@ func (s *state) perhapsCompacted(seed maphash.Seed, rev int64) *state {
 	return &next
 }
 
-// assumeLeases returns the state in which all the leases exist, or nil if that is impossible.
+// assumeLeases returns s updated with the knowledge that all the given leases exist. It returns nil if that is impossible in s.
 func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if id == 0 {
@@ -120,7 +120,7 @@ func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	return s
 }
 
-// assumeLeaseMissing returns the state in which one of the leases is missing, or nil if that is impossible.
+// assumeLeaseMissing returns s updated with the knowledge that one of the leases is missing. It returns nil if that is impossible.
 func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if l, ok := s.leases[id]; id != 0 && (!ok || l.unsure) {
@@ -128,7 +128,7 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 		}
 	}
 	for _, id := range leases {
-		// Revoking a lease with keys would have created a revision.
+		// An unanswered revocation can explain it, but only for a lease without keys. Deleting keys would have created a revision.
 		if l := s.leases[id]; l.revoking && !s.keys.Holds(id) {
 			return s.withLease(seed, id, nil)
 		}
@@ -136,8 +136,8 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	return nil
 }
 
-// assumeCompacted returns the state whose compact revision is above rev, or nil if that is impossible.
-// If including is set, the compact revision may also equal rev.
+// assumeCompacted returns s updated with the knowledge that the compact revision is above rev, or nil if that is impossible.
+// If the parameter including is true, the compact revision may also equal rev.
 func (s *state) assumeCompacted(rev int64, including bool) *state {
 	gone := func(compacted int64) bool { return rev < compacted || including && rev == compacted }
 	if gone(s.compacted) {

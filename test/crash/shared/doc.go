@@ -3,14 +3,14 @@
 // The servers are Keelson processes on one Postgres database, each connected through its own proxy. Running an etcd cluster
 // instead validates the tests. Some clients stay with one server, and others switch on every request.
 //
-// Each round injects one fault: kill -9, a paused process, a database outage, or cut or dead connections. Then it checks:
+// Each round injects one fault: kill -9, a paused process, a database outage, or connections that break or hang. Then it checks:
 //
 //   - Every request ended in time.
 //   - Every server serves again soon after the fault, and none exited unexpectedly.
-//   - Every watcher sees all its events. Each server has three: one resumes broken streams, one also reconnects at random,
+//   - Every watcher sees all its events. Each server has three watchers: one resumes broken streams, one also reconnects at random,
 //     and one watches a subset of the keys. Another watcher switches between servers.
 //
 // After the last round, package history checks the history in revision order, and package linear checks linearizability.
 // The servers' hashes must be equal, and the log in Postgres must satisfy its invariants.
-// A request may fail, but its error must not misstate the outcome.
+// A request may fail, but its error must not mislead the client about whether the request took effect.
 package shared

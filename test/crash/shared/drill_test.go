@@ -21,12 +21,12 @@ import (
 
 const (
 	clients = 8
-	// roaming is how many clients change servers with every request.
+	// roaming is the number of clients that switch between servers with every request.
 	roaming = 3
 	keys    = 6
 	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
 	pause = 10 * time.Millisecond
-	// lulls is the number of single-client phases per round.
+	// lulls is the number of phases per round in which only one client sends requests (see drill.lull).
 	lulls = 3
 	// requestTimeout is the time in which every request must end, even during a fault.
 	requestTimeout = 20 * time.Second
@@ -86,7 +86,7 @@ func everything(name string, from int64) *history.View {
 	return history.NewViewFrom(name, []byte("k"), []byte("l"), from)
 }
 
-// follow runs v through a random one of the servers, and reconnects when the stream breaks.
+// follow runs the watcher v on a random one of the servers, and reconnects when the stream breaks.
 // If maxAge is positive, it also reconnects after a random time below maxAge.
 func (d *drill) follow(v *history.View, maxAge time.Duration, servers ...int) {
 	d.views = append(d.views, v)
@@ -109,7 +109,7 @@ func (d *drill) follow(v *history.View, maxAge time.Duration, servers ...int) {
 	})
 }
 
-// compactTo returns a revision that all watchers have safely passed.
+// compactTo returns a revision that is safe to compact, because all watchers are well past it.
 func (d *drill) compactTo() int64 {
 	rev := d.views[0].Reached()
 	for _, v := range d.views {
@@ -214,7 +214,8 @@ func (d *drill) settle() error {
 	return errors.Join(errs...)
 }
 
-// finish replays the history with new watchers and compares the servers' hashes. Then it stops the watchers and checks the log.
+// finish replays the history with new watchers and compares the servers' hashes.
+// Then it stops the watchers and verifies the log table in Postgres.
 func (d *drill) finish() error {
 	for i := range d.servers {
 		d.follow(everything(fmt.Sprintf("of server %d, late", i), d.compacted()+1), 0, i)

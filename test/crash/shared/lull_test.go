@@ -11,9 +11,9 @@ import (
 // changesAlone is the number of consecutive writes after which a server might assume that it is the only writer.
 const changesAlone = 40
 
-// lull checks that a server does not answer from stale state. A single client sends many writes to one server, and one write to
-// another. Then it sends the first server a request that depends on that write. The full load would hide such a bug, because
-// frequent conflicts keep every server up to date.
+// lull checks that a server does not answer from stale state. A single client sends many writes to server A, and one to server B.
+// Then it sends A a request whose answer depends on the write to B.
+// The full load would hide a stale answer, because frequent write conflicts keep every server up to date.
 func (d *drill) lull() {
 	if len(d.servers) < 2 {
 		return
@@ -30,10 +30,10 @@ func (d *drill) lull() {
 	held := d.value("k2")
 	held.Lease = lease
 	switch d.rng.IntN(5) {
-	case 0: // a lease that was granted elsewhere
+	case 0: // use a lease that the other server granted
 		d.once(other, granted)
 		d.once(first, held)
-	case 1: // a lease that was revoked elsewhere
+	case 1: // use a lease that the other server revoked
 		d.once(first, granted)
 		d.once(other, &pb.LeaseRevokeRequest{ID: lease})
 		d.once(first, held)
@@ -45,7 +45,7 @@ func (d *drill) lull() {
 		d.once(first, d.value("k2"))
 		d.once(other, &pb.DeleteRangeRequest{Key: []byte("k2")})
 		d.once(first, d.ifAt("k2", 0))
-	case 4: // a read in a transaction
+	case 4: // read, in a transaction, a key that the other server changed
 		d.once(other, d.value("k2"))
 		d.once(first, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("k2")}}}}})
 	}

@@ -14,8 +14,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestStoppedMidway pauses a server while it sends Postgres a write that exceeds the socket buffers. The write holds its lock at
-// that time. The other server must still be able to write. The paused server must report success only if its write was committed.
+// TestStoppedMidway pauses a server while it sends Postgres a write that exceeds the socket buffers.
+// The write's transaction holds a lock at that time, but the other server must still be able to write.
+// The paused server must report success only if its write was committed.
 func TestStoppedMidway(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	line := newValve(t, db.Address())
@@ -75,7 +76,8 @@ func TestStoppedMidway(t *testing.T) {
 	}
 }
 
-// valve is a TCP proxy. When a connection has sent valveLimit bytes, the valve closes full and blocks until open is closed.
+// valve is a TCP proxy that stalls a connection after valveLimit bytes.
+// It then closes the channel full, and continues when the test closes the channel open.
 type valve struct {
 	net.Listener
 	full, open chan struct{}

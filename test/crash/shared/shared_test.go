@@ -45,7 +45,7 @@ func TestShared(t *testing.T) {
 }
 
 // TestEtcdCluster validates the checks on etcd. make test-shared skips it because etcd sometimes fails it.
-// After a watcher switched servers, etcd sent a progress notification ahead of a pending event.
+// In such a failure, a watcher switched servers, and etcd then sent it a progress notification ahead of a pending event.
 func TestEtcdCluster(t *testing.T) {
 	faults := serverFaults()
 	run(t, cluster(t, 3), theSeed(), next(&faults, (*rounds+1)/2))
@@ -69,7 +69,7 @@ func TestStaleReads(t *testing.T) {
 	d.record([]fault{{"nothing", func(context.Context, *drill) error { time.Sleep(3 * time.Second); return nil }}})
 	inOrder, inAny := d.judge()
 	if inOrder == nil || !errors.Is(inAny, linear.ErrIllegal) || d.verdict.Page == nil {
-		t.Errorf("in the order of the revisions: %v; in any order: %v", inOrder, inAny)
+		t.Errorf("check in revision order: %v, want an error; linearizability check: %v, want ErrIllegal with a page", inOrder, inAny)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestAlone(t *testing.T) {
 	}
 }
 
-// run records a history, with a round for each fault, and judges it.
+// run records a history with one round per fault, and then checks that history.
 func run(t *testing.T, deployed *deployment, seed uint64, faults []fault) {
 	d := newDrill(t, deployed, seed)
 	d.record(faults)
@@ -148,7 +148,7 @@ func (d *drill) checkCounts(rounds int) error {
 	return errors.Join(late...)
 }
 
-// judge checks the history twice: in revision order, and for linearizability in any order.
+// judge checks the history twice. inOrder is the result of the check in revision order, and inAny that of the linearizability check.
 func (d *drill) judge() (inOrder, inAny error) {
 	began := time.Now()
 	// The checks use the first watcher as the reference, so it must be the one with the most complete history.

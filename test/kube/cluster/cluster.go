@@ -31,8 +31,8 @@ const (
 	// nodeGrace is how long a node may be silent before it counts as lost. It is long because nodes are not under test.
 	// kwok sends a heartbeat only every 20 to 25 seconds, resets that timer when it restarts, and does not retry failures.
 	nodeGrace = 10 * time.Minute
-	// advertised is a reserved address (RFC 5737).
-	// The service "kubernetes" must not have a loopback endpoint, and nothing here connects to it.
+	// advertised is the address that kube-apiserver advertises. It is reserved for documentation (RFC 5737), and nothing connects to it.
+	// A loopback address is not allowed as the endpoint of the service "kubernetes".
 	advertised = "192.0.2.1"
 )
 
@@ -42,9 +42,9 @@ var firstServiceIP = net.IPv4(10, 96, 0, 1)
 type Options struct {
 	// BinDir is where the programs are.
 	BinDir string
-	// Dir gets certificates, kubeconfigs and logs. It must exist.
+	// Dir is the directory for certificates, kubeconfigs and logs. It must exist.
 	Dir string
-	// StorageEndpoint is the client URL of the storage server, or several, comma-separated.
+	// StorageEndpoint is the storage server's client URL, or a comma-separated list of such URLs.
 	StorageEndpoint string
 	// StorageCA, StorageCert and StorageKey are kube-apiserver's TLS files for an https StorageEndpoint.
 	StorageCA, StorageCert, StorageKey string
@@ -186,8 +186,8 @@ func (c *Cluster) startKwok() error {
 	if err := os.WriteFile(c.file("stages.yaml"), stages(), 0o644); err != nil {
 		return fmt.Errorf("start kwok: %w", err)
 	}
-	// Node leases are off because of a race in kwok. It lists a node's pods right after it takes the lease.
-	// If its watch has not yet reported the lease, it skips those pods for good.
+	// Node leases are off because of a race in kwok. kwok lists a node's pods right after it takes the node's lease.
+	// If its watch has not yet reported the lease, kwok skips those pods and never returns to them.
 	_, err := c.run("kwok",
 		"--config="+c.file("stages.yaml"),
 		"--kubeconfig="+c.Kubeconfig("kwok"),

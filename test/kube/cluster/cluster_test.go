@@ -21,8 +21,8 @@ func TestControlPlane(t *testing.T) {
 	runScenarios(t, newHarness(t, "default"))
 }
 
-// TestSharedControlPlane is TestControlPlane with two servers on one Postgres.
-// They are killed in turn, and the control plane must keep working through the survivor.
+// TestSharedControlPlane is like TestControlPlane, but with two storage servers on one Postgres.
+// The servers are killed in turn, and the control plane must keep working through the other one.
 func TestSharedControlPlane(t *testing.T) {
 	runScenarios(t, newHarness(t, "one", "two"))
 }
@@ -129,7 +129,7 @@ func testNamespaceDeletion(t *testing.T, h *harness) {
 	}
 }
 
-// testEventsExpire checks that events expire, but not before their TTL, and that a watch reports the deletions.
+// testEventsExpire checks that Kubernetes events expire, but not before their TTL. A watch must report the deletions.
 func testEventsExpire(t *testing.T, h *harness) {
 	const namespace, count = "events", 20
 	h.createNamespace(t, namespace)
@@ -172,7 +172,7 @@ func testEventsExpire(t *testing.T, h *harness) {
 		case watch.Added:
 			added++
 		case watch.Deleted:
-			// A lease may end late, never early.
+			// The event's lease may expire late, but never early.
 			if lived := time.Since(created[object.Name]); lived < eventTTL {
 				t.Errorf("%s was gone after %v, its TTL is %v", object.Name, lived, eventTTL)
 			}

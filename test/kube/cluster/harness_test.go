@@ -27,7 +27,7 @@ const (
 	waitTimeout = 3 * time.Minute
 	// eventTTL is how long events live in these tests.
 	eventTTL = 15 * time.Second
-	// compactionInterval makes kube-apiserver compact while the tests run.
+	// compactionInterval is short, so that kube-apiserver compacts while the tests run.
 	compactionInterval = 15 * time.Second
 	nodeCount          = 3
 )
@@ -55,7 +55,7 @@ type harness struct {
 	leader func(t *testing.T) int
 }
 
-// newHarness starts a control plane on storage servers with these names, which share a database if there are several.
+// newHarness starts one storage server per name, and a control plane on them. Several servers share one Postgres database.
 func newHarness(t *testing.T, names ...string) *harness {
 	t.Helper()
 	h := emptyHarness(t)
@@ -126,7 +126,7 @@ func (h *harness) storageTails(lines int) string {
 	return b.String()
 }
 
-// keptDir makes a directory under parent that stays when the test fails, so that its logs can be read.
+// keptDir creates a directory under parent. The directory is kept if the test fails, so that its logs can be read.
 func keptDir(t *testing.T, parent string) string {
 	t.Helper()
 	if err := os.MkdirAll(parent, 0o755); err != nil {

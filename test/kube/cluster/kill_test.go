@@ -27,7 +27,7 @@ const (
 )
 
 // testStorageKilled kills and restarts a storage server three times under load.
-// It takes the servers in turn, starting with the leader. Acknowledged writes must survive, and revisions must rise.
+// With several servers it kills them in turn, the leader first. Acknowledged writes must survive, and revisions must rise.
 // A running informer must see every write, and a deployment must reach its new size.
 func testStorageKilled(t *testing.T, h *harness) {
 	const namespace = "killed"
@@ -110,7 +110,7 @@ func informer(t *testing.T, h *harness, namespace string) listers.ConfigMapNames
 type load struct {
 	client    kubernetes.Interface
 	namespace string
-	next      atomic.Int64  // the number in the last name
+	next      atomic.Int64  // the number in the name of the latest config map
 	more      chan struct{} // signalled after an acknowledged write
 
 	mu           sync.Mutex

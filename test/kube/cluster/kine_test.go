@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// kine is a server that is started with kine's command line.
+// kine is a server that is started with kine's command line. Its binary is either the real kine or Keelson.
 type kine struct {
 	dir, binary, database string
 	port                  int
@@ -102,7 +102,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	if err := os.Symlink(keelson, link); err != nil {
 		t.Fatal(err)
 	}
-	// Turn off the watch cache for config maps. It has no events from before its start, so the watch must reach the store.
+	// Turn off the watch cache for config maps, so that watches reach the store. The cache has no events from before its own start.
 	api := Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}}
 	stop := func() {
 		t.Helper()
@@ -146,7 +146,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	}
 	t.Logf("keelson kine release:\n%s", out)
 
-	// kine serves the table as it left it, without the writes to Keelson.
+	// kine must serve the data that it had when it stopped. The writes made through Keelson are not in kine's table.
 	start(original, objects)
 	h.watchAcross(t, onKine, "on-kine-again")
 }
@@ -157,7 +157,7 @@ type mapChange struct {
 	object *corev1.ConfigMap
 }
 
-// changeMaps updates a config map of writeObjects. Then it creates two, and deletes one of them.
+// changeMaps updates a config map that writeObjects created. Then it creates two more, and deletes one of those.
 func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	t.Helper()
 	ctx, maps := t.Context(), h.kube.CoreV1().ConfigMaps(kineNamespace)
@@ -179,8 +179,8 @@ func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	return []mapChange{{watch.Modified, updated}, {watch.Added, kept}, {watch.Added, gone}, {watch.Deleted, gone}}
 }
 
-// watchAcross starts a watch after earlier[0], which a previous server wrote.
-// The watch must report the rest of earlier, and then new changes.
+// watchAcross checks a watch across a change of servers. The slice earlier holds changes that a previous server wrote.
+// A watch that starts after earlier[0] must report earlier[1:], and then new changes.
 func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)

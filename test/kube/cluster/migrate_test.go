@@ -17,7 +17,7 @@ import (
 
 // TestMigrated migrates a control plane from kine's SQLite, as k3s uses it, to Keelson and back.
 // The objects must stay the same, and the controllers must keep working. Only the first migration keeps the revisions.
-// The second renumbers them: several events expired in one revision, and kine allows only one change per revision.
+// The second must renumber them, because several Kubernetes events expired in one revision. kine allows only one change per revision.
 func TestMigrated(t *testing.T) {
 	h := emptyHarness(t)
 	first := filepath.Join(h.dir, "state.db")
@@ -112,8 +112,8 @@ func (h *harness) objects(t *testing.T, namespace string) string {
 	return h.kubectl(t, "", "--namespace="+namespace, "get", "deployments,replicasets,pods,configmaps,secrets,serviceaccounts", "--output=yaml")
 }
 
-// resume starts the control plane on the migrated data, compares the namespace with objects, and scales the deployment.
-// It ignores resource versions if objects contains none.
+// resume starts the control plane on the migrated data, and checks that the namespace matches the YAML in objects.
+// It compares resource versions only if that YAML has any. Then it scales the deployment.
 func (h *harness) resume(t *testing.T, namespace, objects string, replicas int) {
 	t.Helper()
 	h.startAPI(t, Options{})

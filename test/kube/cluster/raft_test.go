@@ -18,7 +18,7 @@ func (h *host) tlsOptions() Options {
 	}
 }
 
-// TestRaftControlPlane is TestControlPlane on three Raft members with kubeadm's certificates and flags.
+// TestRaftControlPlane is like TestControlPlane, but on three Raft members with kubeadm's certificates and flags.
 // Each member is killed once, the leader first. At the end all members must have the same data.
 func TestRaftControlPlane(t *testing.T) {
 	h := emptyHarness(t)
@@ -46,7 +46,7 @@ func TestRaftControlPlane(t *testing.T) {
 	checkMembers(t, hosts)
 }
 
-// TestKubeadmJoins follows `kubeadm init` with two runs of `kubeadm join --control-plane`.
+// TestKubeadmJoins runs the etcd steps of `kubeadm init`, and then those of `kubeadm join --control-plane` for two more nodes.
 // Then it removes a member as `kubeadm reset` does, and joins it again. No request to kube-apiserver may fail.
 func TestKubeadmJoins(t *testing.T) {
 	const namespace = "grows"

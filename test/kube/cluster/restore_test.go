@@ -24,11 +24,11 @@ type restorable interface {
 	server
 	// Lose deletes a stopped server's data. A server on a shared database switches to the given datastore instead.
 	Lose(storage.Datastore) error
-	// Place returns the flags that make keelson snapshot restore write to this server's storage.
+	// Place returns the flags that make `keelson snapshot restore` write to this server's storage.
 	Place() []string
 }
 
-// bump exceeds the number of revisions written since the snapshot.
+// bump is the value of --bump-revision. It must exceed the number of revisions written since the snapshot.
 const bump = 1_000_000_000
 
 // restore kills all storage servers, deletes their data, and restarts them from a snapshot.
@@ -163,7 +163,7 @@ func testRestored(t *testing.T, h *harness) {
 	was, err1 := strconv.ParseInt(list.ResourceVersion, 10, 64)
 	is, err2 := strconv.ParseInt(anew.ResourceVersion, 10, 64)
 	if err := errors.Join(err1, err2); err != nil || is <= was || is <= bump {
-		t.Errorf("revision %d after %d: %v", is, was, err)
+		t.Errorf("revision %d after the restore, want more than bump and than the earlier revision %d (parse error: %v)", is, was, err)
 	}
 	kubectl(deployment("shop:2", 6), "apply", "-f", "-")
 	h.awaitPods(t, namespace, "shop:2", 6)

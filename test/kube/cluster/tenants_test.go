@@ -29,11 +29,12 @@ const (
 	tenantValue     = 48 << 10
 	// tenantWrites is how many values each tenant writes. Both together write twice the quota.
 	tenantWrites = tenantQuota / tenantValue
-	// tenantPause makes a tenant write one MB a second, so a fast machine does not fill the quota between two compactions.
+	// tenantPause is the time between a tenant's writes. At one MB a second, the quota does not fill up between two compactions.
 	tenantPause = 50 * time.Millisecond
 )
 
-// TestTenants runs two kube-apiservers on one server. Each has its own prefix, certificate, and role limited to that prefix.
+// TestTenants runs two kube-apiservers, the tenants, on one storage server.
+// Each tenant has its own key prefix, its own certificate, and a role that is limited to its prefix.
 func TestTenants(t *testing.T) {
 	red, blue, root := newTenants(t, "red", "blue")
 
@@ -122,7 +123,7 @@ func newTenants(t *testing.T, one, two string) (first, second *harness, root *cl
 	return start(one), start(two), root
 }
 
-// enableAuth creates root, and a user and a role for each tenant, and turns authentication on.
+// enableAuth creates the root user, and one user and one role per tenant. Then it turns authentication on.
 func enableAuth(t *testing.T, c *clientv3.Client, tenants ...string) {
 	t.Helper()
 	ctx := t.Context()
@@ -184,7 +185,7 @@ func testTenantObjects(t *testing.T, h *harness) {
 	})
 }
 
-// testTenantQuota has both tenants write more than the quota. The server compacts meanwhile, so no write is refused.
+// testTenantQuota makes the tenants write twice the quota in total. No write may be refused, because the server compacts meanwhile.
 func testTenantQuota(t *testing.T, root *clientv3.Client, tenants ...*harness) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

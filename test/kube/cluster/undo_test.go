@@ -68,7 +68,7 @@ func compact(t *testing.T, c *clientv3.Client) {
 	}
 }
 
-// testUndo deletes a namespace, compacts, and restores the namespace with keelson rewind. Its objects must be unchanged and usable.
+// testUndo deletes a namespace, compacts, and restores the namespace with `keelson rewind`. Its objects must be unchanged and usable.
 func testUndo(t *testing.T, h *harness) {
 	const namespace = "mistake"
 	h.createNamespace(t, namespace)
@@ -111,7 +111,7 @@ func testUndo(t *testing.T, h *harness) {
 	revision, before, err := list(t.Context())
 	keys := stored()
 	if err != nil || len(before) != 20 || len(keys) != 20 {
-		t.Fatalf("%d objects, %d keys, %v", len(before), len(keys), err)
+		t.Fatalf("%d objects listed and %d keys stored (error %v), want 20 of each", len(before), len(keys), err)
 	}
 
 	if err := h.kube.CoreV1().Namespaces().Delete(t.Context(), namespace, metav1.DeleteOptions{}); err != nil {
@@ -135,7 +135,7 @@ func testUndo(t *testing.T, h *harness) {
 			t.Errorf("the output of history lacks %q:\n%s", want, output)
 		}
 	}
-	// Pods are left out: the deployment makes new ones.
+	// Do not restore the pods, because the deployment creates new ones.
 	rewind := []string{"rewind", "--namespace=" + namespace, "--to=" + revision, "--exclude=/registry/pods/", "--exclude=/registry/events/"}
 	dry := h.keelson(t, rewind...)
 	if !strings.Contains(dry, "created again  /registry/namespaces/mistake ") || !strings.Contains(dry, "Nothing has been changed") {

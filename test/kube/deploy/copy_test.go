@@ -22,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// The load is 1,500 puts a second of 3 kB. Keys are overwritten and compacted, so pages change all over the database.
+// The load is 1,500 puts a second, of 3 kB each. Keys are overwritten and compacted, so pages change all over the database.
 const (
 	writers  = 15
 	putPause = 10 * time.Millisecond
@@ -37,7 +37,7 @@ type busy struct {
 	stop   func() // ends the load
 
 	mu   sync.Mutex
-	puts map[int64][2]int // the writer and its count, by revision
+	puts map[int64][2]int // by revision: the writer's ID and the put's sequence number
 	last int64            // the highest revision that was acknowledged
 }
 
@@ -120,7 +120,8 @@ func keelson(t *testing.T, args ...string) {
 	}
 }
 
-// verify starts the stopped server. Its revision must be least or higher, and it must have every put up to that revision.
+// verify starts the stopped server and checks that it has every put up to its current revision.
+// The parameter least is the lowest acceptable revision.
 func (b *busy) verify(t *testing.T, least int64) {
 	keelson(t, "check", "--data-dir", b.DataDir())
 	must(t, b.Restart(t.Context()))
@@ -157,13 +158,13 @@ func slowly(order func([]string)) func(from, to string) error {
 		order(names)
 		for _, name := range names {
 			err = errors.Join(err, kubeadmfiles.CopyFile(filepath.Join(from, name), filepath.Join(to, name)))
-			time.Sleep(300 * time.Millisecond) // a slow copy
+			time.Sleep(300 * time.Millisecond) // give the server time to change the remaining files
 		}
 		return err
 	}
 }
 
-// TestRollback copies the directory of a busy server, and puts the copy back as kubeadm does: while the server still runs.
+// TestRollback backs up the data directory of a server under load. Like kubeadm, it restores the backup while the server still runs.
 func TestRollback(t *testing.T) {
 	for name, copyDir := range map[string]func(from, to string) error{
 		"kubeadm":        kubeadmfiles.CopyDir,
@@ -192,7 +193,7 @@ func TestRollbackIntoDataDir(t *testing.T) {
 	b.verify(t, b.acknowledged())
 }
 
-// TestCommandsAfterKill: a migration and a snapshot of a killed server's directory have its last acknowledged write.
+// TestCommandsAfterKill migrates a killed server's data to a new directory and to a snapshot. Both must have every acknowledged write.
 func TestCommandsAfterKill(t *testing.T) {
 	t.Parallel()
 	b := startBusy(t)

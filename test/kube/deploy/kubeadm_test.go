@@ -55,7 +55,7 @@ func differing(t *testing.T, a, b string) (of, to []string) {
 	t.Helper()
 	as, bs := strings.Split(a, "\n"), strings.Split(b, "\n")
 	if len(as) != len(bs) {
-		t.Fatalf("%d lines and %d lines:\n%s\n%s", len(as), len(bs), a, b)
+		t.Fatalf("the manifests have %d and %d lines, want the same number:\n%s\n%s", len(as), len(bs), a, b)
 	}
 	for i := range as {
 		if as[i] != bs[i] {
@@ -94,6 +94,6 @@ func TestExternal(t *testing.T) {
 		t.Fatalf("kubeadm would run an etcd itself: %+v", c.Etcd)
 	}
 	if len(e.Endpoints) != 3 || e.CAFile == "" || e.CertFile == "" || e.KeyFile == "" {
-		t.Errorf("kubeadm reads %+v", e)
+		t.Errorf("kubeadm reads %+v, want 3 endpoints and all three TLS files", e)
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 )
 
-// mirrorLabel marks the config maps that get a secret.
+// mirrorLabel marks the config maps that the controller copies to a secret.
 const mirrorLabel = "example.com/mirror"
 
-// mirror keeps a secret with the name and the data of each labelled config map.
+// mirror is a controller. For each config map with mirrorLabel, it maintains a secret with the same name and data.
 type mirror struct{ client client.Client }
 
 func addMirror(manager ctrl.Manager) error {

@@ -18,8 +18,8 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// TestControllerInMemory tests the controller with Keelson as envtest's etcd. The store must say that it is in memory,
-// write no file, and be empty after a restart.
+// TestControllerInMemory tests the controller with Keelson as envtest's etcd.
+// Keelson must log that its data is in memory, write no file, and be empty after a restart.
 func TestControllerInMemory(t *testing.T) {
 	ctrl.SetLogger(ctrlzap.New())
 	bin, err := storage.BinDir()
@@ -30,7 +30,7 @@ func TestControllerInMemory(t *testing.T) {
 	t.Setenv("TEST_ASSET_ETCD", filepath.Join(bin, "keelson"))
 	t.Setenv("KEELSON_DATASTORE", "memory:")
 
-	// One directory is the server's data directory, its working directory and its place for temporary files.
+	// dir is the server's data directory, working directory and TMPDIR. So one check finds files in any of the three.
 	dir := t.TempDir()
 	t.Chdir(dir)
 	t.Setenv("TMPDIR", dir)

@@ -1,6 +1,6 @@
-// Package envtest has a small controller, and tests it with controller-runtime's envtest as operators are tested.
+// Package envtest tests a small controller with controller-runtime's envtest, the usual test tool for Kubernetes operators.
 //
-// The code knows nothing of Keelson. Two variables put Keelson in the place of etcd:
+// The code knows nothing of Keelson. Two environment variables make envtest run Keelson instead of etcd:
 //
 //	TEST_ASSET_ETCD=/path/to/keelson KEELSON_DATASTORE=memory: go test ./...
 //

@@ -34,7 +34,7 @@ func NewEnvironment() *envtest.Environment {
 func Exercise(ctx context.Context, api *rest.Config) error {
 	manager, err := ctrl.NewManager(api, ctrl.Options{
 		Metrics:    metrics.Options{BindAddress: "0"},
-		Controller: config.Controller{SkipNameValidation: new(true)}, // one process may run it several times
+		Controller: config.Controller{SkipNameValidation: new(true)}, // one process may call Exercise several times
 	})
 	if err != nil {
 		return fmt.Errorf("create the manager: %w", err)

@@ -19,7 +19,7 @@ var ErrExited = errors.New("process exited")
 // pollInterval is how often Await checks its condition.
 const pollInterval = 50 * time.Millisecond
 
-// tailWidth is where Tail cuts a line: some components print whole objects.
+// tailWidth is the length at which Tail truncates a line. Some components log whole objects on one line.
 const tailWidth = 400
 
 // Command says what to run, and how.

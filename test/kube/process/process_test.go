@@ -34,7 +34,7 @@ func TestAwaitLogSeesWhatIsPrinted(t *testing.T) {
 func TestAwaitLogEndsWithTheProcess(t *testing.T) {
 	p := start(t, "exit 3")
 	if err := p.AwaitLog(t.Context(), "never"); !errors.Is(err, ErrExited) {
-		t.Errorf("got %v", err)
+		t.Errorf("AwaitLog = %v, want ErrExited", err)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestAwaitLogReadsOnlyThisStart(t *testing.T) {
 		}
 		t.Cleanup(p.Kill)
 		if output, err := p.Output(); err != nil || output != "" {
-			t.Errorf("got %q, %v", output, err)
+			t.Errorf("Output = %q, %v, want no output from the earlier start", output, err)
 		}
 	}
 }
@@ -67,7 +67,7 @@ func TestAwaitReturnsLastError(t *testing.T) {
 		return finding
 	})
 	if !errors.Is(err, finding) {
-		t.Errorf("got %v", err)
+		t.Errorf("Await = %v, want the check's last error", err)
 	}
 }
 
@@ -79,14 +79,14 @@ func TestStopKillsAfterTimeout(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	if err := p.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v", err)
+		t.Errorf("Stop = %v, want DeadlineExceeded", err)
 	}
 	<-p.Done()
 }
 
 func TestResidentBytes(t *testing.T) {
 	if n, err := ResidentBytes(os.Getpid()); err != nil || n < 1<<20 || n > 1<<40 {
-		t.Errorf("%d bytes, %v", n, err)
+		t.Errorf("ResidentBytes = %d, %v, want between 1 MiB and 1 TiB", n, err)
 	}
 	if _, err := ResidentBytes(-1); err == nil {
 		t.Error("ResidentBytes(-1) succeeded, want an error")

@@ -29,7 +29,7 @@ var database struct {
 	sync.Mutex
 	url   string
 	names int
-	stdin any // kept open
+	stdin any // keeps the pipe open: the server stops when its stdin is closed
 }
 
 // Postgres returns a new, empty datastore. The first call starts a PostgreSQL server, which exits with this process.
@@ -45,7 +45,7 @@ func Postgres(ctx context.Context) (Datastore, error) {
 	return Datastore{database.url, fmt.Sprintf("test_%d", database.names)}, nil
 }
 
-// startPostgres runs the program of test/pg. That program stops when this process exits and so closes its stdin.
+// startPostgres runs the program of test/pg. That program stops when its stdin is closed, which happens when this process exits.
 func startPostgres(ctx context.Context) error {
 	dir, err := BinDir()
 	if err != nil {

@@ -25,9 +25,9 @@ const (
 
 // Options configure a server.
 type Options struct {
-	// Binary is the program. If it is empty, Start calls the function Binary.
+	// Binary is the path of the server's executable. If it is empty, Start uses the result of the function Binary.
 	Binary string
-	// Dir gets the data directory and the log. It must exist.
+	// Dir is the parent of the data directory and of the log file. It must exist.
 	Dir string
 	// Flags are added to the command line.
 	Flags []string
@@ -35,7 +35,7 @@ type Options struct {
 	Name string
 	// Datastore holds the server's data. If it is zero, STORAGE_DATASTORE chooses between Postgres and Dir.
 	Datastore Datastore
-	// Secure makes the client URL https; the flags name the certificates.
+	// Secure makes the client URL use https. Flags must then name the certificate files.
 	Secure bool
 	// Detached lets the server outlive the process that starts it.
 	Detached bool
@@ -142,10 +142,10 @@ func (s *Server) Lose(another Datastore) error {
 // DataDir returns the server's data directory.
 func (s *Server) DataDir() string { return filepath.Join(s.options.Dir, s.name+".data") }
 
-// Place returns the flags that make keelson snapshot restore write to this server's storage.
+// Place returns the flags that make `keelson snapshot restore` write to this server's storage.
 func (s *Server) Place() []string { return Place(s.arguments()) }
 
-// Place returns the arguments that locate a server's data and identify its member.
+// Place filters a server's command line. It keeps only the flags that locate the data and identify the member.
 func Place(arguments []string) []string {
 	names := []string{"--data-dir=", "--name=", "--initial-cluster=", "--initial-advertise-peer-urls="}
 	if slices.ContainsFunc(arguments, func(a string) bool { return strings.HasPrefix(a, "--datastore=") }) {

@@ -63,7 +63,7 @@ func corruption(t *testing.T) error {
 	failing.setFailing(true)
 	_, _, err := etcd3.WithCorruptObjErrorHandlingTransformer(failing).TransformFromStorage(t.Context(), nil, nil)
 	if !errors.Is(err, errInjected) {
-		t.Fatalf("the transformer returned %v", err)
+		t.Fatalf("the transformer returned %v, want errInjected", err)
 	}
 	return err
 }

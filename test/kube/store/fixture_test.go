@@ -47,7 +47,7 @@ type setup struct {
 	flags []string
 }
 
-// fixture is a store on a storage server of its own.
+// fixture is kube-apiserver's etcd3 store, connected to its own storage server.
 type fixture struct {
 	storage.Interface
 	server      *server.Server
@@ -173,7 +173,7 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 		t.Fatal(err)
 	}
 	revision := int64(rv)
-	// After an earlier compaction the first attempt fails, and returns the version for the second attempt.
+	// Compact needs the version of the compaction key. After an earlier compaction, the attempt with 0 fails and returns that version.
 	version, _, compacted, err := etcd3.Compact(ctx, f.client.Client, 0, revision)
 	if err == nil && compacted != revision {
 		_, _, compacted, err = etcd3.Compact(ctx, f.client.Client, version, revision)
@@ -197,7 +197,7 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 	}
 }
 
-// increaseRevision writes a key outside the store.
+// increaseRevision writes a key outside the store's prefix, and returns the new revision.
 func (f *fixture) increaseRevision(ctx context.Context, t *testing.T) int64 {
 	t.Helper()
 	put, err := f.client.Put(ctx, "outside", "x")
@@ -228,7 +228,7 @@ func (f *fixture) checkStored(ctx context.Context, t *testing.T, key string) {
 		t.Fatal(err)
 	}
 	if len(got.Kvs) != 1 {
-		t.Fatalf("%d keys at %s", len(got.Kvs), key)
+		t.Fatalf("%d keys at %s, want 1", len(got.Kvs), key)
 	}
 	object, err := runtime.Decode(f.codec, got.Kvs[0].Value[len(valuePrefix):])
 	if err != nil {
@@ -242,7 +242,7 @@ func (f *fixture) checkStored(ctx context.Context, t *testing.T, key string) {
 	}
 }
 
-// checkCalls checks the number of objects and requests of a list, given that the page size doubles each time.
+// checkCalls checks how many objects a list has read, and how many requests it has sent. The page size doubles with each request.
 func (f *fixture) checkCalls(t *testing.T, pageSize, objects uint64) {
 	t.Helper()
 	if got := f.transformer.get().(*storagetesting.PrefixTransformer).GetReadsAndReset(); got != objects {

@@ -18,7 +18,7 @@ import (
 	"k8s.io/utils/ptr"
 )
 
-// frequentProgress makes the server notify idle watches often enough for a test.
+// frequentProgress makes the server send progress notifications to idle watches often enough for a test.
 var frequentProgress = []string{"--watch-progress-notify-interval=1s"}
 
 func TestWatches(t *testing.T) {

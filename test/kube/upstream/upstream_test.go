@@ -41,7 +41,7 @@ func TestUpstreamPackages(t *testing.T) {
 	}
 }
 
-// replaceTestServer copies upstream's module and replaces its testserver. It returns a go.mod that uses the copy.
+// replaceTestServer copies k8s.io/apiserver and replaces its package testserver. It returns the path of a go.mod that uses the copy.
 func replaceTestServer(t *testing.T) (modfile string) {
 	t.Helper()
 	root, err := filepath.Abs("..")

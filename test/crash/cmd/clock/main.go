@@ -18,7 +18,7 @@ import (
 	"strings"
 )
 
-// reader is the file that the overlay adds to package time.
+// reader is the source file that the overlay adds to package time. Its code reads the offset from $CLOCK_FILE.
 //
 //go:embed jump.go.txt
 var reader string

@@ -22,7 +22,7 @@ const (
 	namespace = "default"
 	// deploymentSize is the number of pods in a deployment.
 	deploymentSize = 100
-	// rate is the controllers' and the scheduler's limit in requests per second. Their defaults would add many minutes.
+	// rate limits the requests per second of the controllers and the scheduler. With their defaults, a run takes many minutes longer.
 	rate = 500
 	// waitTimeout limits the wait for running pods.
 	waitTimeout = 20 * time.Minute
@@ -121,7 +121,7 @@ func firstWrite(ctx context.Context, server *storage.Server) (time.Duration, err
 func write(ctx context.Context, endpoint string) bool {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	const put = `{"key": "L2JlbmNo", "value": "eA=="}` // /bench, x
+	const put = `{"key": "L2JlbmNo", "value": "eA=="}` // the key "/bench" and the value "x", in base64
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, endpoint+"/v3/kv/put", strings.NewReader(put))
 	if err != nil {
 		return false

@@ -18,7 +18,7 @@ import (
 
 const endTimeout = 30 * time.Second
 
-// component is a process that an earlier start left running.
+// component is a background process that an earlier `kube up` started.
 type component struct {
 	name string
 	pid  int
