@@ -25,7 +25,7 @@ const (
 // controlPlane describes a load on a Kubernetes control plane.
 type controlPlane struct {
 	name    string        // the load's name
-	pods    int           // number of pods; if it is 0, no nodes are created either
+	pods    int           // the number of pods; with 0, no nodes are created either
 	idle    time.Duration // how long to measure the idle cluster; 0: measure the creation of the pods
 	compact time.Duration // compaction interval; 0: kube-apiserver's default
 }
@@ -61,7 +61,7 @@ func Kube(program string) []Load {
 	}
 }
 
-// kube runs the program on the server, and returns the figures that it prints.
+// kube returns a load that runs program against the server. The program prints the load's figures.
 func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		args := []string{"-server=" + r.Spec.Binary, "-dir=" + r.Dir,

@@ -12,15 +12,14 @@ import (
 )
 
 const (
-	// starts is the number of starts per round. Many are needed, because etcd's start includes a random election timeout.
+	// starts is the number of starts per round. It is high because etcd's start time varies with a random election timeout.
 	starts        = 15
 	envtestPlanes = 20
-	// startPoll is the interval at which a starting server is polled. Timers in an idle Go program have no finer resolution.
+	// startPoll is the pause between attempts to reach a starting server. Timers in an idle Go program are no more precise than this.
 	startPoll = time.Millisecond
 )
 
-// Start lists the loads of a server that starts on an empty store.
-// bin is the directory with the binaries of kube-apiserver and test/kube/cmd/envtest-bench.
+// Start lists the loads that start a server on an empty store. bin is the directory of kube-apiserver and envtest-bench (test/kube).
 func Start(bin string) []Load {
 	const otherFlags = "does not take etcd's flags"
 	return []Load{
@@ -105,7 +104,7 @@ func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	// strip has read the whole binary into the page cache, so evict it. The kernel maps cached pages before they are used,
+	// strip has read the whole binary into the page cache, so evict it. The kernel maps cached pages before a process needs them,
 	// which would raise the server's resident memory in the next round.
 	return Figures{"binary.stripped": float64(info.Size())}, r.Spec.Uncache()
 }

@@ -11,7 +11,7 @@ import (
 type updates struct {
 	keys    keyspace
 	values  *Values
-	writers int // number of writers; must divide the number of keys
+	writers int // the number of writers; it must divide the number of keys
 	names   []string
 	revs    []int64
 	times   []int

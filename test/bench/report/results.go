@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Values holds a server's figures for one measure, one per round. NaN marks a failed round.
+// Values holds one server's figures for one measure, one per round. NaN marks a failed round.
 type Values []float64
 
 // MarshalJSON writes a failed round as null.
@@ -41,7 +41,7 @@ func (v Values) plus(d float64) Values {
 	return out
 }
 
-// Row holds all servers' figures for one measure, keyed by server name.
+// Row holds the figures of one measure, by server name.
 type Row struct {
 	load.Measure
 	Values map[string]Values
@@ -125,7 +125,7 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 }
 
 // Judgeable reports whether all runs of Keelson, the reference server and the released version succeeded.
-// A failed run of any other server is reported, but does not fail the benchmark.
+// A failure of any other server is reported, but does not invalidate the results.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {
 		return f.Server == r.Table.Reference || f.Server == server.Before ||

@@ -52,7 +52,7 @@ func (d *drill) keepLease(home int, members []int) {
 	d.watching.Go(func() {
 		for n := 0; d.ctx.Err() == nil && k.ended() == nil; n++ {
 			if d.renew(k, members[(home+n)%len(members)]) == nil {
-				n = -1 // the next renewal goes to home
+				n = -1 // start again at member home
 			}
 			select {
 			case <-time.After(keepEvery):
@@ -96,7 +96,7 @@ func (d *drill) renew(k *keeper, n int) error {
 }
 
 var (
-	// errExpired means that no renewal was answered within the TTL, so the expiry was correct. It does not fail the test.
+	// errExpired means that a lease expired because no renewal was answered within its TTL. It does not fail the test.
 	errExpired = errors.New("the lease was not renewed in time, and has expired")
 	errEarly   = errors.New("the lease has expired before its time")
 )
@@ -116,7 +116,7 @@ func (k *keeper) judge(sent, answered time.Time, ttl int64) {
 	}
 }
 
-// checkLeases checks that each keeper's lease still exists, unless it expired because no renewal was answered in time.
+// checkLeases checks that the lease of every keeper still exists. It skips leases that were not renewed in time.
 func (d *drill) checkLeases(ctx context.Context, n int) error {
 	var errs []error
 	for _, k := range d.keepers {

@@ -42,9 +42,9 @@ var firstServiceIP = net.IPv4(10, 96, 0, 1)
 type Options struct {
 	// BinDir is where the programs are.
 	BinDir string
-	// Dir gets certificates, kubeconfigs and logs. It must exist.
+	// Dir is the directory for certificates, kubeconfigs and logs. It must exist.
 	Dir string
-	// StorageEndpoint is the client URL of the storage server, or several, comma-separated.
+	// StorageEndpoint is the storage server's client URL, or a comma-separated list of such URLs.
 	StorageEndpoint string
 	// StorageCA, StorageCert and StorageKey are kube-apiserver's TLS files for an https StorageEndpoint.
 	StorageCA, StorageCert, StorageKey string
@@ -186,8 +186,8 @@ func (c *Cluster) startKwok() error {
 	if err := os.WriteFile(c.file("stages.yaml"), stages(), 0o644); err != nil {
 		return fmt.Errorf("start kwok: %w", err)
 	}
-	// Node leases are off because of a race in kwok. It lists a node's pods right after it takes the lease.
-	// If kwok's watch has not yet reported the lease, kwok skips those pods and never retries them.
+	// Node leases are off because of a race in kwok. kwok lists a node's pods right after it takes the node's lease.
+	// If its watch has not yet reported the lease, kwok skips those pods and never returns to them.
 	_, err := c.run("kwok",
 		"--config="+c.file("stages.yaml"),
 		"--kubeconfig="+c.Kubeconfig("kwok"),

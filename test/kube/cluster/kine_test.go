@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// kine is a server that is started with kine's command line.
+// kine is a server that is started with kine's command line. Its binary is either the real kine or Keelson.
 type kine struct {
 	dir, binary, database string
 	port                  int
@@ -146,7 +146,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	}
 	t.Logf("keelson kine release:\n%s", out)
 
-	// kine's table is unchanged since kine stopped. It lacks the writes that went to Keelson.
+	// kine must serve the data that it had when it stopped. The writes made through Keelson are not in kine's table.
 	start(original, objects)
 	h.watchAcross(t, onKine, "on-kine-again")
 }
@@ -157,7 +157,7 @@ type mapChange struct {
 	object *corev1.ConfigMap
 }
 
-// changeMaps updates a config map that writeObjects created. Then it creates two config maps, and deletes one of them.
+// changeMaps updates a config map that writeObjects created. Then it creates two more, and deletes one of those.
 func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	t.Helper()
 	ctx, maps := t.Context(), h.kube.CoreV1().ConfigMaps(kineNamespace)
@@ -179,8 +179,8 @@ func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	return []mapChange{{watch.Modified, updated}, {watch.Added, kept}, {watch.Added, gone}, {watch.Deleted, gone}}
 }
 
-// watchAcross starts a watch after earlier[0], which a previous server wrote.
-// The watch must report earlier[1:], and then new changes.
+// watchAcross checks a watch across a change of servers. The slice earlier holds changes that a previous server wrote.
+// A watch that starts after earlier[0] must report earlier[1:], and then new changes.
 func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)

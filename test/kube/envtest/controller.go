@@ -9,7 +9,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 )
 
-// mirrorLabel marks the config maps that get a secret.
+// mirrorLabel marks the config maps that the controller copies to a secret.
 const mirrorLabel = "example.com/mirror"
 
 // mirror is a controller. For each config map with mirrorLabel, it maintains a secret with the same name and data.

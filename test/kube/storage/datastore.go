@@ -29,7 +29,7 @@ var database struct {
 	sync.Mutex
 	url   string
 	names int
-	stdin any // keeps the server's stdin open, because the server stops when it is closed
+	stdin any // keeps the pipe open: the server stops when its stdin is closed
 }
 
 // Postgres returns a new, empty datastore. The first call starts a PostgreSQL server, which exits with this process.
