@@ -71,9 +71,9 @@ func (o *Options) ValidateDatastore() error {
 	scheme, _, ok := strings.Cut(o.Datastore, "://")
 	switch {
 	case ok && scheme != "postgres" && scheme != "postgresql":
-		return errors.New("--datastore: only postgres:// is supported, and memory:")
+		return errors.New("--datastore: only postgres:// is supported, and memory: for a store in memory")
 	case !ok && !strings.Contains(o.Datastore, "="):
-		return errors.New("--datastore must be a URL such as postgres://user@host/database, or libpq's key=value pairs, or memory:")
+		return errors.New("--datastore must be a URL such as postgres://user@host/database, or libpq's key=value pairs, or memory: for a store in memory")
 	}
 	return nil
 }
