@@ -89,8 +89,8 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}
-	// No change is missing above the scrub mark or above the compact revision. But the first revision above the mark may have lost its
-	// earlier changes. The complete history then starts one revision later.
+	// Find where the complete history starts. No change is missing above the highest scrubbed position, or above the compact revision. If
+	// the first change above that position is in the middle of a revision, start at the next revision.
 	first, err := s.changeAfter(ctx, scrubbed, ix.End.Position)
 	from := first.Main
 	switch {
@@ -310,7 +310,7 @@ func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []
 	return changes, s.readFailed(ctx, err)
 }
 
-// Limits of one slice of changes. They are low so that a client receives a slice within seconds. A single change may exceed them.
+// These constants limit the changes in one callback, so that a client receives them within seconds. One change may exceed changesBytes.
 const (
 	changesAtOnce = 500
 	changesBytes  = 128 << 10
@@ -338,7 +338,7 @@ func (s *Store) deliver(ctx context.Context, changes []Change, keysOnly bool, fn
 	return nil
 }
 
-// fill fetches the values of changes. It bypasses the cache.
+// fill fetches the values of changes from the log, without using the cache. It sets Gone for each value that is no longer in the log.
 func (s *Store) fill(ctx context.Context, changes []Change) error {
 	var positions []int64
 	var at []int

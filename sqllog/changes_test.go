@@ -411,7 +411,7 @@ func TestWindowsOfHoles(t *testing.T) {
 				large++
 			}
 		}
-		// Windows grow over the scrubbed positions, so the first few windows after them may have too many entries.
+		// Allow up to 6 windows with too many entries. Windows grow over the scrubbed positions, and need a few steps to shrink again.
 		if sparse > holes/maxWindow+32 || large > 6 || most > maxWindow {
 			t.Errorf("newest first %v: %d windows of holes, %d of too many entries, %d at most", newest, sparse, large, most)
 		}

@@ -57,7 +57,7 @@ func (s *server) refusesAll() {
 	}
 }
 
-// TestDiverged: every way of detecting divergence calls Options.Diverged once. The server then refuses all requests.
+// TestDiverged: the log loses entries. Whichever operation notices, Options.Diverged is called once, and all later requests are refused.
 func TestDiverged(t *testing.T) {
 	for name, find := range map[string]func(*server){
 		"write":     func(s *server) { _, _ = s.do(put("k", "v")) },

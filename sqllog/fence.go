@@ -49,7 +49,7 @@ func (f *fence) pass(ctx context.Context) error {
 	c := make(chan struct{}, 1)
 	f.drained.Store(&c)
 	defer f.drained.Store(nil)
-	// An earlier pass may have been cancelled while the other epoch still had readers.
+	// Wait until the next epoch is empty before switching to it. It may still have readers if an earlier call of pass was cancelled.
 	if err := f.drain(ctx, c, (f.epoch.Load()+1)&1); err != nil {
 		return err
 	}

@@ -10,11 +10,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// contendedBatches is how many batches after a conflict first lock the log (takeTurn). Otherwise they would probably conflict too.
+// After an append conflict, the next contendedBatches batches lock the log first (takeTurn). Otherwise they would probably conflict too.
 const contendedBatches = 32
 
-// doubt describes an append whose outcome is unknown. after is where the log ended before it. The append succeeded ("landed") if its
-// batch is the next one in the log. It can never succeed if another batch is next, or if the log confirms that none follows.
+// doubt describes an append whose outcome is unknown. The field "after" is the end of the log before the append. The append succeeded
+// ("landed") if its batch follows that end. It has failed for good if another batch follows, or if the log confirms that none does.
 type doubt struct {
 	after  drivers.End
 	id     drivers.BatchID
@@ -79,7 +79,7 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 	return ix, nil
 }
 
-// scanAll calls fn with a consistent view of the whole log. If other servers scrub too, that needs Load instead of Scan.
+// scanAll calls fn with a consistent view of the whole log. If other servers may delete entries, only Load gives such a view, not Scan.
 func (s *Store) scanAll(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	if s.followed != nil {
 		return s.followed.Load(ctx, values, fn)
@@ -99,7 +99,7 @@ func (s *Store) Follow(ctx context.Context) error {
 			err = s.applyKnown(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
-			// readFailed or writeFailed has reported the error. A request or the next attempt may succeed.
+			// Wait and retry, because the error may be temporary. readFailed or writeFailed has already reported it.
 			select {
 			case <-time.After(followAgain):
 			case <-s.stopped:
@@ -123,7 +123,8 @@ func (s *Store) applyKnown(ctx context.Context) error {
 // followAgain is how long Follow waits after an error.
 const followAgain = time.Second
 
-// takeTurn acquires the sole right to append, and applies the log up to its end. It returns nil if there was no recent conflict.
+// takeTurn locks a shared log, so that only this server can append. It then brings the index to the end of the log. It does nothing
+// and returns nil if the log is not shared, or if there was no recent append conflict.
 func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
 	if s.shared == nil || s.contended == 0 {
 		return nil, nil
@@ -181,7 +182,7 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	if position <= ix.End.Position {
 		return nil
 	}
-	// Follow, unlike Scan, checks that the new entries continue the history in the index.
+	// Use log.Follow instead of log.Scan, because it checks that the new entries continue the history in the index.
 	b, end := ix.Edit(true), ix.End
 	err := s.log.Follow(ctx, ix.End, func(batch *drivers.Batch) error {
 		if err := b.Load(batch.Entries); err != nil {
@@ -208,12 +209,12 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	return err
 }
 
-// reload replaces the index by loading the log again. It is called when this server has fallen behind the scrub mark.
+// reload replaces the index by loading the log again. It is called when entries were scrubbed (deleted) before this server read them.
 func (s *Store) reload(ctx context.Context, why error) error {
 	s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", why)
 	old, load := s.index.Load(), s.load
 	if s.opts.Retain > 0 {
-		// The entries in the scrub queue are still in the log. Keep them out of the index, or they would be queued twice.
+		// Leave all superseded entries out of the new index. Some are already in the scrub queue, and Prune would queue them again.
 		load = s.loadFreed
 	}
 	dropped := false
@@ -241,7 +242,7 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	return nil
 }
 
-// checkContinues marks the store as diverged if the newly loaded index ix is behind old. old was in use when the load began.
+// checkContinues marks the store as diverged if the newly loaded index ix is behind the index old, which was served before the load.
 func (s *Store) checkContinues(old, ix *mvcc.Index) error {
 	if ix.Rev < old.Rev || ix.Compact < old.Compact || behind(ix.End, old.End) {
 		return s.markDiverged(fmt.Errorf("the log ends at %d with revision %d, but this server has seen %d and %d: %w", ix.End.Position, ix.Rev, old.End.Position, old.Rev, drivers.ErrDiverged))

@@ -115,7 +115,8 @@ func TestFollowDoubt(t *testing.T) {
 	})
 }
 
-// TestReadIndexOvertaken: the server appends before a ReadIndex returns. The old result is not divergence. The read sees the appends.
+// TestReadIndexOvertaken: the server appends while a ReadIndex is running, so ReadIndex returns an outdated end. The store must not
+// conclude that the log has lost entries, and the read must see the appends.
 func TestReadIndexOvertaken(t *testing.T) {
 	for _, n := range []int{1, 5} {
 		mem, r := memory.NewStore(), new(hookedLog)
@@ -139,7 +140,7 @@ func TestReadIndexOvertaken(t *testing.T) {
 	}
 }
 
-// TestStaleReadIndexIsRechecked: after one stale ReadIndex result, the loop checks again before it declares divergence.
+// TestStaleReadIndexIsRechecked: if ReadIndex returns an old end, the store asks again before it concludes that the log lost entries.
 func TestStaleReadIndexIsRechecked(t *testing.T) {
 	mem, r := memory.NewStore(), new(hookedLog)
 	s := start(t, mem, hook(r))

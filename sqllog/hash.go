@@ -75,7 +75,7 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 	}
 }
 
-// sum feeds the log, up to the end of ix, to a hasher. It calls pause between slices.
+// sum hashes the log up to the end of ix with h, and returns the hash. It calls pause after each slice of entries.
 func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause func(context.Context) error) (uint32, error) {
 	err := s.scan(ctx, ix, 1, func(entries []drivers.Entry) error {
 		for i := range entries {
@@ -179,8 +179,8 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	return nil
 }
 
-// hashable reports whether the log is small enough to be read at each compaction. With Options.Retain the log may be much larger
-// than the index, and its size is unknown until the backlog is complete.
+// hashable reports whether the log is small enough to be read at each compaction. With Options.Retain the log may be much larger than
+// the index. hashable then returns false until this server has counted all retained entries (backlogComplete).
 func (s *Store) hashable() bool {
 	if s.opts.Retain > 0 && !s.backlogComplete() {
 		return false

@@ -125,7 +125,7 @@ func (s *Store) enqueue(ctx context.Context, c *call, timedOut, stalled <-chan s
 	}
 }
 
-// abandon is called when the caller stops waiting for c. Once the loop has finished c, abandon releases c's fence ticket.
+// abandon is called when the caller stops waiting for c. Once the loop has finished c, abandon tells Prune not to wait for c (fence.go).
 func (s *Store) abandon(c *call) {
 	go func() {
 		select {
@@ -179,8 +179,8 @@ const (
 )
 
 // collect adds the queued requests to a batch. An append costs nearly the same for a hundred requests as for one. So collect first
-// yields to goroutines that may be decoding a request. A yield wakes idle threads, so collect does not yield while requests arrive one
-// at a time.
+// yields the CPU to goroutines that may be decoding a request. It skips this while requests arrive one at a time, because each yield
+// has the cost of waking idle threads.
 func (s *Store) collect(batch []*call) []*call {
 	if len(s.calls) > 0 {
 		s.singles = 0
@@ -280,7 +280,7 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 				continue
 			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
-			// ErrUnresolved may be caused by a scrub, which runs outside this loop.
+			// Catch up with the log and retry. ErrUnresolved can occur even if s.doubt is nil: a scrub outside this loop may cause it.
 			if err = s.catchUp(ctx); err == nil {
 				continue
 			}
@@ -314,7 +314,7 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 		err = s.catchUp(ctx)
 	}
 	if err == nil && s.index.Load().End == end {
-		// The log reports a conflict, but its end has not moved. Retrying would loop forever.
+		// The log reports a conflict, but its end has not moved. Fail the batch, because retrying would loop forever.
 		err = fmt.Errorf("%w: the log does not accept its own end: %v", ErrStorage, conflict)
 		if t != nil {
 			t.Release()
@@ -479,7 +479,7 @@ func (s *Store) runEdit(ctx context.Context, e edit) error {
 	if err := s.divergedErr(); err != nil {
 		return err
 	}
-	// A shutdown must not look like a failure of the log.
+	// Ignore cancellation. Otherwise a shutdown would interrupt the reads below, and be recorded as a storage failure.
 	ctx = context.WithoutCancel(ctx)
 	if e.fn == nil {
 		if err := s.applyUpTo(ctx, e.upTo); err != nil {

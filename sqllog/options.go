@@ -37,8 +37,8 @@ type Options struct {
 	Leases func(*mvcc.Index, []int64)
 	// Members is like Publish, but is called after a commit that changed the cluster's members. Optional.
 	Members func(*mvcc.Index)
-	// Auth is called after a commit that changed users, roles or authentication. at is the revision at the first such change:
-	// watchers may lack the right to see later events. Publish is called next, even if the commit has no events. Optional.
+	// Auth is called after a commit that changed users, roles or authentication. The argument "at" is the revision at the first such
+	// change. Watchers may lack the right to see later events. Publish is called next, even if the commit has no events. Optional.
 	Auth func(ix *mvcc.Index, at int64)
 	// Alarms is like Publish, but is called after a commit that raised or disarmed an alarm. Optional.
 	Alarms func(*mvcc.Index)
@@ -54,9 +54,9 @@ type Options struct {
 	Compacted func()
 	// Retain is how long a superseded entry stays in the log, even if a compaction has freed it. See retain.go. Default: 0.
 	Retain time.Duration
-	// Pressed reports whether the log is so large that retained entries must be deleted early. It may call needed, which counts the
-	// indexed and retained entries, and the bytes of their keys and values. needed is slow, and must not be called after Pressed
-	// returns. Optional.
+	// Pressed reports whether the log is so large that retained entries must be deleted early. Its argument needed() counts the indexed
+	// and retained entries, and the bytes of their keys and values. That function is slow, and must not be called after Pressed returns.
+	// Optional.
 	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
 	// Peers are the other servers on a shared log. If nil, this server scrubs at once, and assumes that no scrub is lost.
 	Peers Peers
@@ -74,7 +74,7 @@ type Options struct {
 	loadAtOnce int
 	// maxQueueBytes limits the memory of the scrub queue (rule T4 in retain.go).
 	maxQueueBytes int
-	// maxHashedBytes: compactions are not hashed if the log has more bytes of keys and values. It would take too long on a slow disk.
+	// maxHashedBytes is the largest log, in bytes of keys and values, that is hashed at each compaction. More takes too long on a slow disk.
 	maxHashedBytes int64
 }
 

@@ -129,7 +129,7 @@ func TestOnlyKeeperScrubs(t *testing.T) {
 		t.Errorf("the next keeper scrubbed %d entries", n)
 	}
 	f.checkClean()
-	// The first keeper does not know of that scrub. Repeating it does no harm.
+	// Let server 0 scrub the same entries again, which must do no harm. It does not know that server 2 has scrubbed them.
 	f.keeper(0)
 	f.servers[0].prune()
 	f.checkClean()
@@ -250,7 +250,8 @@ func TestLostScrub(t *testing.T) {
 	}
 }
 
-// TestLostWhileScrubbing: a failover at any step stops Prune, before it scrubs entries that depend on a lost scrub.
+// TestLostWhileScrubbing: a failover undoes an earlier scrub while Prune runs. At any step, Prune must then stop. Scrubbing more
+// entries could bring a deleted key back.
 func TestLostWhileScrubbing(t *testing.T) {
 	for name, inject := range map[string]func(*fleet, func()){
 		"before the survey's end": func(f *fleet, lose func()) { f.servers[0].log.Inject(memory.OpScan, memory.Fault{Before: lose}) },
@@ -510,7 +511,7 @@ func (f *fleet) step(r *rand.Rand) {
 			f.join()
 		}
 	case 13:
-		// No append is lost here, so only the scrubs after the last append can be lost.
+		// Undo some scrubs, as a failover can. This test loses no appends, so undo only scrubs that came after the last append.
 		f.mem.Unscrub(r.IntN(f.mem.Scrubs() + 1))
 	}
 }

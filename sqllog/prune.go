@@ -48,7 +48,8 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 	s.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
 	if s.opts.Peers != nil && !s.opts.Peers.Keeper() {
-		// Clear the flag first: the loop runs an edit even if this Prune stops waiting for it.
+		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete first: the commit loop
+		// may still prune the index after this call is cancelled.
 		s.backlog.complete = false
 		err := s.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
 		if err == nil {
@@ -80,7 +81,8 @@ func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error
 	if s.backlog.queue.evictedDue(bound) {
 		s.backlog.complete = false
 	}
-	// Repeat after a concurrent reload: the backlog may then lack older entries that must be scrubbed first (rule S3 in survey.go).
+	// Build the backlog, and build it again if the log was reloaded meanwhile. After a reload the backlog may lack older entries that
+	// must be scrubbed first (rule S3 in survey.go).
 	for once := true; once || s.backlog.dropped != s.dropped.Load(); once = false {
 		if err := s.survey(ctx, pause); err != nil {
 			return 0, err
@@ -133,7 +135,7 @@ func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) erro
 				fn(freed)
 			}})
 			if err == nil {
-				// All edits have finished, so the loop is not using the backlog.
+				// Limit the memory of backlog.fresh. No lock is needed: the edit has finished, so the commit loop is not using the backlog.
 				if len(s.backlog.fresh) > freshEntries {
 					s.backlog.enqueueFresh(s.opts.maxQueueBytes)
 				}
@@ -167,11 +169,11 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	all := s.backlog.positions
 	slices.Sort(all)
 	all = slices.Compact(all)
-	// The last entry stays, because it marks the end of the log. No later entry can be freed yet.
+	// Scrub only the positions before the index's last entry. That entry marks the end of the log, and no later one can be freed yet.
 	last, _ := slices.BinarySearch(all, s.index.Load().End.Position)
 	for removed < last {
 		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
-		// Check for divergence: a diverged log may have live entries at these positions.
+		// Stop if the log has lost or replaced entries, which refresh detects. These positions could then hold live entries.
 		if err = s.refresh(ctx); err != nil {
 			break
 		}
@@ -187,7 +189,8 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	return removed, err
 }
 
-// remove deletes entries from the log. If other servers write too, it fails when earlier scrubs may be lost (rule S2 in survey.go).
+// remove deletes entries from the log. If other servers write too, the database may have lost earlier deletions. remove then fails
+// (rule S2 in survey.go).
 func (s *Store) remove(ctx context.Context, positions []int64) error {
 	if s.followed == nil {
 		return s.log.Scrub(ctx, positions)

@@ -19,7 +19,7 @@ func (s *Store) snapshot(ctx context.Context, serializable bool) (*mvcc.Index, e
 	return s.Linearizable(ctx)
 }
 
-// read runs fn, and makes Prune wait for it. If a value was scrubbed anyway, read retries on a newer index, whose values still exist.
+// read calls fn with the current index. Prune waits until fn returns. If fn still finds a value scrubbed, read retries on a newer index.
 func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index, mvcc.Values) error) error {
 	for attempt := 0; ; attempt++ {
 		err := s.readOnce(ctx, serializable, fn)
@@ -30,7 +30,7 @@ func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index
 			return fmt.Errorf("%w: %w", ErrStorage, err)
 		}
 		if serializable && s.followed != nil {
-			// Another server has scrubbed a version that is still in this server's index.
+			// Update the index before the retry. It still has a version that another server has scrubbed.
 			if err := s.applyKnown(ctx); err != nil {
 				return err
 			}
@@ -244,7 +244,7 @@ func (s *Store) fetch(ctx context.Context, positions []int64) ([][]byte, error) 
 	return out, nil
 }
 
-// maxCachedFetch: a read that fetches more values than this from the log adds none of them to the cache.
+// maxCachedFetch keeps large reads from flushing the cache. A read that fetches more values than this from the log caches none of them.
 const maxCachedFetch = 1000
 
 // Values returns values by position. They are shared and must not be modified. If a value is gone, it returns

@@ -91,7 +91,8 @@ func (r *retention) bound() int64 {
 // stamp records that the entries up to position were written no later than at. at is the time of a batch, in Unix milliseconds.
 type stamp struct{ position, at int64 }
 
-// begin builds the first samples from stamps, which must be sorted by position. It treats the last stamp as written just now (T3).
+// begin builds the first samples from stamps, which must be sorted by position. It treats the last stamp as written just now, and
+// derives the age of the others from the gaps between their times (rule T3 above).
 func (r *retention) begin(stamps []stamp) {
 	now, step := time.Now(), int64(r.period/clockSteps/time.Millisecond)
 	samples := make([]sample, 0, len(stamps))
@@ -200,8 +201,8 @@ func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err
 	return at, err
 }
 
-// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (T1). early is true if the position was
-// raised because the log is too large (Options.Pressed, T5).
+// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (rule T1 above). The result "early" is true
+// if the log is too large, so that entries must go before their retention period ends (Options.Pressed, rule T5).
 func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	ix := s.index.Load()
 	if s.opts.Retain <= 0 || ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
@@ -209,7 +210,7 @@ func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	}
 	s.retention.record(ix.End.Position)
 	bound = s.retention.bound()
-	// Pressed may be slow, so call it only if it could free more entries.
+	// If the log is too large, scrub the oldest quarter of the queue. Pressed may be slow, so ask it only if that would raise the bound.
 	if quarter := s.backlog.queue.quarter(); quarter > bound && s.opts.Pressed != nil && s.opts.Pressed(ctx, s.needed) {
 		return quarter, true
 	}
@@ -231,7 +232,7 @@ func (s *Store) Due(ctx context.Context) bool {
 	return s.backlog.queue.due(bound) || s.backlog.queue.evictedDue(bound)
 }
 
-// needed counts the entries that are in the index or retained, and the bytes of their keys and values.
+// needed returns how much the log must hold: the number of indexed or retained entries, and the bytes of their keys and values.
 func (s *Store) needed() (entries, bytes int64) {
 	entries, bytes = s.index.Load().Versions()
 	k := s.backlog.queue.all()

@@ -53,7 +53,7 @@ func (k *retainingServer) record() {
 }
 
 // check verifies the log after a Prune. Live entries must exist. A superseded entry must be scrubbed when its retention period ends.
-// early and late are the tolerances before and after that time.
+// The parameters "early" and "late" say how long before or after that time the scrub may happen.
 func (k *retainingServer) check(early, late time.Duration) {
 	k.t.Helper()
 	k.record()
@@ -247,7 +247,7 @@ func TestRetainNearQuota(t *testing.T) {
 		if n := k.prune(); n != 0 || k.Due(t.Context()) {
 			t.Errorf("%d entries were scrubbed at once", n)
 		}
-		// The bytes are 100 times the key k, and the values 0 to 99.
+		// The 100 retained entries each have the 1-byte key "k". Their values are "0" to "99": 10 of one byte, and 90 of two bytes.
 		if got := k.RetentionStats(); got != (Kept{Entries: 100, Bytes: 100 + 10 + 2*90}) {
 			t.Errorf("RetentionStats() = %+v, want 100 entries of 290 bytes", got)
 		}
@@ -255,7 +255,7 @@ func TestRetainNearQuota(t *testing.T) {
 		if n := k.prune(); n != 26 {
 			t.Errorf("%d entries were scrubbed of 100, want a quarter", n)
 		}
-		// needed also counts the live entry, whose value is 100.
+		// The callback needed() counts the 100 retained entries and the live entry. The live value is the string "100", which has 3 bytes.
 		if entries != 101 || bytes != 101+10+2*90+3 {
 			t.Errorf("%d entries of %d bytes are needed", entries, bytes)
 		}
@@ -391,7 +391,8 @@ func TestLoadMuchKept(t *testing.T) {
 	}
 }
 
-// TestScrubOrderAfterEviction: the scrub queue evicts an old version of a key. Newer versions and the tombstone must wait for its scrub.
+// TestScrubOrderAfterEviction: the scrub queue drops an old version of a key from memory. That version must still be scrubbed before
+// the key's newer versions and its tombstone.
 func TestScrubOrderAfterEviction(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
@@ -435,7 +436,7 @@ func TestScrubOrderAfterEviction(t *testing.T) {
 	}
 }
 
-// TestReloadMuchKept: a reload keeps most retained entries out of the index. A survey finds them before later ones are scrubbed.
+// TestReloadMuchKept: a reload keeps most retained entries out of the index. Prune must find them in the log before it scrubs newer ones.
 func TestReloadMuchKept(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		for _, during := range []bool{false, true} {
@@ -476,7 +477,7 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 		if n, _ := s.Index().Versions(); n > 20+150 {
 			t.Errorf("retention %v, during %v: the index has %d versions", retain, during, n)
 		}
-		// The index has only the last versions of this lease and these keys.
+		// Delete a lease and keys whose older versions are in the log but not in the index. They must stay deleted after the scrub.
 		s.must(&pb.LeaseRevokeRequest{ID: 7})
 		s.must(&pb.DeleteRangeRequest{Key: []byte("k3"), RangeEnd: []byte("k6")})
 		s.must(&pb.CompactionRequest{Revision: s.Index().Rev})

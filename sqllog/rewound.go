@@ -13,7 +13,7 @@ import (
 // Rewound is a key that has changed since a revision.
 type Rewound struct {
 	Key string
-	// Then is the version at the revision, and Now the current one. A missing key has a tombstone or the zero Version.
+	// The field Then is the key's version at that revision, and Now is its current version. A missing key has a tombstone or the zero Version.
 	Then, Now mvcc.Version
 	Value     []byte // at the revision
 	// Same is set if Then and Now have the same value and lease.
@@ -62,7 +62,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 	if err := s.endedIn(ctx, leases, start, e.end); err != nil {
 		return err
 	}
-	// A concurrent scrub may have removed entries before they were read.
+	// Check again that the log has the state at rev. A concurrent scrub may have removed entries before the scans above read them.
 	now, err := s.Extent(ctx)
 	if err == nil {
 		err = now.Has(rev)
@@ -176,8 +176,8 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 			if k == nil || k.known || k.then.Main > 0 {
 				continue
 			}
-			// c must be the version directly before k.first. If k.first is a put, its Count shows whether a version between them is missing.
-			// If k.first is a tombstone, none is missing, because older versions are scrubbed first.
+			// Accept c only if it is the version directly before k.first. If k.first is a put, its Count shows whether a version between them
+			// is missing. If k.first is a tombstone, no version between them is missing, because older versions are scrubbed first.
 			k.then, k.written = c.Version, c.Written
 			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
 				unknown--

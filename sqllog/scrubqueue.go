@@ -20,7 +20,8 @@ type scrubQueue struct {
 	blocks   []block // sorted by block.first
 	bytes    int
 	inMemory Kept // totals of the entries in blocks
-	// Entries superseded at or after evictedFrom were dropped from memory; 0 means none. evicted has their totals.
+	// evictedFrom is a log position, or 0 if nothing was evicted. Entries superseded at or after it were dropped to save memory. The
+	// field "evicted" has their totals.
 	evictedFrom int64
 	evicted     Kept
 }
@@ -32,7 +33,7 @@ type block struct {
 	data        []byte
 }
 
-// add queues entries, and overwrites the slice freed. A delete may be listed once for each of its keys, but counts as one entry.
+// add queues the freed entries, and modifies their slice. A delete may be listed once for each of its keys, but counts as one entry.
 func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
 	slices.SortFunc(freed, func(a, b mvcc.Freed) int {
 		return cmp.Or(cmp.Compare(a.By, b.By), cmp.Compare(a.Position, b.Position))

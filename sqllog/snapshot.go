@@ -23,7 +23,7 @@ func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) erro
 		return nil, err
 	}
 	if s.followed == nil {
-		// Only this server scrubs such a log, so blocking Prune is enough for a consistent read.
+		// Block Prune, so that the log is read consistently. This is enough because no other server deletes entries from this log.
 		select {
 		case s.pruning <- struct{}{}:
 			defer func() { <-s.pruning }()
@@ -51,7 +51,7 @@ func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Inde
 	var d *mvcc.Dump
 	var ended error
 	begin := func() error {
-		// The scan has already started, so an index that is current now covers all its entries.
+		// Take the index only after the scan has started, so that the index covers all entries that the scan returns.
 		if d == nil {
 			if ended = s.refresh(ctx); ended == nil {
 				d = mvcc.NewDump(s.index.Load())

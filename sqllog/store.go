@@ -28,7 +28,7 @@ var (
 type Store struct {
 	opts Options
 	log  drivers.Log
-	// followed, shared and replica hold log as one of its optional interfaces. Each is nil if log does not implement that interface.
+	// The next three fields are s.log, converted to each of its optional interfaces. A field is nil if s.log lacks that interface.
 	followed drivers.Followed
 	shared   drivers.Shared
 	replica  drivers.Replica
@@ -60,7 +60,7 @@ type Store struct {
 	backlog backlog       // guarded by pruning
 	freeing int64         // the compact revision up to which Prune frees the index; guarded by pruning
 	kept    atomic.Pointer[Kept]
-	// dropped counts the reloads that left superseded entries out of both the index and the backlog (rule S3 in survey.go).
+	// dropped counts the reloads that discarded superseded entries. When it rises, Prune searches the log for them (rule S3 in survey.go).
 	dropped   atomic.Uint64
 	retention retention
 }
@@ -85,7 +85,7 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 	if err := s.open(ctx); err != nil {
 		return nil, fmt.Errorf("load the log: %w", err)
 	}
-	// Every superseded entry is now in the index or in the backlog (rule S1 in survey.go).
+	// The load has found every superseded entry. So the backlog is complete, unless the epoch changed meanwhile (rule S1 in survey.go).
 	s.backlog.complete, s.backlog.epoch = s.epoch() == epoch, epoch
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	return s, nil
@@ -139,7 +139,7 @@ func (s *Store) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	return s.index.Load(), nil
 }
 
-// behind reports whether the log has lost entries. end is the log's current end, and seen is an end that was read earlier.
+// behind reports whether the log has lost entries. It compares the log's current end with an end that was seen earlier.
 func behind(end, seen drivers.End) bool {
 	return end.Position < seen.Position || end.Position == seen.Position && end.Batch != seen.Batch
 }
@@ -205,7 +205,7 @@ func (s *Store) Probe(ctx context.Context) error {
 	}
 	bounds, err := s.log.ReadIndex(ctx)
 	if err == nil {
-		// The last entry of the log is always there.
+		// Read the last entry of the log, because a scrub never deletes that one.
 		err = s.log.Values(ctx, []int64{bounds.End.Position}, make([][]byte, 1))
 	}
 	switch {

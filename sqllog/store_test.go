@@ -172,7 +172,7 @@ func TestAnswerWithoutAppendIsProven(t *testing.T) {
 	if err != nil || string(resp.Responses[0].GetResponseRange().Kvs[0].Value) != "newest" {
 		t.Errorf("a read-only transaction: %v, %v", resp, err)
 	}
-	// The store checks the end of the log with Hold after a recent conflict, and otherwise with ReadIndex.
+	// Such a request must fail if the end of the log cannot be read. The store uses Hold after a recent conflict, and otherwise ReadIndex.
 	s.log.Inject(memory.OpHold, memory.Fault{Err: errors.New("no answer")})
 	if _, err := s.do(&pb.LeaseRevokeRequest{ID: 7}); !errors.Is(err, ErrStorage) {
 		t.Errorf("Hold fails: got %v, want ErrStorage", err)

@@ -41,8 +41,8 @@ const freshEntries = 1 << 20
 // add records entries that were just pruned from the index. It runs in the commit loop.
 func (b *backlog) add(freed []mvcc.Freed) { b.fresh = append(b.fresh, freed...) }
 
-// enqueueFresh moves the fresh entries to the queue. Every entry must pass through the queue, even without retention. If the
-// queue has evicted an older version of a key, it must hold back the newer versions too.
+// enqueueFresh moves b.fresh to the queue. Every entry must pass through the queue, even without retention, to keep the order of
+// scrubs. If the queue has evicted an older version of a key, the newer versions must not be scrubbed before that version.
 func (b *backlog) enqueueFresh(limit int) {
 	b.queue.add(b.fresh, limit)
 	b.fresh = nil

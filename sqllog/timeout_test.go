@@ -42,7 +42,7 @@ func testSlowAppend(t *testing.T, start starter) {
 			t.Errorf("a probe meanwhile: %v", err)
 		}
 		close(hold)
-		// Requests still get ErrTimeout until the loop has finished the slow batch.
+		// Retry the put, because requests get ErrTimeout until the commit loop has finished the slow batch.
 		for {
 			if _, err := s.do(put("after", "1")); !errors.Is(err, ErrTimeout) {
 				break

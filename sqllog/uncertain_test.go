@@ -63,7 +63,7 @@ func hook(r *hookedLog) func(*Options) {
 	}
 }
 
-// overtake writes, compacts and scrubs on one server, so that all other servers fall behind the scrub mark.
+// overtake writes, compacts and scrubs on one server. This deletes entries that the other servers have not read, so they must reload.
 func overtake(other *server) {
 	for range 5 {
 		other.must(put("overtaken", "x"))
@@ -232,7 +232,7 @@ func TestUncertainAgainAndAgain(t *testing.T) {
 	}
 }
 
-// TestUnresolved: after an uncertain scrub, the log refuses writes until ReadIndex is called. Clients do not see that error.
+// TestUnresolved: after a scrub with an unknown outcome, the log refuses writes until ReadIndex is called. Clients must not notice.
 func TestUnresolved(t *testing.T) {
 	for _, contended := range []bool{false, true} {
 		mem := memory.NewStore()

@@ -1,6 +1,6 @@
 package sqllog
 
-// windows iterates over ranges of the log, forward or backward. It adapts their size so that each range has few results.
+// windows iterates over ranges of log positions, forward or backward. It adapts their size so that a scan of one finds few changes.
 type windows struct {
 	lo, hi      int64 // the positions in (lo, hi] are not read yet
 	size        int64

@@ -37,8 +37,8 @@ type Store interface {
 type Options struct {
 	// Logger receives messages for operators. Required.
 	Logger *slog.Logger
-	// Keeper is set if the log is shared, and reports whether this server is the keeper. The keeper writes checkpoints and expires
-	// leases on time. The other servers expire a lease a moment later, if it still exists.
+	// Keeper must be set if the log is shared. It reports whether this server is the keeper: the one server that writes checkpoints and
+	// expires leases on time. The other servers expire a lease a moment later, if the lease still exists.
 	Keeper func() bool
 	// Lead is set if the servers have a leader. It returns the term, and whether this server is the leader. The lessor counts down
 	// from Promote until the leadership of that term ends. Without Lead, the server acts as the leader of term 0.
@@ -91,7 +91,7 @@ type lease struct {
 	// recording is closed when the running checkpoint of this lease is done. It is nil if none is running.
 	recording <-chan struct{}
 	// doubtful is the last checkpoint of this lease that returned an error. That checkpoint may still reach the log, ahead of later
-	// requests. A renewal or a new term resets the field.
+	// requests. So the next renewal must clear it in the log. A renewal or a new term resets this field.
 	doubtful *mvcc.Checkpoint
 	at       int // the index in the queue
 }
@@ -165,7 +165,8 @@ func (l *Lessor) Counting() bool {
 	return l.countingLocked()
 }
 
-// countingLocked calls Options.Lead each time, because Demote may be called late, or never if leadership was lost and won again.
+// countingLocked is Counting for a caller that holds mu. It asks Options.Lead, because l.idle may be out of date: Demote may be called
+// late, or not at all if leadership was lost and won again.
 func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Lead == nil {
 		return !l.idle
@@ -184,7 +185,7 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 		le, known := l.leases[id]
 		granted := ix.Lease(id)
 		if known && (granted == nil || granted.Grant != le.grant) {
-			// The lease was revoked. The same commit may have granted a new lease with this ID.
+			// Forget the revoked lease. If the same commit granted a new lease with this ID, the switch below adds that one.
 			heap.Remove(&l.queue, le.at)
 			delete(l.leases, id)
 			close(le.gone)
@@ -196,8 +197,8 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 			renewed := granted.Renewal() != le.renewal
 			le.recorded, le.entry, le.renewal = recordedTTL(granted), granted.Entry(), granted.Renewal()
 			if renewed {
-				// Reset expiring: the store will refuse a pending expiry, which names an older entry. Use le.recorded instead of the full TTL,
-				// because a checkpoint may have followed the renewal.
+				// Clear le.expiring, because the store refuses an expiry that was decided before this renewal. Compute the deadline from
+				// le.recorded instead of the full TTL, because a checkpoint may have followed the renewal.
 				le.renewed, le.expiring = true, false
 				if deadline := time.Now().Add(le.recorded); deadline.After(le.deadline) {
 					le.deadline = deadline
@@ -403,8 +404,8 @@ func (l *Lessor) Stop(ctx context.Context) {
 	}
 }
 
-// checkpoint writes the remaining time of leases to the log, where it is much shorter than the time last written. Unless all is set,
-// it skips the leases that clients keep alive.
+// checkpoint writes the remaining time of leases to the log. It skips a lease whose remaining time is still close to the time last
+// written. If the parameter "all" is false, it also skips the leases that clients keep alive.
 func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	for {
 		done := make(chan struct{})
@@ -421,7 +422,7 @@ func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	}
 }
 
-// finishCheckpoint records the result of a checkpoint. A checkpoint that returned an error may still reach the log.
+// finishCheckpoint wakes the renewals that wait for c. If c failed, it is saved in lease.doubtful, because it may still reach the log.
 func (l *Lessor) finishCheckpoint(c *mvcc.Checkpoint, done chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 // an expired lease it waits for the revocation, and then returns the same error.
 func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	if l.shared() {
-		// The log orders this renewal and any concurrent expiry.
+		// Write the renewal to the log. If another server expires the lease at the same time, the first of the two entries wins.
 		ttl, err := l.store.Do(ctx, &mvcc.Renew{ID: id}, 0)
 		if err != nil {
 			return 0, err
@@ -66,8 +66,9 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	return int64(le.ttl / time.Second), l.confirm(ctx, term, nil)
 }
 
-// confirm returns answer if this server is still the leader of term. Otherwise another leader may have revoked or granted the
-// lease. One check after the renewal is enough: the checkpoint is cleared, so the next leader starts from the full TTL.
+// confirm returns the given answer if this server is still the leader of term. Otherwise it returns an error, because another leader
+// may have revoked or granted the lease. One check after the renewal is enough: the renewal has cleared the checkpoint, so the next
+// leader starts from the full TTL.
 func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
 	if l.opts.Lead == nil {
 		return answer
@@ -100,7 +101,7 @@ func (l *Lessor) clearCheckpoint(ctx context.Context, le *lease, term uint64, re
 	_, err := l.store.Do(ctx, &mvcc.Checkpoint{Term: term, Leases: []mvcc.Remaining{{ID: le.id, Grant: le.grant}}}, 0)
 	if err == nil {
 		l.mu.Lock()
-		// A newer checkpoint may have failed in the meantime.
+		// Keep le.doubtful if it has changed: a newer checkpoint has then failed, and may still reach the log.
 		if le.doubtful == doubtful {
 			le.doubtful = nil
 		}

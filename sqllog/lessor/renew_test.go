@@ -142,7 +142,7 @@ func TestGrantedAgainDuringExpiry(t *testing.T) {
 	})
 }
 
-// checkpointed grants a lease of 100 s and checkpoints it at 50 s. Then it starts a renewal, which waits on the channel hold.
+// checkpointed grants a lease of 100 s and checkpoints it at 50 s. It then starts a renewal, which blocks until the test sends on "hold".
 func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan error) {
 	t.Helper()
 	s = begin(mvcc.NewIndex())
@@ -167,7 +167,7 @@ func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan err
 	return s, hold, renewed
 }
 
-// TestRenewalOutlastsDeadline: a lease outlives its old deadline while a renewal is written. If the write fails, it expires.
+// TestRenewalOutlastsDeadline: a lease outlives its old deadline while a renewal is written. If the write fails, the lease expires.
 func TestRenewalOutlastsDeadline(t *testing.T) {
 	for _, failure := range []error{nil, errors.New("storage fails")} {
 		synctest.Test(t, func(t *testing.T) {
@@ -236,7 +236,7 @@ func TestRenewalAfterLateCheckpoint(t *testing.T) {
 				t.Fatal(err)
 			}
 			land()
-			// A restarted server or a new leader would continue from this value.
+			// The log must show the full TTL (Remaining is 0), because a restarted server or a new leader would continue from this value.
 			if left := s.Index().Lease(1).Remaining; left != 0 {
 				t.Errorf("Remaining = %d s after a renewal, want 0 (the full TTL)", left)
 			}

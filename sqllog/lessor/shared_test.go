@@ -456,8 +456,8 @@ func TestStoppedProcess(t *testing.T) {
 	}
 }
 
-// TestSharedAtRandom: at random, servers grant, renew, revoke, pause, disconnect from the log, lag and become the keeper. Every lease
-// must expire in the end. After an acknowledged renewal it must last for its full TTL.
+// TestSharedAtRandom: servers grant, renew and checkpoint a lease. At random they disconnect from the log, lag or become the keeper.
+// The lease must last for its full TTL after each acknowledged renewal, and must expire when the renewals stop.
 func TestSharedAtRandom(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 // RootName is the name of the user and of the role that may do everything.
 const RootName = "root"
 
-// maxName is the longest user or role name, in bytes, that fits etcd's file format. A longer name stops etcd permanently.
+// maxName is the longest user or role name, in bytes, that fits etcd's file format. With a longer name, etcd stops and cannot restart.
 const maxName = 32768
 
 // AuthChange describes the latest change of a user or role.
@@ -112,8 +112,8 @@ func (b *Builder) applyAuthentication(a *Authentication) {
 	b.advanceAuth(a.AuthChange)
 }
 
-// advanceAuth raises the auth revision to that of c, the newest change. A removal stays in the log while it is the newest change,
-// because no other entry records that auth revision (invariant I11).
+// advanceAuth raises the auth revision to c.AuthRev. If c is a removal, its entry stays in the log until the next auth change, because
+// no other entry records the current auth revision (invariant I11).
 func (b *Builder) advanceAuth(c AuthChange) {
 	if b.ix.authRemoval != 0 {
 		b.discard(b.ix.authRemoval)

@@ -29,7 +29,7 @@ type Builder struct {
 // Edit returns a builder that starts from ix. If collect is set, the builder records its events and compactions.
 func (ix *Index) Edit(collect bool) *Builder {
 	b := &Builder{ix: *ix, own: new(owner), collect: collect}
-	// An append must not write to an array that another builder may share.
+	// Clip the slice, so that appending to it makes a copy. Another builder may share its array.
 	b.ix.marks = slices.Clip(ix.marks)
 	return b
 }
@@ -236,7 +236,7 @@ func (b *Builder) applyCompaction(rev, pos int64) {
 	}
 	b.ix.Compact, b.ix.compactPos = rev, pos
 	b.compactMarkers(rev)
-	// Rev may be too low during a load: the last changes before the compaction may be deletes that were scrubbed since.
+	// Raise Rev to at least the compact revision. During a load Rev may be lower, if the last changes were deletes that are now scrubbed.
 	b.ix.Rev = max(b.ix.Rev, rev)
 }
 

@@ -35,8 +35,8 @@ const (
 	KindUser uint8 = 9
 	// KindRole is like KindUser, for a role.
 	KindRole uint8 = 10
-	// KindJoined holds the whole state of a member other than the founder, or the permanent removal of any member. It is a separate kind
-	// so that Keelson versions without cluster support refuse the log. They would mistake any member for themselves.
+	// KindJoined holds the whole state of a member other than the log's first, or the permanent removal of any member. It is a separate
+	// kind so that Keelson versions without cluster support refuse the log. Such a version would read any member's entry as its own.
 	KindJoined uint8 = 11
 	// KindMarker raises the revision and changes no key.
 	KindMarker uint8 = 12
@@ -215,7 +215,7 @@ func decodeAuthentication(e *drivers.Entry) (*Authentication, error) {
 	return &Authentication{Enabled: on == 1, Key: d.buf, AuthChange: AuthChange{rev, on == 0, e.Position}}, nil
 }
 
-// decoder reads varints from a buffer. bad stays set after the first failure.
+// decoder reads varints from a buffer. The field "bad" is set at the first failure, and stays set.
 type decoder struct {
 	buf []byte
 	bad bool

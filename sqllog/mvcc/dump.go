@@ -83,7 +83,8 @@ func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error)
 	return fn(&d.row)
 }
 
-// dumped reports whether a dump includes v. Unlike Kept, it accepts a tombstone at the compact revision, as a watch may start there.
+// dumped reports whether a dump includes v. Unlike Index.Kept, it returns true for a tombstone at the compact revision, because a
+// watch may start at that revision.
 func (ix *Index) dumped(key string, v *Version) bool {
 	if v.Main > ix.Compact {
 		return true

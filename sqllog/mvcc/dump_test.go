@@ -64,7 +64,7 @@ func TestDump(t *testing.T) {
 				l.scrub(freed)
 				ix = pruned
 				check(ix, l.sorted())
-				// Compact beyond the entries' last revision.
+				// The dump must be reported as incomplete if the index is compacted beyond the last revision of the entries.
 				b, _ := Evaluate(later, Env{Values: l.values}, []any{&pb.CompactionRequest{Revision: later.Rev}})
 				if _, state, ok := rowsOf(t, b.Index(later.End), l.sorted()); ok {
 					t.Fatalf("a dump of revision %d was accepted with compact revision %d", state.Rev, later.Rev)

@@ -9,8 +9,8 @@ import (
 const (
 	// maxEffort is how many keys the compares and ranges of a transaction may visit, not counting the largest operation.
 	maxEffort = 2_000_000
-	// A compared value must be read, so it counts as valueEffort keys, plus one key for every bytesEffort bytes. The most that etcd
-	// allows by default is 128 compares of 1.5 MiB values. That stays below maxEffort.
+	// A compare of a value must read the value from the log. So it costs as much as visiting valueEffort + size/bytesEffort keys. etcd's
+	// default limits allow at most 128 compares of 1.5 MiB values, which cost less than maxEffort.
 	valueEffort = 8
 	bytesEffort = 128
 	// maxKeptBytes limits the total size of the values that a transaction rewrites for puts with ignore_value. etcd's default maximum
@@ -57,7 +57,8 @@ type Read struct {
 	resp *pb.RangeResponse
 }
 
-// deferEffort: with Env.Later, a range is left to Result.Finish if it visits more keys than this, or if it sorts by value.
+// deferEffort is the most keys that a range may visit during the evaluation, if Env.Later is set. Result.Finish answers larger ranges,
+// and all ranges that sort by value.
 const deferEffort = 1000
 
 // read answers a range of a transaction, or leaves it to Result.Finish.

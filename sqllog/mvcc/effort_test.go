@@ -44,8 +44,8 @@ func evaluateOne(ix *Index, l *testLog, r *pb.TxnRequest) error {
 	return results[0].Err
 }
 
-// The check of a transaction must not compare each ignore_value put with every earlier delete: that would take hours here. The last
-// operation is invalid, so the transaction is checked but does not run.
+// Validating a transaction must take linear time. Comparing each ignore_value put with every earlier delete would take hours here. The
+// last operation is invalid on purpose, so that the transaction is validated but does not run.
 func TestDeletesBeforeKeptValues(t *testing.T) {
 	ix, l := filled(t, 1, []byte("v"))
 	const n = 1_000_000

@@ -15,7 +15,7 @@ type Checkpoint struct {
 	Term   uint64
 }
 
-// Remaining is the time in seconds that a lease has left. If Grant or Entry is set, it must match the lease, or the time is ignored.
+// Remaining is the time in seconds that a lease has left. It is ignored if a nonzero Grant or Entry differs from that of the Lease.
 type Remaining struct{ ID, Remaining, Grant, Entry int64 }
 
 // Expire is an internal request that revokes an expired lease. Entry is the last Lease.Entry that the sender saw. The request is
@@ -48,7 +48,7 @@ type Env struct {
 	Term uint64
 	// Corrupt reports whether the index's alarms forbid writes on this server. By default, any CORRUPT alarm does.
 	Corrupt func(*Index) bool
-	// Later defers the large ranges of writing transactions to Result.Finish.
+	// Later, if true, makes Evaluate skip the large range reads of transactions. Result.Finish answers them after the commit.
 	Later bool
 	// Ended returns an error once the client has stopped waiting for a read. Optional.
 	Ended func() error
@@ -218,7 +218,7 @@ func (ev *evaluator) values(positions []int64) ([][]byte, error) {
 	return out, err
 }
 
-// fill sets the values that this batch wrote, and leaves the others for Result.Finish.
+// fill adds the values that this batch wrote to the response. It queues the other fills for Result.Finish, which reads the log.
 func (ev *evaluator) fill(fills []Fill) {
 	for _, f := range fills {
 		if at := f.Position - ev.b.ix.End.Position - 1; at >= 0 {

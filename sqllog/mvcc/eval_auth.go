@@ -88,7 +88,7 @@ func (ev *evaluator) writeAuthentication(a *Authentication) {
 	ev.b.applyAuthentication(a)
 }
 
-// protected reports whether name is root and authentication is on. Root must then stay, as only root can turn authentication off.
+// protected reports whether a user or role must not be deleted. That is root while authentication is on: only root can turn it off.
 func (ev *evaluator) protected(name string) bool { return name == RootName && ev.b.ix.AuthEnabled() }
 
 func (ev *evaluator) nextAuth() AuthChange { return AuthChange{AuthRev: ev.b.ix.AuthRev + 1} }

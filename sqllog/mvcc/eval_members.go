@@ -84,7 +84,8 @@ func checkQuorum(all, started int) error {
 	return nil
 }
 
-// Ready is etcd's strict check: the started voters must still be a quorum afterwards. A cluster of one may always add a second member.
+// Ready is etcd's strict reconfiguration check. It returns an error unless the started voters are still a quorum after the change. A
+// cluster of one may always add a second member.
 func (r *AddMember) Ready(members []*pb.Member) error {
 	all, started := voters(members)
 	if r.IsLearner || all == 1 && started == 1 {

@@ -40,7 +40,7 @@ func (ix *Index) NewCompactionHasher(c Compaction) *Hasher {
 	before := *ix
 	before.Compact = c.Before
 	h := before.NewHasher(c.Revision)
-	// A compaction keeps the tombstones of its own revision, so it does not free every key.
+	// Clear h.empty if c.Revision deleted a key. A compaction keeps the tombstones of its own revision, so it does not free every key.
 	h.empty = h.empty && !before.deletedAt(c.Revision)
 	return h
 }
@@ -100,7 +100,7 @@ func (h *Hasher) Add(e *drivers.Entry) error {
 	return nil
 }
 
-// counts reports whether etcd hashes a version that the compaction kept.
+// counts reports whether etcd includes v in the hash. v must be a version that survived the last compaction.
 func (h *Hasher) counts(key string, v *Version) bool {
 	if v.Main > h.ix.Compact || h.empty {
 		return true

@@ -58,8 +58,8 @@ func (w modelRow) encode(t *testing.T) (name, value []byte) {
 	return name, value
 }
 
-// modelHash computes HashKV as etcd 3.7 does after a compaction. At or below the compact revision it skips two kinds of rows:
-// tombstones, and rows that a compaction at rev would free. It keeps the second kind if that compaction would free all keys.
+// modelHash computes HashKV as etcd 3.7 does after a compaction. At or below the compact revision it skips tombstones, and the rows
+// that a compaction at rev would free. But if no key exists at rev, it skips only the tombstones.
 func modelHash(t *testing.T, m *model, rev int64) uint32 {
 	t.Helper()
 	keep := map[[2]int64]bool{}

@@ -2,7 +2,7 @@ package mvcc
 
 import "github.com/keelson-io/keelson/drivers"
 
-// Events decodes an entry's changes if their revision is at least from. It adds the previous versions that the index still has.
+// Events decodes an entry's key changes, or returns none if their revision is below "from". It sets Event.Prev where the index has it.
 func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {

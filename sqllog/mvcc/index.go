@@ -99,8 +99,8 @@ func (r *record) weight() int {
 	return 1
 }
 
-// past is an older version. The versions of a key form a list, newest first. jump skips ahead, so finding a revision takes
-// logarithmic time (Myers, "An applicative random-access stack", 1983).
+// past is an older version of a key. The versions form a list, newest first. The pointer "jump" skips several versions, so finding a
+// revision takes logarithmic time (Myers, "An applicative random-access stack", 1983).
 type past struct {
 	Version
 	prev, jump *past
@@ -217,7 +217,7 @@ func (ix *Index) Before(rev int64) int64 {
 	return ix.marks[i-1].pos - 1
 }
 
-// Kept reports whether the version main.sub of key survives a compaction at ix.Compact.
+// Kept reports whether the version of key at revision (main, sub) survives a compaction at ix.Compact.
 func (ix *Index) Kept(key string, main int64, sub int32) bool {
 	if main > ix.Compact {
 		return true

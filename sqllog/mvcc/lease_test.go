@@ -66,7 +66,7 @@ func (m leaseModel) request(request any, position int64) error {
 	return nil
 }
 
-// compareLeases compares the leases of an index with the model. scrubbed means that older entries may be gone.
+// compareLeases compares the leases of an index with the model. If scrubbed is true, a checkpointed lease may have lost its Renewal.
 func compareLeases(t *testing.T, what string, ix *Index, m leaseModel, scrubbed bool) {
 	t.Helper()
 	n := 0

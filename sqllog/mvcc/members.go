@@ -16,7 +16,7 @@ import (
 type Member struct {
 	ClusterID uint64
 	*pb.Member
-	// Removed marks a permanent removal. Only the id and the peer URLs are kept, because Raft may still need the member's vote.
+	// Removed marks a permanent removal. Only the id and the peer URLs are kept. Raft may still need them to ask for the member's vote.
 	Removed bool
 
 	founder  bool
@@ -44,8 +44,8 @@ func searchMembers(members []*Member, id uint64) (int, bool) {
 	return slices.BinarySearchFunc(members, id, func(m *Member, id uint64) int { return cmp.Compare(m.ID, id) })
 }
 
-// Member returns the founder, which is the only member of a single server. If the founder was removed, it returns the member with
-// the lowest id. It returns nil if no member has been recorded.
+// Member returns the founder, the log's first member. On a single server that is the only member. If the founder was removed, Member
+// returns the member with the lowest id. It returns nil if no member has been recorded.
 func (ix *Index) Member() *Member {
 	for _, m := range ix.members {
 		if m.founder {

@@ -25,7 +25,7 @@ func (ev *evaluator) permit(request any) error {
 	case *pb.DeleteRangeRequest:
 		return ev.permitDelete(r)
 	case *pb.TxnRequest:
-		// A transaction without keys needs no user. But if the client sends a token, the token must be valid.
+		// If the client sent a token, check that it is valid. Do not require one here: a transaction without keys needs no user.
 		if ev.caller != nil {
 			if err := ix.checkKeys(ev.caller, func(*rights) bool { return true }); err != nil {
 				return err

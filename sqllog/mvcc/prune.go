@@ -6,8 +6,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Prunable returns the keys with versions that a compaction at rev frees. It visits at most limit keys, starting at from. next is
-// the key to continue at, or "" at the end.
+// Prunable returns the keys with versions that a compaction at rev frees. It starts at the key "from", and visits at most limit keys.
+// The result "next" is where the next call should start, or "" if no key is left.
 func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, next string) {
 	seen := 0
 	for k, rec := range ix.keys.all(Range{Start: from}) {

@@ -184,8 +184,8 @@ func fetchItems(items []item, values Values) ([][]byte, error) {
 	return got, nil
 }
 
-// Append encodes items as fields of a RangeResponse, starting at item i, until buf is at its capacity. values must come from Fetch.
-// Append returns the index of the first item that did not fit, and the bytes which that item needs.
+// Append encodes the selected keys as fields of a RangeResponse, starting at key number i, until buf is at its capacity. The values
+// must come from sel.Fetch. Append returns the number of the first key that did not fit, and how many bytes that key needs.
 func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, next, need int) {
 	keysOnly, noLease := sel.r.KeysOnly, KeysOnly(sel.r)
 	for ; i < len(sel.items); i++ {
@@ -369,7 +369,7 @@ func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send 
 	}
 }
 
-// nextChunk returns the number of keys for the next chunk, given the keys and the size of the last chunk.
+// nextChunk returns how many keys the next chunk should have to be about "want" bytes long. keys and size describe the previous chunk.
 func nextChunk(keys int64, size, want int) int64 {
 	switch {
 	case size < want/2:

@@ -54,7 +54,7 @@ func (r *Restorer) Add(row *Row) error {
 	return r.emit(drivers.Entry{Kind: KindPut, Meta: appendPut(nil, string(kv.Key), &v), Value: kv.Value})
 }
 
-// Bump emits a marker and a compaction at rev, which must be above all earlier revisions. Call it after the last row.
+// Bump raises the store's revision to rev, and compacts there. rev must be above all earlier revisions. Call Bump after the last row.
 func (r *Restorer) Bump(rev int64) error {
 	if err := r.compacted(); err != nil {
 		return err
@@ -126,14 +126,14 @@ func (r *Restorer) auth(s *Metadata) error {
 		}
 	}
 	if s.AuthEnabled {
-		// Each member restores the snapshot separately, and all must get the same log. So the random token key is added later.
+		// Leave out the random token key; a server adds it later. Each member restores the snapshot separately, and all need the same log.
 		a := &Authentication{Enabled: true, AuthChange: c}
 		return r.emit(drivers.Entry{Kind: KindAuth, Meta: encodeAuthentication(a)})
 	}
 	if s.AuthRev < 2 || len(s.Users)+len(s.Roles) > 0 {
 		return nil
 	}
-	// Record the auth revision by removing a user that does not exist (invariant I11).
+	// No user or role exists whose entry could carry the auth revision (invariant I11). So write the removal of a nonexistent user.
 	return r.change(KindUser, c.removal(), &authpb.User{Name: []byte(RootName)})
 }
 

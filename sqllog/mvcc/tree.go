@@ -295,7 +295,8 @@ func (n *node[V]) del(o *owner, key string) (delta int) {
 	return delta
 }
 
-// rebalance is called when child i is too small. It drops an empty child, or merges the child with a neighbour if both fit in one node.
+// rebalance is called when child i is too small. It drops an empty child. It merges any other child with a neighbour, if the two
+// together fill at most 3/4 of a node.
 func (n *node[V]) rebalance(o *owner, i int) {
 	if len(n.kids[i].keys) == 0 {
 		n.keys, n.kids = removeAt(n.keys, i), removeAt(n.kids, i)

@@ -151,7 +151,7 @@ func (g *group) add(v *Version) {
 
 func (g *group) full() bool { return len(g.positions) >= groupValues || g.bytes >= groupBytes }
 
-// compareValues is compareVersions for values, which are read in groups.
+// compareValues implements compare for the target VALUE. It reads the values in groups. The result "effort" counts toward maxEffort.
 func (ev *evaluator) compareValues(c *pb.Compare) (holds bool, effort int64, err error) {
 	var g group
 	hold := func() (bool, error) {
@@ -213,7 +213,7 @@ func (ev *evaluator) prefetch(positions []int64) error {
 
 // checked is the state that check collects about a transaction.
 type checked struct {
-	// open is set after a delete of a range without an end. from is the lowest start of such a range.
+	// open is true if the transaction has deleted a range without an upper bound. The field "from" is the lowest start of such a range.
 	open bool
 	from string
 	// kept has the positions of the values that puts with ignore_value reuse. bytes is their total size.
@@ -221,8 +221,8 @@ type checked struct {
 	bytes int64
 }
 
-// delete records a delete of a range without an end. Only such a delete can overlap a later put of the transaction. The earlier
-// check for duplicate keys (see Evaluate) finds all other overlaps, but treats this range as empty, as etcd does.
+// delete records r if its range has no upper bound, so that checkNestedPut can detect a later put in that range. Package etcdv3 has
+// already refused all other overlaps of a delete and a put. Like etcd, it treats a range without an upper bound as empty.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start
