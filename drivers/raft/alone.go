@@ -25,9 +25,9 @@ func (l *Log) Alone() bool {
 	return id != nil && onlyVoter(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
 }
 
-// updateLocalReads recomputes localReads. If this member has been the only voter since it started, Open has applied every
-// acknowledged write. If it became the only voter later, it must first apply an entry of its own term. All writes that earlier
-// leaders acknowledged come before that entry.
+// updateLocalReads decides whether reads may skip Raft (n.localReads). They may if this member is the only voter and has applied every
+// acknowledged write. If it has been the only voter since it started, Open has applied those writes. Otherwise it must first apply an
+// entry of its own term, because the writes of all earlier leaders come before that entry.
 func (n *node) updateLocalReads() {
 	only := onlyVoter(n.conf.Load(), n.id)
 	n.onlyVoterSinceStart = n.onlyVoterSinceStart && only

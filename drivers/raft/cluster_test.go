@@ -209,7 +209,7 @@ func TestForceNewRefused(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	c.open(1) // fails if the forcing file exists
+	c.open(1) // fails if ForceNew has left its .forcing file behind
 	if _, l := c.leader(0); l.Known().End != end {
 		t.Errorf("the log ends at %v, want %v", l.Known().End, end)
 	}
@@ -365,7 +365,7 @@ func TestTransfer(t *testing.T) {
 			rest = append(rest, Member{ID: m + 1})
 		}
 	}
-	// The removed member may never learn of its removal, because the others stop sending to it.
+	// Check the removal on the next leader. The removed member may never learn of it, because the others stop sending to that member.
 	next := c.shrink(id, rest)
 	c.putOn(next, 10)
 	if c.log(next).Configured(id) {
@@ -457,7 +457,7 @@ func TestRemovedStays(t *testing.T) {
 	refused("killed", killed)
 }
 
-// Two of six members are down and the leader leaves. The remaining three are a majority of five.
+// The leader can be removed while two of six members are down. The other three are a majority of five, so writes continue.
 func TestLeaderLeaves(t *testing.T) {
 	c := newCluster(t)
 	c.found(6)

@@ -78,7 +78,7 @@ func decodeCommand(data []byte) (command, error) {
 	return c, nil
 }
 
-// maxPart exceeds the length of any meta or value.
+// maxPart caps a decoded length, so that it cannot overflow an int. Every valid Entry.Meta and Entry.Value is shorter.
 const maxPart = 1 << 40
 
 type decoder struct {

@@ -33,7 +33,7 @@ type CopyHeader struct {
 // copies tracks the database copies that other members fetch from this member.
 type copies struct {
 	mu sync.Mutex
-	// now counts the running copies by member. since is the set of members that have fetched since this member became the leader.
+	// The map "now" counts each member's running fetches. The set "since" has the members that fetched during the current leadership.
 	now   map[uint64]int
 	since map[uint64]bool
 }
@@ -67,7 +67,7 @@ func (c *copies) begun(id uint64) bool {
 	return c.since[id]
 }
 
-// resetBegun is called when this member becomes the leader.
+// resetBegun forgets the fetches that have ended. It is called when this member becomes the leader.
 func (c *copies) resetBegun() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -200,7 +200,7 @@ func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	entry, hash := decodeMark(s.Mark)
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if s.End == markerEnd {
-		// Index 0 means that the database has no mark to compare: it was written before its Raft log was created.
+		// Accept a copy without a mark (index 0). Its rows were written before the Raft log was created, so it has no hash to compare.
 		return entry.index == 0 || entry.index <= index && entry.term <= term && hash == chained
 	}
 	return s.End.Position > markerEnd.Position && entry.index > index && entry.term >= term
@@ -297,8 +297,8 @@ func (l *Log) removeCopy() {
 	}
 }
 
-// checkNotBehind rejects a copy that ends before this member's log. That can happen after a crash during install, which leaves the
-// database ahead of the Raft log. The sender's database may then be older, because it lags behind the sender's commit index.
+// checkNotBehind rejects a copy that has fewer batches than this member. A crash during install can cause that: it leaves this member's
+// database ahead of its Raft log. The sender's database lags behind the sender's commit index, so it may be the older one.
 func (l *Log) checkNotBehind(header *CopyHeader) error {
 	if end, _ := l.tail.ends(); header.End.Position < end.Position {
 		return fmt.Errorf("the copy ends at %d, but this member has the log up to %d", header.End.Position, end.Position)
@@ -366,7 +366,7 @@ func (n *node) install(snap *raftpb.Snapshot) error {
 			n.fetched.installed = true
 		}
 	}
-	// The commit index may cover entries after snap that are not persisted yet.
+	// Persist a commit index no higher than snap's index, because the entries after snap are not in the Raft log yet.
 	hard := n.hard
 	if hard.GetCommit() > m.GetIndex() {
 		hard = &raftpb.HardState{Term: new(hard.GetTerm()), Vote: new(hard.GetVote()), Commit: new(m.GetIndex())}
@@ -416,7 +416,7 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	}
 	file.OnSave(l.opts.Flushed)
 	file.HoldWhile(l.held)
-	l.outsiders.Reset() // this server opened the file itself
+	l.outsiders.Reset() // the sqlite.Open above must not count as a copy by another program
 	l.file, l.swapped = file, false
 	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
 	l.epoch.Add(1)

@@ -67,7 +67,7 @@ func TestInstallAgain(t *testing.T) {
 	}
 }
 
-// Committed entries may arrive in the same Ready as the marker.
+// install must work if the commit index is above the marker's index. That happens when one raft.Ready has a marker and later entries.
 func TestInstallWithEntries(t *testing.T) {
 	_, n, snap := joining(t)
 	var err error
@@ -295,7 +295,7 @@ func (c *cluster) await(leader *Log, id uint64, so func(Progress) bool) {
 	}
 }
 
-// held counts copies and blocks the first one. begun is closed when that copy starts. Close hold to let it continue.
+// held counts database copies and blocks the first one. The channel "begun" is closed when that copy starts. Close "hold" to unblock it.
 func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	begun, hold, copies = make(chan struct{}), make(chan struct{}), new(atomic.Int64)
 	c.fabric.copying = func(ctx context.Context) {
@@ -318,7 +318,7 @@ func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 	behind = leader%3 + 1
 	c.await(l, behind, func(p Progress) bool { return p.Active })
 	c.fabric.isolate(behind, true)
-	// The leader retains entries while the member counts as active.
+	// Wait until the member counts as inactive. Until then the leader retains Raft entries for it.
 	c.await(l, behind, func(p Progress) bool { return !p.Active })
 	end := c.fill(l)
 	other := 6 - leader - behind
@@ -368,7 +368,7 @@ func TestCopySurvivesLeaderChange(t *testing.T) {
 	}
 }
 
-// A connection that breaks while a member fetches a copy does not make the copy useless.
+// A member needs only one database copy, even if its MsgSnap is reported as lost during the fetch.
 func TestSnapshotLostWhileFetched(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()

@@ -61,7 +61,7 @@ func (n *node) moveMarker() (uint64, error) {
 		return 0, nil
 	}
 	if last, _ := n.log.tail.ends(); end == last {
-		// Every applied batch is saved.
+		// Every applied batch is saved, so the marker can move up to the last applied Raft entry.
 		term, err := n.wal.Term(n.applied.Load())
 		if err != nil {
 			return 0, err
@@ -100,10 +100,10 @@ func (n *node) keepFrom(marked uint64) uint64 {
 			case !n.active(id) && !n.log.copies.fetches(id):
 				// The member is down, so retain nothing for it. A member that fetches is up, even if no tick has marked it active yet.
 			case pr.State == tracker.StateSnapshot && !n.log.copies.begun(id):
-				// The member may be fetching from the previous leader, and need the entries after an older marker.
+				// Retain all entries. The member may be fetching a copy from the previous leader, and that copy may be older.
 				index = 0
 			case pr.State == tracker.StateSnapshot:
-				// The member needs the entries after its copy. Without them it would have to fetch again.
+				// Retain the entries that follow the member's database copy. Without them it would have to fetch another copy.
 				index = min(index, pr.PendingSnapshot)
 			default:
 				index = min(index, pr.Match)

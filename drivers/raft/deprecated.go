@@ -66,7 +66,7 @@ func (l *Log) Grow(ctx context.Context, id Identity, net func(Identity) (Network
 		}
 	}
 	if err := l.Found(ctx, id, ""); err != nil {
-		return err // keep an existing Raft log
+		return err // do not call removeRaftLog: Found may have failed because a Raft log exists
 	}
 	if err := l.Start(net); err != nil {
 		return errors.Join(err, l.removeRaftLog())

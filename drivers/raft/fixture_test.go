@@ -108,7 +108,7 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	t.TempDir() // cleanups run in reverse order, so the directories are removed after the members are closed
+	t.TempDir() // call this before t.Cleanup, so that the directories are removed only after the members are closed
 	c := &cluster{t: t, fabric: &fabric{logs: map[uint64]*Log{}, cut: map[[2]uint64]bool{}}, dirs: map[uint64]string{}, stop: map[uint64]func(){}}
 	t.Cleanup(func() {
 		for id := range c.stop {

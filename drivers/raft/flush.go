@@ -14,7 +14,8 @@ const (
 	// The tail is flushed when flushBytes are pending. It is flushed and saved when a batch has waited for flushDelay.
 	flushDelay = 30 * time.Second
 	flushBytes = 1 << 20
-	// burstDelay replaces flushDelay during a burst, when flushBytes arrive in less than burstDelay. So memory is freed soon afterwards.
+	// burstDelay replaces flushDelay during a burst of writes, so that memory is freed soon after the burst. A burst means that flushBytes
+	// arrive in less than burstDelay.
 	burstDelay = time.Second
 	// maxPending limits the unflushed bytes. At the limit the loop stops applying entries.
 	maxPending = 64 << 20

@@ -45,7 +45,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	end, hash := l.tail.ends()
 	l.logger.Warn("this member becomes the only member of its cluster", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
 	_, mark := l.fileEnd()
-	inFile, _ := decodeMark(mark) // the database may be ahead, and Open skips all entries up to its mark
+	inFile, _ := decodeMark(mark) // the new Raft log must begin after this entry, or Open would skip new entries
 	at := entryID{max(l.known.last.index, inFile.index, 1), max(l.known.last.term, inFile.term, hs.GetTerm()) + 1}
 	if err := l.wal.Close(); err != nil {
 		return err

@@ -2,14 +2,14 @@ package raft
 
 import "sort"
 
-// Hash is the hash of all commands up to a position. Members with the same log have the same hashes.
+// Hash is the hash of all commands up to Position, which is the end of a command. Members with the same log have the same hashes.
 type Hash struct {
 	Position int64
-	// Sum is 0 if no command ends at Position.
+	// Sum is the hash. It is 0 if HashesAt was given a position in the middle of a command.
 	Sum uint64
 }
 
-// Hashes returns evenly spaced hashes of the batches in memory, in ascending order. The parameter most limits their number. The last
+// Hashes returns evenly spaced hashes of the batches in memory, ordered by position. The parameter "most" limits their number. The last
 // hash is that of the log's end.
 func (l *Log) Hashes(most int) []Hash {
 	return l.tail.hashes(most)

@@ -59,7 +59,7 @@ func TestKillAfterForceNew(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	c.put(10)
-	end := c.put(10) // only in the Raft log
+	end := c.put(10) // this batch is in the Raft log, but not in the database file
 	c.kill(1)
 	c.forceAndKill(1)
 	c.opensAt(1, end)
@@ -188,7 +188,7 @@ func TestBackupUnderRunningServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	put := func() error { return l.Append(t.Context(), l.Known().End, newBatch(1, segmentBytes/3)) }
-	if err := errors.Join(put(), l.Append(t.Context(), l.Known().End, newBatch(1, 10))); err != nil { // the second is not saved yet
+	if err := errors.Join(put(), l.Append(t.Context(), l.Known().End, newBatch(1, 10))); err != nil { // the second batch stays unsaved
 		t.Fatal(err)
 	}
 	aside := filepath.Join(t.TempDir(), "aside")

@@ -42,7 +42,7 @@ func (b *inbox) push(m *raftpb.Message) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.messages) >= inboxSize || len(b.messages) > 0 && b.bytes+size > inboxBytes {
-		// The sender assumes that entries and snapshots arrive. It repeats all other messages by itself.
+		// Report only dropped entries and snapshots, because the sender assumes that they arrive. It repeats other messages by itself.
 		if len(m.GetEntries()) > 0 || m.GetType() == raftpb.MsgSnap {
 			return ErrBusy
 		}

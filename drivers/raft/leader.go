@@ -11,7 +11,7 @@ import (
 // Leader returns the leader's ID, the term, and whether this member is the leader. The ID is 0 before Start and while no leader is
 // known. The channel is closed when any of these values changes.
 func (l *Log) Leader() (leader, term uint64, leading bool, changed <-chan struct{}) {
-	started := l.started.Next() // before node is read, so that no start is missed
+	started := l.started.Next() // subscribe before loading l.node, so that a concurrent Start is not missed
 	n := l.node.Load()
 	if n == nil {
 		return 0, 0, false, started

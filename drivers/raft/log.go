@@ -38,13 +38,13 @@ type Log struct {
 	tail  *tail
 	// marked is set once the saved database has a mark (R2). After Start only the loop uses it.
 	marked   bool
-	identity atomic.Pointer[Identity] // of wal
+	identity atomic.Pointer[Identity] // the cluster and member that own the Raft log
 	growing  sync.RWMutex             // only for deprecated.go
 	// node is nil before Start.
 	node    atomic.Pointer[node]
-	started wake.Signal // node was set
+	started wake.Signal // signaled when the field node is set
 
-	// fileMu is read-locked to use file and write-locked to replace it. replace cancels fileCtx before it locks.
+	// fileMu guards the field file. Users of the database take the read lock. Log.replace cancels fileCtx, then takes the write lock.
 	fileMu        sync.RWMutex
 	file          *sqlite.Log
 	fileCtx       context.Context
@@ -55,7 +55,7 @@ type Log struct {
 
 	flushing          sync.Mutex          // held during a flush
 	copying           *semaphore.Weighted // see lockForCopy and lockForScrub
-	freed             wake.Signal         // copying was released
+	freed             wake.Signal         // signaled when the semaphore above is released
 	saveRequests      chan struct{}
 	raftLog, database disk
 	// unresolved is set while the outcome of an append is not known.
@@ -78,7 +78,7 @@ type Log struct {
 	closeErr       error
 }
 
-// withFile calls fn with the database, for long work. fn's context is canceled when the database is about to be replaced.
+// withFile calls fn with the database. Use it for slow operations: fn's context is canceled when the database is about to be replaced.
 func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
@@ -99,7 +99,7 @@ func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log
 	return err
 }
 
-// withFileLocked calls fn with the database, for short work. A replacement of the database waits for fn.
+// withFileLocked calls fn with the database. Use it only for quick operations: a replacement of the database waits until fn returns.
 func (l *Log) withFileLocked(fn func(*sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
@@ -273,7 +273,8 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	return nil
 }
 
-// scanFile scans the database. If a copy replaces the database, the scan continues there. The copy lacks only scrubbed entries.
+// scanFile scans the database. If a fetched copy replaces the database meanwhile, the scan continues in the copy. That is safe because
+// the copy has the same entries, except for scrubbed ones.
 func (l *Log) scanFile(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
 	for {
 		var ended error
@@ -436,7 +437,7 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 		if end, _ := l.tail.ends(); positions[len(positions)-1] >= end.Position {
 			return fmt.Errorf("scrub: position %d is not below the log's last, %d", positions[len(positions)-1], end.Position)
 		}
-		// The database must end after the scrubbed positions, and the tail must not return scrubbed entries.
+		// Flush, so that the database ends after the positions to scrub. Then cut the tail, so that it cannot return scrubbed entries.
 		if err := l.flush(ctx); err != nil {
 			return fmt.Errorf("scrub: %w", err)
 		}

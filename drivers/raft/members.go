@@ -48,7 +48,7 @@ func (l *Log) Status(ctx context.Context) (Status, error) {
 	}
 	var s Status
 	if err := n.do(ctx, func() { s = n.status() }); err != nil {
-		return Status{}, err // the loop may still write s
+		return Status{}, err // do not return s: the Raft loop may still write to it
 	}
 	return s, nil
 }
@@ -77,7 +77,8 @@ func (n *node) status() Status {
 	return s
 }
 
-// countSilence updates n.silent. Raft's RecentActive is not enough, because Raft clears it after every election timeout.
+// countSilence counts the ticks for which each member has been inactive (n.silent). Raft's RecentActive flag is not enough, because Raft
+// clears it after every election timeout.
 func (n *node) countSilence() {
 	if n.state != raft.StateLeader {
 		clear(n.silent)
@@ -142,7 +143,7 @@ func (l *Log) Failed() <-chan struct{} {
 	return nil
 }
 
-// Configured reports whether id is in the applied configuration. If so, its vote may be needed, even for its own removal.
+// Configured reports whether member id is in Raft's applied configuration. Raft may need such a member's vote, even to remove it.
 func (l *Log) Configured(id uint64) bool {
 	n := l.node.Load()
 	return n != nil && isMember(n.conf.Load(), id)
@@ -201,7 +202,7 @@ func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error
 		select {
 		case <-confChanged:
 		case <-changed:
-		case <-timer.C: // Raft ignores a change while another one is pending
+		case <-timer.C: // propose again: Raft ignores a change while another one is pending
 		case <-ctx.Done():
 		case <-n.done:
 		}

@@ -85,14 +85,14 @@ type node struct {
 	counts        counts
 }
 
-// maxMessage limits the bytes in one message; a larger entry is sent alone. The other limits apply to each recipient.
+// maxMessage limits the bytes in one message; a larger entry is sent alone. The other two limit each recipient's unacknowledged messages.
 const (
 	maxMessage       = 1 << 20
 	maxInflight      = 512
 	maxInflightBytes = 16 << 20
 )
 
-// maxDrained limits the functions that one call of drain runs.
+// maxDrained limits how many queued functions run in one call of node.drain.
 const maxDrained = 4096
 
 func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
@@ -201,7 +201,7 @@ func (n *node) step(m *raftpb.Message) {
 }
 
 func (n *node) pass(m *raftpb.Message) {
-	// Rejected messages can be dropped: they are from an unknown member or an old term.
+	// Do not fail if Raft rejects the message. Such a message is from an unknown member or an old term.
 	if err := n.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
 		n.logger.Debug("refused a message from another member", "from", fmt.Sprintf("%x", m.GetFrom()), "type", m.GetType(), "error", err)
 	}
@@ -296,7 +296,7 @@ func (n *node) append(after drivers.End, batch *drivers.Batch) error {
 	id, answer := batch.ID, make(chan error, 1)
 	term := batch.Term
 	propose := func() {
-		// The member may have lost and regained the leadership. Only the loop can check that without a race.
+		// Check the term here, because only the Raft loop can do so without a race. The member may have lost and regained the leadership.
 		if term != 0 && term != n.rn.BasicStatus().GetTerm() {
 			answer <- n.notLeading()
 			return
@@ -310,7 +310,7 @@ func (n *node) append(after drivers.End, batch *drivers.Batch) error {
 	select {
 	case n.work <- propose:
 	case <-n.done:
-		return n.ended() // it was not proposed
+		return n.ended() // not ErrUncertain, because the command was never proposed
 	}
 	select {
 	case err := <-answer:

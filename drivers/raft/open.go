@@ -35,8 +35,8 @@ func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return wal.Create(o.wal(), id, snap)
 }
 
-// Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. end is the
-// end of that database, which is zero except after a restore. Bootstrap derives id.Origin from end.
+// Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. The parameter
+// "end" says where the log in that database ends, and is zero except after a restore. Bootstrap derives id.Origin from it.
 func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	id.Origin = origin(end)
 	return create(o.withDefaults(), id, beginning(voters, end, 0))
@@ -118,7 +118,7 @@ func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	end, mark := l.fileEnd()
 	snap := beginning([]uint64{id.Member}, end, 0)
 	if entry, hash := decodeMark(mark); entry.index > 0 {
-		// The database had a Raft log before. Continue after its mark.
+		// The database was used with an earlier Raft log. Begin the new one after the last Raft entry that the database has.
 		snap = marker(entryID{entry.index, entry.term + 1}, snap.GetMetadata().GetConfState(), end, hash)
 	}
 	if err := create(l.opts, id, snap); err != nil {
@@ -153,12 +153,12 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 	return nil
 }
 
-// AwaitsFirstEntry reports whether this member is one of several founders and has received no entry since Bootstrap. The result is
-// valid once Start calls net. After it turns false, it stays false across restarts.
+// AwaitsFirstEntry reports whether this member is one of several founders and still waits for its first Raft entry. The result is valid
+// from the moment when Start creates the network. Once the result is false, it stays false across restarts.
 func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
-// awaitsFirstEntry reports whether w has received no entry since Bootstrap. A stored vote does not count as an entry. It returns false if
-// this member is the only voter, as after Log.Found.
+// awaitsFirstEntry reports whether the Raft log w belongs to one of several founders and is still empty, as Bootstrap created it. A
+// stored vote is ignored. For the only voter of a cluster, as after Log.Found, the result is always false.
 func awaitsFirstEntry(w *wal.WAL) (bool, error) {
 	snap, err := w.Snapshot()
 	if err != nil {

@@ -29,8 +29,8 @@ type Options struct {
 	CopyTimeout time.Duration
 	// Synced is called after each fsync of the Raft log, and Flushed after each database save. Optional; they must not block.
 	Synced, Flushed func(took time.Duration)
-	// Written is called after each write to the Raft log, and Marked after a Raft snapshot (marker) is recorded. Copied is called after
-	// a fetched copy is on disk. Optional; they must not block.
+	// Written receives the size and duration of each write to the Raft log. Marked receives the time taken to record a Raft snapshot
+	// (marker). Copied receives the time taken to fetch a database copy and store it on disk. Optional; they must not block.
 	Written        func(bytes int, took time.Duration)
 	Marked, Copied func(took time.Duration)
 	// Logger receives messages for operators. Default: slog.Default().
@@ -52,7 +52,7 @@ func (o Options) withDefaults() Options {
 	if o.Flushed == nil {
 		o.Flushed = func(time.Duration) {}
 	}
-	o.Database.Lazy = true // the Raft log has the unsaved batches
+	o.Database.Lazy = true // the database may save late, because the Raft log has the unsaved batches
 	if o.Marked == nil {
 		o.Marked = func(time.Duration) {}
 	}

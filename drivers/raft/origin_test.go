@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// restored makes the founding members of a cluster whose log begins with a batch.
+// restored bootstraps n founding members as if from a backup: each database starts with the same batch.
 func (c *cluster) restored(n int) (end drivers.End) {
 	c.t.Helper()
 	var voters []uint64

@@ -35,7 +35,7 @@ import (
 // it forms a majority with the asking follower, and both are in the same term (answerDirectly). Neither had voted in a later term when
 // the follower asked, so no newer leader existed. CLUSTER.md has the proof.
 
-// reads is the state of the ReadIndex rounds. mu guards next, and the loop owns all other fields.
+// reads is the state of the ReadIndex rounds. The mutex guards the field "next". Only the Raft loop uses the other fields.
 type reads struct {
 	mu sync.Mutex
 	// next is the queue for the next round.
@@ -48,7 +48,7 @@ type reads struct {
 	began   time.Time
 	// paused is set during the pause between two rounds.
 	paused bool
-	// answered are rounds whose index has not been applied here yet, in order.
+	// answered lists, in order, the rounds that have their read index and wait until this member has applied it.
 	answered []answeredRound
 }
 
@@ -92,8 +92,8 @@ func (r *reads) beginIfIdle(n *node) {
 	}
 }
 
-// Each round costs every member some messages, however many readers share it. So the next round is delayed by roundPause for every
-// roundCrowd readers of the previous round, up to maxPause. Fewer than roundCrowd readers cause no delay.
+// These constants delay the next read round under load, so that more readers share the cost of its messages. The delay is roundPause for
+// every roundCrowd readers of the previous round, up to maxPause. Fewer than roundCrowd readers cause no delay.
 const (
 	roundPause = 500 * time.Microsecond
 	roundCrowd = 8
@@ -146,7 +146,7 @@ func termAsked(m *raftpb.Message) uint64 {
 func (n *node) answerDirectly(m *raftpb.Message) bool {
 	status := n.rn.BasicStatus()
 	term := status.GetTerm()
-	// The commit index covers the writes of earlier leaders only after an entry of this term is committed.
+	// Require an applied entry of this term. Only then does the commit index cover the writes of earlier leaders.
 	if status.RaftState != raft.StateLeader || n.appliedTerm != term || termAsked(m) != term || !isMajority(n.conf.Load(), n.id, m.GetFrom()) {
 		return false
 	}
@@ -158,10 +158,10 @@ func (n *node) answerDirectly(m *raftpb.Message) bool {
 
 func (r *reads) tick(n *node) {
 	if r.paused {
-		r.resume(n) // post may have dropped the timer's call
+		r.resume(n) // end the pause here too: node.post drops the timer's call if the work queue is full
 	}
 	if len(r.current) == 0 {
-		r.begin(n) // the first reader may have left without waking the loop
+		r.begin(n) // serve the queued readers: the first one may have given up before it woke the loop
 		return
 	}
 	if r.ticks++; r.ticks >= retryTicks {
@@ -238,7 +238,7 @@ func (n *node) readIndex(ctx context.Context) (drivers.Bounds, error) {
 		case n.work <- func() { n.reads.beginIfIdle(n) }:
 		case <-stalled:
 			return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoLeader)
-		case <-limit.C: // the loop waits for its disk
+		case <-limit.C: // the work queue stayed full, because the Raft loop waits for the disk
 			return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoQuorum)
 		case <-ctx.Done():
 			return drivers.Bounds{}, ctx.Err()

@@ -80,7 +80,7 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 		}
 	}
 	if len(rd.Entries) == 0 && !rd.MustSync {
-		// At most the commit index has changed. It can be learned again after a crash, so persist it with the next write.
+		// Skip the write: at most the commit index has changed, and Raft can learn that again after a crash. The next write includes it.
 		return nil
 	}
 	return n.retryWrite(ctx, func() error {
@@ -194,7 +194,7 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 		return nil
 	}
 	if err == nil && !n.log.marked {
-		// Save the first mark, so that a missing Raft log is detected (R2).
+		// Save the first batch to the database file at once. Its mark lets a later start detect a missing Raft log (R2).
 		err = n.retryWrite(ctx, func() error { return n.log.saveAll(ctx) })
 		n.log.marked = err == nil
 	}
@@ -215,7 +215,7 @@ func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) e
 	end, hash := l.tail.ends()
 	if c.after != end {
 		if c.after.Position >= end.Position {
-			// The proposer saw an end that this log never had.
+			// The logs have diverged: the command follows a batch that this member's log never had.
 			return fmt.Errorf("%w: entry %d of Raft's log comes after %x at position %d, and this member's log ends with %x at %d. Perhaps the cluster was founded again without this member, which may have the only copy of the data: keep its data directory. To go on with its data, stop the others and start it once with --force-new-cluster",
 				drivers.ErrDiverged, e.GetIndex(), c.after.Batch, c.after.Position, end.Batch, end.Position)
 		}
@@ -227,8 +227,8 @@ func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) e
 
 func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 	n.setConf(n.rn.ApplyConfChange(cc), index)
-	// Persist the commit index now. Otherwise a restart would use the old configuration, and might need a removed member's vote. A
-	// removed member must also find its removal in its own Raft log. On a full disk, rely on the other members instead.
+	// Persist the commit index now. Otherwise a restart would use the old configuration, and might need a removed member's vote. A removed
+	// member must also find its removal in its own Raft log. Ignore a full disk: the other members also know the commit index.
 	if err := n.persistCommitIndex(); err != nil && !errors.Is(err, drivers.ErrNoSpace) {
 		return err
 	}

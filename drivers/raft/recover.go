@@ -17,7 +17,7 @@ import (
 type recovered struct {
 	// last is the last replayed entry.
 	last entryID
-	// conf is the configuration at last. confIndex is the index of the entry that produced it.
+	// conf is the configuration after the last replayed entry. confIndex is the index of the entry that produced conf.
 	conf      *raftpb.ConfState
 	confIndex uint64
 	// removed is set if this member has left the configuration.
@@ -38,7 +38,7 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 	}
 	m, self := snap.GetMetadata(), l.wal.Identity().Member
 	r := recovered{last: entryID{m.GetIndex(), m.GetTerm()}, conf: m.GetConfState(), confIndex: m.GetIndex()}
-	// A joining member has no marker. So a marker that lacks this member proves its removal.
+	// This member was removed if the marker (Raft's snapshot) does not list it. A member that is still joining has no marker (index 0).
 	r.removed = m.GetIndex() > 0 && !isMember(r.conf, self)
 	hs, _, err := l.wal.InitialState()
 	if err != nil {

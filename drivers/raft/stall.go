@@ -18,7 +18,7 @@ type watchdog struct {
 
 	mu      sync.Mutex // serializes changes of stalled and closed
 	stalled atomic.Bool
-	closed  atomic.Pointer[chan struct{}] // closed while stalled
+	closed  atomic.Pointer[chan struct{}] // the channel that Halted returns; closed during a stall
 
 	reminder reminder.Reminder
 }
@@ -83,10 +83,11 @@ func (p *stallDetector) tick(n *node) {
 	}
 }
 
-// replaceable reports whether the others can elect a leader without this member. If they cannot, callers should wait out a stall.
+// replaceable reports whether the other members can elect a leader without this one. Only then is a stall reported. Otherwise it is
+// better to let requests wait.
 func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
 
-// markStalled marks the loop as stalled, unless its progress count has moved past seen.
+// markStalled marks the Raft loop as stalled. It ends the stall at once if the progress count no longer equals the argument.
 func (n *node) markStalled(seen uint64) {
 	if n.watchdog.reminder.Due("") {
 		n.logger.Error("this member's Raft loop is blocked, perhaps by a disk that hangs or is full; until it runs again, the member has no leader")

@@ -34,7 +34,7 @@ func TestStalledLeader(t *testing.T) {
 	waiting := make(chan error, 1)
 	go func() {
 		_, err := l.ReadIndex(context.Background())
-		for err == nil { // the disk does not hang yet
+		for err == nil { // repeat until the disk hangs and a read fails
 			_, err = l.ReadIndex(context.Background())
 		}
 		waiting <- err
@@ -68,7 +68,7 @@ func TestStalledLeader(t *testing.T) {
 		<-changed
 		_, _, _, changed = l.Leader()
 	}
-	// The append succeeds only if the followers received the entry before the election.
+	// Accept both outcomes. The append succeeds only if the followers received the entry before the election.
 	if err := <-appended; err != nil && !errors.Is(err, drivers.ErrUncertain) {
 		t.Errorf("Append = %v, want nil or ErrUncertain", err)
 	}

@@ -35,7 +35,7 @@ const keptBytes = 1 << 20
 // tail is the end of the log, in memory. It has every committed batch that is not flushed yet, and some flushed ones.
 type tail struct {
 	mu sync.RWMutex
-	// batches are contiguous, and the last one ends at end. batches[:flushed] are in the database.
+	// batches has no gaps, and reaches up to the end of the log. batches[:flushed] are also in the database.
 	batches      []*applied
 	flushed      int
 	bytes        int // of all batches
@@ -46,7 +46,7 @@ type tail struct {
 	foreign drivers.End
 
 	moved  wake.Signal // a batch was added
-	filled wake.Signal // the first batch is pending, or flushBytes are pending
+	filled wake.Signal // pendingBytes rose above 0, or reached flushBytes
 	other  wake.Signal // a foreign batch was added, or the tail was reset
 	room   wake.Signal // batches were flushed
 }
@@ -98,7 +98,7 @@ func (t *tail) ends() (drivers.End, uint64) {
 	return t.end, t.chain
 }
 
-// unflushed returns the oldest pending batches, and the size of all pending batches. most is a soft limit on the returned bytes.
+// unflushed returns the oldest pending batches, up to "most" bytes but at least one. It also returns the size of all pending batches.
 func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -110,7 +110,7 @@ func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	return t.batches[t.flushed:n:n], t.pendingBytes
 }
 
-// flushedTo marks the next n batches as flushed, and drops old batches beyond keptBytes.
+// flushedTo marks the next n batches as flushed. It then drops the oldest flushed batches until at most keptBytes of them remain.
 func (t *tail) flushedTo(n int) {
 	t.mu.Lock()
 	for _, a := range t.batches[t.flushed : t.flushed+n] {
@@ -156,7 +156,7 @@ func (t *tail) since(after drivers.End) (batches []*applied, ok bool, err error)
 	return t.batches[i:len(t.batches):len(t.batches)], true, nil
 }
 
-// movedByOthers reports whether a foreign batch follows the given end, or the log ends before it.
+// movedByOthers reports whether the given end is out of date: a batch with applied.foreign comes after it, or the log is shorter.
 func (t *tail) movedByOthers(than drivers.End) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -192,8 +192,8 @@ func (t *tail) cut() {
 	t.flushed = 0
 }
 
-// cloned returns a deep copy of entries. The metas are short-lived and share one allocation. Each value has its own allocation, so a
-// caller that keeps one value does not pin the others.
+// cloned returns a deep copy of entries. The Meta fields are short-lived and share one allocation. Each Value has its own allocation, so
+// a caller that keeps one value does not keep the others in memory.
 func cloned(entries []drivers.Entry, values bool) []drivers.Entry {
 	size := 0
 	for i := range entries {

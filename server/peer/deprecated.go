@@ -7,16 +7,16 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Members is Dialing.Members.
+// Members calls Dialing.Members with the given TLS configuration.
 //
-// Deprecated: use Dialing, which can also say where to connect from.
+// Deprecated: use Dialing, which can also set the source address.
 func Members(ctx context.Context, urls []string, config func() *tls.Config) (*ClusterView, error) {
 	return Dialing{TLS: config}.Members(ctx, urls)
 }
 
-// MembersAt is Dialing.MembersAt.
+// MembersAt calls Dialing.MembersAt with the given TLS configuration.
 //
-// Deprecated: use Dialing, which can also say where to connect from.
+// Deprecated: use Dialing, which can also set the source address.
 func MembersAt(ctx context.Context, text string, config func() *tls.Config) (*pb.MemberListResponse, error) {
 	return Dialing{TLS: config}.MembersAt(ctx, text)
 }

@@ -24,7 +24,8 @@ import (
 const (
 	// The backoff stays short, so that a restarted member is found soon even after a long outage.
 	firstBackoff, lastBackoff = 100 * time.Millisecond, time.Second
-	// defaultDialTimeout is short because the kernel doubles its pauses between SYNs. A new attempt finds a repaired network sooner.
+	// defaultDialTimeout limits one attempt to connect. It is short because the kernel doubles its pause after each unanswered SYN. So after
+	// a network outage, a new attempt connects sooner than an old one.
 	defaultDialTimeout = 1500 * time.Millisecond
 	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It exceeds maxSilence, so a connection to a
 	// silent member always fails with the same error, the read timeout.
@@ -35,7 +36,7 @@ var errNoTLS = errors.New("no TLS configuration for an https or unixs URL")
 
 const unixPrefix = "unix:"
 
-// secureKey marks an address with TLS.
+// secureKey is the key of the address attribute that says whether to use TLS.
 type secureKey struct{}
 
 func parseURL(text string) (resolver.Address, error) {

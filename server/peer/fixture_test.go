@@ -110,7 +110,7 @@ func (cluster) MemberList(context.Context, *pb.MemberListRequest) (*pb.MemberLis
 	return &pb.MemberListResponse{Header: &pb.ResponseHeader{ClusterId: testCluster}, Members: []*pb.Member{{ID: other, Name: "b"}}}, nil
 }
 
-// member is another member, on a real socket.
+// member is a fake remote member that listens on a real socket.
 type member struct {
 	*service
 	url  string

@@ -69,7 +69,7 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	case err != nil:
 		return c, err
 	case !identified && method == pb.Cluster_MemberList_FullMethodName:
-		// The caller may be about to join, and needs the origin.
+		// Admit this anonymous call, and return the cluster's origin in a header. A server needs the origin to join the cluster.
 		return c, grpc.SetHeader(ctx, metadata.Pairs(keyOrigin, hex(g.o.Origin)))
 	case !identified:
 		return c, status.Errorf(codes.FailedPrecondition, "only members of the cluster may call %s here", method)

@@ -19,8 +19,8 @@ const (
 	maxReasons = 8
 )
 
-// healthLog logs once a minute why a member is unreachable, and logs when it is back. The messages are etcd's. The three connections
-// to a member share one healthLog, so a common reason is logged once.
+// healthLog logs once a minute why a member is unreachable, and logs when the member is back. It uses the same messages as etcd. The
+// three connections to a member share one healthLog, so a reason that affects all three is logged once.
 type healthLog struct {
 	log    *slog.Logger
 	id     uint64

@@ -31,7 +31,7 @@ type link struct {
 	isControl   bool   // the control link probes the member for all three links
 	back        func() // called by the control link when the member answers again
 	onStreamEnd func() // called after a stream has ended
-	// at returns this member's URLs. They are sent when a stream opens and when announce is called. Only the calls link sets it.
+	// The function "at" returns this member's URLs, to send when a stream opens or announce is called. Only the calls link has it.
 	at            func() *peerpb.Whereabouts
 	announcements chan struct{}
 
@@ -83,7 +83,7 @@ func (l *link) run(ctx context.Context) {
 // errEnded means that the other member ended a stream without an error.
 var errEnded = errors.New("the member has ended the stream")
 
-// recordFailure records why a stream ended or failed to open. It logs the reason unless the control link will.
+// recordFailure records why a stream ended or failed to open. It also logs the reason, unless that is left to the control link.
 func (l *link) recordFailure(err error) {
 	l.healthLog.streamDown(l.name)
 	if l.wasStable() {
@@ -92,7 +92,7 @@ func (l *link) recordFailure(err error) {
 	l.fails++
 	switch {
 	case !l.isControl && (l.fails < 3 || !l.presence.answers()):
-		// If the member is down, the control link notices before this link's third attempt, and logs the reason.
+		// Log nothing. If the member is down, the control link notices before this link's third attempt, and logs the reason.
 	case l.since.IsZero():
 		l.healthLog.failed(l.name, "prober detected unhealthy status", err)
 	default:
@@ -103,7 +103,7 @@ func (l *link) recordFailure(err error) {
 // wasStable reports whether the last stream lasted long enough to count as working.
 func (l *link) wasStable() bool { return !l.since.IsZero() && time.Since(l.since) > lastBackoff }
 
-// tried records the result of an attempt to open a stream.
+// tried records whether the control link could open a stream, and calls l.back if the member has returned. Other links do nothing.
 func (l *link) tried(err error) {
 	if l.isControl && l.presence.set(err) {
 		l.back()
@@ -114,7 +114,7 @@ func (l *link) tried(err error) {
 // to a second for a connection. If there is still none, the next attempt fails at once with the current connection error.
 func (l *link) await(ctx context.Context) error {
 	if state := l.conn.GetState(); state == connectivity.TransientFailure {
-		// gRPC stays in this state, through all attempts, until it has a connection.
+		// Wait for a state change, which means success: gRPC stays in TransientFailure until it has a connection.
 		l.pause = 0
 		waitCtx, cancel := context.WithTimeout(ctx, lastBackoff)
 		defer cancel()
@@ -143,7 +143,7 @@ func (l *link) stream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	l.queue.accept() // run leaves the queue closed if the connection was not ready yet
+	l.queue.accept() // link.run leaves the queue closed if the connection was not ready yet
 	began, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		if header, err := s.Header(); err == nil && len(header.Get(keyFrom)) > 0 {
@@ -213,8 +213,8 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 	}
 }
 
-// begun records that the member has accepted the stream. The returned channel fires when the stream counts as working. After an
-// outage that takes a second, because this stream may also end soon.
+// begun records that the member has accepted the stream. The returned channel fires when the stream counts as working, normally at once.
+// After an outage it fires one second later, because the new stream may also fail soon.
 func (l *link) begun() <-chan time.Time {
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())

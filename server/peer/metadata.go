@@ -18,7 +18,7 @@ const (
 	keyUnbegun = "keelson-unbegun" // present if the caller has never had a Raft entry
 )
 
-// A header of the MemberList response lists the member's features that older versions lack.
+// keyAbilities is a header of the MemberList response. It lists the features that this member has and older versions lack.
 const (
 	keyAbilities = "keelson-abilities"
 	abilityAuth  = "auth" // the member enforces authentication when it is enabled

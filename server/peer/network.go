@@ -139,7 +139,8 @@ func (n *Network) SetPeers(urls map[uint64][]string) {
 	}
 }
 
-// Located announces this member's URLs, as set by the log entry at position. It ignores a position that is not newer than the last.
+// Located announces this member's URLs to the other members. position is that of the log entry that set the URLs. The call is ignored
+// unless position is higher than in all earlier calls.
 func (n *Network) Located(urls []string, position int64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -162,7 +163,7 @@ func (n *Network) add(id uint64, urls []string) {
 	n.peers[id] = p
 }
 
-// switchURLs connects to a member's new URLs once all old connections are broken. Until then, broken ones redial the old URLs.
+// switchURLs connects to a member's new URLs once all old connections are broken. Until then, a broken connection redials the old URLs.
 func (n *Network) switchURLs(id uint64, p *peer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -282,7 +283,7 @@ func (n *Network) Send(messages []*raftpb.Message) {
 	}
 }
 
-// Conn returns the calls connection to a member. Do not close it. Calls fail at once while the member is unreachable.
+// Conn returns the connection for gRPC calls to a member. Do not close it. Calls fail at once while the member is unreachable.
 func (n *Network) Conn(id uint64) (*grpc.ClientConn, error) {
 	p := n.peer(id)
 	if p == nil {
@@ -310,7 +311,7 @@ func (n *Network) Retry(id uint64) {
 
 func (p *peer) retry() {
 	for _, l := range p.links() {
-		// Only this state has a backoff. In other states the reset can race with gRPC's creation of transports.
+		// Reset the backoff only in TransientFailure. Other states have none, and a reset there can race with gRPC's creation of transports.
 		if l.conn.GetState() == connectivity.TransientFailure {
 			l.conn.ResetConnectBackoff()
 		}

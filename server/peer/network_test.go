@@ -239,7 +239,8 @@ func TestMoveWhileReconnecting(t *testing.T) {
 	reach(t, n, b, 3)
 }
 
-// A moved member is reached at its old URL until it stops. Other members keep their connections. Removed members are dropped.
+// After a member's URL changes, the old URL is used until that member stops. Unchanged members keep their connections. Removed members
+// lose theirs.
 func TestSetPeers(t *testing.T) {
 	a, b := start(t, memberOptions{}), start(t, memberOptions{})
 	third := start(t, memberOptions{GuardOptions: GuardOptions{Self: 0xd}})

@@ -6,12 +6,12 @@ import (
 	"sync"
 )
 
-// presence records whether a member answers on the control connection. The other two connections dial only while it does. So a
+// presence records whether a member answers on the control connection. The other two connections dial only while the member answers. So a
 // member that is down is probed by one connection instead of three.
 type presence struct {
 	mu      sync.Mutex
-	known   chan struct{} // closed while it is known whether the member answers
-	decided bool          // known is closed
+	known   chan struct{} // closed once an attempt to connect has succeeded or failed
+	decided bool          // set while the channel above is closed
 	away    error         // why the member does not answer; nil if it does
 }
 
@@ -24,7 +24,7 @@ func (p *presence) set(err error) (back bool) {
 	back = p.away != nil && err == nil
 	p.away = nil
 	if err != nil {
-		p.away = errors.New(reasonOf(err)) // drop the gRPC status: it would fail the calls that wait for the connection
+		p.away = errors.New(reasonOf(err)) // keep only the text: a gRPC status would fail the calls that wait for the connection
 	}
 	if !p.decided {
 		p.decided = true
@@ -33,7 +33,7 @@ func (p *presence) set(err error) (back bool) {
 	return back
 }
 
-// invalidate is called when the control connection breaks. Calls of wait then block until the caller reconnects and calls set.
+// invalidate is called when the control connection breaks. presence.wait then blocks until presence.set records the next attempt.
 func (p *presence) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -50,7 +50,7 @@ func (r *reports) begunFor(id uint64) {
 	r.signal()
 }
 
-// signal wakes run. The mutex is held.
+// signal wakes the goroutine in reports.run. r.mu must be held.
 func (r *reports) signal() {
 	select {
 	case r.wake <- struct{}{}:

@@ -43,8 +43,8 @@ type Locator interface {
 	Located(ctx context.Context, urls []string, position int64)
 }
 
-// Register registers svc with g, which must have a Guard's interceptors. Closing the channel stopping ends the open streams. If
-// stopping is nil, message streams end only with their connections.
+// Register registers svc with g, which must have a Guard's interceptors. Close the channel "stopping" to end the open streams. If the
+// channel is nil, message streams end only with their connections.
 func Register(g *grpc.Server, svc Service, stopping <-chan struct{}) {
 	peerpb.RegisterPeerServer(g, &server{svc: svc, stopping: stopping})
 }
@@ -58,7 +58,7 @@ const (
 	// The server sends a pulse every pulseTime. The client closes a connection that is silent for maxSilence.
 	pulseTime  = time.Second
 	maxSilence = 5 * time.Second
-	// The server receives no pulses, so it relies on gRPC's pings. pingTime is the minimum that gRPC allows a client.
+	// The server detects a dead client by gRPC's pings, because clients send no pulses. pingTime is gRPC's minimum interval for clients.
 	pingTime    = 10 * time.Second
 	pingTimeout = 5 * time.Second
 )
@@ -87,7 +87,8 @@ type server struct {
 
 var errStopping = status.Error(codes.Unavailable, "the member is stopping")
 
-// Messages calls Deliver on the handler's goroutine, so that a stopping gRPC server waits for the call. Another goroutine reads ahead.
+// Messages passes a member's Raft messages to Service.Deliver. It calls Deliver on the handler's goroutine, so that a stopping gRPC
+// server waits for the call. Another goroutine reads ahead.
 func (s *server) Messages(stream messages) error {
 	c, ok := stream.Context().Value(callerKey{}).(caller)
 	if !ok || c.from == 0 {
@@ -183,7 +184,7 @@ func (s *server) deliver(ctx context.Context, c caller, messages []*raftpb.Messa
 
 // checkMessage rejects local and unknown message types, and messages with the wrong sender or recipient.
 func checkMessage(c caller, m *raftpb.Message) error {
-	// A forwarded MsgTransferLeader names the next leader as its sender.
+	// Allow any sender in MsgTransferLeader. When that message is forwarded, its From field names the next leader.
 	foreign := m.GetFrom() != c.from && m.GetType() != raftpb.MsgTransferLeader
 	_, known := raftpb.MessageType_name[int32(m.GetType())]
 	switch {

@@ -7,7 +7,8 @@ import (
 	"slices"
 )
 
-// certified returns a connection whose source address is in this member's certificate. If that is impossible, it returns raw.
+// certified returns a connection whose source address is in this member's certificate. If needed, it dials again from such an address. If
+// that is impossible, it returns the original connection.
 //
 // Members refuse a certificate that lacks the source address, and a machine with several addresses may choose the wrong one. etcd
 // works if just one of two members can connect, because it answers on connections from either side. In Keelson both must connect.
@@ -25,7 +26,7 @@ func (o dialOptions) certified(ctx context.Context, raw net.Conn, config *tls.Co
 		if otherFamily || ip.IsLoopback() && !from.IP.IsLoopback() {
 			continue
 		}
-		// This fails at once if the machine does not have the address.
+		// Try ip as the source address. The dial fails at once if this machine does not have that address.
 		d := net.Dialer{Timeout: o.timeout, LocalAddr: &net.TCPAddr{IP: ip}}
 		if conn, err := d.DialContext(ctx, "tcp", raw.RemoteAddr().String()); err == nil {
 			raw.Close()

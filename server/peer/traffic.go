@@ -22,7 +22,7 @@ type Counter interface {
 	// SendFailed counts dropped outgoing Raft messages. ReceiveFailed counts a rejected incoming one.
 	SendFailed(messages int)
 	ReceiveFailed()
-	// Disconnected is called when the calls connection breaks.
+	// Disconnected is called when the connection that Network.Conn returns breaks.
 	Disconnected()
 	// RoundTrip records the duration of a probe.
 	RoundTrip(took time.Duration)
@@ -84,7 +84,7 @@ func (c counting) Clone() credentials.TransportCredentials {
 	return counting{c.TransportCredentials.Clone()}
 }
 
-// countedAuth lets a call find its connection.
+// countedAuth carries the countedConn in gRPC's AuthInfo, so that a handler can find the connection of its call.
 type countedAuth struct {
 	credentials.AuthInfo
 	conn *countedConn

@@ -66,7 +66,7 @@ func TestTraffic(t *testing.T) {
 	if there.received.Load() < size {
 		t.Errorf("%d bytes sent, of which %d came", here.sent.Load(), there.received.Load())
 	}
-	// Package listen sends an uncounted, empty SETTINGS frame on each of the three connections.
+	// Allow for uncounted bytes: package listen sends an empty SETTINGS frame (9 bytes) on each of the 3 connections.
 	const greetings = 3 * 9
 	// Poll, because bytes are counted as sent only after Write returns. The other side may have counted them as received before that.
 	until(t, "no more bytes received than sent", func() bool {

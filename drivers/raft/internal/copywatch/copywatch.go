@@ -12,7 +12,7 @@ const (
 	Longest = time.Hour
 )
 
-// Watcher watches files for other programs that open them. The zero value watches nothing.
+// Watcher detects when other programs open the watched files. The zero value watches nothing.
 type Watcher struct {
 	mu      sync.Mutex
 	kernel  *kernel

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is an inotify instance. It is read directly: libraries deliver events through a goroutine, so Active would see them late.
+// kernel is an inotify instance. It uses no library, because libraries deliver events through a goroutine, too late for Watcher.Active.
 type kernel struct {
 	fd  int
 	buf [4096]byte

@@ -40,7 +40,7 @@ func (l *simulation) note(format string, args ...any) {
 	l.trace = append(l.trace, fmt.Sprintf("op %d: ", l.d.ops)+fmt.Sprintf(format, args...))
 }
 
-// act performs a random action. A failure must leave the log unchanged or broken.
+// act performs a random action. If the action fails, the log must be unchanged, or the outcome must be reported as unknown.
 func (l *simulation) act() error { return l.actOn(l.a.next(l.m)) }
 
 func (l *simulation) actOn(act action) error {
@@ -89,7 +89,7 @@ func (l *simulation) open() error {
 	}
 	for _, m := range l.allowed {
 		if m.String() == got.String() {
-			// Open has made this state durable.
+			// From now on allow only this state, because Open has made it durable.
 			l.m, l.allowed = got, []model{got}
 			return nil
 		}

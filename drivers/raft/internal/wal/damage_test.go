@@ -133,7 +133,7 @@ func TestMissingSegments(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Truncating the unused space after the frames is harmless, so start before it.
+		// Always cut into the frames. Truncating only the unused space after them would be harmless.
 		for size := int(endOf(h.scan(data, math.MaxUint64))) - 1; size >= 0; size -= 37 {
 			c := l.copyOf()
 			c.files()[name].data = c.files()[name].data[:size]
@@ -142,7 +142,7 @@ func TestMissingSegments(t *testing.T) {
 			}
 		}
 	}
-	for _, name := range names { // each segment from another log, or a copy under another name
+	for _, name := range names { // replace each segment with another log's; then add it again under a wrong name
 		c := l.copyOf()
 		c.d.find(c.o.Dir).entries[name] = damaged(t, 4).files()[name]
 		if _, err := Open(c.o); name != names[len(names)-1] && !errors.Is(err, drivers.ErrCorrupt) {

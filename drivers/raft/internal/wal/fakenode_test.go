@@ -22,7 +22,7 @@ type dirtySector struct {
 }
 
 type dirOp struct {
-	from, to string // from is empty for a creation, and to for a removal
+	from, to string // "from" is empty for a creation; "to" is empty for a removal
 	n        *node
 }
 

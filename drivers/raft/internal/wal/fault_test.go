@@ -111,7 +111,7 @@ func (l *simulation) runOneFault(r *rand.Rand, errno error) error {
 		case errors.Is(err, drivers.ErrCorrupt) || !errors.Is(err, errno):
 			return err
 		case errors.Is(err, drivers.ErrUncertain):
-			// Just one operation fails, so undoing succeeds.
+			// ErrUncertain is a bug here. Only one disk operation fails, so the log must be able to undo the write.
 			return fmt.Errorf("the log is broken by one fault: %w", err)
 		case errno == syscall.ENOSPC && !errors.Is(err, drivers.ErrNoSpace):
 			return fmt.Errorf("got %w, want ErrNoSpace", err)
@@ -265,7 +265,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// The log breaks while it creates a segment. The state that Open then returns must survive a power loss.
+// Creating a segment fails and cannot be undone. The state that the next Open returns must survive a power loss.
 func TestSegmentInDoubt(t *testing.T) {
 	for seed := range uint64(30) {
 		l := newSimulation(seed)
@@ -279,7 +279,7 @@ func TestSegmentInDoubt(t *testing.T) {
 			return nil
 		}
 		err := l.act()
-		for err == nil { // the action wrote nothing
+		for err == nil { // repeat until an action writes to the disk
 			err = l.act()
 		}
 		if !errors.Is(err, drivers.ErrUncertain) {

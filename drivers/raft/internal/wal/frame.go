@@ -45,7 +45,7 @@ func (h header) append(buf []byte) []byte {
 	return buf
 }
 
-// decodeHeader decodes the header of a segment. The CRC has the same offset in every version.
+// decodeHeader decodes the header of a segment. It can check the CRC before the version, because every version has it at the same offset.
 func decodeHeader(path string, b []byte) (header, error) {
 	if len(b) < fileHeader {
 		return header{}, corrupt(path, 0, "the segment has no header")
@@ -98,7 +98,7 @@ func frameSize(records uint64) int64 {
 	return frameHeader + int64((records+frameAlign-1)/frameAlign*frameAlign)
 }
 
-// open reserves space for a frame header. close fills it in after the records are appended.
+// open reserves space for a frame header in buf. The caller appends the records, and then calls seal.close to fill in the header.
 func (s seal) open(buf []byte) []byte { return append(buf, make([]byte, frameHeader)...) }
 
 func (s seal) close(buf []byte, at int, seq uint64, unproven uint32) []byte {
@@ -134,7 +134,7 @@ func (s seal) decode(segment []byte, off int64) (frame, bool) {
 	}, true
 }
 
-// scan returns the frames with sequence numbers below until. It stops at a frame that is invalid or out of sequence.
+// scan returns a segment's frames, up to but excluding the sequence number "until". It stops at an invalid or out-of-sequence frame.
 func (h header) scan(segment []byte, until uint64) []frame {
 	var frames []frame
 	for off, seq := int64(fileHeader), h.first; seq < until; seq++ {

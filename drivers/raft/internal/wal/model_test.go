@@ -17,7 +17,7 @@ type model struct {
 	snap, snapTerm      uint64
 	snapData            string
 	compacted, compTerm uint64
-	entries             []modelEntry // after compacted
+	entries             []modelEntry // the entries from index compacted+1 on
 }
 
 type modelEntry struct {

@@ -49,7 +49,7 @@ type recovery struct {
 	o        Options
 	numbers  []uint64 // of all segment files
 	temps    []string
-	segments []*segment // from the mark's segment on
+	segments []*segment // the segments that are still needed, from state.mark.segment on
 	state    state
 
 	frames []frame // of the last segment
@@ -61,7 +61,7 @@ type tail struct {
 	end      int64  // offset after the last valid frame
 	seq      uint64 // of the next frame
 	unproven []byte // the final frames, which no later frame records as synced
-	garbage  int    // bytes after end, if a torn frame begins there
+	garbage  int    // number of bytes after the last valid frame, if a partly written frame begins there
 }
 
 func (r *recovery) open() (*WAL, error) {
@@ -173,7 +173,7 @@ func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 		from = f.off
 	}
 	t.unproven = slices.Clone(data[from:t.end])
-	// Bytes without this segment's magic may be left over in a reused file (W11).
+	// Report an unfinished write only if the rest begins with this segment's magic. Other bytes may be old data of a reused file (W11).
 	if rest := data[t.end:]; len(rest) >= frameHeader && binary.LittleEndian.Uint32(rest) == s.seal.magic {
 		t.garbage = len(rest)
 	}
@@ -244,7 +244,7 @@ func (s *state) learn(records []byte) error {
 	})
 }
 
-// replay applies the entries of a segment. The mark must already be known.
+// replay adds the entries of a segment to r.state. readLast must have set r.state.mark before.
 func (r *recovery) replay(s *segment, frames []frame) error {
 	for i, f := range frames {
 		err := eachRecord(f.records, func(kind byte, at int, body []byte) error {

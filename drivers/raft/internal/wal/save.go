@@ -140,7 +140,8 @@ func (w *WAL) Compact(index uint64) error {
 	if err := w.inPlace(); err != nil {
 		return err
 	}
-	// A later entry is never in an earlier segment, because overwriting an entry drops all entries after it.
+	// Keep the segments from the one that has entry index+1. Earlier segments cannot have a later entry, because overwriting an entry drops
+	// all entries after it.
 	m := mark{index: index, term: s.termOf(index), segment: w.current.number}
 	if index < s.last() {
 		m.segment = uint64(s.metas[index-s.mark.index].segment)

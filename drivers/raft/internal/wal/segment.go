@@ -16,7 +16,7 @@ const (
 	spareName     = "spare" + segmentSuffix + tempSuffix
 )
 
-// withReserve returns SegmentBytes plus a reserve for marks and snapshots. So compaction almost always works on a full disk.
+// withReserve returns SegmentBytes plus space that only Compact and SetSnapshot may use. So they almost always work on a full disk.
 func (o Options) withReserve() int64 { return o.SegmentBytes + min(64<<10, o.SegmentBytes/4) }
 
 // segment is an open segment. Readers hold it open while they read.
@@ -106,7 +106,7 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 		f, err = im.overwrite(fsys, dir, temp)
 	}
 	if err != nil {
-		_ = fsys.remove(temp) // otherwise the next attempt overwrites it, or Open deletes it
+		_ = fsys.remove(temp) // if this fails, the next attempt overwrites the file, or Open deletes it
 		return nil, err
 	}
 	if err = fsys.rename(temp, path); err == nil {
@@ -122,8 +122,8 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 	return nil, err
 }
 
-// overwrite writes the image into the file of an old segment (W11). Its blocks are already written, so later syncs change no
-// metadata. On most file systems a sync then costs one disk write instead of two or three.
+// overwrite writes the image into the file of an old segment (W11), which makes later syncs cheaper. The file's blocks already exist, so
+// a sync changes no metadata. On most file systems it then costs one disk write instead of two or three.
 func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	// The rename must be durable before the content changes.
 	if err := fsys.syncDir(dir); err != nil {
@@ -133,7 +133,7 @@ func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.Uncache() // earlier large writes left large page cache units (folios), and a small write would dirty a whole unit
+	f.Uncache() // drop the large page cache units (folios) of earlier writes: a small write would dirty a whole unit
 	if _, err = f.WriteAt(im.bytes, 0); err == nil {
 		err = f.Sync()
 	}
@@ -150,7 +150,7 @@ func (im image) write(fsys fsys, temp string, allocate int64) (file, error) {
 	}
 	err = f.Allocate(allocate)
 	if err != nil && isNoSpace(err) {
-		// The image may still fit without preallocation.
+		// The disk is too full to preallocate the segment. Continue with an empty file, because the image alone may still fit.
 		err = f.Truncate(0)
 	}
 	if err == nil {

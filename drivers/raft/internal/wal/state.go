@@ -33,7 +33,7 @@ type state struct {
 	bodyBytes int64
 	maxBytes  int64
 
-	// gap is set if entries are missing before the last replayed entry. A later frame must overwrite that entry.
+	// gap is set if entries are missing before the last replayed entry. Open then fails, unless a later frame overwrites that entry.
 	gap bool
 }
 
@@ -53,7 +53,7 @@ func (s *state) termOf(index uint64) uint64 {
 func (s *state) put(e *raftpb.Entry, m meta) {
 	index := e.GetIndex()
 	if index <= s.mark.index {
-		// This happens only during replay, for an entry that was compacted later.
+		// Open is replaying an entry that was compacted later. Do not store it, but drop the entries that it overwrote.
 		s.cut(s.mark.index)
 		s.gap = false
 		return

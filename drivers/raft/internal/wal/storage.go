@@ -82,7 +82,7 @@ type readPlan struct {
 	first    uint64
 	metas    []meta // the entries to read from disk
 	segments []*segment
-	cached   []*raftpb.Entry // the entries after them
+	cached   []*raftpb.Entry // the rest of the range, from the cache
 }
 
 // plan returns the readPlan for a range. Its segments stay open until it is released.
@@ -118,7 +118,7 @@ func (w *WAL) plan(lo, hi, maxSize uint64) (*readPlan, error) {
 	return r, nil
 }
 
-// hold copies metas and holds their segments open.
+// hold adds the entry locations to r, and keeps their segments open until r is released.
 func (w *WAL) hold(r *readPlan, metas []meta) {
 	r.metas = append(r.metas, metas...)
 	for i, m := range metas {
@@ -132,7 +132,7 @@ func (w *WAL) hold(r *readPlan, metas []meta) {
 
 func (r *readPlan) release() {
 	for _, s := range r.segments {
-		_ = s.release() // read only: nothing to lose
+		_ = s.release() // ignore a close error: the plan has only read the file
 	}
 }
 
@@ -153,7 +153,7 @@ func (r *readPlan) read() ([]*raftpb.Entry, error) {
 	return append(out, r.cached...), nil
 }
 
-// run returns how many leading entries are close enough together for one read.
+// run returns how many entries at the start of metas are close enough on disk to fetch with one read.
 func run(metas []meta) int {
 	n, size := 1, int64(metas[0].size)
 	for ; n < len(metas) && metas[n].segment == metas[0].segment; n++ {

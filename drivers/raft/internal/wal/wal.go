@@ -56,7 +56,8 @@ func (o Options) withDefaults() Options {
 // Identity names the cluster and the member that own a log.
 type Identity struct {
 	Cluster, Member uint64
-	// Origin identifies the cluster's initial data, and is equal on all members. It is 0 for no data, and in logs of older versions.
+	// Origin identifies the cluster's initial data, and is equal on all members. It is 0 if the cluster started empty, or if an older
+	// Keelson version created the log.
 	Origin uint64
 }
 
@@ -73,17 +74,17 @@ type WAL struct {
 	// seq and end are the sequence number and the offset of the next frame.
 	seq uint64
 	end int64
-	// pending has the frames that are not yet known to be on disk, which lie between the offsets synced and end.
+	// pending has the frames that are not yet known to be on disk. They lie between the file offsets w.synced and w.end.
 	pending  []byte
 	synced   int64
 	unproven uint32
 	// fresh is set if the next frame must start a new segment (W5).
 	fresh   bool
-	growing bool // the file of the current segment ends with its last frame (W12)
+	growing bool // the current segment has no preallocated space, so each frame extends its file (W12)
 	broken  error
 	garbage []uint64 // segments that could not be deleted yet
 	spare   bool     // an old file is available for reuse
-	metas   []meta   // reused
+	metas   []meta   // buffer that each append reuses
 
 	mu       sync.RWMutex
 	state    state

@@ -13,7 +13,7 @@ import (
 // maxPending limits the unsynced bytes, because they stay in memory for a possible rewrite (W4).
 const maxPending = 1 << 20
 
-// write writes one frame, and starts a new segment if the current one would grow beyond room bytes. It returns the locations of the
+// write writes one frame. It starts a new segment if the current one would exceed the size limit "room". It returns the locations of the
 // entries, which are valid until the next write. For the state after an error, see W3 in doc.go.
 func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	size := b.size()
@@ -67,7 +67,8 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 // blockBytes is the smallest unit that a file system writes.
 const blockBytes = 4096
 
-// wholeBlocks adds zeros to a frame that ends in a new block. Otherwise the system would first read the block's old content from the disk.
+// wholeBlocks appends zeros up to the end of the disk block, if the frame is the first to reach that block. For a partial write, the
+// kernel would first read the block's old content from the disk.
 func (w *WAL) wholeBlocks(frame []byte) []byte {
 	end := w.end + int64(len(frame))
 	rest := -end & (blockBytes - 1)
@@ -86,7 +87,7 @@ func (w *WAL) pad(buf []byte, start int) []byte {
 	if int64(room) >= size || end+int64(room) > w.o.withReserve() {
 		return buf
 	}
-	room += int(size) - (len(buf) - start) // the frame's own alignment
+	room += int(size) - (len(buf) - start) // the bytes that would align the frame are also free for padding
 	id := numbered{recIdentity, [3]uint64{w.state.id.Cluster, w.state.id.Member, w.state.id.Origin}}
 	length := room - 3
 	body := id.append(make([]byte, 0, blockBytes))
@@ -183,7 +184,7 @@ func (w *WAL) rotate(im image) error {
 	return nil
 }
 
-// inPlace fails if the log's files were deleted or moved. The directory may hold a backup by now, which must stay as it is.
+// inPlace returns an error if the log's files were deleted or moved. This protects a backup that someone may have put in their place.
 func (w *WAL) inPlace() error {
 	if !w.current.f.IsAt(w.current.path) {
 		return fmt.Errorf("%s was deleted, moved or replaced while the server runs", w.current.path)
