@@ -166,8 +166,8 @@ var (
 	ErrNotLeader = errors.New("this server does not lead")
 	// ErrNoQuorum: too few servers answered in time. The request has no effect: it was not started, or does not write.
 	ErrNoQuorum = errors.New("no majority of the members answers")
-	// ErrNoLeader: this server is stalled (Replica.Halted) and knows no leader. The request has no effect: it was not started, or does
-	// not write.
+	// ErrNoLeader: this server is stalled (see Replica.Halted) and knows no leader. The request has no effect: it was not started, or
+	// does not write.
 	ErrNoLeader = errors.New("this server knows no leader")
 	// ErrNoSpace: the disk or a database quota is full. Nothing was appended. A retry may succeed without a restart.
 	ErrNoSpace = errors.New("no space left for the log")

@@ -31,7 +31,8 @@ type Followed interface {
 	Moved(ctx context.Context, than End) error
 }
 
-// Replica is a Followed with a full local copy of the log. Each local entry is acknowledged, or may be acknowledged at any time.
+// Replica is a Followed with a full local copy of the log. Every entry in that copy is committed: its append was acknowledged, or may be
+// acknowledged at any time.
 type Replica interface {
 	Followed
 
@@ -39,8 +40,8 @@ type Replica interface {
 	Known() Bounds
 
 	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only if it
-	// exceeds the other servers' timeout. Requests to this server then block, and another server may become leader. After the stall
-	// Halted returns a new channel. It returns nil before the log has started.
+	// lasts longer than the other servers wait for this one. Requests to this server then block, and another server may become leader.
+	// After the stall Halted returns a new channel. It returns nil before the log has started.
 	Halted() <-chan struct{}
 }
 

@@ -105,7 +105,8 @@ func (f *fixture) conflicts(ends ...drivers.End) {
 	}
 }
 
-// A primary key alone would let a stale append fill the holes that a scrub has left.
+// An append after a stale end must conflict, even if a scrub has freed the positions after that end. A primary key alone would accept
+// the append.
 func testConflictOverHoles(f *fixture) {
 	f.grow(1, 4)
 	stale := f.want.end()
@@ -132,7 +133,7 @@ func testByteOwnership(f *fixture) {
 		clear(e.Meta)
 		clear(e.Value)
 	}
-	// A reader may modify the bytes that it gets.
+	// Overwrite the bytes that each read method returns. That must not change the log.
 	for _, opts := range []drivers.ScanOptions{{}, {Values: true}} {
 		got, err := scan(f.Context(), f.l, opts)
 		if err != nil {
@@ -199,8 +200,8 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a cancelled context for a ReadIndex call. Its Done method runs a second ReadIndex before it returns. So the first call
-// finds both its answer and the cancellation ready.
+// belated is a cancelled context that delays a ReadIndex call: its Done method runs a second ReadIndex before it returns. The delayed
+// call then has both an answer and a cancelled context, and must report the cancellation.
 type belated struct {
 	context.Context
 	f *fixture
@@ -217,7 +218,7 @@ func testEndedContext(f *fixture) {
 	f.grow(3, 4)
 	ctx, cancel := context.WithCancel(f.Context())
 	cancel()
-	for range 30 { // a select between the answer and ctx.Done chooses at random
+	for range 30 { // repeat, because a select between the answer and ctx.Done chooses at random
 		_, err := f.l.ReadIndex(belated{ctx, f})
 		f.wantError("read index", err, context.Canceled)
 	}

@@ -27,8 +27,8 @@ const linePrefix = "drivertest: "
 // crashRounds is how many times a child is killed on one log.
 const crashRounds = 12
 
-// testCrash kills a writing process at random moments. Every acknowledged batch must survive. The batch in flight may survive
-// too, but only whole. A Lazy log may return to any state since the last save.
+// testCrash kills a writing process at random moments. Every acknowledged batch must survive. The batch in flight may survive too, but
+// only whole. With Harness.Lazy, the log may fall back to any state that it has had since the last save.
 func testCrash(t *testing.T, h Harness) {
 	f := newFixture(t, h)
 	for round := range crashRounds {
@@ -47,7 +47,7 @@ func testCrash(t *testing.T, h Harness) {
 	f.finish()
 }
 
-// runAndKill starts a child, kills it after the given number of reports, and returns all its reports.
+// runAndKill starts a child process, kills it after it has printed the given number of reports, and returns all its reports.
 func (f *fixture) runAndKill(after int) []string {
 	f.Helper()
 	// The child runs only the test function that called Run.
@@ -140,7 +140,7 @@ func (f *fixture) replayLazy(lines []string) {
 	}
 }
 
-// replayAppends applies all appends, and then applies scrubs in order until the model matches the log.
+// replayAppends applies the child's appends to the model. It then applies the scrubs in order, until the model matches the log.
 func (f *fixture) replayAppends(lines []string) {
 	f.Helper()
 	var scrubs []string

@@ -17,7 +17,7 @@ func testFollowFromEverywhere(f *fixture) {
 	for n := range len(f.want.batches) {
 		f.want.compareFollow(f, f.want.endOf(n))
 	}
-	// No batch follows the end of the log.
+	// At the end of the log, Follow must deliver no batch.
 	ctx, cancel := context.WithCancel(f.Context())
 	cancel()
 	f.wantError("follow at the end", f.l.Follow(ctx, f.want.end(), noBatch), context.Canceled)
@@ -90,7 +90,7 @@ func testFollowDuringAppends(f *fixture) {
 	}
 	for _, b := range todo {
 		f.append(b)
-		// Do not scrub p: the slowest Follow call may still need that entry.
+		// Scrub only below position p. The slowest Follow call may still need the entry at p.
 		if p := seen.least(followers); p > 2 && f.rand.IntN(3) == 0 {
 			f.scrub(1+f.rand.Int64N(p-2), p-1)
 		}

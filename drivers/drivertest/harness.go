@@ -29,7 +29,7 @@ type Harness struct {
 	// Doubt makes the next Append or Scrub return ErrUncertain. The suite makes that call immediately afterwards.
 	Doubt func(t *testing.T, l Log, d Doubt)
 
-	// Doubts lists the unknown outcomes that the driver can produce. Nil means all.
+	// Doubts lists the kinds of unknown outcome that the driver can produce. Nil means all kinds.
 	Doubts []Doubt
 
 	// Shared is set if the log is a drivers.Shared. Otherwise a second Open of one place must fail with ErrLocked.

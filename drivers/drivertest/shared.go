@@ -95,7 +95,7 @@ func testLoadDuringScrub(f *fixture) {
 	end := f.want.end()
 	done := make(chan error)
 	go func() {
-		// Scrub in ascending order and keep every third position. So the scrub mark determines all holes.
+		// Scrub in ascending order and keep every third position. The check below can then derive all holes from the scrub mark.
 		var err error
 		for p := int64(1); p < end.Position && err == nil; p += 300 {
 			var some []int64
@@ -160,7 +160,7 @@ func testEpoch(f *fixture) {
 	}
 }
 
-// After Hold, only the server that holds the turn can append. Appends of other servers wait, and then get a conflict.
+// After one server calls Hold, only that server can append. Appends of other servers wait, and then get a conflict.
 func testHold(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()
@@ -201,7 +201,7 @@ func (f *fixture) batchOf(id byte) *drivers.Batch {
 	return &drivers.Batch{ID: drivers.BatchID{id}, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}
 }
 
-// A turn that ends by Release or by a conflict leaves the log unchanged, and blocks no later write.
+// A turn from Hold may end by Release or by a conflict. Both leave the log unchanged, and block no later write.
 func testHoldReleased(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()
@@ -337,7 +337,7 @@ func testAnnounce(f *fixture) {
 	}
 }
 
-// An uncertain append is resolved correctly even after other servers have appended. Resolving it does not disturb them.
+// An append with an unknown outcome is resolved correctly even after another server has appended. That server can still write.
 func testDoubtWithOtherWriters(f *fixture) {
 	f.grow(2, 3)
 	l, other := f.shared(f.l), f.second()

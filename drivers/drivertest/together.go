@@ -61,7 +61,7 @@ func testTogether(f *fixture) {
 		f.Fatal(failure)
 	}
 	f.want = shared.want
-	// The scrub mark shows how far the scrubber got.
+	// Apply the scrubs to the model. The log's scrub mark shows how far the scrubber got.
 	var gone []int64
 	for p := int64(1); p <= f.bounds().Scrubbed; p++ {
 		if p%4 != 0 {
@@ -81,7 +81,7 @@ func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bound
 				positions = append(positions, next)
 			}
 		}
-		// A scrub that fails because ctx has ended removes nothing.
+		// Ignore the error if ctx has ended. Such a scrub has removed nothing.
 		if err := l.Scrub(ctx, positions); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("scrub: %w", err)
 		}

@@ -92,7 +92,7 @@ func (l *Log) noteUncertain(err error) error {
 }
 
 func (l *Log) setLate(after drivers.End, batch *drivers.Batch) {
-	// The caller may change the batch once Append has returned.
+	// Copy the batch, because the caller may change it after Append has returned.
 	kept := *batch
 	kept.Entries = make([]drivers.Entry, len(batch.Entries))
 	for i, e := range batch.Entries {
@@ -103,7 +103,7 @@ func (l *Log) setLate(after drivers.End, batch *drivers.Batch) {
 	l.late = func() {
 		l.store.mu.Lock()
 		defer l.store.mu.Unlock()
-		// A conflict is a valid outcome: another writer was first.
+		// Ignore the error. A conflict is a valid outcome: another writer appended first.
 		_ = l.store.appendLocked(after, &kept)
 	}
 }

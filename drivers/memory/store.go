@@ -96,7 +96,7 @@ func (s *Store) Rewind(position int64) error {
 	return nil
 }
 
-// Scrubs returns the number of scrubs since the last append. A failover can lose these without losing an append.
+// Scrubs returns the number of scrubs since the last append. A failover can undo that many scrubs and still keep every append.
 func (s *Store) Scrubs() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

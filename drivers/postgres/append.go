@@ -13,12 +13,13 @@ import (
 )
 
 const (
-	// A role may default to REPEATABLE READ, but each statement must see all earlier commits (rule P1).
+	// beginSQL forces READ COMMITTED, because each statement must see all earlier commits (rule P1). A role may have another default.
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
 	// insertSQL inserts entries if the log's last row has position $1 and batch ID $2. A large batch is inserted in parts, and $2 is
-	// NULL after the first part. $3 is the number of the entry that ends the batch, or 0. That entry gets the batch columns $4, $5 and
-	// $6. All conditions are checked before the first row is inserted. They use primary keys, regardless of the planner's statistics.
+	// NULL for all parts but the first. $3 is the index (from 1) of the entry that ends the batch, or 0 if this is not the last part.
+	// That entry gets the batch columns $4, $5 and $6. All conditions are checked before the first row is inserted. They use primary
+	// keys, regardless of the planner's statistics.
 	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
 SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value
 FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[])) WITH ORDINALITY AS e (kind, meta, value, n)
@@ -27,14 +28,15 @@ AND ($1 = 0 OR EXISTS (SELECT FROM {schema}.log WHERE position = $1 AND batch IS
 AND EXISTS (SELECT FROM {schema}.head WHERE id = 1 AND fence = $10)`
 )
 
-// Limits for one INSERT, which must arrive within stoppedAfter even on a slow network. A single entry may exceed insertBytes.
+// These limits keep one INSERT small enough to reach the database within stoppedAfter, even on a slow network. A single entry may exceed
+// insertBytes.
 const (
 	insertRows  = 8192
 	insertBytes = 1 << 20
 )
 
 // Append implements drivers.Log. A batch that fits into one statement takes one round trip, including COMMIT, because the database
-// itself checks the log's end. An append after Hold, which has already taken the lock, also takes one.
+// itself checks the log's end. The same is true after Hold, which has already locked the head row.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if err := batch.Validate(); err != nil {
 		return fmt.Errorf("append: %w: %w", errRefused, err)
@@ -65,7 +67,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	return nil
 }
 
-// lockAppend acquires l.appending.
+// lockAppend acquires l.appending, the sole right to append in this process.
 func (l *Log) lockAppend(ctx context.Context) error {
 	select {
 	case l.appending <- struct{}{}:
@@ -106,13 +108,13 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		if t != nil {
 			t.rollback()
 		}
-		return drivers.ErrConflict // no log ends there
+		return drivers.ErrConflict // no log can end at a.after
 	}
 	if t != nil {
 		return a.inTurn(ctx, t)
 	}
 	for retry := l.newRetrier(); ; {
-		// A scrub's outcome may have become unknown since the last check.
+		// Check again before each attempt. A concurrent scrub may have ended with an unknown outcome.
 		if err := l.writable(ctx); err != nil {
 			return err
 		}
@@ -136,7 +138,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 	}
 }
 
-// withoutTurn locks the head row and appends. It returns the fence (rule P3) that it read from that row.
+// withoutTurn appends without an earlier Hold, so it locks the head row itself. It returns that row's fence (rule P3).
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)
@@ -158,7 +160,7 @@ func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int6
 	return found, a.finish(ctx, c, touched[2], fence)
 }
 
-// inTurn appends in the turn's transaction, which has already locked the head row.
+// inTurn appends in the transaction that Hold began. That transaction has already locked the head row.
 func (a *appender) inTurn(ctx context.Context, t *turn) error {
 	if t.bounds.End != a.after {
 		t.rollback()
@@ -221,7 +223,7 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 		inserted = touched[0]
 	}
 	if last := a.parts[len(a.parts)-1]; inserted != int64(len(last)) {
-		// Rules P1 and P2 make this impossible in a real PostgreSQL.
+		// Treat a wrong row count as an unknown outcome. In a real PostgreSQL, rules P1 and P2 make this case impossible.
 		return a.log.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(last)))
 	}
 	if w := takeWarning(c); w != "" {

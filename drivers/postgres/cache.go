@@ -46,21 +46,21 @@ func (s *tailCache) position() int64 {
 	return s.end.Position
 }
 
-// lacks reports whether end is beyond the cached tail.
+// lacks reports whether the given end is later than the end of the cached batches.
 func (s *tailCache) lacks(end drivers.End) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return end.Position > s.tailEnd.Position
 }
 
-// committed records an append by this log. It empties the tail, because the writer has seen all earlier entries.
+// committed records an append by this log. It drops the cached batches, because the writer has seen all earlier entries.
 func (s *tailCache) committed(end drivers.End) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.version++
 	s.own = end
 	if end.Position > s.end.Position {
-		s.end = end // otherwise a notification has already reported a later end
+		s.end = end // never move s.end back: a notification may already have reported a later end
 	}
 	s.reset(end)
 	s.wakeLocked()
@@ -113,7 +113,7 @@ func (s *tailCache) signal(end drivers.End) {
 	}
 }
 
-// feed extends the tail with batches, which begin after known. The caller must hold mu.
+// feed adds to the cache those batches that continue s.tail. known is the log's end before batches[0]. The caller must hold mu.
 func (s *tailCache) feed(known drivers.End, batches []*drivers.Batch) {
 	at := known
 	for _, b := range batches {

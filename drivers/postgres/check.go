@@ -24,7 +24,7 @@ FROM {schema}.head h LEFT JOIN {schema}.log l ON true`
 // (pg_amcheck, checksums).
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Checking a long log takes longer than Options.Answer.
+		// Drop the deadline of ctx, because checking a long log takes longer than Options.Answer.
 		return query(context.WithoutCancel(ctx), c, statement{sql: l.sql.examine}, func(row [][]byte) error {
 			cols := columns{row: row}
 			above, last, mark := cols.int8(), cols.int8(), cols.int8()

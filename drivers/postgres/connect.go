@@ -19,8 +19,9 @@ import (
 // tcpUserTimeout is how long sent data may stay unacknowledged before the connection counts as dead.
 const tcpUserTimeout = 10 * time.Second
 
-// connecting is the context key that distinguishes real connections from cancel requests. pgconn sends a cancel request when it
-// abandons a connection. A cancel request would end the wait for a synchronous standby, and expose an unconfirmed commit.
+// connecting is the context key that marks the dial of a real connection. noCancels refuses all other dials, which are the cancel
+// requests that pgconn sends when it abandons a connection. A cancel request would end the wait for a synchronous standby, and make an
+// unconfirmed commit visible.
 type connecting struct{}
 
 func markConnecting(ctx context.Context) context.Context {
@@ -93,7 +94,7 @@ func (l *Log) configure(cc *pgconn.Config) {
 			l.logWarning(n)
 		}
 	}
-	// pgconn recognizes a fatal error by its localized severity, which depends on lc_messages. So check the unlocalized one too.
+	// Close the connection after a FATAL error in any language. pgconn checks only the severity as translated by lc_messages.
 	keepOpen := cc.OnPgError
 	cc.OnPgError = func(c *pgconn.PgConn, e *pgconn.PgError) bool {
 		return keepOpen(c, e) && e.SeverityUnlocalized != "FATAL"
@@ -215,7 +216,7 @@ func (l *Log) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgC
 func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, *pgconn.PgConn) error) error {
 	defer c.Release()
 	pc := c.pg
-	// Ignore the caller's cancellation, which would close the connection. Exchanges are short.
+	// Ignore the caller's cancellation, which would close the connection. The caller waits only briefly, because fn is short.
 	fctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
 	l.setUpSession(fctx, pc)
@@ -228,8 +229,8 @@ func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, 
 	return err
 }
 
-// prepareThreshold is the log length at which the driver starts to prepare statements. Otherwise Postgres would keep a plan
-// for a tiny table after the table has grown.
+// prepareThreshold is the log position at which the driver starts to prepare statements. If it prepared them earlier, Postgres would
+// keep a plan for a tiny table after the table has grown.
 const prepareThreshold = 10_000
 
 // setUpSession enables session settings and prepared statements if no pooler shares the sessions. Without prepared statements,
@@ -257,7 +258,7 @@ func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 			l.logger.Info("the database works again", "after", d)
 		}
 	case code(err) == codeNoStatement, code(err) == codeStatementExists, code(err) == codeProtocolViolation:
-		// A pooler now shares the sessions, so prepared statements are unreliable.
+		// Stop using prepared statements. These errors mean that a pooler now shares the sessions.
 		l.privateSessions.Store(false)
 	case code(err) == codeReadOnlyTransaction:
 		// The server is no longer the primary, so drop all connections to it.

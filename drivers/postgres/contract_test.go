@@ -115,7 +115,7 @@ func TestContractBouncer(t *testing.T) {
 	}, childrenThere+" AND state <> 'idle'") // pgbouncer keeps idle connections open
 }
 
-// runContract runs the suite. The parameter left is a query that counts the remaining sessions of killed processes.
+// runContract runs the suite. The parameter "left" is a query that counts the remaining sessions of killed processes.
 func runContract(t *testing.T, place func(*testing.T) Options, left string) {
 	drivertest.Run(t, drivertest.Harness{
 		Durable: true,
@@ -178,7 +178,7 @@ type faultyConn struct {
 	cut    atomic.Bool
 }
 
-// Read fails after the fault. This is needed because pgconn reads concurrently during a slow write.
+// Read fails after the fault, so that pgconn cannot get the response. pgconn reads concurrently during a slow write.
 func (c *faultyConn) Read(b []byte) (int, error) {
 	if c.cut.Load() {
 		return 0, net.ErrClosed

@@ -61,10 +61,10 @@ func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 	return err
 }
 
-// keepCertificate caches the client certificate. Otherwise pgx reads it at each handshake, with no fallback. The cache does not cover
-// encrypted keys, or files that pgx finds through a service file or the home directory.
+// keepCertificate caches the client certificate and puts it into cc. Otherwise pgx reads the files at each handshake, and fails if they
+// are unusable. The cache does not cover encrypted keys, or files that pgx finds through a service file or the home directory.
 func (l *Log) keepCertificate(cc *pgconn.Config) {
-	// The files may have become unusable since the URL was parsed. Then the last certificate stays.
+	// Keep the cached certificate if the files have become unusable since the URL was parsed.
 	if pair, err := tls.LoadX509KeyPair(l.opts.parameter("sslcert"), l.opts.parameter("sslkey")); err == nil {
 		l.credentials.certificate = []tls.Certificate{pair}
 	}

@@ -33,7 +33,7 @@ func reconnects(t *testing.T, s *pg.Server, l *running, id byte) {
 	if _, err := s.TerminateBackends(t.Context()); err != nil { // including the LISTEN connection
 		t.Fatal(err)
 	}
-	l.pool.Reset() // an append on a broken connection would have an unknown outcome
+	l.pool.Reset() // drop the broken connections: an append on one would have an unknown outcome
 	put(t, l, id)
 }
 
@@ -159,7 +159,7 @@ func TestRenewedPassword(t *testing.T) {
 	for _, l := range logs {
 		reconnects(t, s, l, 2)
 	}
-	// A file is briefly empty while it is rewritten. The previous password must stay in use.
+	// Empty the files, as happens briefly when they are rewritten. The previous password must stay in use.
 	for _, path := range []string{own, home, passfile, service} {
 		write(path, "")
 	}

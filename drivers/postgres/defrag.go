@@ -24,8 +24,8 @@ func (l *Log) Defragment(ctx context.Context) error {
 	// Use the caller's ctx: vacuuming takes longer than Options.Answer.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
 		if !l.privateSessions.Load() {
-			// A pooler may share this session, so its settings must not change. VACUUM cannot run in a transaction with local settings
-			// either, so the role's timeouts apply. Skip VACUUM FULL, which needs a lock timeout.
+			// Run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout, which cannot be set here: a pooler
+			// may share this session, and VACUUM cannot run in a transaction with local settings.
 			return run(ctx, c, l.sql.vacuum)
 		}
 		defer c.Close(context.WithoutCancel(ctx))
@@ -54,10 +54,10 @@ func (l *Log) Defragment(ctx context.Context) error {
 	return nil
 }
 
-// shrinkWait is how long VACUUM FULL may wait for its lock. All reads and appends queue behind it.
+// shrinkWait is how long VACUUM FULL may wait for its lock. All reads and appends are blocked during that wait.
 const shrinkWait = "2s"
 
-// shrink rewrites the table. It fails if another session reads for long, as a dump does. The connection must not be reused.
+// shrink runs VACUUM FULL. It fails if another session, such as pg_dump, reads the table for long. The caller must not reuse c.
 func (l *Log) shrink(ctx context.Context, c *pgconn.PgConn) error {
 	err := run(ctx, c, "SET lock_timeout = '"+shrinkWait+"'")
 	if err == nil {

@@ -31,7 +31,7 @@ type Draft struct {
 	last   []string // position and batch ID of the last row; set by Publish
 }
 
-// draftSuffix ends the name of a draft's schema. A log's name cannot contain a dot.
+// draftSuffix ends the name of a draft's schema. No log can have such a name, because a log's name cannot contain a dot.
 const draftSuffix = ".restoring"
 
 // claimSQL begins the transaction that reserves a draft's name. It has no snapshot and no transaction ID, so it never delays vacuum. A
@@ -160,7 +160,7 @@ COMMIT`
 func (d *Draft) Publish(ctx context.Context) error {
 	err := d.publish(ctx)
 	if err != nil && !errors.Is(err, ErrExists) && !aborted(err) {
-		// The commit may have succeeded despite the error.
+		// Look up the outcome, because the commit may have succeeded despite the error.
 		done, derr := d.published(ctx)
 		switch {
 		case derr != nil:
@@ -177,7 +177,7 @@ func (d *Draft) Publish(ctx context.Context) error {
 
 func (d *Draft) publish(ctx context.Context) error {
 	err := d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Starting servers wait for this lock. The timeout releases it if this process stalls.
+		// Servers that are starting wait for migrationLock. So set a timeout that releases the lock if this process stalls.
 		return run(ctx, c, fmt.Sprintf("SELECT set_config('idle_in_transaction_session_timeout', '5s', true), pg_advisory_xact_lock(%d)", migrationLock))
 	})
 	if err == nil {
@@ -235,7 +235,7 @@ func (d *Draft) published(ctx context.Context) (done bool, err error) {
 		target, err := queryRow(ctx, c, countTablesSQL+quoteLiteral(d.target.opts.Name))
 		done = err == nil && draft[0] == "0" && target[0] != "0"
 		if done && d.last != nil {
-			// Look up the row by primary key. If a server has already scrubbed it, the outcome stays unknown.
+			// Check by primary key that the target has the draft's last row. If that row was scrubbed, the outcome stays unknown.
 			var there []string
 			there, err = queryRow(ctx, c, d.target.q("SELECT coalesce(batch::text, '') FROM {schema}.log WHERE position = "+d.last[0]))
 			done = err == nil && there[0] == d.last[1]

@@ -68,7 +68,7 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	case err != nil:
 		return err
 	case row[0] == "on" && row[1] != "":
-		// Do not override this setting. Operators use it to stop writes to a server, or to keep a disk from filling up.
+		// Refuse the server, and do not override the setting. Operators use it to stop writes, or to keep a disk from filling up.
 		return fmt.Errorf("%w: default_transaction_read_only is on, for the role, the database or the server", pgconn.ErrReadOnlyConnection)
 	case row[0] == "on":
 		return pgconn.ErrReadOnlyConnection
@@ -77,8 +77,8 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	return nil
 }
 
-// timelineUnavailable reports whether the database refused the timeline query. Other Postgres-compatible databases have no
-// timeline.
+// timelineUnavailable reports whether the database refused the timeline query. This happens, for example, with Postgres-compatible
+// databases that have no timeline.
 func timelineUnavailable(err error) bool {
 	switch code(err) {
 	case codeUndefinedFunction, codeNotSupported, codeInsufficientPrivilege:

@@ -42,7 +42,7 @@ func TestLostScrub(t *testing.T) {
 	}
 	p.Redirect(standby)
 	p.Cut()
-	// The log learns the new timeline only when it reconnects inside ScrubIn, so an earlier check would miss it.
+	// ScrubIn itself must detect the new timeline. The log learns of it only when it reconnects during this call.
 	if err := l.ScrubIn(t.Context(), epoch, []int64{3, 4}); !errors.Is(err, drivers.ErrEpoch) {
 		t.Errorf("scrub: got %v, want ErrEpoch", err)
 	}
@@ -70,7 +70,7 @@ func TestTimelineBehindPooler(t *testing.T) {
 			l := open(t, place(t))
 			put(t, l, 1)
 			put(t, l, 2)
-			l.epochs.observe("FFFFFFFF") // the previous server's timeline
+			l.epochs.observe("FFFFFFFF") // pretend that the log last saw a server with another timeline
 			epoch := l.Epoch()
 			if err := notice(l, epoch); (name == "scrub") != errors.Is(err, drivers.ErrEpoch) {
 				t.Error(err)

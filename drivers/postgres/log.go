@@ -36,7 +36,7 @@ type Log struct {
 	pool        *pool
 	outage      outage
 	epochs      epochs
-	// frozen serves all reads if the log was opened with ReadOnly.
+	// frozen is the snapshot that serves all reads of a ReadOnly log. It is nil for other logs.
 	frozen *snapshotTx
 
 	// reading is a semaphore. It limits how many connections read values and history at once.
@@ -186,7 +186,7 @@ type statements struct {
 
 func (l *Log) newStatements() statements {
 	return statements{
-		// The statements lock, check and values use a primary key.
+		// The statements "lock", "check" and "values" use a primary key.
 		lock:     l.q("SELECT fence, scrubbed FROM {schema}.head WHERE id = 1 FOR UPDATE"),
 		insert:   l.q(insertSQL),
 		head:     l.q(headSQL),

@@ -34,7 +34,7 @@ func TestFailuresAreLoggedAgain(t *testing.T) {
 	})
 }
 
-// Every role of the database may send a notification, so the payload cannot be trusted.
+// A malformed notification is ignored. Payloads cannot be trusted, because every role of the database may send one.
 func TestMalformedNotificationIsIgnored(t *testing.T) {
 	for _, digits := range []int{0, 30, 33, 34} {
 		var l Log

@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// Rename renames a log. It returns drivers.ErrLocked while a live server has the log open. A disconnected server may count as dead.
-// When it reconnects, its tables are gone, so it cannot write.
+// Rename renames a log. It returns drivers.ErrLocked while a live server has the log open. Rename may miss a server that is
+// disconnected. That is safe: when the server reconnects, its tables are gone, so it cannot write.
 func Rename(ctx context.Context, opts Options, to string) error {
 	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
 		row, err := queryRow(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))

@@ -57,7 +57,7 @@ func (l *Log) Run(ctx context.Context) error {
 type background struct {
 	log       *Log
 	listening atomic.Bool
-	nudge     chan struct{} // tells poll that the field listening has changed
+	nudge     chan struct{} // tells poll that the field "listening" has changed
 }
 
 // channel returns the channel name for LISTEN and NOTIFY.
@@ -183,8 +183,8 @@ func (l *Log) notified(payload string, echo chan<- struct{}) {
 	l.cache.signal(end)
 }
 
-// notifySQL runs in a separate transaction after the append, because committing a NOTIFY takes a lock that is global to the Postgres
-// instance. The commit does not wait for the disk.
+// notifySQL sends a notification, and commits without waiting for the disk. It runs in a separate transaction after the append, because
+// committing a NOTIFY takes a lock that is global to the Postgres instance.
 const notifySQL = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)"
 
 // sendNotification announces this log's latest append.
@@ -203,7 +203,7 @@ func (b *background) notify(ctx context.Context) error {
 			return nil
 		case <-b.log.appended:
 		}
-		// If the notification is lost, the other servers find the append by polling.
+		// Ignore the error. If the notification is lost, the other servers find the append by polling.
 		_ = b.log.sendNotification(ctx)
 		sleep(ctx, notifyEvery)
 	}

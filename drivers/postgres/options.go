@@ -95,15 +95,15 @@ func (o Options) validate() error {
 	return nil
 }
 
-// readsAtOnce returns how many connections reads of values and history may use. Five are reserved: one for appends, one for
-// ReadIndex, two for housekeeping and one for LISTEN.
+// readsAtOnce returns how many connections may read values and history at once. Five other connections are reserved: one for appends,
+// one for ReadIndex, two for housekeeping and one for LISTEN.
 func (o Options) readsAtOnce() int { return max(o.Connections-5, 1) }
 
 // parse reads the URL, as pgclient.Parse does. Errors do not show its password.
 func (o Options) parse() (*pgconn.Config, map[string]string, error) {
 	cc, params, err := pgclient.Parse(o.URL)
 	if reason := errors.Unwrap(err); reason != nil && strings.Contains(err.Error(), "failed to configure TLS (") {
-		// The reason contains only TLS parameters, never a password.
+		// The reason is safe to show: it contains only TLS parameters, never a password.
 		if strings.Contains(reason.Error(), "unable to add CA") {
 			reason = fmt.Errorf("sslrootcert %s has no readable BEGIN CERTIFICATE (openssl x509 -in FILE -out NEW converts a TRUSTED CERTIFICATE)", o.parameter("sslrootcert"))
 		}

@@ -72,7 +72,7 @@ func (p *pool) get(ctx context.Context) (*pooled, error) {
 			return nil, err
 		}
 		c := &pooled{r.Value().pg, r}
-		if r.Value().expired() && tries < p.opts.Connections { // with a tiny lifetime even new connections have expired
+		if r.Value().expired() && tries < p.opts.Connections { // limit the tries: with a tiny lifetime, even new connections expire
 			r.Destroy()
 		} else if r.IdleDuration() <= pingAfter || p.ping(ctx, r) {
 			return c, nil

@@ -66,7 +66,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// after returns batches that follow an end. It returns at least one whole batch, unless the log ends there.
+// after queries the next batches that follow the given end. It returns at least one whole batch, unless the log ends there.
 func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, error) {
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
@@ -220,8 +220,8 @@ func (s *slice) wanted() (upTo, most int64) {
 	return s.opts.After + n, min(metaRows, n)
 }
 
-// advance sets the start and the span of the next slice. If the read reached its row limit, the span becomes the range that its rows
-// covered. If it returned less than half the limit, the span doubles, so that large holes take few reads.
+// advance sets s.next and s.span for the next read. If the last read reached its row limit, the span becomes the range that its rows
+// covered. If the read returned less than half the limit, the span doubles, so that large holes take few reads.
 func (s *slice) advance(upTo, most int64) {
 	n := int64(len(s.entries))
 	s.next = upTo

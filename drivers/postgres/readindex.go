@@ -30,18 +30,18 @@ const (
 	sliceBytes = 2 << 20
 )
 
-// headQuery reads the log's bounds. If the field entries is set, it also reads the entries after known.Position.
+// headQuery reads the log's bounds. If the field "entries" is set, it also reads the entries after known.Position.
 type headQuery struct {
 	log     *Log
 	entries bool
-	known   drivers.End // see tailCache.tailEnd
-	version uint64      // see tailCache.version
+	known   drivers.End // the end after which entries are read; usually tailCache.tailEnd
+	version uint64      // tailCache.version when the query was created
 
 	bounds drivers.Bounds
 	fence  int64
 	// follows is set if the row at known.Position ends the batch known.Batch.
 	follows bool
-	// gone is set if there is no row at known's position.
+	// gone is set if there is no row at known.Position.
 	gone bool
 	rows collector
 }
@@ -102,7 +102,7 @@ func (q *headQuery) publish() {
 	l.answeredAt.Store(int64(time.Since(l.opened)))
 	l.fence.Store(q.fence)
 	var batches []*drivers.Batch
-	// Cache the batches only if they cannot have holes.
+	// Cache the batches only if they continue q.known and are above the scrub mark, where there are no holes.
 	if q.entries && q.follows && q.bounds.Scrubbed <= q.known.Position {
 		batches = q.rows.batches
 	}
@@ -153,7 +153,7 @@ func (f *flights) join(l *Log) *flight {
 	joined := f.next
 	if !f.running {
 		f.running = true
-		l.calls.Add(1) // safe, because the caller is still counted in l.calls
+		l.calls.Add(1) // cannot race with Close's Wait, because the caller is still counted in l.calls
 		go f.run(l)
 	}
 	return joined
@@ -217,7 +217,7 @@ func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	if w := takeWarning(c); w != "" {
 		return fmt.Errorf("find the outcome of a write: warning from the database: %s", w)
 	}
-	// A write that became uncertain meanwhile stays unresolved.
+	// Clear l.unresolved, unless another write has ended with an unknown outcome meanwhile.
 	l.unresolved.CompareAndSwap(doubt, 0)
 	return nil
 }

@@ -18,12 +18,12 @@ var settings = [...]struct{ name, value string }{
 	// Acknowledged commits must be durable, and the warning about an unconfirmed commit must arrive (rule P4).
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},
 	{"client_min_messages", "'warning'"},
-	// A timeout would end the wait for a standby, and leave the commit unconfirmed. Options.Answer applies instead.
+	// Turn off the timeouts, which would end the wait for a standby and leave the commit unconfirmed. Options.Answer applies instead.
 	{"statement_timeout", "'0'"},
 	{"transaction_timeout", "'0'"},
 	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
-	// An idle or vanished client must not keep a lock; see also Log.unblock. Only writes have a lock timeout, because reads must be
-	// able to wait until a VACUUM FULL ends.
+	// Disconnect an idle or vanished client, so that it cannot keep a lock; see also Log.unblock. lock_timeout is off, because reads
+	// must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns it on for writes.
 	{"lock_timeout", "'0'"},
 	{"idle_in_transaction_session_timeout", "'2s'"},
 	{"tcp_keepalives_idle", "'5'"},
@@ -32,7 +32,7 @@ var settings = [...]struct{ name, value string }{
 	{"tcp_user_timeout", "'10s'"},
 	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
-	// Otherwise Postgres may scan the whole log for its last row, or plan or compile each statement again.
+	// These settings keep Postgres from scanning the whole log for its last row, and from planning or compiling each statement again.
 	{"enable_indexscan", "'on'"},
 	{"enable_indexonlyscan", "'on'"},
 	{"enable_nestloop", "'on'"},
@@ -40,8 +40,8 @@ var settings = [...]struct{ name, value string }{
 	{"jit", "'off'"},
 }
 
-// conditions has an SQL test for each setting that some servers lack. The first two settings are new in Postgres 14 and 17. Only Linux
-// has tcp_user_timeout; elsewhere the server would log a complaint in every transaction.
+// conditions tests in SQL whether the server supports a setting. idle_session_timeout needs Postgres 14, and transaction_timeout needs
+// Postgres 17. tcp_user_timeout needs Linux; elsewhere the server would log a complaint in every transaction.
 var conditions = map[string]string{
 	"idle_session_timeout": "pg_catalog.current_setting('idle_session_timeout', true) IS NOT NULL",
 	"transaction_timeout":  "pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL",
@@ -56,7 +56,7 @@ var (
 	tuneSessionSQL = setSQL("false")
 )
 
-// noIdleTimeoutSQL follows tuneSQL in a transaction that may pause between statements.
+// noIdleTimeoutSQL turns off the idle timeout, for a transaction that may pause between statements. Run it after tuneSQL.
 const noIdleTimeoutSQL = "SELECT set_config('idle_in_transaction_session_timeout', '0', true)"
 
 // setSQL returns the statement that applies the settings. local is set_config's last argument. Function names are qualified,

@@ -14,7 +14,7 @@ type snapshotTx struct {
 	conn *pooled
 }
 
-// snapshotSQL begins a snapshotTx. The first statement takes the snapshot. The reader may pause between statements.
+// snapshotSQL begins a snapshotTx. Its first SELECT takes the snapshot. The idle timeout is off, because the reader may pause.
 var snapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; " + tuneSQL + "; " + noIdleTimeoutSQL
 
 // snapshot begins a read-only transaction. The caller must close it.

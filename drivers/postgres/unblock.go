@@ -34,8 +34,8 @@ AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.tran
 )
 
 // watchLockHolder is called before a database call that waits for the head row's lock. After a long wait, it terminates the connection
-// of a server that stopped while holding the lock. No database timeout applies in the middle of a pipeline. The stopped server's
-// append is rolled back. That server learns this when it resumes (rule P3).
+// of a server that froze while holding the lock. This is needed because no database timeout applies in the middle of a pipeline. The
+// frozen server's append is rolled back. That server learns this when it resumes (rule P3).
 //
 // The caller must call stop, and cancel ctx soon afterwards. Once probing has started, it continues until ctx ends.
 func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {

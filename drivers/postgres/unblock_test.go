@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// stopping is a dialer that simulates a stopped process. By default it stops in the middle of the first large write. If the field
-// reading is set, it stops in the first large response. If the field before is set, it stops before sending that text.
+// stopping is a dialer that simulates a frozen process. By default it freezes in the middle of the first large write. If the field
+// "reading" is set, it freezes in the first large response. If the field "before" is set, it freezes before sending that text.
 type stopping struct {
 	reading bool
 	before  string
@@ -54,7 +54,7 @@ type stoppingConn struct {
 	read atomic.Int64
 }
 
-// large exceeds the number of bytes that Open sends or receives.
+// large is the number of bytes at which a stoppingConn freezes. Open sends and receives less, so Open does not freeze.
 const large = 100_000
 
 func (c *stoppingConn) Write(b []byte) (int, error) {

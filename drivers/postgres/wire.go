@@ -121,7 +121,7 @@ const commitSQL = "COMMIT"
 // prepared is the session state of a connection. See Log.privateSessions.
 type prepared struct {
 	names map[string]string // statement names by SQL text
-	used  bool              // prepared statements are enabled; the map names is kept even while they are not
+	used  bool              // whether to use prepared statements; the map above is kept even while this is false
 	tuned bool              // the session is not shared, and tuneSessionSQL has run in it
 }
 
@@ -232,7 +232,7 @@ func queryRow(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, erro
 	return row, nil
 }
 
-// columns decodes the columns of a row in order. A missing or malformed column sets the field bad.
+// columns decodes the columns of a row in order. A missing or malformed column sets the field "bad".
 type columns struct {
 	row [][]byte
 	bad bool
@@ -270,7 +270,7 @@ func (c *columns) int2() int64 {
 	return int64(int16(binary.BigEndian.Uint16(v)))
 }
 
-// uuid reads a batch id; set is false if it is NULL.
+// uuid reads a batch ID. The second result is false if the column is NULL.
 func (c *columns) uuid() (id drivers.BatchID, set bool) {
 	v := c.next()
 	if v != nil && copy(id[:], v) != len(v) {
@@ -284,7 +284,7 @@ func (c *columns) time() time.Time {
 	return time.UnixMilli(epoch.UnixMilli() + us/1000)
 }
 
-// bytes reads a bytea, which is copied.
+// bytes returns a copy of a bytea column.
 func (c *columns) bytes() []byte { return bytes.Clone(c.next()) }
 
 // err returns ErrCorrupt if any column was bad.

@@ -17,16 +17,16 @@ type writer struct {
 	inserter      inserter
 
 	deleteOne, deleteRange, mark *stmt
-	// Defragment uses these statements: rows reads a range of rows, and pages counts the pages in use.
+	// Defragment uses these statements: "rows" reads a range of rows, and "pages" counts the pages in use.
 	rows, pages *stmt
-	// frames returns the size of the WAL. checkpoint runs a checkpoint, and truncate also frees the WAL's memory.
+	// "frames" returns the size of the WAL. "checkpoint" and "truncate" run a checkpoint, and "truncate" also frees the WAL's memory.
 	frames, checkpoint, truncate *stmt
 
 	cache int64 // the present limit of the page cache, in bytes
 }
 
-// appendCache is enough page cache for appends, which never revisit a full page. Vacuuming needs a larger cache to search the free
-// list.
+// appendCache is the size of the writer's page cache during appends. It is small, because appends never revisit a full page. Vacuuming
+// needs a larger cache to search the free list.
 const appendCache = 256 << 10
 
 func (w *writer) limitCache(bytes int64) error {
@@ -127,7 +127,7 @@ func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
 	}
 	last, err := l.writer.insert(after.Position, batches)
 	if err != nil {
-		// Before COMMIT nothing can have become durable.
+		// Roll back and report a definite failure. Nothing can have become durable before COMMIT.
 		if isConstraint(err) {
 			err = fmt.Errorf("%w: another process has written to the file: %w", drivers.ErrConflict, err)
 		}

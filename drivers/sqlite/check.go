@@ -38,7 +38,7 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 // rowCheck holds the state of a check of all rows, in position order.
 type rowCheck struct {
 	report func(string)
-	// after is the last position checked, initially math.MinInt64. open is set if that row does not end a batch.
+	// "after" is the last position checked, initially math.MinInt64. "open" is set if that row does not end a batch.
 	after int64
 	open  bool
 	last  drivers.BatchID
@@ -132,7 +132,7 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	// Close and saves wait for the check, so they must be able to cancel it.
+	// Cancel the check on Close, or when a save asks for it. Both have to wait until the check ends.
 	done := make(chan struct{})
 	defer close(done)
 	go func() {
@@ -179,7 +179,7 @@ func integrityCheck(ctx context.Context, c *conn, report func(string)) error {
 		case errors.Is(err, io.EOF):
 			return rows.Close()
 		case err != nil:
-			// Close would return the same error again.
+			// Ignore the result of Close, which repeats err.
 			_ = rows.Close()
 			return reportCorrupt(err, report)
 		}

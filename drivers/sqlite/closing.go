@@ -26,7 +26,7 @@ type closing struct {
 	mark   Mark
 }
 
-// The encoded size of a closing, without and with a Mark.
+// These are the encoded sizes of the struct closing, without and with a Mark.
 const (
 	closingSize = 32
 	markedSize  = closingSize + len(Mark{})

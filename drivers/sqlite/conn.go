@@ -49,8 +49,8 @@ func (o connOptions) dsn() string {
 	case o.readOnly:
 		q.Set("mode", "ro")
 	default:
-		// This VFS holds one file lock for the whole process, and keeps the WAL index in memory. So there is no -shm file,
-		// locking needs no system calls, and other processes are locked out.
+		// o.vfs is "unix-excl" or wraps it. That VFS holds one file lock for the whole process, and keeps the WAL index in memory. So
+		// there is no -shm file, locking needs no system calls, and other processes are locked out.
 		q.Set("mode", "rw")
 		q.Set("vfs", o.vfs)
 	}
@@ -237,8 +237,8 @@ func (s *stmt) queryRow(args ...driver.Value) (ok bool, err error) {
 }
 
 func (s *stmt) start() (driver.Rows, error) {
-	// A cancellable context would cost a goroutine per statement, and could interrupt a COMMIT. Statements are short, and
-	// callers check their context between them.
+	// Use context.Background: a cancellable context would cost a goroutine per statement, and could interrupt a COMMIT. Statements are
+	// short, and callers check their context between them.
 	rows, err := s.s.QueryContext(context.Background(), s.args)
 	// Drop the references to the caller's bytes.
 	for i := range s.args {

@@ -25,12 +25,12 @@ const (
 type Copy struct {
 	path     string
 	file     *os.File                  // holds the flock
-	direct   interface{ Sync() error } // the same file, replaced in tests
+	direct   interface{ Sync() error } // syncs the file above; tests replace it
 	conn     *conn
 	inserter inserter
 
 	last     int64   // the position of the last row written
-	hole     int64   // the highest missing position below last
+	hole     int64   // the highest position that the written rows have skipped
 	batch    closing // the batch metadata in the last row; zero if that row does not end a batch
 	pending  int     // bytes in the open transaction
 	unsynced int     // bytes since the last sync
@@ -304,7 +304,7 @@ func (c *Copy) Abort() error {
 		errs = append(errs, c.conn.close())
 		c.conn = nil
 	}
-	// Remove the file before unlocking it. Afterwards the path could belong to another copy.
+	// Remove the file before unlocking it. Once the file is unlocked, the path could belong to another copy.
 	errs = append(errs, removeAll(c.path), c.file.Close())
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("remove the copy %s: %w", c.path, classify(err))

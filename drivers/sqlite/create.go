@@ -90,7 +90,7 @@ func removeLeftovers(path string) {
 		return
 	}
 	for _, name := range names {
-		_ = os.Remove(name) // the next start tries again
+		_ = os.Remove(name) // if this fails, the next Open tries again
 	}
 }
 

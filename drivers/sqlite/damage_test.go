@@ -197,7 +197,7 @@ func unprivileged(t *testing.T, fn func()) {
 		fn()
 		return
 	}
-	// Setfsuid affects only this thread, which also runs SQLite.
+	// Stay on one thread, because Setfsuid affects only the calling thread. SQLite runs on that thread too.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := syscall.Setfsuid(65534); err != nil {

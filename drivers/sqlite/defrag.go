@@ -15,7 +15,7 @@ const (
 	packRows  = 2048
 	// rowOverhead is the approximate size of a row without its meta and value.
 	rowOverhead = 24
-	// A rewrite must free at least one page for every packGain pages that it writes.
+	// A rewrite of rows is rolled back unless it frees at least one page for every packGain pages that it writes.
 	packGain = 8
 )
 
@@ -90,7 +90,8 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	return n, err
 }
 
-// mayBeSparse reports whether repacking may help. A range of rows without holes is already packed, and large rows share few pages.
+// mayBeSparse reports whether rewriting the rows of r may free pages. It returns false if r has no holes, because such rows are already
+// packed. It also returns false for large rows, which share few pages.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }
@@ -127,7 +128,7 @@ func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	// A scrub may have removed rows since nextRun measured the range.
+	// Read the rows again in this transaction. A scrub may have removed some since nextRun measured the range.
 	var rows []Row
 	err = w.rows.query(func(columns []driver.Value) error {
 		row, err := rowOf(columns)

@@ -391,7 +391,7 @@ func (w *work) checkImages() {
 	w.images = nil
 }
 
-// interloper is a hook that calls its function look before each disk operation except reads. The disk is not locked then.
+// interloper is a hook that calls the function "look" before each disk operation except reads. The Disk is not locked then.
 type interloper struct {
 	*faultfs.Disk
 	look func(op faultfs.Op)

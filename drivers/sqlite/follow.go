@@ -33,7 +33,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 type follower struct {
 	log *Log
 	fn  func(*drivers.Batch) error
-	// position is the last position read. The entries up to it were passed to fn, or wait in the field part.
+	// position is the last position read. The entries up to it were passed to fn, or wait in the field "part".
 	position int64
 	// part holds the entries of a partly read batch.
 	part  []drivers.Entry

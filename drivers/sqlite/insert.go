@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// inserter inserts rows in its connection's current transaction. It buffers them, because running a statement costs more than adding a
-// row to it.
+// inserter inserts rows in its connection's current transaction. It buffers rows and inserts several with one statement, which is
+// cheaper than one statement for each row.
 type inserter struct {
 	conn  *conn
 	stmts [len(insertRows)]*stmt

@@ -41,12 +41,12 @@ type segment struct {
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
-	// ioBytes is how much a save reads or writes at once. Linux caches each write as one unit, and counts the whole unit as written
-	// when any part changes later. With units of 1 MiB, Linux counted half a kB more for each put of 1 KiB.
+	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part
+	// changes later, Linux counts the whole unit as written. With units of 1 MiB, it counted 0.5 kB more for each put of 1 KiB.
 	ioBytes = 64 << 10
 )
 
-// begin creates the journal for a database with the given stamp and page count. Pages in the set unneeded are never journaled.
+// begin creates the journal for a database with the given stamp and page count. The pages in "unneeded" are never journaled.
 func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	f, err := j.disk.create(j.path)
 	if err != nil {
@@ -95,7 +95,7 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	record := j.pageSize + 8
 	end := j.end + journalSector + int64(len(pages))*record
-	// Extend the file first, so that it never ends with user data. SQLite looks for a super-journal's name at the end.
+	// Extend the file first, so that it never ends with user data. SQLite could mistake such data for the name of a super-journal.
 	if err := j.file.Truncate(end); err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	if err := j.file.Sync(); err != nil {
 		return err
 	}
-	// This segment must not be overwritten from now on. Its header may reach the disk even if writing the header fails.
+	// Move j.end past the segment now, so that a retry cannot overwrite it. Even a failed write of its header may reach the disk.
 	j.headers = append(j.headers, segment{at: j.end, pages: uint32(len(pages))})
 	j.end, j.stamp, j.stampUsed = wholeSectors(end), j.stamp+1, false
 	for _, p := range pages {

@@ -30,7 +30,7 @@ type Log struct {
 	logger *slog.Logger
 	file   *os.File // holds the lock; closed after all connections: see lockFile
 
-	// memvfs names the VFS that keeps the WAL in memory. Both fields are unset for a ReadOnly log.
+	// memvfs names the VFS that keeps the WAL in memory. memvfs and wal are unset for a ReadOnly log.
 	memvfs string
 	wal    *memwal.WAL
 
@@ -168,7 +168,8 @@ func (l *Log) open() error {
 	if err := c.runAll(fmt.Sprintf("PRAGMA journal_size_limit=%d", 2*l.opts.CheckpointBytes)); err != nil {
 		return err
 	}
-	// A reader that sees a half-updated WAL index briefly takes the write lock, to check whether the index needs recovery.
+	// Make the writer wait for SQLite's write lock. A reader that sees a half-updated WAL index takes that lock briefly, to check
+	// whether the index needs recovery.
 	if err := c.runAll(fmt.Sprintf("PRAGMA busy_timeout=%d", busyTimeout.Milliseconds())); err != nil {
 		return err
 	}

@@ -55,7 +55,7 @@ func newReader(o connOptions) (*reader, error) {
 }
 
 const (
-	// Reads work in slices of this many rows or bytes. Each slice holds a snapshot, which a save may have to wait for.
+	// A long read is split into slices of this many rows or bytes, because a save may have to wait for the current slice's snapshot.
 	sliceRows  = 2048
 	sliceBytes = 1 << 20
 )
@@ -125,7 +125,7 @@ type positions interface {
 // checkHoles returns ErrCorrupt if a slice lacks a row above the scrub mark. Otherwise it returns the last position that the
 // slice covers, which is upTo for the final slice.
 func (l *Log) checkHoles(after, upTo int64, rows positions) (int64, error) {
-	// The scrub mark moves before holes become visible (S7), so this value is recent enough.
+	// This scrub mark covers every hole in rows, because Scrub raises the mark before its holes become visible (S7).
 	scrubbed := l.state.Load().scrubbed
 	for i := range rows.len() {
 		p := rows.position(i)
@@ -270,7 +270,7 @@ func (f *valueFetch) slice(r *reader) error {
 		return err
 	}
 	err := f.fetch(r)
-	// An error may already have ended the transaction. Otherwise a reader's COMMIT cannot fail.
+	// End the transaction, unless an error has already ended it. The COMMIT of an open read transaction cannot fail.
 	if r.conn.c.AutoCommit() {
 		return err
 	}

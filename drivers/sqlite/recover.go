@@ -30,7 +30,7 @@ func (l *Log) recoverFiles() error {
 	if err := c.close(); err != nil {
 		return err
 	}
-	// SQLite leaves the journal in place if it has nothing to roll back.
+	// Remove the journal. SQLite leaves it in place if there is nothing to roll back.
 	if err := os.Remove(l.opts.Path + "-journal"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -83,7 +83,7 @@ func (l *Log) checkpointWAL(c *conn) error {
 	if err := l.readState(c); err != nil {
 		return err
 	}
-	l.state.Store(nil) // the log is not open yet
+	l.state.Store(nil) // undo readState, because a state would mark the log as open
 	row, err := c.get("PRAGMA wal_checkpoint(TRUNCATE)", 3)
 	if err == nil && asInt(row[0]) != 0 {
 		err = errors.New("the write-ahead log could not be copied into the database: something else reads the file")

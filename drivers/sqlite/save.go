@@ -43,7 +43,7 @@ const (
 	// Run. At stopLimit, appends fail unless a save succeeds. Check can delay saves until the WAL reaches stopLimit.
 	hardLimit = 4
 	stopLimit = 16
-	// An append retries a failed save when the WAL has grown by CheckpointBytes/retryDivisor.
+	// After a failed save, an append saves again when the WAL has grown by CheckpointBytes divided by retryDivisor.
 	retryDivisor = 4
 	// A save syncs after writesPerSync writes to keep the disk's queue short. A sync of the Raft log waits in the same queue.
 	writesPerSync = 512
@@ -158,7 +158,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 	if err := samePath(s.log.file, s.log.opts.Path); err != nil {
 		return 0, err
 	}
-	// Wait for current readers. Later readers get the changed pages from the WAL, not from the file.
+	// Wait for current readers, which may need the file's old pages. Later readers get the changed pages from the WAL.
 	s.log.gate.Lock()
 	//lint:ignore SA2001 there is nothing to do but to wait for those who read
 	s.log.gate.Unlock()
@@ -194,7 +194,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 		return 0, err
 	}
 	if held() {
-		return 0, errHeld // the other program's copy may have some of these pages, and needs the journal
+		return 0, errHeld // keep the journal: the other program's copy may have some new pages, and needs it to undo them
 	}
 	if err := s.journal.remove(); err != nil {
 		return 0, fmt.Errorf("end the journal: %w", err)
@@ -262,8 +262,9 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 
 // freeLeaves returns the changed pages that are leaves of the free list on disk. They need no journaling.
 //
-// SQLite allocates from the first trunk page, which changes that trunk. So the walk stops at the first unchanged trunk. The parameter
-// packed is the file's page count after vacuuming. Vacuuming skips trunks beyond it, so they do not stop the walk.
+// The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the first trunk, which changes that trunk.
+// So the loop stops at the first unchanged trunk. The parameter "packed" is the file's page count after vacuuming. Vacuuming skips
+// trunks with a higher page number, so they do not stop the loop.
 func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)
@@ -363,7 +364,7 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// ensureRoom saves if too many changes are in memory. If that fails, the write must be refused.
+// ensureRoom saves if too many changes are in memory. If it returns an error, the caller must refuse the write.
 func (s *saver) ensureRoom() error {
 	size, limit := s.size.Load(), stopLimit*s.log.opts.CheckpointBytes
 	if !s.log.opts.Lazy {

@@ -18,8 +18,8 @@ const applicationID = 0x4b65656c
 //
 // So the last row identifies the end of the log, and a commit writes no extra page for that.
 //
-// The table head has one row, which only scrubs update. Its column changes counts the scrubs. An older Keelson uses that count to
-// resolve an uncertain scrub.
+// The table "head" has one row, which only scrubs update. Its column "changes" counts the scrubs. An older Keelson uses that count to
+// resolve a scrub with an unknown outcome.
 var migrations = [...]string{
 	`CREATE TABLE log (
 	position INTEGER PRIMARY KEY,

@@ -118,7 +118,7 @@ func TestDefragmentPacksSparsePages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Half of the rows are gone, and each page was full at first.
+	// Expect the file to shrink to about half its size: half of the rows are gone, and each page was full at first.
 	if after != inUseAfter || after > before*6/10 || inUseAfter > inUse*8/10 {
 		t.Errorf("%d bytes, %d in use, became %d and %d", before, inUse, after, inUseAfter)
 	}

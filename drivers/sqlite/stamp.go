@@ -61,7 +61,8 @@ func (s *saver) stampHeader(frames map[uint32]int64) error {
 	return writeAt(s.file, page, 0)
 }
 
-// shrink truncates the file to the given number of pages. After a crash, the file ends in a trailer at both its old and new length.
+// shrink truncates the file to the given number of pages. It first makes the new trailer durable. So the file ends in a trailer whether
+// or not a crash undoes the truncation.
 func (s *saver) shrink(pages uint32) error {
 	if pages >= s.length {
 		return nil
@@ -87,10 +88,10 @@ func (s *saver) shrink(pages uint32) error {
 func checkStamps(db *os.File) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {
-		return err // a file without a trailer was last written by SQLite, not by a save
+		return err // nothing to check: a file without a trailer was last written by SQLite, not by a save
 	}
 	if wal, err := os.Stat(db.Name() + "-wal"); err == nil && wal.Size() > 0 {
-		return nil // SQLite itself was writing the file
+		return nil // nothing to check: a -wal file means that SQLite wrote the database, not a save
 	}
 	var header [100]byte
 	var trailer [trailerBytes]byte
@@ -108,7 +109,7 @@ func checkStamps(db *os.File) error {
 	}
 	consistent := hasLast && first == last
 	if u.saves > 0 {
-		// A loss of power can leave the file at its new length, but without the new trailer.
+		// Accept a missing trailer here. A power loss can leave the file at its new length, but without the new trailer.
 		consistent = u.covers(first) && (!hasLast || u.covers(last)) && info.Size() >= u.bytes
 	}
 	if !consistent {

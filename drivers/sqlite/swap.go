@@ -61,7 +61,7 @@ func (s swap) do(path, copyPath string) (err error) {
 	if err := s.rename(copyPath, path); err != nil {
 		return err
 	}
-	// If this fails, Open syncs the directory before it creates a journal.
+	// Make the rename durable. If this sync fails, the next Open syncs the directory before it creates a journal.
 	return s.sync(dir)
 }
 

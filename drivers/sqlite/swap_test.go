@@ -18,7 +18,7 @@ import (
 type swapFixture struct {
 	dir, path, copyPath string
 	old, new            *ledger
-	// journal is from the old log's last save. closed and copied are the contents of the old and the new file.
+	// "journal" is from the old log's last save. "closed" is the content of the old file, and "copied" is that of the new file.
 	journal, closed, copied []byte
 }
 

@@ -20,7 +20,7 @@ type Disk struct {
 	Fail func(op Op) Verdict
 
 	mu sync.Mutex
-	// names holds the files that exist now, by path. lasting holds the files whose directory entries are durable.
+	// "names" holds the files that exist now, by path. "lasting" holds the files whose directory entries are durable.
 	names, lasting map[string]*file
 }
 
@@ -28,7 +28,7 @@ var _ Hook = (*Disk)(nil)
 
 type file struct {
 	durable []byte
-	// dirty holds the sectors that may differ from durable. The value is false if a failed sync dropped the sector.
+	// dirty holds the sectors that may differ from the durable content. The value is false if a failed sync dropped the sector.
 	dirty map[int64]bool
 	// last is the file's content when it was removed.
 	last []byte
@@ -179,7 +179,7 @@ func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 				continue
 			}
 		}
-		// Sectors that a failed sync dropped may still have been written.
+		// Any dirty sector may survive, even one that a failed sync dropped.
 		if err := os.WriteFile(filepath.Join(dir, filepath.Base(path)), f.mix(now, keep), fs.FileMode(0o600)); err != nil {
 			return err
 		}

@@ -21,7 +21,7 @@ const Name = "faultfs"
 // Kind says what an operation does.
 type Kind int
 
-// The values must match those in shim.c.
+// These are the kinds of operation. Their values must match those in shim.c.
 const (
 	Write Kind = iota
 	Sync

@@ -152,8 +152,8 @@ static int db_truncate(sqlite3_file *f, sqlite3_int64 size) {
 }
 static int db_sync(sqlite3_file *f, int flags) { return ((db_file *)f)->wal->settling ? SQLITE_OK : SQLITE_IOERR_FSYNC; }
 
-// A save may change pages that were read ahead. SQLite reads those pages from the WAL until WAL.Settle runs. After that, db_read must
-// drop its read-ahead buffers.
+// db_read reads through the read-ahead buffers, and drops them after each WAL.Settle, because the save may have changed their pages.
+// Until WAL.Settle runs, stale buffers do no harm: SQLite reads the changed pages from the WAL.
 static int db_read(sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
 	db_file *d = (db_file *)f;
 	if (d->settled != d->wal->settled) reader_forget(&d->ahead);
