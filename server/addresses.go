@@ -18,7 +18,7 @@ type addresses struct {
 	urls map[uint64][]string
 	// claims holds the URLs that members report for themselves, while these are newer than the local log.
 	claims map[uint64]peerLocation
-	// dropped has a key for each removed member. The value becomes true when its connections are to be closed.
+	// dropped has a key for each removed member. dropPeer sets the value to true when it is time to disconnect that member.
 	dropped map[uint64]bool
 	// position is the log position of the newest index passed to update.
 	position int64
@@ -33,9 +33,9 @@ type peerLocation struct {
 // maxClaims limits the size of addresses.claims, because anybody who reaches the peer port can claim to be a member.
 const maxClaims = 64
 
-// recordClaim stores the URLs that a member claims, and reports whether they changed. The later log position wins.
-// The member may have moved while this server was down. Replies to its old URLs would be lost, and so this server would never
-// receive the entry with the new URLs.
+// recordClaim stores the URLs that a member reports for itself, and reports whether they changed. The later log position wins. Claims
+// are needed because a member's URLs may have changed while this server was down. Replies to the old URLs would be lost, so this
+// server would never receive the entry with the new URLs.
 func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool {
 	m := ix.MemberByID(id)
 	_, met := a.urls[id]
@@ -43,7 +43,7 @@ func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool 
 	case ix.Removed(id), m == nil && len(ix.Members()) == 0 && !met:
 		return false // unknown sender
 	case m == nil && len(ix.Members()) > 0 && (w.position <= ix.End.Position || len(a.claims) >= maxClaims):
-		return false // not a member. A sender that was added after the local log's end is accepted: it may be the leader.
+		return false // not a member. Only a sender added after the local log's end is accepted, because it may be the leader.
 	case m != nil && m.Position() >= w.position, a.claims[id].position >= w.position:
 		return false
 	}
@@ -68,8 +68,8 @@ func (a *addresses) seed(members []*pb.Member) {
 
 // update sets the URLs from the index. It returns each newly removed member once, for the caller to disconnect later.
 //
-// A removed member keeps its URLs while it is in Raft's configuration, even after a restart: its removal may need its vote. After
-// that it stays connected for a while, so that it can answer pending requests and learn of its removal.
+// A removed member keeps its URLs while it is in Raft's configuration, even after a restart, because Raft may need its vote to commit
+// the removal. It then stays connected for a while, so that it can answer pending requests and learn of its removal.
 func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (removed []uint64) {
 	if ix.End.Position < a.position {
 		return nil // a newer index was already applied

@@ -95,7 +95,7 @@ func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 	if err != nil {
 		return err
 	}
-	// Create the snapshot directory, which the server owns. The server does not own the backup directory.
+	// Create only the snapshot directory here. The server owns that directory, but not the backup directory.
 	if err := os.MkdirAll(places.Snapshots, 0o700); err != nil {
 		return err
 	}

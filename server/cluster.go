@@ -35,9 +35,9 @@ type cluster struct {
 	// dropTimers holds the timers of dropPeerLater by member ID. It is empty after close.
 	dropTimers map[uint64]*time.Timer
 	closed     bool
-	// founders is the request that the first leader commits if the log lists no members.
+	// founders is the request that records the initial members. The first leader commits it if the log lists no members.
 	founders *mvcc.Bootstrap
-	// noLeader is closed and replaced by detectNoLeader.
+	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces it.
 	noLeader chan struct{}
 	// corrupted points to a channel that is closed while a CORRUPT alarm names this member. Hold mu to close or replace the channel.
 	corrupted atomic.Pointer[chan struct{}]
@@ -87,8 +87,8 @@ func RaftDir(o config.Options) string {
 	return filepath.Join(dir, "raft")
 }
 
-// FindRaftDir returns the directory of a store's Raft log. If the store was created without a Raft log, the log is in the data
-// directory even with --wal-dir. That flag had no effect on such a store before, so it might name a temporary disk.
+// FindRaftDir returns the directory of a store's Raft log. A Raft log that was added to an existing store is in the data directory,
+// even with --wal-dir. That flag had no effect on the store until then, so it might name a temporary disk.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.Clustered(dir)
@@ -199,7 +199,7 @@ func (c *cluster) start(ctx context.Context) error {
 			}
 		}
 		if c.node.opts.ForceNewCluster && ix.Removed(id.Member) {
-			// The store's log records a member's removal before Raft's configuration does.
+			// Refuse a removed member here too: the store's log records a removal before Raft's configuration does.
 			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
 		}
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
@@ -228,7 +228,7 @@ func (c *cluster) self() raft.Identity {
 	return id
 }
 
-// needsPeerPort reports whether another server is a member, or ever was. Otherwise nobody connects, and the port stays closed.
+// needsPeerPort reports whether to open the peer port: if another server is or was a member, or with --force-new-cluster.
 func (c *cluster) needsPeerPort(ix *mvcc.Index) bool {
 	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.node.opts.ForceNewCluster
 }

@@ -105,7 +105,7 @@ func TestLostData(t *testing.T) {
 	}
 }
 
-// A single server that lost its Raft log may have lost acknowledged writes, even its first write. It needs --force-new-cluster.
+// A single server that lost its Raft log starts only with --force-new-cluster. It may have lost acknowledged writes, even the first.
 func TestLostRaftLog(t *testing.T) {
 	m := newMembers(t, 1)
 	start := func() (*Node, func()) {
@@ -361,7 +361,7 @@ func TestRemovedVotes(t *testing.T) {
 		t.Error("a closed cluster still has a drop timer")
 	}
 	start := func(i int) *Node {
-		n, err := m.open(t, i, "existing") // the URLs do not come from the flags
+		n, err := m.open(t, i, "existing") // with "existing", the peer URLs must come from the log and not from the flags
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -379,7 +379,8 @@ func TestRemovedVotes(t *testing.T) {
 	})
 }
 
-// A new voter without data restarts before the first member. It must keep asking for the member list, since elections need its vote.
+// Both members are down, and the newly added one restarts first, still without data. It must keep asking for the member list, because
+// no leader can be elected without its vote.
 func TestJoinerFirst(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}

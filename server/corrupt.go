@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// corrupt implements group. If there is no other voter, any CORRUPT alarm counts. Otherwise it must name this member or all members.
+// corrupt reports whether a CORRUPT alarm stops this server. If other voters exist, the alarm must name this member or all members.
+// Without other voters, any CORRUPT alarm stops the server.
 func (c *cluster) corrupt(ix *mvcc.Index) bool {
 	if self := c.self().Member; othersVote(ix, self) {
 		return ix.Corrupt(self)
@@ -17,7 +18,7 @@ func (c *cluster) corrupt(ix *mvcc.Index) bool {
 	return ix.Alarmed(int32(pb.AlarmType_CORRUPT))
 }
 
-// othersVote reports whether a voter other than id exists, which could serve instead.
+// othersVote reports whether the cluster has a voter other than id. Such a voter can serve clients while member id is corrupt.
 func othersVote(ix *mvcc.Index, id uint64) bool {
 	return slices.ContainsFunc(ix.Members(), func(m *mvcc.Member) bool { return m.ID != id && !m.IsLearner })
 }

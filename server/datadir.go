@@ -37,7 +37,8 @@ func DatabasePath(dataDir string) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("make the data directory: %w", err)
 	}
-	// A restore may have begun meanwhile. Both sides create their own directory before they check, so at least one sees the other.
+	// Check again, because a restore may have begun meanwhile. The server and the restore each create their own directory before they
+	// look for the other's. So at least one of them notices the conflict.
 	if err := checkNotRestoring(dataDir); err != nil {
 		_ = os.Remove(dir) // only if empty
 		return "", err
@@ -45,7 +46,7 @@ func DatabasePath(dataDir string) (string, error) {
 	return filepath.Join(dir, databaseName), nil
 }
 
-// checkNotRestoring returns an error during an unfinished restore. A database at its final path is always complete.
+// checkNotRestoring returns an error during an unfinished restore. A restore counts as finished once the database is in place.
 func checkNotRestoring(dataDir string) error {
 	if _, err := os.Stat(filepath.Join(dataDir, "member", databaseName)); err == nil {
 		return nil
@@ -64,8 +65,8 @@ const guardText = `The data in this directory are Keelson's, in keelson.db. An e
 this file is where it wants a directory, so it does not start. To go back to etcd see "keelson migrate --help".
 `
 
-// guard keeps etcd from starting with an empty store in this directory, for example after an image rollback. It puts a file at
-// member/snap, where etcd first of all creates a directory.
+// guard keeps etcd from starting with an empty store in this directory, for example after a rollback of the container image. It
+// creates member/snap as a file. etcd then fails in its first step, which creates a directory of that name.
 func guard(dataDir string) error {
 	f, err := os.OpenFile(filepath.Join(dataDir, "member", "snap"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {

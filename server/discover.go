@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// discoveredName is the file in the member directory that holds the result of discovery, in the format of --initial-cluster. A
-// member that restarts must not repeat the discovery, and the log lists no members until the first election.
+// discoveredName is the file in the member directory that holds the result of discovery, in the format of --initial-cluster. A member
+// needs it to restart before the first election: the log lists no members yet, and discovery must not be repeated.
 const discoveredName = "discovered"
 
 // discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead.

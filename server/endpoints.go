@@ -98,7 +98,7 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(con
 		return err
 	}
 	eg, ctx := errgroup.WithContext(ctx)
-	// On a stop, fail the calls that wait for a lock first, while the server still serves.
+	// On a stop, first fail the calls that wait for a lock. Only then end the streams and stop serving.
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	context.AfterFunc(ctx, func() {

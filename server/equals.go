@@ -43,10 +43,10 @@ func (e *equals) wireStore(o *sqllog.Options) {
 	o.Peers = e.roster
 	o.Diverged = func(err error) {
 		e.node.hub.Break(err)
-		e.roster.Quit() // this server's view of the log differs from that of the other servers
+		e.roster.Quit() // leave the list of servers, because this server's view of the log differs from theirs
 	}
 	o.Appended = func(requests, entries int, took time.Duration) {
-		// The duration of an append is this server's only measure of the disk.
+		// Report the duration of the append as both sync time and commit time. This server cannot measure the disk in any other way.
 		e.node.counted.Synced(took)
 		e.node.counted.Committed(took)
 		e.node.appended(requests, entries, took)
@@ -57,7 +57,7 @@ func (e *equals) wireAPI(api *etcdv3.Options) {
 	api.Cluster.Equal, api.Cluster.Update = true, e.updateMember
 	api.Cluster.Leader = func() uint64 {
 		if s := e.roster.Servers(); len(s) > 0 {
-			return s[0].ID // report the first server of the roster (its keeper) as the leader
+			return s[0].ID // report the first server in the list as the leader
 		}
 		return 0
 	}

@@ -106,9 +106,9 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	return slices.Compact(urls)
 }
 
-// removedBy is called when member id reports that this server was removed. The report is believed if it comes from the leader. A
-// follower's report is believed after a while without a leader, because leaders disconnect removed members. It is ignored while a
-// leader is connected: the sender must then have been started with --force-new-cluster.
+// removedBy is called when member id reports that this server was removed. It stops the server if the sender is the leader. A leader
+// disconnects removed members, so a follower's report counts too, but only after a while without a leader. While a leader is
+// connected, other members' reports are ignored: such a sender must have been started with --force-new-cluster.
 //
 // The server stops after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a later start. An initial
 // member without Raft entries stops at once. It has lost its data, and must not create the cluster again with other empty members.
@@ -138,7 +138,7 @@ func (c *cluster) removedBy(id uint64) {
 
 // removalReports tracks reports from followers that this server was removed.
 type removalReports struct {
-	since time.Time       // first report without a leader; zero while there is a leader
+	since time.Time       // time of the first report since the leader was lost; zero while there is a leader
 	last  time.Time       // latest report; a long gap between reports resets the field above
 	heard map[uint64]bool // the senders
 }
@@ -155,7 +155,7 @@ func (h *removalReports) believed(led bool, now time.Time, timeout time.Duration
 	return !led && now.Sub(h.since) >= timeout
 }
 
-// leaderTimeout is how long a member waits for a leader, as in etcd. The minimum leaves time for several removal reports.
+// leaderTimeout is how long a member waits for a leader, as in etcd. It is at least 3 seconds, so that several removal reports arrive.
 func (c *cluster) leaderTimeout() time.Duration {
 	return max(3*time.Duration(c.node.opts.ElectionTimeout)*time.Millisecond, 3*time.Second)
 }

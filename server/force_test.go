@@ -69,7 +69,7 @@ func TestForceRefused(t *testing.T) {
 	stops[0]()
 	refused(1)
 
-	// A running member without a quorum or data also blocks the flag. Here member 1 starts empty, as if the cluster were new.
+	// The flag is also refused if the running member has no quorum and no data. Member 1 starts empty, as if the cluster were new.
 	stops[1]()
 	if err := os.RemoveAll(m.dir[1]); err != nil {
 		t.Fatal(err)

@@ -83,7 +83,7 @@ func (l leaderFinder) reach(ctx context.Context, id uint64) *grpc.ClientConn {
 	for id != 0 && net != nil && ctx.Err() == nil {
 		conn, err := net.Conn(id)
 		if err != nil {
-			// The member's URLs are not in the log yet.
+			// The member's URLs are not in the log yet. Wait and try again.
 			sleep(ctx, memberRetry)
 			continue
 		}

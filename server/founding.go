@@ -103,7 +103,7 @@ func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	return c.log.Found(ctx, id, RaftDir(o))
 }
 
-// found sets this server up as one of the founders: the initial members of a new cluster, as named by the flags.
+// found creates ("founds") a new cluster from the initial members in the flags. It writes the Raft log only if create is set.
 func (c *cluster) found(ctx context.Context, o raft.Options, create bool) error {
 	opts := &c.node.opts
 	if err := opts.VerifyBootstrap(ctx); err != nil {
@@ -241,8 +241,8 @@ func (c *cluster) seedAddresses(ctx context.Context, cluster uint64) error {
 
 var errNoMemberList = errors.New("the server that answers is not a member of the cluster, or has no data yet")
 
-// pollMembers calls seedAddresses repeatedly until the log lists members. Without their URLs this server cannot vote, and the
-// election may need its vote. One success is not enough: the leader may be a member that was added later.
+// pollMembers calls seedAddresses repeatedly until the log lists members. Without their URLs this server cannot vote, and the election
+// may need its vote. It continues after a successful call, because a member that is added later may become the leader.
 func (c *cluster) pollMembers(ctx context.Context) error {
 	id := c.self()
 	for c.founders == nil && len(c.node.store.Index().Members()) == 0 {

@@ -38,7 +38,7 @@ func TestAnswerOfAnEarlierLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// A running Load blocks scrubbing on the leader, so the physical compaction below hangs.
+	// Make the physical compaction below hang: the leader cannot delete log entries while this call of Load is blocked.
 	reading, read := make(chan struct{}), make(chan struct{})
 	loaded := make(chan error, 1)
 	go func() {

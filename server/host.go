@@ -17,7 +17,7 @@ import (
 
 // Host describes the program that a server runs in. It has the settings that are not flags of etcd. Only Logger is required.
 //
-// Other programs should use package embed, which fills it in.
+// Other programs should use package embed, which builds the Host for them.
 type Host struct {
 	Logger *slog.Logger
 	// OwnsProcess lets the server return memory to the system, report the metrics of the process, and talk to systemd.

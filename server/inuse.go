@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// inUseTimeout is how long a starting server waits for a directory or port. The previous server may still hold it: Kubernetes and
-	// systemd allow a server this long to stop.
+	// inUseTimeout is how long a starting server waits for the previous server to release a directory or port. The value is the time that
+	// Kubernetes and systemd give a server to stop.
 	inUseTimeout = 30 * time.Second
 	inUseRetry   = 100 * time.Millisecond
 )

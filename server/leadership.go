@@ -24,7 +24,7 @@ func (c *cluster) run(ctx context.Context) error {
 		if leaving {
 			removed = nil
 		}
-		// Raft's configuration can change without a new entry in the store's log.
+		// Update the connections in every iteration, because Raft's configuration can change without a new entry in the store's log.
 		c.connect(c.node.store.Index())
 		switch {
 		case leading && c.stepDownIfUnfit(ctx):
@@ -77,7 +77,7 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	case !c.notCorrupt(id.Member):
 		why = "a CORRUPT alarm is raised for it"
 	case err != nil && c.handoverBackoff.over(time.Now()):
-		// The state of the other disks is unknown. So leadership rotates until it reaches a member that can write.
+		// Pass the leadership from member to member until one can write. This member does not know whose disk works.
 		why, hand = err.Error(), c.log.RotateLeadership
 	default:
 		return false
@@ -110,7 +110,7 @@ func (p *handoverBackoff) over(now time.Time) bool {
 	return true
 }
 
-// reset is called when the disk works. A short pause remains, so that a flaky disk cannot speed up handovers.
+// reset shortens the pause when the disk works again. A short pause remains, so that a flaky disk cannot cause rapid handovers.
 func (p *handoverBackoff) reset() { p.pause = min(p.pause, leaderCheck) }
 
 // assumeLeadership waits until all earlier commits are applied, and then does a new leader's first tasks. It is safe to call again.

@@ -53,7 +53,7 @@ var errLostRaft = errors.New("the database belongs to a server with a Raft log, 
 // started without its flags, or that member has removed this server.
 var errOtherRaft = errors.New("the database belongs to a server with a Raft log and another name, but that log is missing: were --wal-dir and --name given before?")
 
-// lacksRaft returns an error if the members or the last batch show that the database once had a Raft log.
+// lacksRaft checks a database that has no Raft log. It returns an error if the member list or the last batch shows that it had one.
 func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	err := errNoRaft
 	switch members := ix.Members(); {
@@ -111,8 +111,8 @@ func (c *cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 	return c.checkFounder(ctx, self, founders)
 }
 
-// checkFounder asks the other founders (initial members) about this server. If one knows that it ran before or was removed, its data
-// are lost, and checkFounder returns an error. In a new cluster no founder answers, or the answers list no members.
+// checkFounder returns an error if this server has lost its data. It asks the other founders (initial members) whether this server has
+// run before or was removed. A new cluster passes the check: no founder answers, or the answers list no members.
 func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders map[uint64][]string) error {
 	var asking sync.WaitGroup
 	var mu sync.Mutex
@@ -141,9 +141,9 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 }
 
 // lostData returns an error if a running cluster already knows this server, which is starting as an initial member without data. It
-// compares peer URLs as well as IDs, because an added or replaced member does not have the ID computed from its flags. It does so
-// even if the cluster IDs differ, as they do when the cluster grew from a single server. Only a server restored from a snapshot may
-// ignore a cluster with another ID.
+// compares peer URLs as well as IDs, because an added or replaced member does not have the ID computed from its flags. The URLs are
+// compared even if the cluster IDs differ, because a cluster that grew from a single server has another ID. Only a server restored
+// from a snapshot may ignore a cluster with another ID.
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })
 	if i >= 0 {

@@ -27,7 +27,7 @@ func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*Node) {
 	})
 }
 
-// refused opens a member that must not start.
+// refused checks that opening member i fails with the error want.
 func (m members) refused(t *testing.T, i int, want error) {
 	t.Helper()
 	n, err := m.open(t, i, config.ClusterStateNew)
@@ -77,7 +77,7 @@ func TestLostAfterReplacement(t *testing.T) {
 	m.refused(t, 1, errBootstrapped)
 	m.refused(t, 2, errBootstrapped)
 
-	// The member with the data is down when an empty member starts. It comes back before the empty member has a majority.
+	// Start the empty member 1 while member 0, which has the data, is down. Member 1 has no majority, and must stop when 0 is back.
 	stops[0]()
 	n, err := m.open(t, 1, config.ClusterStateNew)
 	if err != nil {

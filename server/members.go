@@ -67,7 +67,7 @@ func (c *cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 	c.membersChanged(c.node.store.Index())
 	switch err := c.configure(ctx); {
 	case err == nil, errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum):
-		// If Raft's configuration could not be updated, the next leader updates it.
+		// Report success even without the leadership or a quorum. The next leader then updates Raft's configuration.
 	default:
 		return nil, err
 	}
@@ -83,8 +83,8 @@ func (c *cluster) configure(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// If another goroutine has already made the change, return without waiting for a quorum. After a second member is added, there is
-	// no quorum until that member starts. But that member is started only after MemberAdd has returned.
+	// If another goroutine has already made the change, return without waiting for a quorum. Waiting would block the MemberAdd of a
+	// second member: the quorum needs that member, and the operator starts it only after MemberAdd has returned.
 	if c.log.ConfigMatches(wanted(c.node.store.Index())) {
 		return nil
 	}

@@ -9,8 +9,8 @@ import (
 
 const (
 	quietCheck = time.Second
-	// A server counts as quiet if, at its current rate, it would need at least quietFor checks to allocate its spare memory. This rule
-	// also limits how often memory is released. Each release costs a garbage collection.
+	// quietFor defines when the server is quiet enough to release memory: one quietCheck interval may allocate at most 1/quietFor of the
+	// spare memory. This also keeps releases rare. Each release costs a garbage collection.
 	quietFor = 30
 	// minRelease is the least amount of memory that is worth a garbage collection.
 	minRelease = 4 << 20

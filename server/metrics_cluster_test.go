@@ -79,7 +79,7 @@ func TestClusterMetrics(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Wait for the background commits and the first round trips.
+	// Wait until each member has committed to its database, and has measured the round-trip time to the other members.
 	for i, n := range nodes {
 		until(t, func() bool {
 			page := n.page(t)

@@ -32,7 +32,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(t, first)
-	// Make the moved member the leader. The running member knows the new URL from the log.
+	// Make member 0, whose URL changed, the leader. Member 1 knows the new URL from the log.
 	until(t, func() bool {
 		if !first.group.inCharge() {
 			_ = nodes[1].cluster().MoveLeader(t.Context(), moved.Member)
@@ -151,7 +151,7 @@ func TestOnlyNewerAddressClaimsCount(t *testing.T) {
 	a.claims[2] = bb
 	a.update(before, configured)
 	there(a, 2, "http://bb")
-	// An unknown sender may have been added after the end of the local log.
+	// The claim of an unknown sender is accepted only if its position is after the end of the local log. It may be a new member.
 	if a.recordClaim(before, 4, peerLocation{[]string{"http://x"}, before.End.Position}) || a.urls[4] != nil {
 		t.Error("the claim of a non-member was accepted")
 	}

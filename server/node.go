@@ -62,7 +62,7 @@ func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) 
 		return nil, errors.Join(err, n.Close())
 	}
 	if host.OwnsProcess {
-		// Starting and loading need more memory than serving.
+		// Return spare memory to the system, because starting and loading need more memory than serving.
 		debug.FreeOSMemory()
 	}
 	return n, nil

@@ -20,7 +20,8 @@ func (n *Node) leasesChanged(ix *mvcc.Index, ids []int64) {
 	n.lessor.Changed(ix, ids)
 }
 
-// remaining returns a lease's remaining time, and whether it exists. The time stays above 0 unless this server runs the lease timers.
+// remaining returns a lease's remaining time, and whether the lease exists. Only the server that runs the lease timers may report an
+// expired lease, so the other servers return at least 1 ns.
 func (n *Node) remaining(id int64) (time.Duration, bool) {
 	left, known := n.lessor.Remaining(id)
 	if !n.lessor.Counting() {
@@ -34,7 +35,7 @@ func (n *Node) reloaded(ix *mvcc.Index) {
 	n.lessor.Reloaded(ix)
 }
 
-// compacted wakes the compactor, which is still nil while the store loads.
+// compacted wakes the compactor. It does nothing while the store loads, because the compactor does not exist yet.
 func (n *Node) compacted() {
 	if n.compactor != nil {
 		n.compactor.Compacted()

@@ -79,7 +79,7 @@ var (
 func (s service) Deliver(_ context.Context, m *raftpb.Message) error {
 	err := s.log.Deliver(m)
 	if errors.Is(err, raft.ErrBusy) {
-		// The error ends the stream, and so the sender's Raft learns of the lost message.
+		// The message was dropped. End the stream with an error, so that the sender's Raft learns of the loss.
 		return status.Error(codes.ResourceExhausted, err.Error())
 	}
 	return err
@@ -109,7 +109,7 @@ func (s service) Renew(ctx context.Context, lease int64) (ttl, position int64, e
 	case errors.Is(err, mvcc.ErrLeaseNotFound):
 		ttl = 0
 	case errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum), errors.Is(err, sqllog.ErrStalled):
-		return 0, 0, errNotLeading // a renewal is safe to repeat
+		return 0, 0, errNotLeading // make the sender retry: a renewal is safe to repeat
 	case err != nil:
 		return 0, 0, status.FromContextError(err).Err()
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// restore creates a member's data directory as a restore does. The batch ID stands for the snapshot.
+// restore creates a member's data directory as a restore does. Different values of id simulate different snapshots.
 func (m members) restore(t *testing.T, i int, id drivers.BatchID) {
 	t.Helper()
 	opts, err := m.options(i, config.ClusterStateNew)
@@ -84,7 +84,7 @@ func TestRestoredAgain(t *testing.T) {
 		}
 	}
 
-	// The restored member starts while the other two are down. Then one of them comes back, which would be enough for a majority.
+	// The restored member starts while the other two are down. When one of them comes back, the two must not form a majority.
 	stops[1]()
 	stops[2]()
 	n, err := m.open(t, 0, config.ClusterStateNew)

@@ -21,7 +21,7 @@ const stopTime = 2 * time.Second
 
 // Run serves until ctx ends, or this member was removed from its cluster, and then stops gracefully.
 func (n *Node) Run(ctx context.Context) error {
-	// The store, the log and the group's tasks outlive everything that writes through them.
+	// Give the store, the log and the group's tasks their own context. They must run until everything that writes has stopped.
 	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopStore()
 	background, bctx := errgroup.WithContext(storeCtx)
@@ -49,7 +49,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	stopStore()
 	for _, err := range []error{served, background.Wait(), <-reason} {
-		// A normal stop causes context.Canceled. A removal is not a failure, as in etcd.
+		// Ignore context.Canceled, which a normal stop causes. Also ignore the removal of this member, as etcd does.
 		if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, errRemoved) {
 			return err
 		}

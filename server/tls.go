@@ -55,7 +55,7 @@ func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 		if t.ClientCertAuth || t.TrustedCAFile != "" {
 			n.logger.Warn("members are not authenticated: --peer-auto-tls overrides --peer-client-cert-auth and --peer-trusted-ca-file, as in etcd")
 		}
-		// Self-signed certificates cannot be verified.
+		// Drop the other TLS settings, because self-signed certificates cannot be verified.
 		t, selfSigned = config.TLS{CertFile: pair.CertFile, KeyFile: pair.KeyFile}, true
 	}
 	o, err := n.tlsOptions(t)

@@ -69,7 +69,7 @@ func accessTo(method string) access {
 	return denied
 }
 
-// forMember reports whether members call a method for themselves, and not for a client.
+// forMember reports whether method is one that members call on each other without a client's request. Such calls have no user.
 func forMember(method string) bool {
 	return method == pb.Maintenance_HashKV_FullMethodName || method == pb.Cluster_MemberList_FullMethodName ||
 		strings.HasPrefix(method, peerService)

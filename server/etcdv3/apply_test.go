@@ -48,7 +48,7 @@ func TestSlowApply(t *testing.T) {
 			Level, Msg, Took, Prefix, Request, Response, Error string
 			Expected                                           int64 `json:"expected-duration"`
 		}
-		_ = json.Unmarshal(b.Bytes(), &line) // took is a number here
+		_ = json.Unmarshal(b.Bytes(), &line) // ignore the type error for "took", which is a number in this JSON
 		// Protobuf's text format randomly uses one space or two.
 		request := strings.ReplaceAll(line.Request, "  ", " ")
 		if line.Level != "WARN" || line.Msg != "apply request took too long" || line.Expected != 1 || line.Prefix != c.prefix || request != c.request || line.Response != c.response ||

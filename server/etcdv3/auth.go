@@ -82,7 +82,7 @@ func (s *authServer) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) 
 // errNoPassword is etcd's answer if a user without a password tries to log in with one.
 var errNoPassword = status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")
 
-// Authenticate takes as long for a user who does not exist as for a wrong password.
+// Authenticate checks a password and returns a token. Refusing an unknown user takes as long as refusing a wrong password.
 func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
 	password := r.Password
 	r.Password = "" // keep it out of the log of slow requests
@@ -111,7 +111,7 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if !right || u == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
-	// The token is invalid if the password has changed meanwhile.
+	// The password may have changed during the check. That is safe, because the token issued here is then invalid.
 	token, err := s.opts.Tokens.Issue(ix, u)
 	if err != nil {
 		return nil, status.Error(codes.Unknown, err.Error())

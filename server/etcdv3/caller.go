@@ -37,7 +37,7 @@ func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) 
 			return c, ix, nil
 		}
 	}
-	// The token may come from a server that is ahead of this one.
+	// Check the token again with an up-to-date index. The server that issued it may have applied more of the log than this one.
 	ix, err := s.opts.Store.Linearizable(ctx)
 	if err != nil {
 		return nil, nil, grpcError(err)

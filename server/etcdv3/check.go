@@ -94,7 +94,7 @@ func checkOp(op *pb.RequestOp, maxOps int) error {
 func checkCollisions(r *pb.TxnRequest) error {
 	for _, side := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		if len(side) == 0 || len(side) == 1 && side[0].GetRequestTxn() == nil {
-			continue // most transactions of a Kubernetes API server
+			continue // nothing can collide; this is the usual case for a Kubernetes API server
 		}
 		if err := checkOverlaps(side); err != nil {
 			return err
@@ -157,7 +157,7 @@ func newChanges(keys []string, ops []*pb.RequestOp) *changes {
 			c.puts = append(c.puts, number(string(u.RequestPut.Key)))
 		case *pb.RequestOp_RequestDeleteRange:
 			r := mvcc.NewRange(u.RequestDeleteRange.Key, u.RequestDeleteRange.RangeEnd)
-			// etcd's check treats a delete without an upper bound as empty, and so does this one.
+			// Skip empty spans. A delete without an upper bound counts as empty, as in etcd's check.
 			if s := (span{number(r.Start), number(r.End)}); s.from < s.to {
 				c.dels = append(c.dels, s)
 			}

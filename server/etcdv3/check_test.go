@@ -55,7 +55,7 @@ func takes(d *pb.DeleteRangeRequest, key string) bool {
 	}
 }
 
-// collide reports whether the put p collides with other. That depends on where their paths split.
+// collide reports whether the put p collides with the operation other. It looks at the first step in which their paths differ.
 func collide(p, other placed) bool {
 	i := 0
 	for p.way[i] == other.way[i] {
@@ -84,7 +84,7 @@ func modelCollisions(r *pb.TxnRequest) bool {
 	return false
 }
 
-// modelForm returns the first error in the form of a transaction. ops is the number of operations of its ancestors.
+// modelForm is a simple model of checkTxn: it returns the first error in r. ops counts the operations of the enclosing transactions.
 func modelForm(r *pb.TxnRequest, ops, maxOps int) error {
 	if ops += max(len(r.Compare), len(r.Success), len(r.Failure)); ops > maxOps {
 		return rpctypes.ErrGRPCTooManyOps
@@ -274,7 +274,7 @@ func TestCheckTxnMatchesModel(t *testing.T) {
 	}
 }
 
-// The smaller branch comes first, so subtracting branches costs O(n log n) at any nesting depth.
+// newChanges must put the smaller branch first. touched.visit counts that branch again, and this extra work must stay O(n log n).
 func TestChangesAreNotedRarely(t *testing.T) {
 	m := txnMaker{Rand: rand.New(rand.NewPCG(2, 2)), keys: numbers(50)}
 	for round := range 2000 {

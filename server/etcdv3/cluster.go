@@ -95,7 +95,7 @@ func (s *clusterServer) add(ctx context.Context, m *pb.Member) (*pb.MemberAddRes
 	return &pb.MemberAddResponse{Header: s.header(), Member: m, Members: members}, nil
 }
 
-// MemberRemove refuses to remove the only member, with the text of etcd's strict check and the code Unknown.
+// MemberRemove removes a member. For the only member it fails with etcd's error "not enough started members" and the code Unknown.
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	if s.opts.Members != nil {
 		change := &mvcc.RemoveMember{ID: r.ID, Strict: s.opts.StrictReconfigCheck}
@@ -137,7 +137,7 @@ func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 	return &pb.MemberUpdateResponse{Header: s.header(), Members: s.members()}, nil
 }
 
-// update leaves the URLs in the order in which they are given, as etcd does.
+// update implements MemberUpdate for a Raft cluster. Like etcd, it does not sort the URLs.
 func (s *clusterServer) update(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
 	if _, err := s.checkSize(r); err != nil {
 		return nil, err

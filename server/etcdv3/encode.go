@@ -35,7 +35,7 @@ func handleRange(srv any, ctx context.Context, dec func(any) error, intercept gr
 	})
 }
 
-// Fields of etcdserverpb.RangeResponse and ResponseHeader, wire types included.
+// Protobuf tags (field number<<3 | wire type) of etcdserverpb.RangeResponse and ResponseHeader.
 const (
 	tagHeader = 1<<3 | 2
 	tagMore   = 3<<3 | 0

@@ -100,7 +100,7 @@ func TestRangeEncoding(t *testing.T) {
 	}
 }
 
-// The values are just below and above the buffer sizes.
+// Range responses must be encoded correctly when the size of a value is just below or above a buffer size.
 func TestRangeEncodingAtBounds(t *testing.T) {
 	pieces := map[int]int{}
 	for _, bound := range []int{1 << 12, 1 << 14, 1 << 15, chunkSize, 1 << 20} {

@@ -25,7 +25,7 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrLeaseTTLTooLong, rpctypes.ErrGRPCLeaseTTLTooLarge},
 		// etcd has no such error: it runs the transaction, and blocks all other clients for minutes.
 		{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
-		// etcd reads the whole answer, and then gRPC refuses to send it.
+		// etcd has no such error either: it builds the whole response, and then gRPC refuses to send it.
 		{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
 		{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 		{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
@@ -66,7 +66,7 @@ func errorTable() []struct{ is, answer error } {
 		{drivers.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 		{drivers.ErrClosed, rpctypes.ErrGRPCStopped},
 		{sqllog.ErrTimeout, rpctypes.ErrGRPCTimeout},
-		// etcd exits when its disk fails, so its clients see Unavailable.
+		// Report a storage failure with the code Unavailable. etcd's clients see the same code, because etcd exits when its disk fails.
 		{sqllog.ErrStorage, rpctypes.ErrGRPCUnhealthy},
 	}
 }

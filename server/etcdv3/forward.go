@@ -307,7 +307,7 @@ func (s *Server) renew(ctx context.Context, lease int64) (ttl int64, err error) 
 		}
 		var position int64
 		if ttl, position, err = leader.Renew(ctx, lease); err != nil {
-			// A renewal is safe to repeat.
+			// Retry if the leader is unavailable. A renewal is safe to repeat.
 			if status.Code(err) == codes.Unavailable {
 				return errNotLeading
 			}

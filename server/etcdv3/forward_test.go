@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// leaders fakes a series of leaders. Each fails with the next error of answers, and the last answers with errLast.
+// leaders fakes a series of leaders. Each call of Answer fails with the next error in the list. Further calls answer with errLast.
 type leaders struct {
 	err     error // returned by Leader
 	answers []error

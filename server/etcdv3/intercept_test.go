@@ -25,7 +25,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// theKey fills the fields that may be logged. All other string and bytes fields count as secrets.
+// theKey is the value of all fields that may be logged. The other string and bytes fields count as secrets.
 const theKey = "the-key"
 
 func loggable(f protoreflect.FieldDescriptor) bool {

@@ -38,7 +38,7 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 		return nil, grpcError(err)
 	}
 	if !s.opts.Lessor.Counting() {
-		// This server has just won or lost the leadership.
+		// This server has just won or lost the leadership, so its lease timers do not run. The error makes the request be retried.
 		return nil, grpcError(drivers.ErrNotLeader)
 	}
 	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}
@@ -122,7 +122,7 @@ func (s *leaseServer) keepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 		if err != nil {
 			return err
 		}
-		// Build the header before the renewal. Its revision is then never later than the moment at which the lease was known to be alive.
+		// Build the header before the renewal, so that a renewed lease certainly had not expired at the header's revision.
 		resp := &pb.LeaseKeepAliveResponse{ID: r.ID, Header: s.fill(nil)}
 		if err := s.mayRenew(stream.Context(), r.ID); err != nil {
 			return grpcError(err)

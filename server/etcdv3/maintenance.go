@@ -117,7 +117,8 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	return &pb.DefragmentResponse{}, nil
 }
 
-// finishCompaction uses at most half of the time left, because scrubbing may wait for old reads or for a snapshot.
+// finishCompaction waits until the compacted entries are deleted from the log. Old reads or a snapshot can delay that, so it waits for
+// at most half of the time until ctx's deadline.
 func (s *maintenanceServer) finishCompaction(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -127,7 +128,7 @@ func (s *maintenanceServer) finishCompaction(ctx context.Context) error {
 	return s.opts.Compactor.Finish(ctx)
 }
 
-// Hash hashes the keys at the current revision. etcd hashes its whole file, for use in tests.
+// Hash returns the hash of the keys at the current revision. This differs from etcd, where Hash is for tests and covers the whole file.
 func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
 	h, err := s.opts.Store.HashKV(ctx, 0)
 	if err != nil {

@@ -129,7 +129,8 @@ func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	return nil
 }
 
-// mayRemove is the --strict-reconfig-check for MemberRemove. Removing a member that is down cannot harm the quorum.
+// mayRemove is the --strict-reconfig-check for MemberRemove. It skips the check of connected voters if the member to remove is down,
+// because that removal cannot harm the quorum.
 func (s *clusterServer) mayRemove(r *mvcc.RemoveMember) error {
 	learner := func(m *pb.Member) bool { return m.ID == r.ID && m.IsLearner }
 	if !r.Strict || slices.ContainsFunc(s.opts.Members.Members(), learner) {

@@ -19,7 +19,7 @@ type quota struct {
 	measuring sync.Mutex // one request measures at a time
 }
 
-// The assumed overhead in bytes, as in etcd's quota.
+// The bytes that the quota charges for each lease, and for each put in addition to its key and value. The numbers are etcd's.
 const leaseOverhead, kvOverhead = 64, 256
 
 // checkQuota refuses a request that would exceed the quota, and raises the NOSPACE alarm.

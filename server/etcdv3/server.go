@@ -197,7 +197,7 @@ func (s *Server) Register(extra ...grpc.ServerOption) *grpc.Server {
 		grpc.MaxRecvMsgSize(s.opts.MaxRequestBytes + grpcOverhead),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.MaxConcurrentStreams(s.opts.MaxConcurrentStreams),
-		// Without fixed flow-control windows, gRPC measures the connection with a ping after nearly every request.
+		// Use fixed flow-control windows. Otherwise gRPC measures the connection with a ping after nearly every request.
 		grpc.StaticStreamWindowSize(1 << 20),
 		grpc.StaticConnWindowSize(16 << 20),
 		grpc.ChainUnaryInterceptor(s.unary),

@@ -41,7 +41,7 @@ func (s snapshots) Open(context.Context) (*etcdfile.Stream, error) {
 	return etcdfile.OpenStream(s.path)
 }
 
-// sentSnapshot is a client's end of a stream of a snapshot.
+// sentSnapshot is a fake snapshot stream that records the messages sent to the client.
 type sentSnapshot struct {
 	grpc.ServerStream
 	ctx  context.Context

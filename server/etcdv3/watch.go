@@ -34,7 +34,7 @@ func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 		}
 	}()
 	go func() {
-		// A client that has closed its sending side may still receive.
+		// Keep the stream open after io.EOF: a client that has closed its sending side may still receive.
 		if err := ws.receive(ctx); !errors.Is(err, io.EOF) {
 			cancel(err)
 		}
@@ -91,7 +91,7 @@ func (ws *watchStream) receive(ctx context.Context) error {
 			}
 		case *pb.WatchRequest_CancelRequest:
 			if u.CancelRequest != nil {
-				// etcd does not answer the cancellation of an unknown watch.
+				// Ignore the error for an unknown watch ID. etcd sends no response in that case either.
 				_ = ws.watches.Cancel(u.CancelRequest.WatchId)
 			}
 		case *pb.WatchRequest_ProgressRequest:
@@ -219,7 +219,7 @@ func (ws *watchStream) message(r *watch.Response, events [][]byte, fragment bool
 	return ws.grpc.SendMsg(&m)
 }
 
-// Fields of etcdserverpb.WatchResponse, wire types included.
+// Protobuf tags (field number<<3 | wire type) of etcdserverpb.WatchResponse.
 const (
 	tagWatchID  = 2<<3 | 0
 	tagCreated  = 3<<3 | 0

@@ -139,7 +139,7 @@ func TestWatchEncoding(t *testing.T) {
 	}
 }
 
-// A message must be at least one byte below the limit.
+// Two events share a fragment only if that fragment is at least one byte smaller than the limit.
 func TestFragmentsAtTheLimit(t *testing.T) {
 	h := newHistory(t, 1)
 	for range 3 {
@@ -165,7 +165,8 @@ func TestFragmentsAtTheLimit(t *testing.T) {
 	}
 }
 
-// If a prev_kv is scrubbed, its watch is canceled as compacted, without events. Other watches continue, and progress comes last.
+// A watch needs a prev_kv that was deleted from the log. It must be canceled as compacted, and get no events. The other watch
+// continues, and the progress response comes last.
 func TestWatchGivenUp(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("a", []byte("1"), 0)

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// limiter has a fixed number of slots for open calls. A client may stop reading, for example behind a pager. That is harmless, so
-// its call is ended only when another call needs the slot.
+// limiter has a fixed number of slots for open calls. A client may stop reading, for example when its output is piped to less. That is
+// harmless, so its call is ended only when another call needs the slot.
 type limiter struct {
 	slots       int
 	sendTimeout time.Duration
@@ -30,7 +30,7 @@ type call struct {
 }
 
 const (
-	// sendTimeout is how long one send may block before the call can lose its slot. Most messages are small.
+	// sendTimeout is how long one send may block before the call can lose its slot. It can be short, because most messages are small.
 	sendTimeout = 10 * time.Second
 	// maxWait limits the wait for a slot or for access to the log. It exceeds sendTimeout, so a blocked call loses its slot first.
 	maxWait = 15 * time.Second
@@ -114,7 +114,7 @@ func (c *call) mark(since time.Time) {
 	c.since = since
 }
 
-// run runs fn in a slot. fn gets its own goroutine, because a blocked send ends only after this function returns.
+// run takes a slot and calls fn in a new goroutine. So run can return while fn is blocked in a send, which makes gRPC end that send.
 func (s *limiter) run(ctx context.Context, fn func(*call) error) error {
 	c, err := s.enter(ctx)
 	if err != nil {

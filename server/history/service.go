@@ -113,8 +113,8 @@ func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Mome
 		return at.Revision, 0, nil
 	case *historypb.Moment_UnixMs:
 		if rev, written, err = s.o.Store.RevisionAt(ctx, e, at.UnixMs); err == nil && rev == 0 {
-			// The time is before the first entry. The store may still have had keys then: a restore resets the times, and clocks can change.
-			// A client that wants the empty store asks for revision 1.
+			// The time is before the first entry. Return an error, because the store may have had keys then: a restore resets the entries'
+			// times, and clocks can change. A client that wants the empty store must ask for revision 1.
 			err = fmt.Errorf("%w: it is complete only from revision %d on, which was written after that time", sqllog.ErrNotKept, e.Complete)
 		}
 		return rev, written, err
@@ -174,7 +174,7 @@ func (s *Service) changes(r *historypb.ChangesRequest, stream historypb.History_
 	if err != nil {
 		return err
 	}
-	// Get the extent again: old entries may have been deleted from the log before this call read them.
+	// Tell the client again which revisions the log has. Old entries may have been deleted before this call could read them.
 	now, err := s.o.Store.Extent(ctx)
 	if err != nil {
 		return err

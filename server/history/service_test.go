@@ -136,7 +136,7 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// The last response has the final extent of the log, limited to the revisions that were sent.
+// Entries are deleted during the call. The last response must say which of the sent revisions the log still has.
 func TestChangesScrubbedMeanwhile(t *testing.T) {
 	for complete, want := range map[int64]int64{4: 4, 7: 7, 15: 10} {
 		f := &fake{extent: sqllog.Extent{Rev: 9, Compact: 6, Complete: 4}, later: sqllog.Extent{Rev: 20, Compact: 15, Complete: complete}}

@@ -53,8 +53,8 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 	case err != nil:
 		return fmt.Errorf("read the data directory: %w", err)
 	case p.own, !p.etcd && !p.aside:
-		// A conversion killed near its end may have left an empty work directory and a lock file. Nothing is left to convert, so they can
-		// be removed without the lock.
+		// There is nothing to convert. Remove the empty work directory and the lock file that a killed conversion may have left. No
+		// conversion needs them any more, so this is safe without taking the lock.
 		_ = removeHeld(a.work.DataDir)
 		return nil // the server reports any other problem
 	}
@@ -74,7 +74,7 @@ func (a *adoption) path(elem ...string) string {
 	return filepath.Join(append([]string{a.opts.DataDir}, elem...)...)
 }
 
-// exist reports which paths exist. A path that cannot be checked is an error: it must not look like an empty store.
+// exist reports which paths exist. It fails if a path cannot be checked, so that unreadable data are not mistaken for an empty store.
 func exist(paths ...string) ([]bool, error) {
 	there := make([]bool, len(paths))
 	for i, path := range paths {
@@ -139,7 +139,7 @@ func (a *adoption) run(ctx context.Context) error {
 	return nil
 }
 
-// removeIf removes dir if it is empty. With all set, it removes the contents too. Set all only while etcd's files are still in place.
+// removeIf removes dir if it is empty, or with its contents if all is true. Pass true only while etcd's files are still in place.
 func removeIf(all bool, dir string) error {
 	if all {
 		if err := os.RemoveAll(dir); err != nil {
@@ -213,7 +213,8 @@ func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstr
 	}
 	slices.Sort(ids)
 	slices.Sort(initial)
-	// A restore writes one entry per member and nothing else. With etcd 3.4, only these entries list the members.
+	// Detect data fresh from etcdutl snapshot restore: their write-ahead log has exactly one entry per member. Count the members in the
+	// flags too, because a database restored by etcd 3.4 lists none.
 	restored := wal.Last == uint64(max(len(ids), len(initial)))
 	switch alone := slices.Equal(ids, []uint64{wal.Member}) && len(initial) == 1; {
 	case alone:

@@ -31,7 +31,7 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 	if err != nil {
 		return Summary{}, err
 	}
-	// The restored store gets a new ID, so that its backups are not confused with those of the original.
+	// Give a single server with default flags a random cluster ID, so that its backups are not confused with the original store's.
 	if len(founders.Members) == 1 && opts.HasDefaultClusterID() {
 		founders.ClusterID = rand.Uint64()
 	}

@@ -14,9 +14,9 @@ import (
 // ErrBusy says that another process restores to the same place.
 var ErrBusy = errors.New("another restore to it is running")
 
-// lockSuffix is appended to a directory's name to get the name of its lock file. A file is needed because of NFS: Linux shares a
-// lock between hosts only for a file open for writing (and never with the mount options nolock and local_lock). The file is outside
-// the directory, because NFS keeps a removed open file under another name. That would prevent removing the directory.
+// lockSuffix is appended to a directory's name to get the name of its lock file. Locking the directory itself would not work on NFS:
+// Linux shares a lock between hosts only for a file open for writing (and never with the mount options nolock and local_lock). The
+// file is outside the directory, because NFS keeps a removed open file under another name. That would prevent removing the directory.
 const lockSuffix = ".lock"
 
 // hold creates dir if needed, and locks it until release is called or the process ends. The lock survives renaming the parent.

@@ -44,7 +44,8 @@ func lockDestDir(dir string) (*destDir, error) {
 // leave removes the work directory if it is empty.
 func (p *destDir) leave() { _ = removeHeld(p.work("")) }
 
-// release unlocks, and then removes dir if it is new and empty. The order matters: NFS keeps a removed file while it is open.
+// release unlocks, and then removes p.dir if the restore created it and it is empty. Unlocking must come first: NFS keeps the removed
+// lock file in the directory while that file is open.
 func (p *destDir) release() {
 	p.free()
 	if p.made {
@@ -121,7 +122,8 @@ func lockDestination(opts *config.Options) (*destination, error) {
 	if t.wal != "" {
 		s.wal, err = lockDestDir(t.wal)
 	}
-	// A server may have started meanwhile. Both sides create their own directory before they check, so at least one sees the other.
+	// Check again, because a server may have started meanwhile. The server and the restore each create their own directory before they
+	// look for the other's. So at least one of them notices the conflict.
 	if err == nil {
 		err = t.vacant()
 	}
@@ -248,7 +250,7 @@ func (s *destination) place() error {
 	if err := os.Rename(s.data.work(memberName), s.data.path(memberName)); err != nil {
 		return err
 	}
-	// From here on, a server may be running on the data.
+	// A server may already be running on the data, so a failure must not undo the restore. ErrUnsynced tells finish to keep the files.
 	if err := s.sync(s.data.dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnsynced, err)
 	}

@@ -148,7 +148,7 @@ func TestProveOther(t *testing.T) {
 	}
 }
 
-// Prove detects a missing entry by content, even if the batch IDs are consistent.
+// Prove detects a missing entry by comparing the log with the file, even if the batch IDs were computed without that entry.
 func TestProveMeaning(t *testing.T) {
 	s := filled(t)
 	f := snapshotOf(t, s)

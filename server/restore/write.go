@@ -69,7 +69,7 @@ func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (d
 // writer appends entries in batches.
 type writer struct {
 	ctx   context.Context
-	log   drivers.Log // nil to only compute the end of the log
+	log   drivers.Log // if nil, nothing is written, and only the field end is computed
 	o     Options
 	end   drivers.End
 	batch []drivers.Entry

@@ -73,8 +73,8 @@ func (m *Maker) Open(ctx context.Context) (*etcdfile.Stream, error) {
 // ErrAltered means that a file differs from the data written to it.
 var ErrAltered = errors.New("snapshot: the file differs from what was written")
 
-// Take is like Open, but also verifies the file and returns its last revision. The snapshot's sha256 cannot detect a damaged file,
-// because it is computed while the file is read.
+// Take is like Open, but also reads the file back to verify it, and returns its last revision. The snapshot's sha256 is not enough: it
+// is computed from the file on disk, so it would match a damaged file too.
 func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _ error) {
 	f, err := m.makeUnlinked(ctx)
 	if err != nil {
