@@ -47,10 +47,10 @@ type Options struct {
 
 // The compactor's intervals. The first two are the same as in etcd.
 const (
-	revisionEvery = 5 * time.Minute // between compactions by revision
-	periodicEvery = time.Hour       // between compactions by time, unless the period is shorter
-	samples       = 10              // how often the revision is sampled per interval
-	garbageEvery  = time.Minute     // between checks for superseded entries that no compaction freed
+	revisionEvery = 5 * time.Minute // time between compactions in Revision mode
+	periodicEvery = time.Hour       // time between compactions in Periodic mode, unless Options.Period is shorter
+	samples       = 10              // number of times per compaction interval that the current revision is recorded
+	garbageEvery  = time.Minute     // time between checks for obsolete entries that can be deleted without a compaction
 	retryEvery    = 30 * time.Second
 )
 
@@ -58,17 +58,17 @@ const (
 type Compactor struct {
 	opts  Options
 	work  chan struct{}
-	hurry atomic.Int32 // the number of running Finish calls
+	hurry atomic.Int32 // number of running Finish calls; while it is positive, scrub does not pause
 }
 
 // New returns a compactor.
 func New(opts Options) *Compactor {
 	c := &Compactor{opts: opts, work: make(chan struct{}, 1)}
-	c.Compacted() // a crash may have interrupted a scrub
+	c.Compacted() // schedule a scrub at startup, because a crash may have interrupted the last one
 	return c
 }
 
-// Compacted tells the compactor that there is something to free.
+// Compacted tells the compactor that a compaction has freed entries. Run then deletes them.
 func (c *Compactor) Compacted() {
 	select {
 	case c.work <- struct{}{}:
@@ -169,7 +169,7 @@ func (c *Compactor) compact(ctx context.Context, seen *history) bool {
 	return true
 }
 
-// scrub runs Prune, with pauses so that it works at most a quarter of the time. It returns false if it must be retried.
+// scrub runs Prune, with pauses that limit the work to a quarter of the time. It returns false if Prune failed and must be retried.
 func (c *Compactor) scrub(ctx context.Context) bool {
 	start := time.Now()
 	last := start

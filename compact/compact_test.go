@@ -26,10 +26,10 @@ type fakeStore struct {
 	asked    []compaction
 	prunes   []time.Duration // the start time of each Prune
 	refuse   error           // the error that compactions return
-	slices   int             // the number of slices per Prune
-	work     time.Duration   // the duration of a slice
+	slices   int             // the number of steps that each Prune takes
+	work     time.Duration   // the duration of one step
 	pruneErr error
-	pruning  chan struct{} // a lock; waiting on a Mutex would stop the synctest clock
+	pruning  chan struct{} // serializes Prune calls; not a Mutex, because waiting on one would stop the synctest clock
 }
 
 type compaction struct {
@@ -153,7 +153,7 @@ func TestPeriodic(t *testing.T) {
 					want = append(want, compaction{period + time.Duration(i)*interval, 2 + 10*i})
 				}
 				got := s.seen()
-				// The first sample may be from before or after the first put.
+				// Accept revision 1 or 2 for the first compaction: Run may take its first sample before or after the first put.
 				if len(got) > 0 && got[0].rev <= 2 {
 					got[0].rev = 2
 				}
@@ -292,11 +292,11 @@ func TestFinishHurries(t *testing.T) {
 		c := New(Options{Store: s, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 		var scrub sync.WaitGroup
 		scrub.Go(func() { c.scrub(context.Background()) })
-		time.Sleep(40*time.Second + 500*time.Millisecond) // during the 11th slice
+		time.Sleep(40*time.Second + 500*time.Millisecond) // wake up during the scrub's 11th step
 		if err := c.Finish(t.Context()); err != nil {
 			t.Error(err)
 		}
-		// Expect the first 40 s, the scrub's other 90 slices, and the 100 slices of Finish.
+		// Expect the 40 s that have passed, 90 s for the rest of the scrub without pauses, and 100 s for Finish's own Prune.
 		if took := time.Since(s.start); took != (40+90+100)*time.Second {
 			t.Errorf("Finish was done after %v", took)
 		}
@@ -347,7 +347,7 @@ func TestHistory(t *testing.T) {
 						want = 100 + j
 					}
 				}
-				if i%3 == 0 { // skipping a call must not lose samples
+				if i%3 == 0 { // skip every third call of h.before; later results must still be correct
 					continue
 				}
 				if got := h.before(now); got != want {

@@ -24,7 +24,7 @@ type client struct {
 	mayFail bool  // the log could not be read
 	reading bool
 
-	asked, answered int  // requests for progress
+	asked, answered int  // counts of progress requests and of their responses
 	progressPending bool // a progress request must still be answered
 }
 
@@ -46,7 +46,7 @@ type watching struct {
 	past         bool  // started in the past
 	refused      bool  // started below the compact revision
 	compact      int64 // the compact revision at creation
-	prevScrubbed bool  // prev_kv was gone
+	prevScrubbed bool  // an event could not be encoded, because its previous value was scrubbed
 	ended        bool
 
 	notified bool // got a progress notification at the latest revision
@@ -84,7 +84,8 @@ func (c *client) step() {
 	}
 }
 
-// requestProgress sends a progress request. If there are watchers and none starts in the future, an answer is due once none lags.
+// requestProgress sends a progress request. The client expects a response if it has watchers and none starts at a future revision.
+// The response is due when all watchers have caught up.
 func (c *client) requestProgress() {
 	c.stream.RequestProgress()
 	c.asked++
@@ -192,7 +193,7 @@ func (c *client) fail(format string, args ...any) {
 	c.sim.t.Fatalf("with %d steps to go: "+format, append([]any{c.sim.steps}, args...)...)
 }
 
-// read is Stream.Next without the wait, and checks the responses. It reports whether the stream was ready.
+// read fetches and checks the stream's responses. Unlike Stream.Next, it does not wait. It reports whether the stream was ready.
 func (c *client) read() bool {
 	if c.reading {
 		return false
@@ -211,7 +212,8 @@ func (c *client) read() bool {
 		}
 		c.close()
 	}
-	// A watcher created after the progress request may delay the answer until the next response.
+	// Stop expecting a progress response if one arrived, no watcher is left, or a watcher starts at a future revision.
+	// Such a watcher, if created after the progress request, may delay the response.
 	if progresses(responses) || !c.watching() || c.ahead() {
 		c.progressPending = false
 	}
@@ -248,7 +250,7 @@ func (c *client) receive(r *Response) bool {
 	return true
 }
 
-// receiveAnswer checks that answers come in the order of the requests.
+// receiveAnswer checks a response to a create or cancel request. These responses must come in the order of the requests.
 func (c *client) receiveAnswer(r *Response) {
 	if len(c.answers) == 0 {
 		c.fail("unexpected answer %+v", r)
@@ -296,7 +298,7 @@ func (c *client) receiveCompacted(r *Response) {
 	c.sim.coverage["compacted"]++
 }
 
-// receiveEvents checks that r has the watcher's next events, and that its last revision is complete.
+// receiveEvents checks that r has the watcher's next events, including all events of the last revision in r.
 func (c *client) receiveEvents(r *Response) bool {
 	s, w := c.sim, c.known[r.ID]
 	if w == nil || w.ended || w.refused || r.PrevKV != w.PrevKV || r.Fragment != w.Fragment {
@@ -318,7 +320,7 @@ func (c *client) receiveEvents(r *Response) bool {
 		case !w.PrevKV || want.Kv.ModRevision <= w.compact:
 			want.PrevKv = nil // not requested, or compacted before the watch began
 		case want.PrevKv != nil && got.PrevKv == nil && want.Kv.ModRevision <= s.ix.Compact:
-			want.PrevKv = nil // compacted since
+			want.PrevKv = nil // compacted after the watch began
 			s.coverage["no prev_kv"]++
 		}
 		if !proto.Equal(got, want) {
@@ -420,7 +422,7 @@ func (c *client) finish() {
 	if len(c.answers) > 0 || len(c.known) != len(c.served) {
 		c.fail("%d answers are missing; got %d watchers, want %d", len(c.answers), len(c.known), len(c.served))
 	}
-	// The first Notify skips watchers that recently got events.
+	// Call Notify twice, because the first call skips watchers that recently got events.
 	for range 2 {
 		c.stream.Notify()
 		s.settle()

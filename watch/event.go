@@ -22,7 +22,7 @@ func (e *Event) withoutPrev() *Event {
 // cost estimates the event's size in memory.
 func (e *Event) cost() int { return len(e.Key) + len(e.Value) + 256 }
 
-// Fields of mvccpb.Event and of etcdserverpb.WatchResponse, wire types included.
+// Protobuf tags (field number and wire type) for the fields of mvccpb.Event and etcdserverpb.WatchResponse.
 const (
 	tagType   = 1<<3 | 0
 	tagKV     = 2<<3 | 2

@@ -4,8 +4,8 @@ import "github.com/keelson-io/keelson/sqllog/mvcc"
 
 // Guard decides whether a client may watch.
 type Guard interface {
-	// Permit returns an error if the index does not allow the client to watch. The client gets the error's text as the reason. Permit
-	// is called when the watcher is created, and after each change of users or roles.
+	// Permit returns an error if the users and roles in the index forbid the watch. The client gets the error's text as the reason.
+	// Permit is called when the watcher is created, and after each change of users or roles.
 	Permit(*mvcc.Index) error
 }
 
@@ -53,7 +53,7 @@ func (h *Hub) endDenied() {
 	h.denied = h.denied[:0]
 }
 
-// forbid ends a watcher after its pending events. Its id stays in use, as when a compaction cancels a watcher.
+// forbid ends a watcher that has lost its permission. Pending events are still sent. The id stays in use, as in Stream.compacted.
 func (s *Stream) forbid(w *watcher, why error, rev int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -98,8 +98,8 @@ type Hub struct {
 // scanBudget is how many events are checked for lagging watchers before Hub.mu is released.
 const scanBudget = 50_000
 
-// pause adds n to h.scanned. At scanBudget it briefly releases h.mu, so that a commit can publish its events. Call it only after one
-// watcher is handled and before the next.
+// pause keeps a long catch-up from blocking commits. It counts n more scanned events, and briefly releases h.mu when the count
+// reaches scanBudget. The caller must hold h.mu, and must not be in the middle of handling a watcher.
 func (h *Hub) pause(n int) {
 	if h.scanned += n; h.scanned < scanBudget {
 		return
@@ -252,7 +252,7 @@ func (h *Hub) Break(err error) {
 	}
 }
 
-// lag marks a watcher as lagging. The watcher has all events below revision next. mu must be held.
+// lag marks w as lagging. The second argument is the first revision that w still needs. h.mu must be held.
 func (h *Hub) lag(w *watcher, next int64) {
 	h.synced.remove(w)
 	w.next = next
@@ -349,7 +349,7 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 		for i, c := range changes {
 			events[i] = &Event{Event: c}
 		}
-		// These events may be incomplete if a compaction ran during the read.
+		// Cancel the watchers that a compaction has overtaken during the read, because some of their events may be missing.
 		group = h.dropCompacted(group, h.store.Index().Compact)
 		group = h.deliver(group, events)
 		return len(group) > 0
@@ -357,7 +357,7 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	if err != nil {
 		return err
 	}
-	// Check again: the read may have missed events that were scrubbed meanwhile.
+	// Check for a compaction once more. The read may have missed events that were deleted from the log meanwhile.
 	group = h.dropCompacted(group, h.store.Index().Compact)
 	h.mu.Lock()
 	defer h.mu.Unlock()

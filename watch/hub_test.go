@@ -131,7 +131,8 @@ func TestWatchAfterRead(t *testing.T) {
 	}
 }
 
-// scrubbedPrevKV returns a stream and its responses. The first has events whose prev_kv was scrubbed; the last reports progress.
+// scrubbedPrevKV returns a stream and its responses. The first response has events whose previous values are gone from the log.
+// The last one is a progress response.
 func scrubbedPrevKV(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Response) {
 	t.Helper()
 	s := h.NewStream()
@@ -140,7 +141,7 @@ func scrubbedPrevKV(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Resp
 	s.Watch(Request{ID: 2, Range: mvcc.NewRange([]byte("b"), nil), Progress: true})
 	next(t, s)
 	store.do(t, h, put("a"), put("a"), put("a"))
-	s.Notify() // the first call skips active watchers
+	s.Notify() // call twice, because the first call skips watchers that recently got events
 	s.Notify()
 	s.RequestProgress()
 	got := next(t, s)
@@ -182,7 +183,8 @@ func TestCompactedAfterIDReuse(t *testing.T) {
 	}
 }
 
-// Past events, from the ring or the log, have the current revision in their header. New events have their own revision.
+// A response with past events, from memory or from the log, has the current revision in its header.
+// A response with new events has the revision of those events.
 func TestHeaderOfThePast(t *testing.T) {
 	for _, recent := range []int{1, 1 << 20} {
 		store, h := newScriptedHub(Options{RecentBytes: recent})

@@ -42,7 +42,7 @@ func grow(t *testing.T, ix *mvcc.Index, n int) *mvcc.Index {
 	return ix
 }
 
-// A progress request arrives after the index is reloaded, but before Reloaded is called. It is answered without another commit.
+// A progress request arrives after the index is reloaded, but before Hub.Reloaded. The response must not wait for another commit.
 func TestProgressAfterReload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := new(indexed)
@@ -146,8 +146,8 @@ func TestBreak(t *testing.T) {
 	})
 }
 
-// A server reloads repeatedly, because another server scrubs entries that it has not read. Every watcher gets its events once and
-// in order, or learns that they were compacted. Progress is never ahead of events.
+// A server must reload its index repeatedly, because a second server deletes log entries before the first has read them. Every watcher
+// gets its events once and in order, or learns that they were compacted. A progress response is never ahead of the events.
 func TestWatchersAcrossReloads(t *testing.T) {
 	mem := memory.NewStore()
 	logger := slog.New(slog.NewTextHandler(io.Discard, nil))

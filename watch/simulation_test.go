@@ -44,7 +44,7 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 		Rand: rand.New(rand.NewPCG(seed, 1)), t: t, steps: 400, ix: mvcc.NewIndex(),
 		live: make(map[string]*mvccpb.KeyValue), coverage: make(map[string]int),
 	}
-	// The limits range from one byte to more than is ever needed.
+	// Choose random buffer limits, from one byte to more than the simulation ever needs.
 	s.roomy = s.IntN(3) == 0
 	opts := Options{RecentBytes: 1 + s.IntN(2)*s.IntN(6000), StreamBytes: 1 + s.IntN(3)*s.IntN(2000)}
 	if s.roomy {
@@ -206,7 +206,7 @@ func (s *simulation) commit() {
 	}
 }
 
-// txn returns a transaction of random puts and deletes. A deleted key may not exist.
+// txn returns a transaction of random puts and deletes. Some deletes name keys that do not exist.
 func (s *simulation) txn(rev int64) *pb.TxnRequest {
 	txn := &pb.TxnRequest{}
 	for _, k := range s.Perm(6)[:1+s.IntN(4)] {

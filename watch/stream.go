@@ -127,7 +127,7 @@ func (s *Stream) Watch(r Request) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	published := h.rev.Load()
-	// The client may have read a commit that is about to be published.
+	// Use the store's revision if it is ahead of the hub's. The client may already have read a commit that is not yet published.
 	rev := max(published, h.store.Index().Rev)
 	var w *watcher
 	err := r.permitted(h.store.Index())
@@ -141,7 +141,7 @@ func (s *Stream) Watch(r Request) {
 	h.stats.Watchers++
 	if r.Start > 0 && r.Start <= published {
 		w.next = r.Start
-		// Refuse a compacted revision even if the ring still has its events.
+		// Refuse a compacted start revision, even if h.recent still has its events.
 		if compact := h.store.Index().Compact; r.Start < compact {
 			s.compacted(w, compact)
 			return
@@ -353,8 +353,8 @@ func (s *Stream) drain() ([]Response, error) {
 	return out, nil
 }
 
-// responseBytes is a soft size limit: a larger response ends at the next revision boundary. The limit leaves room for previous
-// values within gRPC's default message limit of 4 MiB.
+// responseBytes is a soft limit on the size of a response. Once it is exceeded, the response ends after the current revision.
+// The limit leaves room for the prev_kv values within gRPC's default message limit of 4 MiB.
 const responseBytes = 1 << 20
 
 // responseEvents returns how many of the events go into the next response.
@@ -375,7 +375,7 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	defer s.mu.Unlock()
 	all := s.progress
 	if rev < s.sent {
-		// The client has already seen a revision that is about to be published.
+		// Delay the progress responses until the next Publish. The client has already seen a higher revision than rev.
 		s.hub.awaitingCommit = append(s.hub.awaitingCommit, s)
 		return out
 	}
@@ -407,9 +407,9 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	return out
 }
 
-// enqueue queues events for a watcher. If the stream is full, it returns false. Otherwise it queues all, even beyond StreamBytes.
-// header is the revision for the response header. As in etcd, past events get the revision that was current at their lookup. For
-// new events header is 0, and they get their own revision. Hub.mu must be held.
+// enqueue queues all the events for w, even if they exceed StreamBytes. If the stream is already full, it queues none and returns false.
+// header is the revision for the response header. For past events, pass the hub's current revision, as etcd does.
+// For new events, pass 0: the response then has the revision of its last event. Hub.mu must be held.
 func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -477,7 +477,7 @@ func (s *Stream) markSynced(w *watcher) {
 	s.signal()
 }
 
-// compacted ends a watcher whose events were compacted. As in etcd, its id stays in use, and the header has no revision.
+// compacted ends a watcher whose events were compacted. As in etcd, the watcher's id stays in use, and the response has revision 0.
 func (s *Stream) compacted(w *watcher, compact int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

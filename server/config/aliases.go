@@ -38,7 +38,7 @@ func aliases() []alias {
 	)
 }
 
-// aliasValue is the flag.Value of an alias. It only stores the text: if the current name is set too, the alias is ignored.
+// aliasValue is the flag.Value of an old flag name. It only stores the text. applyAliases uses it later, unless the new name is set.
 type aliasValue struct {
 	alias
 	isBool bool

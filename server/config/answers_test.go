@@ -73,7 +73,7 @@ func answers() []answer {
 		{"--pre-vote=perhaps", 2, `invalid boolean value "perhaps" for -pre-vote: parse error`},
 		{"--cors nowhere", 2, `invalid value "nowhere" for flag -cors: URL scheme must be http, https, unix, or unixs: nowhere`},
 
-		// etcd checks the initial cluster only for a member without data.
+		// The remaining errors come from VerifyBootstrap. etcd reports them only for a member without data.
 		{"--initial-cluster a=http://127.0.0.1:1", 1, `couldn't find local name "default" in the initial cluster configuration`},
 		{"--initial-cluster=", 1, `couldn't find local name "default" in the initial cluster configuration`},
 		{"--initial-cluster default", 1, "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: "},
@@ -110,9 +110,9 @@ func TestRefusesWhatEtcdRefuses(t *testing.T) {
 // TestRefusesMore covers invalid command lines that etcd's validation accepts.
 func TestRefusesMore(t *testing.T) {
 	for _, c := range []struct{ args, says string }{
-		// etcd panics.
+		// etcd panics on an unknown log level.
 		{"--log-level foo", `unrecognized level: "foo"`},
-		// etcd keeps 300,000,000,000 revisions.
+		// etcd converts "5m" to nanoseconds, and so keeps 300,000,000,000 revisions.
 		{"--auto-compaction-mode revision --auto-compaction-retention 5m", `error parsing CompactionRetention: "5m" is not a number of revisions`},
 		{"--auto-compaction-mode revision --auto-compaction-retention -5", `error parsing CompactionRetention: "-5" is not a number of revisions`},
 		{"--auto-compaction-retention -5m", "error parsing CompactionRetention: -5m0s is negative"},
@@ -122,7 +122,7 @@ func TestRefusesMore(t *testing.T) {
 		// etcd ignores a password in an endpoint. With a request timeout of 0, etcd retries forever.
 		{"--discovery-endpoints http://me:s3cret@127.0.0.1:1 --discovery-token t", "--discovery-endpoints must not contain a user name or a password: use --discovery-user and --discovery-password"},
 		{"--discovery-endpoints 127.0.0.1:1 --discovery-token t --discovery-request-timeout 0", "--discovery-request-timeout must be >0 (set to 0s)"},
-		// etcd fails only when it opens the listeners.
+		// etcd detects these errors only later, when it opens the listeners.
 		{"--listen-client-http-urls http://localhost:2379", "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url http://localhost:2379"},
 		{"--listen-peer-urls https://127.0.0.1:1", "cannot listen on TLS for https://127.0.0.1:1: KeyFile and CertFile are not presented"},
 		{"--peer-cert-allowed-cn a --peer-cert-allowed-hostname b", `AllowedCNs and AllowedHostnames are mutually exclusive (cns=["a"], hostnames=["b"])`},

@@ -18,7 +18,7 @@ type Discovery struct {
 	Token string
 	// Endpoints are the client URLs of the discovery service.
 	Endpoints []string
-	// Fallback is "exit". Validate refuses "proxy".
+	// Fallback says what to do if discovery fails. Only "exit" is supported; Validate refuses "proxy".
 	Fallback string
 
 	// DialTimeout is the timeout for the login. RequestTimeout is the timeout for every other request.
@@ -145,7 +145,7 @@ func (o *Options) discoveryDefaults() {
 	}
 }
 
-// validateDiscovery runs after the other bootstrap checks. Its errors omit the endpoints, which may contain passwords.
+// validateDiscovery checks the discovery options, after the other bootstrap checks. Errors omit the endpoints, which may hold passwords.
 func (o *Options) validateDiscovery() error {
 	d := &o.Discovery
 	if (d.Token != "") != (len(d.Endpoints) > 0) {

@@ -87,7 +87,7 @@ func (doc document) read(o *Options) error {
 	return nil
 }
 
-// value decodes the value of key and stores it in the variable that into points to. It does nothing if key is missing or null.
+// value decodes the value of key, as readValue does. It does nothing if key is missing or null.
 func (doc document) value(key string, into any) error {
 	raw, ok := doc[key]
 	if !ok || string(raw) == "null" {
@@ -96,7 +96,7 @@ func (doc document) value(key string, into any) error {
 	return readValue(key, raw, into)
 }
 
-// readValue decodes raw and stores it in the variable that into points to. An error names the key and the expected format.
+// readValue decodes raw like json.Unmarshal, but also accepts durations such as "5s". An error names the key and the expected format.
 func readValue(key string, raw json.RawMessage, into any) error {
 	if d, ok := into.(*time.Duration); ok && raw[0] == '"' {
 		var text string
@@ -126,7 +126,7 @@ func readValue(key string, raw json.RawMessage, into any) error {
 	return fmt.Errorf("%s: expected %s, but found %s", key, expected(wrong.Type), found(wrong.Value))
 }
 
-// textOf describes the string format that the value of key must have. It is for the error about a mapping or a list in its place.
+// textOf describes the string format that key requires. readValue puts it in the error if the file has a mapping or a list instead.
 func textOf(key string, into any) string {
 	switch into.(type) {
 	case *URLs, *List:

@@ -47,8 +47,8 @@ func environ(list []string) map[string]string {
 	return env
 }
 
-// parseEnviron sets flags from environment variables. An empty variable sets nothing, but still conflicts with its flag.
-// Warnings omit the values, which may be passwords.
+// parseEnviron sets flags from environment variables. Setting both a flag and its variable is an error, even if the variable is empty.
+// Otherwise an empty variable is ignored. Warnings omit the values, which may be passwords.
 //
 // Unknown ETCD_ variables cause a warning, as in etcd.
 // Unknown KEELSON_ variables do not: Kubernetes sets some in every pod if a Service is named keelson.
@@ -150,8 +150,8 @@ func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Wa
 			warnings = append(warnings, Warning{old, "ignored: a flag or a variable that begins with " + ownPrefix + " overrides it"})
 			continue
 		}
-		// Skip validation if the options are already invalid: this variable would get the blame.
-		// Also skip it if there is a backup schedule. Validate then checks all options later.
+		// Validate the new value here only if the options were valid before. Otherwise an earlier error would be blamed on this variable.
+		// With a backup schedule, leave the check to Validate, which runs after all variables are read.
 		validate := !strict && f.options.validateOwn() == nil
 		why := f.set(name, env[old])
 		if why == nil && validate {

@@ -156,7 +156,8 @@ func (doc document) applyAliases() ([]Warning, error) {
 	return warnings, nil
 }
 
-// skipPeerSAN moves the old top-level key into peer-transport-security. No other key has changed its section.
+// skipPeerSAN moves the value of experimental-peer-skip-client-san-verification into the section peer-transport-security.
+// It is the only old key whose replacement is in a different section.
 func (doc document) skipPeerSAN(value json.RawMessage) error {
 	section := map[string]json.RawMessage{"skip-client-san-verification": value}
 	var own map[string]json.RawMessage

@@ -29,7 +29,7 @@ type gate struct {
 	on    bool
 }
 
-// knownGates returns the gates of etcd 3.7. Most control etcd internals and have no effect here: see inert.
+// knownGates returns the feature gates of etcd 3.7. Most control etcd internals and have no effect in Keelson; see Gates.inert.
 func knownGates() []gate {
 	return []gate{
 		{allAlpha, alpha, false},
@@ -116,7 +116,7 @@ func (g Gates) Set(list string) error {
 	return nil
 }
 
-// spread applies AllAlpha and AllBeta to the unset gates of their stage.
+// spread copies the value of AllAlpha, if given, to every unset alpha gate. It does the same for AllBeta and the beta gates.
 func (g Gates) spread(given map[string]bool) {
 	for all, stage := range map[string]stage{allAlpha: alpha, allBeta: beta} {
 		on, ok := given[all]

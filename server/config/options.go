@@ -31,7 +31,7 @@ type Options struct {
 	// SnapshotDir holds snapshots while they are sent. By default they are under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
 
-	// HistoryRetention is how long old values are kept despite compaction, for the history and rewind commands. etcd lacks it.
+	// HistoryRetention is how long old values are kept despite compaction, for the history and rewind commands. Only Keelson has it.
 	HistoryRetention time.Duration `json:"history-retention"`
 
 	// BackupSchedule is a crontab(5) schedule; empty means no backups. The Backup options exist only in Keelson.
@@ -47,7 +47,8 @@ type Options struct {
 	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
 	// BackupS3CAFile holds additional CAs that verify the S3 server.
 	BackupS3CAFile string `json:"backup-s3-trusted-ca-file"`
-	// The newest BackupKeep backups are retained, and so is every backup up to the age BackupKeepFor. If both are 0, all stay.
+	// BackupKeep is how many of the newest backups to keep. Backups up to the age BackupKeepFor are kept too.
+	// If both fields are 0, no backup is deleted.
 	BackupKeep    int           `json:"backup-keep"`
 	BackupKeepFor time.Duration `json:"backup-keep-for"`
 
@@ -68,7 +69,7 @@ type Options struct {
 	InitialCluster string `json:"initial-cluster"`
 	// ClusterState is ClusterStateNew to create a cluster, or ClusterStateExisting to join one.
 	ClusterState string `json:"initial-cluster-state"`
-	// InitialClusterToken distinguishes clusters that have the same members. The IDs derive from it.
+	// InitialClusterToken distinguishes clusters that have the same members. The member IDs and the cluster ID derive from it.
 	InitialClusterToken string `json:"initial-cluster-token"`
 	// StrictReconfigCheck refuses membership changes that would leave the cluster without a quorum.
 	StrictReconfigCheck bool `json:"strict-reconfig-check"`
@@ -162,7 +163,7 @@ type Options struct {
 	Metrics string `json:"metrics"`
 	// Logger must be "zap", the name of etcd's logger. It has no effect.
 	Logger string `json:"logger"`
-	// LogLevel is parsed by Level.
+	// LogLevel is the lowest level that is logged, such as "info". The method Level parses it.
 	LogLevel string `json:"log-level"`
 	// LogFormat is LogJSON or LogConsole.
 	LogFormat string `json:"log-format"`
@@ -184,7 +185,7 @@ type TLS struct {
 	// ClientCertFile and ClientKeyFile are used for outgoing connections. They default to CertFile and KeyFile.
 	ClientCertFile string `json:"client-cert-file"`
 	ClientKeyFile  string `json:"client-key-file"`
-	// ClientCertAuth requires a client certificate signed by a CA in TrustedCAFile. Setting TrustedCAFile implies it.
+	// ClientCertAuth requires a client certificate signed by a CA in TrustedCAFile. Setting only TrustedCAFile has the same effect.
 	ClientCertAuth bool   `json:"client-cert-auth"`
 	TrustedCAFile  string `json:"trusted-ca-file"`
 	// CRLFile lists certificates that are no longer valid.
@@ -335,7 +336,7 @@ func (o *Options) EnsureDefaults() {
 	}
 }
 
-// raftTimeoutFloor is the minimum timeout between members. Shorter values are raised to it, as in etcd.
+// raftTimeoutFloor is the minimum of RaftReadTimeout and RaftWriteTimeout. EnsureDefaults raises shorter values to it, as etcd does.
 const raftTimeoutFloor = 5 * time.Second
 
 func setDefault[T comparable](field *T, value T) {

@@ -56,7 +56,7 @@ func redacted(name string, v flag.Value) any {
 	return v.String()
 }
 
-// ShownArguments returns args without secrets. Anyone can read the command line at /debug/vars and /debug/pprof/cmdline.
+// ShownArguments returns args with secrets masked, because anyone can read the command line at /debug/vars and /debug/pprof/cmdline.
 func ShownArguments(args []string) []string {
 	out := slices.Clone(args)
 	next := false

@@ -10,7 +10,7 @@ type tlsSide struct {
 	name   string // "client" or "peer", as in the names of most flags
 	prefix string // "" or "peer-", for flags such as --auto-tls and --peer-auto-tls
 	cn     string // name of the option that sets AllowedCNs
-	plain  string // the schemes without TLS, as etcd calls them
+	plain  string // the name of the plaintext schemes in etcd's warnings
 }
 
 // tlsAdvice warns about options that protect less than their names suggest. It uses etcd's message if there is one.
@@ -50,7 +50,8 @@ func (s tlsSide) unused() []Warning {
 // authentication warns if the server accepts more client certificates than the options suggest.
 func (s tlsSide) authentication() []Warning {
 	auth, ca := s.prefix+"client-cert-auth", s.prefix+"trusted-ca-file"
-	// With self-signed certificates, members verify no peers. The server logs that when it creates the certificates.
+	// Treat self-signed peer TLS as unauthenticated: members then do not verify each other's certificates.
+	// The server logs this fact when it creates the certificates.
 	selfSigned := s.name == "peer" && s.tls.AutoTLS && s.tls.Empty()
 	if slices.ContainsFunc(slices.Concat(s.urls, s.more), secure) && !selfSigned {
 		switch {

@@ -127,7 +127,8 @@ func (q question) expect(t *testing.T, resp *http.Response) {
 	}
 }
 
-// same reports whether body matches q.says. It ignores the JSON field "header" of gateway responses, and line order in others.
+// same reports whether body matches q.says. In gateway responses it ignores the content of the JSON field "header".
+// In other responses it ignores the order of the lines.
 func (q question) same(body string) bool {
 	var got, want map[string]any
 	switch {

@@ -61,8 +61,8 @@ func (a *API) mayConnect(r *http.Request) bool {
 	return err == nil && strings.EqualFold(u.Host, r.Host)
 }
 
-// bearer returns the token from a cookie or from the protocol list "Bearer, TOKEN". Browsers cannot set other headers.
-// found reports whether the protocol list starts with "Bearer".
+// bearer returns the auth token from the cookie "token", or else from the header "Sec-WebSocket-Protocol: Bearer, TOKEN".
+// Browsers cannot set other headers on a WebSocket. The second result reports whether that header starts with "Bearer".
 func bearer(r *http.Request) (token string, found bool) {
 	if cookie, err := r.Cookie("token"); err == nil {
 		token = cookie.Value
@@ -101,7 +101,7 @@ func (l *lineWriter) WriteHeader(int)     {}
 // Flush has nothing to do, but without it the gateway refuses to stream.
 func (l *lineWriter) Flush() {}
 
-// Write never returns an error. Otherwise the gateway would log an error for each client that disconnects.
+// Write sends each complete line. It never returns an error, because the gateway would log one for each client that disconnects.
 func (l *lineWriter) Write(p []byte) (int, error) {
 	size := len(p)
 	for {

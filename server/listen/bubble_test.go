@@ -12,7 +12,7 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// bubble is a connection of type shared, for use inside synctest.Test. The test plays the role of gRPC's transport.
+// bubble wraps a *shared connection for use inside synctest.Test. The test plays both the client and gRPC's transport.
 type bubble struct {
 	*shared
 	client *http2.Framer
@@ -76,7 +76,7 @@ func TestNoGoroutineLeak(t *testing.T) {
 }
 
 // TestFirstAnswerKeepsToSettings prepares a response before the client's SETTINGS are acknowledged.
-// The response must still announce the smaller HPACK table.
+// The SETTINGS reduce the HPACK table size to 0, and the response must still announce that new size.
 func TestFirstAnswerKeepsToSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("x")) })
@@ -190,7 +190,7 @@ func TestUnreadWindowUpdates(t *testing.T) {
 			if b.client.WriteData(1, false, []byte("x")) != nil {
 				return // disconnected
 			}
-			synctest.Wait() // the handler has read it
+			synctest.Wait() // wait until the handler has read this byte
 		}
 		b.mu.Lock()
 		defer b.mu.Unlock()

@@ -43,7 +43,7 @@ func (c *conn) Close() error {
 	return err
 }
 
-// fill reads one chunk and appends it to the slice at. It stores the result in c.replay and returns it.
+// fill reads one chunk from the connection and appends it to the given slice. It stores the result in c.replay and returns it.
 func (c *conn) fill(at []byte) ([]byte, error) {
 	buf := make([]byte, sniffChunk)
 	n, err := c.Conn.Read(buf)

@@ -36,7 +36,7 @@ func (o TLSOptions) clientConfig(files tlsFiles, unverified bool) (*tls.Config, 
 		if err != nil {
 			return nil, err
 		}
-		// Unlike Certificates, this sends the certificate even if the server does not list its CA.
+		// Use a callback, so that the certificate is always sent. With config.Certificates, Go omits it unless the server lists its CA.
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	}
 	var err error

@@ -4,7 +4,7 @@
 // whether it uses TLS, and which HTTP version. Detection has a timeout and its own goroutine, so a silent client delays nobody.
 //
 // net/http serves HTTP/1.1. gRPC's transport serves HTTP/2, because it is faster.
-// Reverse proxies mix gRPC calls and other requests on one connection. The type shared passes the latter to the http.Handler.
+// Reverse proxies mix gRPC calls and other requests on one connection. shared.go passes the non-gRPC requests to the http.Handler.
 //
 // TLS files, including CAs and the revocation list, are reloaded when they change.
 // If the new files are unusable, for example half written, the old ones stay in use.

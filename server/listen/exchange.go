@@ -20,7 +20,7 @@ import (
 // maxUnread bounds the buffered part of a request body. gRPC's transport never grants a stream a larger window.
 const maxUnread = 16 << 20
 
-// minUpdate is how many body bytes are read before a window update is sent. After a tiny read, an update would be larger than the data.
+// minUpdate is how many body bytes the handler reads before a window update is sent. This avoids an update for every tiny read.
 // The value is far below the smallest stream window, so it never blocks the client.
 const minUpdate = 4 << 10
 
@@ -144,8 +144,9 @@ func (r *exchange) serve(req *http.Request) {
 	}
 }
 
-// Clients finish sending a small body even after the response. Some clients report a stream reset as an error, although the
-// response is complete. So if at most restBytes of the body are missing, the server waits up to restTime for them.
+// restBytes and restTime limit the wait for the rest of a request body after the response is complete. If at most restBytes are
+// missing, the server waits up to restTime before it resets the stream. Clients finish sending a small body even after the
+// response, and some would report the reset as an error.
 const (
 	restBytes = 32 << 10
 	restTime  = time.Second
@@ -255,7 +256,7 @@ func (r *exchange) receive(h header, payload []byte) error {
 	s := r.s
 	s.mu.Lock()
 	if s.draining && len(payload) > 0 {
-		s.add(windowFrame(0, len(payload))) // gRPC's transport has stopped, and sends no more window updates
+		s.add(windowFrame(0, len(payload))) // refill the connection's window here, because gRPC's transport has stopped
 	}
 	late, full := r.bodyEnded, len(r.unread)+len(data) > maxUnread
 	ends, announced := h.flags.Has(http2.FlagDataEndStream), r.length >= 0

@@ -33,7 +33,7 @@ const (
 type inbound struct {
 	skip   int    // remaining bytes of a frame that is passed through
 	held   []byte // the beginning of a frame that needs inspection
-	want   int    // length that held must reach before parsing continues
+	want   int    // parsing continues when len(held) reaches this value
 	ready  []byte // what the transport reads next
 	mixed  bool   // the client has sent a request that is not gRPC
 	newest uint32 // highest stream that a HEADERS frame has opened
@@ -46,7 +46,7 @@ type inbound struct {
 	plain []byte
 }
 
-// Read is called by gRPC's transport. It returns the client's frames, except those that s handles alone.
+// Read is called by gRPC's transport. It returns the client's frames, except non-gRPC headers and other frames that s consumes.
 func (s *shared) Read(p []byte) (int, error) {
 	in := &s.in
 	for len(in.ready) == 0 {
@@ -98,7 +98,7 @@ func (s *shared) readEnded() {
 	}
 }
 
-// demux processes the frames in b. The prefix b[:same] passes to gRPC's transport unchanged.
+// demux processes the client's frames in b. It returns the number of leading bytes that pass to gRPC's transport unchanged.
 // From the first changed or removed frame on, demux appends the bytes for the transport to in.ready.
 func (s *shared) demux(b []byte) (same int, err error) {
 	in := &s.in
@@ -344,7 +344,7 @@ func blockOf(frames []byte) ([]byte, error) {
 	}
 	rest := frames[frameHeader+h.length:]
 	if len(rest) > 0 {
-		block = bytes.Clone(block) // appending to it would overwrite the next frames
+		block = bytes.Clone(block) // copy first, because the appends below would otherwise overwrite the next frames
 	}
 	for len(rest) > 0 {
 		n := frameHeader + headerOf(rest).length

@@ -41,7 +41,7 @@ func (l *Listener) Addr() net.Addr { return l.socket.Addr() }
 
 // URL returns where a client on this machine reaches the listener.
 func (l *Listener) URL() url.URL {
-	u := url.URL{Scheme: "unix", Opaque: "//" + l.Addr().String()} // etcd's client takes the path without escapes
+	u := url.URL{Scheme: "unix", Opaque: "//" + l.Addr().String()} // Opaque avoids escaping the path; etcd's client does not unescape it
 	if a, ok := l.Addr().(*net.TCPAddr); ok {
 		if a.IP.IsUnspecified() {
 			a = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: a.Port}
@@ -155,7 +155,7 @@ func removeStale(path string) error {
 		conn.Close()
 		return fmt.Errorf("%s: %w", path, syscall.EADDRINUSE)
 	case !errors.Is(err, syscall.ECONNREFUSED):
-		// The server may be alive: its backlog is full, or we lack permission.
+		// Keep the socket file, because a server may still use it. The dial also fails if the backlog is full or permission is denied.
 		return err
 	}
 	return os.Remove(path)

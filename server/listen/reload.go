@@ -138,7 +138,8 @@ type stamp struct {
 	seen time.Time
 }
 
-// settling covers the granularity of file times. Two writes within this period may have the same modification time.
+// settling is how old a file's modification time must be before stamp.same trusts it.
+// File times are coarse, so two writes within this period may get the same modification time.
 const settling = time.Second
 
 // same reports whether the file is certainly unchanged since the older stamp b.

@@ -17,7 +17,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 	o := a.options()
 	o.TrustedCAFile, o.CRLFile, o.Log = a.file("ca.crt"), a.file("crl"), slog.New(slog.NewTextHandler(&log, nil))
 	a.revoke(o.CRLFile)
-	// With two CAs, a truncated file still contains one complete certificate.
+	// Put two CAs in the file, so that it can be truncated and still contain one complete certificate.
 	authorities := append(content(t, a.file("ca.crt")), content(t, other.file("ca.crt"))...)
 	if err := os.WriteFile(o.TrustedCAFile, authorities, 0o600); err != nil {
 		t.Fatal(err)

@@ -130,14 +130,14 @@ func unlessStopped(err error) error {
 func (s *Server) webServer() *http.Server {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
-	// This package terminates TLS, so net/http sees unencrypted HTTP/2.
+	// Allow unencrypted HTTP/2. This package decrypts TLS itself, so net/http sees every connection as unencrypted.
 	protocols.SetUnencryptedHTTP2(true)
 	return &http.Server{
 		Handler:           restoreTLS(s.o.HTTP),
 		ReadHeaderTimeout: s.o.FirstRequestTimeout,
 		Protocols:         protocols,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: int(min(s.o.MaxConcurrentStreams, math.MaxInt32))},
-		ErrorLog:          log.New(io.Discard, "", 0), // these errors are caused by clients
+		ErrorLog:          log.New(io.Discard, "", 0), // discard net/http's error log, because clients cause these errors
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, c)
 		},
@@ -146,7 +146,7 @@ func (s *Server) webServer() *http.Server {
 
 type connKey struct{}
 
-// restoreTLS sets Request.TLS. net/http cannot, because it did not do the handshake.
+// restoreTLS wraps a handler to set Request.TLS. net/http leaves that field nil, because this package does the handshake.
 func restoreTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connKey{}).(*conn); ok && c.state != nil {
@@ -171,7 +171,7 @@ func (s *Server) stop(web *http.Server) {
 		}
 	})
 	if s.o.GRPC != nil {
-		// GracefulStop waits for streams, which may have no end; Stop interrupts it.
+		// Call Stop after StopTimeout to interrupt GracefulStop, which could otherwise wait forever for open streams.
 		cancelAbort := context.AfterFunc(ctx, func() {
 			s.abortRequests()
 			s.o.GRPC.Stop()

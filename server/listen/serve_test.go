@@ -338,7 +338,7 @@ func TestIdleGRPC(t *testing.T) {
 	framer := http2.NewFramer(conn, conn)
 	io.WriteString(conn, http2.ClientPreface)
 	framer.WriteSettings()
-	// sniff sends empty SETTINGS first. The gRPC server sends its own SETTINGS and an ack once it has the connection.
+	// Wait for a SETTINGS ack, which shows that the gRPC server has the connection. The earlier, empty SETTINGS come from sniff.
 	acks := 0
 	for acks < 1 {
 		frame, err := framer.ReadFrame()

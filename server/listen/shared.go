@@ -71,7 +71,7 @@ type sharedOptions struct {
 	maxRequests uint32
 	// answerPings hides the client's PINGs from the transport, which disconnects clients that ping too often.
 	answerPings bool
-	// After the transport closes the connection, requests may continue for linger or until stopDeadline ends.
+	// linger is how long requests may continue after gRPC's transport calls Close. They are aborted earlier if stopDeadline ends.
 	linger       time.Duration
 	stopDeadline context.Context
 }
@@ -123,7 +123,7 @@ func (s *shared) Write(p []byte) (int, error) {
 			return 0, net.ErrClosed
 		}
 		var now []byte
-		if !answered { // take turns, because responses may be endless
+		if !answered { // alternate between queued frames and p, so that endless HTTP responses cannot starve gRPC
 			now = s.due()
 		}
 		if answered = len(now) > 0; !answered {
@@ -195,7 +195,8 @@ func (s *shared) split() []byte {
 	return now
 }
 
-// allowed returns the prefix of p that may be written now, and accounts for it as written. p holds frames of gRPC's transport.
+// allowed returns the prefix of p that may be written now. p holds frames of gRPC's transport.
+// The caller must write the result, because the send window and the other state in s are already updated for it.
 func (s *shared) allowed(p []byte) []byte {
 	for i := 0; i < len(p); {
 		if s.left > 0 {
@@ -307,7 +308,7 @@ func (s *shared) apply(settings []byte) {
 			}
 			s.initial = int64(value)
 		case http2.SettingHeaderTableSize:
-			s.table = min(s.table, value) // the transport's HPACK encoder never grows its table again
+			s.table = min(s.table, value) // keep the smallest size, as the HPACK encoder of gRPC's transport does
 		}
 	}
 }
@@ -329,7 +330,7 @@ func (s *shared) Close() error {
 		return net.ErrClosed
 	}
 	s.draining = true
-	for _, settings := range s.settings { // the transport will not acknowledge them now
+	for _, settings := range s.settings { // apply the pending SETTINGS now, because the transport will never acknowledge them
 		s.apply(settings)
 	}
 	s.settings = nil

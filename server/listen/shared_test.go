@@ -187,7 +187,8 @@ func (w *wire) answer() http2.Frame {
 	}
 }
 
-// TestSharedWindow checks that gRPC and HTTP together respect the client's window. The client refills it late and in small steps.
+// TestSharedWindow checks that gRPC and HTTP responses together stay within the client's flow-control window.
+// The client sends its window updates late and in small steps.
 func TestSharedWindow(t *testing.T) {
 	const size = 300_000
 	listeners := open(t, Options{}, "http://127.0.0.1:0")

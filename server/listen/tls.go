@@ -90,7 +90,7 @@ func (o TLSOptions) serverConfig(files tlsFiles) (*tls.Config, error) {
 	config.NextProtos = []string{"h2", "http/1.1"}
 	if o.verifiesClients() {
 		config.ClientAuth = tls.RequireAndVerifyClientCert
-		// With a session ticket, a client could reconnect even if the reloaded files reject its certificate.
+		// Disable session tickets. A ticket would let a client reconnect even after the reloaded files reject its certificate.
 		config.SessionTicketsDisabled = true
 	}
 	if config.ClientCAs, err = files.authorities(x509.ExtKeyUsageClientAuth); err != nil {

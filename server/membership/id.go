@@ -40,7 +40,7 @@ func AddedMemberID(peerURLs []string, at time.Time) ID {
 	return MemberID(peerURLs, strconv.FormatInt(at.Unix(), 10))
 }
 
-// ClusterID returns the first eight bytes of the SHA-1 of the sorted founder IDs. Later membership changes do not affect it.
+// ClusterID returns the first eight bytes of the SHA-1 of the initial members' sorted IDs. Later membership changes do not affect it.
 func ClusterID(founders []ID) ID {
 	var b []byte
 	for _, id := range slices.Sorted(slices.Values(founders)) {

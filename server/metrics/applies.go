@@ -55,7 +55,7 @@ func operation(request any) string {
 // outcomes holds separate latency histograms for successes and failures.
 type outcomes struct{ succeeded, failed *histogram }
 
-// newOutcomes uses etcd's buckets for apply and range durations.
+// newOutcomes returns empty histograms with the buckets that etcd uses for its apply and range duration metrics.
 func newOutcomes() *outcomes {
 	return &outcomes{newSeconds(100*time.Microsecond, 20), newSeconds(100*time.Microsecond, 20)}
 }

@@ -19,7 +19,7 @@ import (
 // method holds the counters of one gRPC method.
 type method struct {
 	service, name string
-	kind          string // grpc_type
+	kind          string // value of the label grpc_type
 
 	started  atomic.Uint64
 	handled  [codeCount]atomic.Uint64
@@ -27,7 +27,7 @@ type method struct {
 	sent     atomic.Uint64
 
 	answered, refused *histogram           // for etcd_server_request_duration_seconds; nil if that metric omits the method
-	duration          *histogram           // successful calls, if the method has its own metric
+	duration          *histogram           // latency of successful calls; nil unless the method has its own metric
 	ranges            *outcomes            // only for KV.Range
 	handling          prometheus.Histogram // with --metrics=extensive
 }
@@ -147,7 +147,7 @@ func (c calls) failures(methods []string) (n uint64) {
 func (c calls) pending(methods ...string) float64 {
 	var n float64
 	for _, name := range methods {
-		// Load handled before started, so that the difference is never negative.
+		// Read the count of finished calls before the count of started calls, so that the difference is never negative.
 		handled := c[name].total()
 		n += float64(c[name].started.Load() - handled)
 	}

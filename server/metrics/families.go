@@ -131,7 +131,7 @@ func (m *Metrics) storage(f *set, s Sources) {
 		return func() float64 {
 			total, inUse, err := s.Size(context.Background())
 			if err != nil {
-				return 0 // the health checks report storage failures
+				return 0 // ignore the error; the health checks report storage failures
 			}
 			return float64(pick(total, inUse))
 		}

@@ -72,7 +72,7 @@ func shapes(t *testing.T, text io.Reader, into map[string]*shape) {
 	}
 }
 
-// rare returns the metrics that etcd exports only after events that this test does not cause.
+// rare returns the metrics that may be missing from etcd's output. They appear only after events that this test does not cause.
 func rare() map[string]bool {
 	names := map[string]bool{}
 	for _, name := range []string{
