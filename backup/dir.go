@@ -39,7 +39,8 @@ const (
 // The directory is created and checked later, by List and Put.
 func NewWriteDir(path string) *Dir { return &Dir{path: path, puts: true} }
 
-// OpenDir creates the directory and checks that it is writable. It creates no parent: a missing one may be an unmounted disk.
+// OpenDir creates the directory and checks that it is writable.
+// It does not create parent directories, because a missing parent may mean that a disk is not mounted.
 func OpenDir(path string) (*Dir, error) {
 	d := NewWriteDir(path)
 	return d, d.ready()
@@ -66,7 +67,7 @@ func (d *Dir) ready() error {
 // String implements Target.
 func (d *Dir) String() string { return filepath.Clean(d.path) + string(filepath.Separator) }
 
-// Put implements Target. It locks the incomplete file, so Sweep can tell it from a file left by a crash.
+// Put implements Target. It locks the file while writing, so that Sweep does not mistake the file for the leftover of a crash.
 func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 	if err := d.ready(); err != nil {
 		return err
@@ -207,7 +208,7 @@ func removeUnlocked(path string, lock func(*os.File) error) error {
 	case err != nil:
 		return &fs.PathError{Op: "lock, to see whether it is being written,", Path: path, Err: err}
 	}
-	// The writer may have finished and renamed the file in the meantime.
+	// A missing file is not an error: the writer may have finished and renamed it in the meantime.
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

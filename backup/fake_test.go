@@ -104,7 +104,7 @@ func (f *fake) has() []string {
 	return slices.Sorted(maps.Keys(f.files))
 }
 
-// with adds a backup of the cluster for each time.
+// with adds one backup of the cluster for each timestamp in times.
 func (f *fake) with(cluster uint64, times ...string) *fake {
 	if f.files == nil {
 		f.files = map[string][]byte{}

@@ -52,7 +52,7 @@ type Maker struct {
 	Progress func()
 }
 
-// Sweep removes incomplete backups. Call it before checking free space, because they may be as large as a full backup.
+// Sweep removes incomplete backups. Call it before checking free space, because an incomplete backup may be as large as a full one.
 func (m *Maker) Sweep(ctx context.Context) error { return cause(ctx, m.Target.Sweep(ctx, m.Cluster)) }
 
 // Make stores a snapshot, verifies it and applies the retention policy. It does not close the snapshot.
@@ -69,8 +69,8 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	return made, nil
 }
 
-// discard removes a corrupt or unreadable backup, so that it is not mistaken for the newest good one.
-// A backup whose verification was cancelled stays. It is complete, and another server may have verified it by now (invariant 2).
+// discard removes a corrupt or unreadable backup, so that it is not mistaken for the newest good one. If the verification was only
+// cancelled, the backup stays: it is complete, and another server may have verified it by now (invariant 2 in doc.go).
 func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	if ctx.Err() != nil && !errors.Is(why, ErrAltered) {
 		return nil

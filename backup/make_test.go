@@ -163,7 +163,8 @@ func TestKeepNotAltered(t *testing.T) {
 	}
 }
 
-// TestOfAnotherStore checks that backups with a higher revision stay. They may come from another cluster or from before a data loss.
+// TestOfAnotherStore checks that retention keeps backups with a higher revision than the new backup.
+// They may come from another cluster or from before a data loss.
 func TestOfAnotherStore(t *testing.T) {
 	f := (&fake{}).with(7, "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z")
 	before := f.has()

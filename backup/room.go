@@ -51,15 +51,16 @@ type Places struct {
 	Stores []string
 }
 
-// Room checks the free space for a snapshot of this size and its backup. A disk that also holds live data needs a margin too.
+// Room checks that there is free space for a snapshot of this size and for its backup.
+// If either is on a disk with live data, that disk also needs a margin for the server's own writes.
 func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
 
 // marginAtLeast is the minimum margin. Even with little data, a busy server's write-ahead log and Raft log grow during a backup.
 const marginAtLeast = 256 << 20
 
-// margin returns the space reserved for the server's own writes during a backup. A backup reads or writes the data four times.
-// If it does so at 100 MB/s, a quarter of the snapshot's size lets the server write 6 MB/s meanwhile.
-// A much larger margin would refuse backups that fit.
+// margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size.
+// A backup reads or writes the data four times. If that runs at 100 MB/s, the margin lets the server write 6 MB/s meanwhile.
+// With a much larger margin, Room would refuse backups that fit.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
 func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {
@@ -99,7 +100,7 @@ func diskOf(dir string) (disk, error) {
 	// Use floats, because an unlimited file system may report counts that overflow an integer.
 	d := disk{free: float64(fs.Bavail) * float64(unit(&fs))}
 	if fs.Blocks == 0 {
-		d.free = math.Inf(1) // the file system reports no size
+		d.free = math.Inf(1) // treat a file system that reports no size as unlimited
 	}
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
 		d.id = uint64(stat.Dev)

@@ -120,7 +120,7 @@ func TestDirNoRoom(t *testing.T) {
 	}
 }
 
-// TestRoomOfOneDisk uses the real file system.
+// TestRoomOfOneDisk checks Room with two directories on the same real file system.
 func TestRoomOfOneDisk(t *testing.T) {
 	dir := t.TempDir()
 	d, err := diskOf(dir)
@@ -131,7 +131,7 @@ func TestRoomOfOneDisk(t *testing.T) {
 	if err := os.Mkdir(below, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	// Add a large margin, because other processes change the free space.
+	// Ask for far more than is free, because other processes may change the free space during the test.
 	part := int64(d.free/2) + 1<<40
 	if err := Room(Need{dir, part}, Need{below, part}); !errors.Is(err, ErrNoRoom) {
 		t.Errorf("Room returned %v, want ErrNoRoom", err)

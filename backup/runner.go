@@ -97,7 +97,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// probe logs whether a follower can use the target, since it may become the leader. A leader skips this: r.step lists the target.
+// probe logs whether this server can use the target, so that a follower's problem shows before it becomes the leader.
+// On the leader probe does nothing, because r.step lists the target anyway.
 func (r *Runner) probe(ctx context.Context) {
 	if r.o.Leads() {
 		return
@@ -128,7 +129,7 @@ func (r *Runner) step(ctx context.Context) time.Duration {
 			return pause
 		}
 	}
-	// Another server may have made the backup already.
+	// List the target again, because another server may have made the backup already.
 	if err := r.refresh(ctx); err != nil {
 		return r.failed(ctx, err, "the backups that there are could not be listed")
 	}
@@ -142,7 +143,7 @@ func (r *Runner) step(ctx context.Context) time.Duration {
 	return r.untilDue()
 }
 
-// untilDue returns the time until the next backup, at most poll. It returns 0 if a backup is due.
+// untilDue returns the time until the next backup, capped at the poll interval. It returns 0 if a backup is due.
 func (r *Runner) untilDue() time.Duration {
 	now := r.now()
 	b, ok := r.last(now)
@@ -208,7 +209,7 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 	r.update(func(s *Stats) { s.fail(now) })
 	pause := min(maxPause, firstPause<<min(r.fails, 16))
 	r.fails++
-	// Reset the backoff when the next backup is due.
+	// If the next backup is due before the pause ends, retry at that time and reset the backoff.
 	if next := r.o.Schedule.Next(now); !next.IsZero() && next.Sub(now) < pause {
 		pause, r.fails = next.Sub(now), 0
 	}

@@ -159,7 +159,8 @@ func TestInvalidBackupIsIgnored(t *testing.T) {
 	}
 }
 
-// TestVouchLater checks that reading an unreadable backup is retried. Meanwhile it is not the last good backup, and no new one is made.
+// TestVouchLater checks that the Runner retries the verification of a backup that it cannot read.
+// Until the read succeeds, the Runner must not report that backup as good, and must not make a new one.
 func TestVouchLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var away atomic.Bool
@@ -437,7 +438,7 @@ func zeros(n int64) io.Reader { return bytes.NewReader(make([]byte, n)) }
 // TestTrickling checks that a slow transfer is aborted only below minRate.
 func TestTrickling(t *testing.T) {
 	for _, c := range []struct {
-		bytes     int64 // in ten seconds
+		bytes     int64 // bytes that the target reads every ten seconds
 		successes uint64
 	}{{100, 0}, {10 * minRate, 1}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -517,7 +518,8 @@ func TestSlowSnapshot(t *testing.T) {
 	})
 }
 
-// TestClockJumps checks that a forward jump triggers a backup. After a jump back, that backup must not delay the schedule.
+// TestClockJumps checks that a forward jump of the clock triggers a backup.
+// After the clock jumps back, that backup is dated in the future, and must not delay the next backups.
 func TestClockJumps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), func(o *Options) { o.Keep = Keep{Count: 3} })
@@ -542,7 +544,7 @@ func TestClockJumps(t *testing.T) {
 	})
 }
 
-// TestMissingDir checks that a missing directory is reported, and gets a backup once it is back.
+// TestMissingDir checks that backups fail while the target's parent directory is missing, and succeed once it exists.
 func TestMissingDir(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		above := filepath.Join(t.TempDir(), "mounted")

@@ -95,7 +95,8 @@ func (s *S3) with(do func(*minio.Client) error) error {
 	return nil
 }
 
-// Put implements Target. A large backup is uploaded in parts, with one part in memory. The backup is visible once all are stored.
+// Put implements Target. A large backup is uploaded in parts, and only one part is in memory at a time.
+// The backup becomes visible when all parts are stored.
 func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 	key := s.o.Prefix + b.Name()
 	o := minio.PutObjectOptions{ContentType: "application/octet-stream", SendContentMd5: s.takesMD5()}
@@ -191,7 +192,7 @@ func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error
 		var errs []error
 		for u := range c.ListIncompleteUploads(ctx, s.o.Bucket, s.o.Prefix+clusterPrefix(cluster)+"-", false) {
 			if minio.ToErrorResponse(u.Err).Code == minio.NotImplemented {
-				break // this store cannot list incomplete uploads
+				break // this S3 server cannot list incomplete uploads
 			}
 			if u.Err != nil {
 				return errors.Join(append(errs, u.Err)...)

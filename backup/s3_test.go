@@ -46,7 +46,7 @@ func TestS3Silent(t *testing.T) {
 			io.WriteString(w, `<ListBucketResult></ListBucketResult>`)
 			return
 		}
-		// net/http notices a disconnect only after the body is read.
+		// Read the body first. Until then, net/http does not notice that the client has disconnected.
 		io.Copy(io.Discard, r.Body)
 		<-r.Context().Done()
 	}))

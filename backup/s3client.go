@@ -45,7 +45,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.Scheme != "http" && u.Scheme != "https" {
 		return nil, errors.New("backup: the bucket's endpoint must be a URL such as https://host:port")
 	}
-	// minio recognizes the endpoints of Amazon and Google only in lower case.
+	// Convert the host to lower case. Otherwise minio does not recognize the endpoints of Amazon and Google.
 	return &url.URL{Scheme: u.Scheme, Host: strings.ToLower(u.Host)}, nil
 }
 
@@ -97,7 +97,7 @@ func (t *trust) transport() (http.RoundTripper, error) {
 	return next, nil
 }
 
-// tries is the number of attempts for a request with a temporary error.
+// tries is the maximum number of attempts for a request that fails with a temporary error.
 const tries = 3
 
 // client returns a client that uses the current credentials and CAs.
@@ -141,7 +141,7 @@ func (s *S3) credentials() (*credentials.Credentials, error) {
 	case s.namesRole():
 		return credentials.NewIAM(""), nil
 	case isAmazon(s.endpoint) && !strings.EqualFold(env("AWS_EC2_METADATA_DISABLED"), "true"):
-		// AWS's tools read this variable, but minio does not. So pass its value explicitly.
+		// Pass AWS_EC2_METADATA_SERVICE_ENDPOINT explicitly. AWS's tools read this variable, but minio does not.
 		return credentials.NewIAM(strings.TrimRight(env("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")), nil
 	}
 	return nil, missing

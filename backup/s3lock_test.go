@@ -29,7 +29,7 @@ func TestMakeRefused(t *testing.T) {
 	}
 }
 
-// TestRefusedByLock uses the messages of Amazon, MinIO, Google and Ceph. A missing permission is not a lock.
+// TestRefusedByLock checks that the lock errors of Amazon, MinIO, Google and Ceph are recognized. A missing permission is not a lock.
 func TestRefusedByLock(t *testing.T) {
 	for _, c := range []struct {
 		code, message string

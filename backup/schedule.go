@@ -37,7 +37,7 @@ func ParseSchedule(text string) (Schedule, error) {
 		break
 	}
 	if every, ok := strings.CutPrefix(rest, "@every "); ok {
-		// Package cron would silently round a shorter interval up to a second.
+		// Reject intervals below one second. Package cron would silently round them up to a second.
 		if d, err := time.ParseDuration(every); err == nil && d < time.Second {
 			return Schedule{}, fmt.Errorf("schedule %q: the interval is less than a second", text)
 		}
@@ -69,7 +69,7 @@ func (s Schedule) Next(t time.Time) time.Time {
 	}
 	t = t.Round(0).In(s.zone)
 	next := s.spec.Next(t)
-	// Compute the time again without daylight saving, to find a skipped run.
+	// Package cron omits a run whose time daylight saving skips. To find such a run, evaluate the schedule again in UTC.
 	wall := wallClock(t)
 	for range 2 {
 		if wall = s.spec.Next(wall); wall.IsZero() {

@@ -112,7 +112,7 @@ func (r *Runner) Collect(out chan<- prometheus.Metric) {
 			gauge(d.duration, s.Took.Seconds())
 		}
 	}
-	// A former leader's result is stale, and would hide the current leader's result.
+	// Only the leader exports its last result. A former leader's result is stale, and would hide the current leader's result.
 	if !s.Tried.IsZero() && r.o.Leads() {
 		gauge(d.success, boolValue(!s.Failed))
 	}

@@ -28,7 +28,7 @@ var (
 	ErrAltered = errors.New("backup: the stored backup differs from the snapshot that was sent")
 	// ErrShort means that a snapshot was shorter than its Size.
 	ErrShort = errors.New("backup: the snapshot ended early")
-	// ErrFutureBackups means that some backups have a higher revision or a future time. They are retained.
+	// ErrFutureBackups means that some backups have a higher revision than the new backup, or a future time. They are retained.
 	// A higher revision occurs after a restore, or if two clusters with the same ID share a target.
 	ErrFutureBackups = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this place too, or the clock was wrong")
 	// ErrLocked means that a lock, a retention period or a legal hold prevents the removal of a backup.

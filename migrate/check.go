@@ -25,7 +25,7 @@ type Comparison struct {
 	// Current and Compact are the current and the compact revision of the store, which was the migration's target.
 	Current int64 `json:"store_revision"`
 	Compact int64 `json:"store_compact_revision"`
-	// Renewed is true if the store assigned new revisions, as a running target does. Only values are compared then.
+	// Renewed is true if the keys got new revisions, as in a migration to a running server. Only values are compared then.
 	Renewed bool `json:"renewed"`
 
 	// Equal counts the keys that arrived with the same value. Changed counts the keys that arrived, but whose value was since
@@ -40,7 +40,7 @@ type Comparison struct {
 	// Unknown lists the keys that are absent from the store, or were created later with another value. They either never arrived
 	// or were deleted since.
 	Unknown []string `json:"unknown"`
-	// Hidden is like Unknown, for keys that a damaged index of the source hides. Older Keelson versions missed these keys.
+	// Hidden is like Unknown, but lists keys that a damaged SQL index of the source lacks. Older Keelson versions did not copy them.
 	Hidden []string `json:"hidden"`
 	// Extra are the keys that the store had and the source did not.
 	Extra []string `json:"extra"`
@@ -108,8 +108,8 @@ const (
 	recreated         // created later with the same value
 )
 
-// compare compares the source with the store's state at the source's last revision. hidden holds the revisions that the source's
-// indexes lack.
+// compare compares the source (from) with the state that the store (to) had at the source's last revision.
+// The map hidden holds the revisions that are missing from the source's SQL indexes.
 func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool) (Comparison, error) {
 	s := comparer{
 		Comparison: Comparison{Revision: from.Meta().Revision, Current: to.Meta().Revision, Compact: to.Meta().Compact,
@@ -134,7 +134,8 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 	for _, c := range s.keys {
 		counts[c.found]++
 	}
-	// If most matching values have other revisions, the store has assigned its own revisions.
+	// Detect whether the migration gave the keys new revisions. The main sign is that most matching values have other revisions.
+	// In that case read the store again, and compare only values.
 	s.Renewed = s.Current < s.Revision || counts[shifted] > 0 && counts[equal] <= counts[shifted] || counts[equal] == 0 && counts[different]+counts[recreated] > 0
 	if s.Renewed {
 		if err := s.read(ctx, to); err != nil {
@@ -197,8 +198,8 @@ func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) 
 	}
 }
 
-// matchValue processes a row of a store that assigned new revisions. Any put shows that the key arrived. The key is equal if one
-// put has the source's value.
+// matchValue updates c.found from a row of a store that assigned new revisions. Any put shows that the key was copied.
+// The key counts as equal if at least one put has the source's value.
 func (c *sourceKey) matchValue(row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	switch {
 	case row.Tombstone || c.found == equal:

@@ -52,8 +52,8 @@ func storeFile(t *testing.T, compact, current int64, puts ...put) (path string) 
 	return path
 }
 
-// TestCheck compares a source with stores that have changed since. The source's indexes hide two of its three keys. Check must
-// judge by the state at the migration, and must not guess if that state is compacted.
+// TestCheck compares a source with stores that have changed since the migration. The source's SQL indexes lack two of its three keys.
+// Check must use each store's state at the time of the migration, and must not guess if that state is compacted.
 func TestCheck(t *testing.T) {
 	source := unindexed(t) // /a, /b and /c at revisions 3, 4 and 5
 	a, b, c := put{3, 3, "/a", "a"}, put{4, 4, "/b", "b"}, put{5, 5, "/c", "c"}

@@ -64,7 +64,7 @@ func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File
 		}
 		c.Rows++
 		c.Bytes += int64(len(row.KeyValue))
-		if !row.Tombstone || row.Main > meta.Compact { // a tombstone at the compact revision is for watches only
+		if !row.Tombstone || row.Main > meta.Compact { // skip a tombstone at the compact revision: only watches need it
 			if row.Main == last {
 				c.shared++
 			}

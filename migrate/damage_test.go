@@ -30,7 +30,7 @@ func run(t *testing.T, path string, statements ...string) {
 	}
 }
 
-// unindexed creates a table with three keys. The indexes on name contain only one of them.
+// unindexed creates a damaged kine table with three keys. The SQL indexes on the column "name" contain only the key /a.
 func unindexed(t *testing.T) (path string) {
 	t.Helper()
 	path = fill(t, []kine.Change{{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 5}, {ID: 3, Name: "/a", Created: true, Value: []byte("a")}})

@@ -40,7 +40,7 @@ type endpointTarget struct {
 	*migration
 	existingKeys int64           // number of keys before the migration
 	changedTTLs  map[int64]int64 // by lease ID: the target's TTL, if it differs from the source's. The user has been told.
-	keeper       *leaseKeeper    // started by write, stopped at the end of prove
+	keeper       *leaseKeeper    // started by t.write, stopped at the end of t.prove
 }
 
 func (t *endpointTarget) dial(ctx context.Context) (*etcdclient.Conn, error) {
@@ -57,7 +57,7 @@ func (t *endpointTarget) vacant(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	// kine sends no cluster ID. It cannot be a target, because it accepts only the transactions of Kubernetes.
+	// Refuse a kine server, because it accepts only the transactions of Kubernetes. It is recognized by its missing cluster ID.
 	if s, err := pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{}); err == nil && s.GetHeader().GetClusterId() == 0 {
 		return fmt.Errorf("%v is a kine server, which cannot be the target: %s", t.To, kineAdvice)
 	}
@@ -198,8 +198,8 @@ func differences(want, got map[int64]int64) string {
 	return strings.Join(texts, ", ")
 }
 
-// grant creates the leases before any key is written, and reports TTLs that the target changed. It asks for no confirmation. A
-// migration to a running server always loses some data, so the caller has already set Options.Accept.
+// grant creates the leases before any key is written. If the target grants another TTL, grant reports this loss and continues.
+// The caller has already accepted losses: every migration to a running server loses some data, and so requires Options.Accept.
 func (t *endpointTarget) grant(ctx context.Context, conn *etcdclient.Conn, c *Content) error {
 	reported := t.changedTTLs
 	t.changedTTLs = map[int64]int64{}
@@ -261,7 +261,7 @@ func (w *txns) add(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: kv.Key}}})
 	} else {
 		put := &pb.PutRequest{Key: kv.Key, Value: kv.Value}
-		if _, ok := w.leases[kv.Lease]; ok { // the lease of an old version may be gone
+		if _, ok := w.leases[kv.Lease]; ok { // attach only a lease that still exists; an old version's lease may have ended
 			put.Lease = kv.Lease
 		}
 		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// renewTick is how often to look for leases that need a renewal. It must be below a third of the shortest TTL (that TTL is 1 s).
+	// renewTick is how often to look for leases that need a renewal. It must be below a third of 1 s, the shortest possible TTL.
 	renewTick = 100 * time.Millisecond
 	// renewBatch is the number of keep-alives sent before the answers are read. It is small, so that neither side blocks.
 	renewBatch = 100
@@ -47,8 +47,8 @@ func keepAlive(ctx context.Context, conn *etcdclient.Conn) *leaseKeeper {
 	return k
 }
 
-// stop closes the stream and the connection. The error names the first lease that ended, and the failure of the last renewal. It
-// matters only if the migration has failed.
+// stop closes the stream and the connection. It returns an error if a lease has ended (naming the first one) or if the last renewal
+// failed. Callers use this error only to explain a failed migration.
 func (k *leaseKeeper) stop() error {
 	k.cancel()
 	return errors.Join(k.group.Wait(), k.conn.Close())

@@ -213,7 +213,8 @@ func read(t *testing.T, path string) (rows []kine.Change) {
 	return rows
 }
 
-// TestVersions checks that versions are counted, from 2 if earlier changes are compacted. APIRow keeps its stored version.
+// TestVersions checks the key versions that the conversion from kine computes. A key whose earlier changes are compacted starts at
+// version 2. The row kineconv.APIRow keeps the version that is stored in its value.
 func TestVersions(t *testing.T) {
 	path := fill(t, []kine.Change{
 		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 10},

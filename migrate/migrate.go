@@ -284,7 +284,7 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 }
 
 func (t *keelsonTarget) prove(ctx context.Context, _ *etcdfile.File, c *Content) (Proof, error) {
-	t.IgnoreWAL = true // no server has run on the target yet
+	t.IgnoreWAL = true // read only the database: it has all the data, because no server has run on the target yet
 	proof, err := t.proveLossless(ctx, c)
 	proof.HashKV = t.restored.Hash
 	return proof, err

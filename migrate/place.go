@@ -163,7 +163,7 @@ func detect(path string) (Place, error) {
 			return Place{}, noPlace("%s has both Keelson's %s and etcd's %s: move one of them away", path, keelsonFile, etcdDatabase)
 		case err == nil:
 			p.Kind = kind
-		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR): // Keelson has a file where etcd has a directory
+		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR): // ENOTDIR: Keelson's member/snap is a file
 			return Place{}, err
 		}
 	}

@@ -56,7 +56,7 @@ func (t *snapshotTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 	return syncdir.Sync(filepath.Dir(t.To.Where))
 }
 
-// copy writes the rows of f to a new file. It omits the rows that an unfinished compaction would remove.
+// copy writes the rows of f to a new file. If the source has an unfinished compaction, the copy omits the compacted rows.
 func (t *snapshotTarget) copy(ctx context.Context, path string, f *etcdfile.File, c *Content) error {
 	return writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		var n int64

@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestMemberRefused checks that IgnoreWAL is required if other members or a separate Raft log may have newer data. The member list
-// reveals this, or the sqlite.Mark that the Raft driver stored with the last batch.
+// TestMemberRefused checks that IgnoreWAL is required if other members or a separate Raft log may have newer data.
+// Run detects such a source by its member list, or by the sqlite.Mark that the Raft driver stored with the last batch.
 func TestMemberRefused(t *testing.T) {
 	f, err := etcdfile.Open(smallFile(t, etcdfile.Meta{Compact: -1}), etcdfile.Options{})
 	if err != nil {

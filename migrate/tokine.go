@@ -32,7 +32,7 @@ type toKine struct {
 
 	compact int64 // the source's compact revision
 	shift   int64 // added to each revision by renumbering
-	last    int64 // the last id
+	last    int64 // the id of the last row that was added
 	keys    map[string]kineRow
 }
 
@@ -46,7 +46,7 @@ func newToKine(c *Content, add func(*kine.Change) error) *toKine {
 	return &toKine{add: add, leases: c.leases, compact: c.Compact, last: 1, keys: map[string]kineRow{}}
 }
 
-// all adds all changes of f. The caller must first add the row of the compact revision; see targetCompact.
+// all converts every change in f and passes it to k.add. The caller must first add kine's compact_rev_key row; see targetCompact.
 func (k *toKine) all(f *etcdfile.File, each func() error) error {
 	for row, err := range f.Rows() {
 		if err == nil {
@@ -212,7 +212,7 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 // prove compares the table's rows with the written rows, and the table's events with the source's events.
 func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error) {
 	proof := Proof{Of: "all rows: revisions, keys, values and seconds to live", Source: t.sum.digest()}
-	t.sum.keys = nil // already counted; free the memory before a second map is built
+	t.sum.keys = nil // proof.Source has the key count, so free this map before a second one is built
 	at, err := t.To.source()
 	if err != nil {
 		return proof, err

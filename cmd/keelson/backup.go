@@ -63,7 +63,7 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	defineS3(f, o)
 	keep := f.server
 	if c.list {
-		keep = f.own // list removes no backups, so it ignores these flags' environment variables. Another program may have set them.
+		keep = f.own // "backup list" removes nothing, so ignore the retention variables. Another program may have set them.
 	}
 	keep("--backup-keep N", "keep the newest N backups", &o.BackupKeep)
 	keep("--backup-keep-for DURATION", "keep every backup that is not older than this", &o.BackupKeepFor)

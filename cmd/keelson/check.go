@@ -66,7 +66,7 @@ func (p *program) parseCheck(args []string) (*checkCommand, error) {
 		return nil, err
 	}
 	if f.given("data-dir") && !f.given("datastore") {
-		o.Datastore = "" // the flag overrides a datastore from the environment
+		o.Datastore = "" // --data-dir overrides a datastore from the environment
 		if !f.given("datastore-password-file") {
 			o.DatastorePasswordFile = ""
 		}

@@ -71,7 +71,7 @@ func TestClientTarget(t *testing.T) {
 	}
 }
 
-// TestClientConnect checks that the first working endpoint is used, TCP or Unix. If all fail, the error names each.
+// TestClientConnect checks that the first working endpoint is used, TCP or Unix. If all fail, the error must name every endpoint.
 func TestClientConnect(t *testing.T) {
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 // decoderName is the helper program that knows the Kubernetes types. See cmd/keelson-kube.
 const decoderName = "keelson-kube"
 
-// decoder formats values. It sends Kubernetes protobuf values to the helper, if that is installed. One helper process decodes all
-// values.
+// decoder formats values. It sends Kubernetes protobuf values to the helper program keelson-kube, if that is installed.
+// One helper process decodes all values.
 type decoder struct {
 	path    string        // the helper's executable; empty if the helper is missing or keeps failing
 	timeout time.Duration // how long to wait for each answer
@@ -88,7 +88,7 @@ func (d *decoder) decode(ctx context.Context, value []byte) (string, error) {
 		d.crashes = 0
 		return text, err
 	}
-	// The next call restarts the helper.
+	// The helper has crashed or hangs, so stop it. The next call restarts it, unless it has failed maxCrashes times in a row.
 	d.close()
 	if d.crashes++; d.crashes == maxCrashes {
 		d.path = ""
@@ -113,7 +113,7 @@ func (d *decoder) start(ctx context.Context) error {
 	return nil
 }
 
-// errNotDecoded means that the helper does not know the type.
+// errNotDecoded means that keelson-kube answered with an error, for example because it does not know the value's type.
 var errNotDecoded = errors.New("not decoded")
 
 // maxAnswer limits the size of the helper's answer.

@@ -35,19 +35,20 @@ func (p *program) flags(usage string) *flags {
 	return f
 }
 
-// own defines flags that have no environment variables. syntax names them, as in "-n, --name VALUE". text is their line in the help;
-// an empty text hides them. The argument to holds one pointer per name, and its last pointer also serves any remaining names. The
-// values that the pointers refer to are the defaults.
+// own defines flags that have no environment variables. Its parameters are:
+//   - syntax: the flags' names, as in "-n, --name VALUE".
+//   - text: their description in the help. An empty text hides the flags.
+//   - to: one pointer per name, to a variable that holds the default. Any further names share the last pointer.
 func (f *flags) own(syntax, text string, to ...any) { f.define(nil, syntax, text, to) }
 
-// client is like own, but also reads etcdctl's environment variables.
+// client defines flags as f.own does, and also reads their values from etcdctl's environment variables.
 func (f *flags) client(syntax, text string, to ...any) {
 	f.define(func(name string) []string {
 		return []string{"ETCDCTL_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))}
 	}, syntax, text, to)
 }
 
-// server is like own, but also reads the server's environment variables.
+// server defines flags as f.own does, and also reads their values from the server's environment variables.
 func (f *flags) server(syntax, text string, to ...any) { f.define(config.Variables, syntax, text, to) }
 
 func (f *flags) define(variables func(flag string) []string, syntax, text string, to []any) {
@@ -115,8 +116,8 @@ func (f *flags) environError() error {
 	return errors.Join(errs...)
 }
 
-// overrides reports whether the flag name takes precedence over the flag other. The command line wins over the environment. Between
-// two environment variables, the higher rank wins.
+// overrides reports whether the first flag takes precedence over the second. The command line wins over the environment.
+// Between two environment variables, the higher rank wins: KEELSON_X over ETCD_X.
 func (f *flags) overrides(name, other string) bool {
 	if f.given(name) || f.given(other) {
 		return !f.given(other)

@@ -14,8 +14,8 @@ import (
 // JSON lines.
 func logGRPC(logger *slog.Logger) { grpclog.SetLoggerV2(grpcLog{logger}) }
 
-// grpcLog logs gRPC's messages at lower levels than gRPC asks for. gRPC logs a warning for each client that disconnects, and the
-// gateway logs an error for a client's mistake.
+// grpcLog lowers the level of gRPC's messages, because they report ordinary events. For example, gRPC logs a warning for each client
+// that disconnects, and the gateway logs an error for a client's mistake.
 type grpcLog struct{ *slog.Logger }
 
 func (g grpcLog) Info(...any)                    {}

@@ -257,7 +257,7 @@ func (c *historyCommand) print(text string) error {
 	return err
 }
 
-// buffer retains the last --limit texts for flush. Without a limit it prints text at once.
+// buffer stores text until flush prints it. With --limit N it keeps only the last N texts. Without a limit it prints text at once.
 func (c *historyCommand) buffer(text string) error {
 	if c.limit == 0 {
 		return c.print(text)

@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// TestLineDiff checks that applying the diff to the old text yields the new text. It also uses patch, if installed.
+// TestLineDiff checks that applying the diff to the old text yields the new text. It repeats the check with patch(1), if installed.
 func TestLineDiff(t *testing.T) {
 	patch, err := exec.LookPath("patch")
 	hasPatch := err == nil
@@ -267,7 +267,8 @@ func TestControlsEscaped(t *testing.T) {
 	}
 }
 
-// TestJSONObject checks that large numbers and duplicate fields are preserved. A removed value must differ from an empty value.
+// TestJSONObject checks that the JSON output preserves large numbers and duplicate fields.
+// The output must also distinguish an empty value from a value that was removed from the log.
 func TestJSONObject(t *testing.T) {
 	c := &historyCommand{values: new(decoder)}
 	for value, want := range map[string]string{

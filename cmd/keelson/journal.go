@@ -44,7 +44,7 @@ type journalWriter struct {
 }
 
 func (w journalWriter) Write(line []byte) (int, error) {
-	// A newline would end the field. slog's handlers already escape newlines inside a message.
+	// Remove newlines, which would end the MESSAGE field. slog's handlers already escape newlines inside a message.
 	text := bytes.ReplaceAll(bytes.TrimRight(line, "\n"), []byte("\n"), []byte(" "))
 	message := fmt.Appendf(nil, "PRIORITY=%d\nSYSLOG_IDENTIFIER=keelson\nMESSAGE=%s\n", w.priority, text)
 	if _, err := w.conn.Write(message); err != nil {

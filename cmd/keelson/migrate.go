@@ -140,8 +140,8 @@ func (c *migrateCommand) parsePlaces() (err error) {
 	return nil
 }
 
-// resolveCredentials assigns passwords to the databases and users. A target without client flags inherits those of the source. It
-// does not inherit ETCDCTL_USER, which may be meant for another server.
+// resolveCredentials assigns passwords to the databases and users. A target without client flags inherits the source's client flags.
+// The target never inherits ETCDCTL_USER, because that user may be meant for another server.
 func (c *migrateCommand) resolveCredentials() (err error) {
 	o := &c.opts
 	insecure := o.Client.InsecureSkipTLSVerify
@@ -179,7 +179,8 @@ func (c *migrateCommand) resolveCredentials() (err error) {
 	return nil
 }
 
-// withPassword returns NAME:PASSWORD. The password comes from user or from file; the argument password is the fallback.
+// withPassword returns NAME:PASSWORD for user, which has the form NAME or NAME:PASSWORD.
+// A missing password is read from file. If no file is given, the parameter password is used.
 func withPassword(user, file, password string) (string, error) {
 	name, inline, hasInline := strings.Cut(user, ":")
 	switch {

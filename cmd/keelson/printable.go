@@ -50,7 +50,8 @@ func printable(name string) string {
 	return fmt.Sprintf("%q", name)
 }
 
-// binaryKey returns key if it is not printable, and nil otherwise. A JSON string cannot hold arbitrary bytes.
+// binaryKey returns the value for the JSON field key_base64: key if it is not printable, and nil otherwise.
+// The field exists because a JSON string cannot hold arbitrary bytes.
 func binaryKey(key []byte) []byte {
 	if printableText(string(key)) {
 		return nil

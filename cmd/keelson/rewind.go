@@ -226,8 +226,8 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	}
 }
 
-// request builds the request for the keys' earlier state. With --namespace the server filters keys by substring, because other
-// namespaces may have very many keys. The method run drops the keys that match the substring but are outside the namespace.
+// request builds the request for the keys' earlier state. With --namespace it asks the server to filter keys by substring, because
+// other namespaces may have very many keys. The filter is not exact, so c.run drops the matches that are outside the namespace.
 func (c *rewindCommand) request(keys *historypb.Range) *historypb.RewoundRequest {
 	r := &historypb.RewoundRequest{Keys: keys, Except: c.except.ranges(), To: c.to}
 	if c.namespace != "" {
@@ -291,8 +291,8 @@ func inNamespace(prefix, key, namespace string) bool {
 	return len(parts) == 4 && parts[2] == namespace
 }
 
-// order sorts owners before their dependents, so that Kubernetes controllers see no orphans during the rewind. Namespaces come
-// first, generated objects and deletions last. Keys of the same rank stay in order.
+// order sorts the steps so that Kubernetes controllers never see an object without its owner. Namespaces come first. Objects that
+// controllers create (such as pods) come after other objects, and deletions come last. Steps of the same rank keep their order.
 func (p *rewindPlan) order(prefix string) {
 	rank := func(s *rewindStep) int {
 		resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(string(s.key.Key), prefix), "/"), "/")
@@ -389,7 +389,7 @@ func explainTxn(err error) error {
 // txnBytes limits the size of a transaction. It is below the default of --max-request-bytes.
 const txnBytes = 1 << 20
 
-// chunk returns how many steps fit into one transaction, starting at index from.
+// chunk returns how many steps of c.plan.steps[from:] fit into the next transaction.
 func (c *rewindCommand) chunk(from int) (n int) {
 	bytes := 0
 	for from+n < len(c.plan.steps) && n < c.ops {

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// rewindServer is a fake server at revision 400. It answers a rewind request with its field keys, as the state at revision 309.
+// rewindServer is a fake server at revision 400. It answers a rewind request with revision 309 and the entries of rewindServer.keys.
 type rewindServer struct {
 	pb.UnimplementedMaintenanceServer
 	pb.UnimplementedKVServer
@@ -30,7 +30,7 @@ type rewindServer struct {
 	mu      sync.Mutex
 	asked   *historypb.RewoundRequest
 	txns    int
-	refused int // the number of the transaction to refuse, or 0
+	refused int // which transaction to refuse, counted from 1; 0 means none
 }
 
 func (s *rewindServer) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {

@@ -52,7 +52,7 @@ func (p *program) snapshotSave(ctx context.Context, args []string) error {
 	}
 	s, err := c.run(ctx, p)
 	if err != nil {
-		// Check the clock, not ctx.Err: the server has the same deadline and may end the stream first.
+		// Detect the timeout by the clock. The server has the same deadline, and may end the stream before ctx.Err is set.
 		if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
 			err = fmt.Errorf("--command-timeout has passed: %w", err)
 		}
@@ -142,7 +142,7 @@ func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdcli
 	return s, syncdir.Sync(filepath.Dir(to.path))
 }
 
-// checkRevision refuses a snapshot older than the acknowledged revision. The download has already verified the sha256.
+// checkRevision refuses a snapshot older than the acknowledged revision. It skips the sha256, which the download has already verified.
 func checkRevision(file *os.File, acknowledged int64) error {
 	f, err := etcdfile.FromFile(file, etcdfile.Options{SkipHash: true})
 	if err != nil {
@@ -173,7 +173,7 @@ func createPart(path string) (*os.File, error) {
 	}
 }
 
-// lockPart locks file and reports whether it still has its name. The previous lock holder may have renamed or removed it.
+// lockPart locks file and reports whether its path still refers to it. The previous lock holder may have renamed or removed the file.
 func lockPart(file *os.File) (hasName bool, err error) {
 	switch err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
 	case errors.Is(err, syscall.EWOULDBLOCK):

@@ -247,7 +247,7 @@ func TestSnapshotRestore(t *testing.T) {
 			t.Errorf("unexpected result: %+v", o)
 		}
 	}
-	// The default directory is the same as etcdutl's.
+	// Without --data-dir, the data go to NAME.etcd, as with etcdutl.
 	t.Chdir(t.TempDir())
 	if o := run(t, nil, "snapshot", "restore", path, "--name", "here"); o.code != 0 {
 		t.Errorf("got %+v, want exit code 0", o)

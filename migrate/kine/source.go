@@ -46,7 +46,7 @@ func Describe(dialect Dialect, source string) string {
 		return DescribeURL(source)
 	}
 	config, err := mysql.ParseDSN(source)
-	// If the password contains a delimiter, parts of it may end up in other fields.
+	// Hide a DSN that was parsed wrongly. If the password contains a delimiter, parts of the password may end up in other fields.
 	if err != nil || strings.Contains(config.Addr+config.DBName, "@") {
 		return "a database"
 	}
