@@ -33,11 +33,11 @@ import (
 
 // Config describes a server. Exactly one of Dir, Postgres and Memory must be set.
 type Config struct {
-	// Dir is the data directory. It is created if it is missing. If it has kine's state.db, the server takes over that data.
+	// Dir is the data directory. Start creates it if needed. If it contains kine's state.db, the server takes over kine's data.
 	Dir string
 	// Postgres is the URL of a database. Several servers may share it. If it has kine's table, the server takes over that data.
 	Postgres string
-	// Memory keeps all data in memory. They are lost when the server stops.
+	// Memory keeps all data in memory. The data are lost when the server stops.
 	Memory bool
 
 	// Listen is host:port or unix://path. With port 0 the system chooses a port.
@@ -126,6 +126,6 @@ func (s *Server) ClientConfig() clientv3.Config {
 // Done returns a channel that is closed when the server has stopped. If the server has failed, Close returns the reason.
 func (s *Server) Done() <-chan struct{} { return s.instance.Done() }
 
-// Close stops the server within two seconds. It may be called again.
+// Close stops the server within two seconds. It is safe to call Close more than once.
 // If the disk or the database hangs, the error wraps context.DeadlineExceeded, and Done signals when the store has finally closed.
 func (s *Server) Close() error { return s.instance.Close() }

@@ -94,7 +94,7 @@ func TestLifeCycle(t *testing.T) {
 			kt.OK(t, err)
 			kt.Equal(t, strings.Contains(fmt.Sprint(metrics), "etcd_mvcc_put_total"), true)
 
-			stop(t, s) // the watch is still open
+			stop(t, s) // the server must stop although a watch is still open
 			c.Close()
 			metrics, _ = registry.Gather()
 			left, _ := os.ReadDir(scratch)
@@ -138,7 +138,7 @@ func TestContextEndsTheServer(t *testing.T) {
 	s, err := embed.Start(ctx, config)
 	cancel()
 	kt.OK(t, err)
-	_, c := start(t, config) // does not wait for the first server
+	_, c := start(t, config) // start a second server while the first one may still be stopping
 	<-s.Done()
 	kt.Create(t, c, "/a", "v")
 	_, err = embed.Start(ctx, config)

@@ -10,7 +10,7 @@ type compaction struct {
 	keys map[string]candidate
 }
 
-// candidate is the last row of a key so far.
+// candidate is the row of a key that may survive the compaction: the last row recorded so far.
 type candidate struct {
 	Revision
 	deleted bool

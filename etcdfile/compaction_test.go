@@ -35,7 +35,7 @@ func TestCompaction(t *testing.T) {
 	}
 }
 
-// compacted writes rows, schedules a compaction at revision at, and checks that reading the file yields want.
+// compacted writes rows, schedules a compaction at the given revision, and checks that reading the file yields the wanted rows.
 func compacted(t *testing.T, rows []Row, at int64, want []Row) {
 	t.Helper()
 	path := write(t, rows, &Meta{Compact: -1})
@@ -58,7 +58,7 @@ func schedule(t *testing.T, path string, at int64) {
 	})
 }
 
-// An earlier compaction may have left only a tombstone of a key, or only its later versions.
+// TestCompactionOfRemains compacts a key whose early rows an earlier compaction removed. Only a tombstone or later versions remain.
 func TestCompactionOfRemains(t *testing.T) {
 	alone := del(t, 5, 0, "a")
 	again := del(t, 6, 0, "a")
@@ -68,7 +68,7 @@ func TestCompactionOfRemains(t *testing.T) {
 	// etcd's index ignores a tombstone of an already deleted key.
 	compacted(t, []Row{alone, again, other}, 6, []Row{other})
 	compacted(t, []Row{alone, again, other}, 5, []Row{alone, again, other})
-	// A key that is deleted and put in one request.
+	// One request deletes the key and puts it again. A compaction at that revision keeps the tombstone. A later one keeps the put.
 	put5 := put(t, 5, 1, "a", nil)
 	compacted(t, []Row{alone, put5, other}, 5, []Row{alone, other})
 	compacted(t, []Row{alone, put5, other}, 6, []Row{put5, other})

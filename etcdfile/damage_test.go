@@ -202,7 +202,7 @@ func TestGarbage(t *testing.T) {
 	}
 }
 
-// TestCycle points a branch at itself or at an earlier page. bbolt would recurse forever.
+// TestCycle points a branch at itself or at an earlier page. Reading must finish, although bbolt would recurse forever.
 func TestCycle(t *testing.T) {
 	database, _ := sample(t, 1000)
 	branches := 0
@@ -318,7 +318,8 @@ func blank(pages uint64) []byte {
 	return b
 }
 
-// leafWith makes the third page a leaf with overflow pages. Unless key is 0, the leaf has one element; key and value are its sizes.
+// leafWith makes the third page a leaf with overflow pages. The leaf has one element, whose sizes in bytes are key and value. If
+// key is 0, the leaf is empty.
 func leafWith(b []byte, overflow, key, value uint32) {
 	p := b[2*pageSize:]
 	binary.LittleEndian.PutUint64(p, 2)

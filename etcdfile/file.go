@@ -25,13 +25,13 @@ type File struct {
 	buckets []bucket
 	meta    Meta
 
-	// compacting is the revision of an unfinished compaction, or 0 if there is none. kept has the rows that survive that compaction.
+	// compacting is the revision of an unfinished compaction, or 0 if there is none. The map kept has the rows that survive it.
 	compacting int64
 	kept       map[Revision]struct{}
 }
 
 // Open opens and checks a snapshot or a database. It reads the file up to three times: for the hash, for the structure and the
-// rows, and for an unfinished compaction. That last pass holds all keys in memory. Open also holds the Meta, a bit per page, and
+// rows, and for an unfinished compaction. That last pass holds all keys in memory. Open also holds the Meta, one bit per page, and
 // one page with its overflow per tree level. It refuses the file if those pages exceed 1 GiB.
 //
 // A gzip file is first unpacked to a file in TMPDIR, which is gone after Close. For other packed formats Open returns ErrPacked.
@@ -142,7 +142,7 @@ func (f *File) scan() (*state, error) {
 			return nil, err
 		}
 	}
-	// etcd creates both buckets at its first start.
+	// Require the buckets "key" and "meta". etcd creates both at its first start.
 	if !names[keyBucket] || !names[metaBucket] {
 		return nil, damaged("a bbolt database, but not etcd's, or unfinished")
 	}
@@ -207,7 +207,7 @@ func (w *walk) rows(b bucket, visit func(row Row, key []byte) error) error {
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
-		// The bucket's keys are unique, but a put and a tombstone could still share a revision.
+		// Refuse two rows with the same revision. Unique bucket keys do not prevent this, because a tombstone's key has a suffix.
 		if row.Compare(last) <= 0 {
 			return damaged("two rows of revision %v", row.Revision)
 		}

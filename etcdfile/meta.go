@@ -14,8 +14,8 @@ const StorageVersion = "3.6.0"
 type Meta struct {
 	// Compact is the compact revision, or -1 if there was no compaction. The file has no rows for compacted versions.
 	Compact int64
-	// Revision is the current revision as etcd computes it: the maximum of 1, Compact and the last row's revision. A Writer also
-	// accepts 0.
+	// Revision is the current revision as etcd computes it: the maximum of 1, Compact and the last row's revision. Writer.Finish also
+	// accepts 0, and then does not check this field.
 	Revision int64
 
 	// Index is the consistent index: the Raft index of the last entry applied to the file. It is 0 if unknown, as in a new etcd.

@@ -30,7 +30,7 @@ type form struct {
 var (
 	// gzipForm is the form that Open unpacks by itself.
 	gzipForm = form{0, "\x1f\x8b", "a gzip file", "gzip -dc < FILE > snapshot.db"}
-	// tarForm is a tar archive. Its advice also works for a compressed archive, because the tar command decompresses it.
+	// tarForm is a tar archive. The advised tar command also unpacks a compressed archive.
 	tarForm = form{257, "ustar", "a tar archive", "tar -xf FILE"}
 )
 

@@ -10,8 +10,8 @@ import (
 // bbolt's format, version 2. Numbers are little-endian on all platforms that etcd runs on.
 const (
 	pageHeader    = 16 // field sizes in bytes: id 8, flags 2, count 2, overflow 4
-	elementHeader = 16 // leaf: flags 4, position 4, sizes of key and value 4 each; branch: position 4, size 4, page 8
-	bucketHeader  = 16 // root page 8, sequence 8
+	elementHeader = 16 // bytes in a leaf: flags 4, position 4, key size 4, value size 4; in a branch: position 4, key size 4, page 8
+	bucketHeader  = 16 // field sizes in bytes: root page 8, sequence 8
 
 	branchFlag = 0x01
 	leafFlag   = 0x02
@@ -51,7 +51,7 @@ func (p page) ends(header []byte) uint64 {
 	return n
 }
 
-// element returns element i of a checked page. Its bytes must begin at offset from, because bbolt leaves no gaps.
+// element returns element i of a checked page. It fails unless the key begins at the given offset, because bbolt leaves no gaps.
 func (p page) element(i int, from uint64) (e element, err error) {
 	at := pageHeader + i*elementHeader
 	var pos, key, value uint64
@@ -73,7 +73,7 @@ func (p page) element(i int, from uint64) (e element, err error) {
 	return e, nil
 }
 
-// first is where the bytes of the first element begin.
+// first returns the offset of the first element's key, which follows the element headers.
 func (p page) first() uint64 { return uint64(pageHeader + p.count()*elementHeader) }
 
 // check returns an error unless p is a leaf or a branch whose element headers fit into size bytes.

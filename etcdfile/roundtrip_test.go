@@ -56,7 +56,7 @@ func sameMeta(t *testing.T, got, want *Meta) {
 		t.Fatalf("%v, want %v", a, b)
 	}
 	for i := range a {
-		// Users and roles are read in name order.
+		// Users and roles are read in name order, so the last two messages (the roles) may be swapped.
 		if !proto.Equal(a[i], b[i]) && !proto.Equal(a[i], b[len(b)-1]) && !proto.Equal(a[i], b[len(b)-2]) {
 			t.Errorf("%v, want %v", a[i], b[i])
 		}

@@ -66,7 +66,7 @@ func (r Row) appendKey(b []byte) []byte {
 	return b
 }
 
-// parseRow decodes and checks an element of the key bucket. The row retains value.
+// parseRow decodes and checks an element of the key bucket. It also returns the client's key. The row shares memory with value.
 func parseRow(key, value []byte) (row Row, changed []byte, err error) {
 	if row.Tombstone = len(key) == revisionSize+1 && key[revisionSize] == tombstone; row.Tombstone {
 		key = key[:revisionSize]
@@ -81,7 +81,7 @@ func parseRow(key, value []byte) (row Row, changed []byte, err error) {
 
 // check returns the key that the row changes, or nil for a bump marker. It returns ErrRow if etcd would not write the row.
 func (r Row) check() ([]byte, error) {
-	// etcd reads no row of revision 0.
+	// Refuse revision 0 too, because etcd would not read such a row.
 	if r.Main < 1 || r.Sub < 0 {
 		return nil, fmt.Errorf("%w: no change has the revision %v", ErrRow, r.Revision)
 	}

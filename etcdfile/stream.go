@@ -13,7 +13,7 @@ import (
 // HashSize is the length of the sha256 at the end of a snapshot.
 const HashSize = sha256.Size
 
-// A database's length is a multiple of sector, for any page size. So etcd detects a hash from the file's length.
+// sector is used to detect a trailing hash, as in etcd. Without a hash, a file's length is a multiple of sector for any page size.
 const sector = 512
 
 // hashed reports whether a file of this size ends with a hash.
@@ -74,7 +74,8 @@ func (s *Stream) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Check checks the database as Open does, and visits its rows in order. visit must not retain a row. Read is not affected.
+// Check checks the database as Open does, and visits its rows in order. The callback must not retain a row.
+// Check does not change the position from which Read continues.
 func (s *Stream) Check(visit func(Row) error) (*Meta, error) {
 	f := &File{}
 	if err := f.load(s.file, s.size, Options{}); err != nil {
@@ -143,7 +144,7 @@ func verify(r io.ReaderAt, size int64) error {
 // VerifyHash reads a snapshot to its end. It returns ErrHash if the trailing sha256 is wrong or missing.
 func VerifyHash(r io.Reader) error {
 	sum, size := sha256.New(), int64(0)
-	buf, kept := make([]byte, 1<<16), 0 // the last HashSize bytes are held back
+	buf, kept := make([]byte, 1<<16), 0 // the last HashSize bytes stay in buf, because they may be the hash itself
 	for {
 		n, err := r.Read(buf[kept:])
 		size += int64(n)

@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 )
 
-// maxDepth is far above the depth of any real bbolt tree.
+// maxDepth limits the recursion in a damaged file. It is far above the depth of any real bbolt tree.
 const maxDepth = 64
 
 // maxRead limits the memory of a walk, which holds one page and its overflow pages per tree level. bbolt splits a large page that has
@@ -17,7 +17,7 @@ const maxRead = 1 << 30
 // keys must ascend. So a walk ends on any input.
 type walk struct {
 	im     *image
-	seen   []uint64 // a bit for each page
+	seen   []uint64 // one bit per page, set once the page is visited
 	levels []page   // a buffer for each level
 	limit  int64    // maximum total size of the buffers in levels
 }
@@ -155,7 +155,7 @@ func (w *walk) checkOverflow(p page, level int, size int64) error {
 		}
 		end = uint64(last) + p.ends(header)
 	}
-	// Before version 1.3.4, bbolt allocated an extra page if the last page was exactly full.
+	// Allow one unused page. Before version 1.3.4, bbolt allocated an extra page if the last page was exactly full.
 	if end > uint64(size) || end < uint64(size-w.im.pageSize) {
 		return damaged("page %d has %d bytes, and its elements end at %d", p.id(), size, end)
 	}
@@ -188,7 +188,7 @@ func (w *walk) markSeen(id, n uint64) error {
 type bucket struct {
 	name   string
 	root   uint64
-	inline page // if root is 0
+	inline page // set only if root is 0
 }
 
 // parseBucket decodes an element of the root tree.

@@ -102,7 +102,7 @@ func (r *walReader) read(dir, name string, n uint64) error {
 	r.named = false
 	err = r.records(bufio.NewReaderSize(f, 1<<16), info.Size())
 	if errors.Is(err, io.ErrUnexpectedEOF) && r.last {
-		err = nil // the last record was only partly written
+		err = nil // ignore a last record that was only partly written
 	}
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("%w: the file is cut off", ErrWAL)
@@ -124,7 +124,7 @@ func (r *walReader) records(in io.Reader, left int64) error {
 		case err != nil:
 			return err
 		}
-		// The lower 56 bits are the length; the upper ones say how much padding follows.
+		// The lower 56 bits are the record's length. The upper 8 bits say how much padding follows the record.
 		size, padding := int64(length&(1<<56-1)), int64(0)
 		if length>>63 == 1 {
 			padding = int64(length >> 56 & 7)
@@ -154,7 +154,7 @@ func midRecord(err error) error {
 	return err
 }
 
-// record decodes a walpb.Record. Its fields are 1 type, 2 crc, 3 data.
+// record decodes a walpb.Record. Its protobuf field numbers are 1 (type), 2 (crc) and 3 (data).
 func (r *walReader) record(b []byte) error {
 	numbers, data, ok := numbersAndBytes(b, 3)
 	if !ok {
@@ -172,19 +172,19 @@ func (r *walReader) record(b []byte) error {
 		return fmt.Errorf("%w: a checksum does not match its record", ErrWAL)
 	}
 	switch kind {
-	case walMetadata: // etcdserverpb.Metadata: 1 NodeID, 2 ClusterID
+	case walMetadata: // field numbers of etcdserverpb.Metadata: 1 NodeID, 2 ClusterID
 		m, _, ok := numbersAndBytes(data, 3)
 		if !ok || m[1] == 0 || r.wal.Member != 0 && (r.wal.Member != m[1] || r.wal.Cluster != m[2]) {
 			return fmt.Errorf("%w: it belongs to no member, or to two", ErrWAL)
 		}
 		r.named, r.wal.Member, r.wal.Cluster = true, m[1], m[2]
-	case walEntry: // raftpb.Entry: 1 type, 2 term, 3 index, 4 data
+	case walEntry: // field numbers of raftpb.Entry: 1 type, 2 term, 3 index, 4 data
 		e, _, ok := numbersAndBytes(data, 4)
 		if !ok {
 			return fmt.Errorf("%w: an entry is invalid", ErrWAL)
 		}
 		r.entry = e[3] // the index may decrease: an entry can replace an uncommitted one
-	case walSnapshot: // walpb.Snapshot: 1 index, 2 term
+	case walSnapshot: // field numbers of walpb.Snapshot: 1 index, 2 term
 		s, _, ok := numbersAndBytes(data, 3)
 		if !ok {
 			return fmt.Errorf("%w: a snapshot record is invalid", ErrWAL)

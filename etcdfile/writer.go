@@ -18,7 +18,7 @@ const (
 	// A transaction is held in memory, so it is committed at this many rows or bytes.
 	batchRows  = 10_000
 	batchBytes = 4 << 20
-	// The file is synced every few batches. Otherwise a server that syncs its log to the same disk would wait for much unsynced data.
+	// batchesUnsynced is the number of batches between two syncs. A large backlog would delay a server that syncs to the same disk.
 	batchesUnsynced = 4
 
 	// pageSize is fixed on all platforms, so that the same content produces the same file.
@@ -52,7 +52,7 @@ type Writer struct {
 	tx    *bbolt.Tx // the current batch, or nil
 	rows  int       // rows in the batch
 	arena []byte    // values of the batch: bbolt copies them when it commits
-	key   []byte    // scratch
+	key   []byte    // reusable buffer for a row's key
 
 	unsynced int            // batches since the last sync
 	syncing  errgroup.Group // the background sync
@@ -73,7 +73,7 @@ func Create(path string) (*Writer, error) {
 		// Until Finish, neither a commit nor growing the file waits for the disk.
 		NoSync:     true,
 		NoGrowSync: true,
-		// etcd does not store the freelist either. It finds the free pages when it opens the file.
+		// Like etcd, do not store the list of free pages. etcd finds the free pages when it opens the file.
 		NoFreelistSync: true,
 		NoStatistics:   true,
 	})
@@ -121,7 +121,7 @@ func (w *Writer) put(bucket string, key, value []byte) error {
 			return w.fail(err)
 		}
 	}
-	// Large buckets are written in key order, so pages need no room for later inserts.
+	// Fill the pages completely. Large buckets are written in key order, so pages need no room for later inserts.
 	b.FillPercent = 1
 	// A value larger than the arena gets its own allocation.
 	at := len(w.arena)

@@ -143,7 +143,7 @@ func (in *Instance) Register(r prometheus.Registerer) error {
 // Done returns a channel that is closed when the server has stopped and has closed its store.
 func (in *Instance) Done() <-chan struct{} { return in.done }
 
-// Close stops the server, and returns its failure if there was one. It may be called again.
+// Close stops the server, and returns its failure if there was one. It is safe to call Close more than once.
 func (in *Instance) Close() error {
 	in.stop()
 	select {

@@ -19,8 +19,9 @@ const APIRow = "compact_rev_key_apiserver"
 
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //
-// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. Above the compact revision, each run
-// of such ids ends with an empty row, so that no revision is missing. etcdutl does the same when it raises the revision.
+// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. For each range of such ids above the
+// compact revision, the converter emits an empty row at the last id, so that no revision is missing. etcdutl raises the revision
+// in the same way.
 //
 // kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, it counts from 2.
 //
@@ -29,12 +30,12 @@ const APIRow = "compact_rev_key_apiserver"
 type Converter struct {
 	emit    func(etcdfile.Row) error
 	compact int64
-	last    int64 // the last revision
+	last    int64 // revision of the last emitted row
 	keys    map[string]kineKey
-	guessed int64              // keys whose version was not known
-	broken  int64              // changes whose predecessor is missing from the table
+	guessed int64              // number of keys whose version was not known
+	broken  int64              // number of changes whose predecessor is missing from the table
 	first   string             // describes the first broken change
-	leases  map[int64]struct{} // includes the leases of old versions, so that a conversion back to kine loses nothing
+	leases  map[int64]struct{} // lease IDs, also those of old key versions, so that a conversion back to kine loses nothing
 	buf     []byte
 }
 
@@ -78,7 +79,7 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	k.checkPredecessor(c, before, lives)
 	if c.Deleted {
 		if !lives {
-			return nil // kine writes a row for the delete of a missing key; etcd does not
+			return nil // skip the delete of a missing key: kine writes a row for it, but etcd does not
 		}
 		delete(k.keys, name)
 		k.buf = mvcc.AppendKeyValue(k.buf[:0], name, &mvcc.Version{}, nil)

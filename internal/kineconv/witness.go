@@ -32,7 +32,7 @@ func (e *Event) Append(b []byte) []byte {
 	b = append(b, e.Key...)
 	b = binary.BigEndian.AppendUint64(b, uint64(len(value)))
 	b = append(b, value...)
-	b = binary.BigEndian.AppendUint64(b, uint64(min(seconds, math.MaxInt32))) // kine's column has 32 bits
+	b = binary.BigEndian.AppendUint64(b, uint64(min(seconds, math.MaxInt32))) // cap the TTL: kine's column has 32 bits
 	return strconv.AppendBool(b, e.Deleted)
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// serve runs the command until stop is called, or the test ends.
+// serve runs the kine command until stop is called, or the test ends.
 func serve(t *testing.T, args ...string) (c *clientv3.Client, log *kt.Log, stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	log, done, socket := new(kt.Log), make(chan error, 1), "unix://"+kt.Dir(t)+"/s"

@@ -12,7 +12,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// files maps endpoints to kine's file. "" is a store in memory.
+// files maps each endpoint to the expected path of kine's file. An empty path means a store in memory.
 var files = map[string]string{
 	"":                                    "./db/state.db",
 	"sqlite://":                           "./db/state.db",

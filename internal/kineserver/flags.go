@@ -105,7 +105,7 @@ func ParseConfig(args, environ []string) Config {
 	return c.Config
 }
 
-// ignored returns the given flags that have no effect on this endpoint.
+// ignored returns the flags that the user has set, but that have no effect with the chosen --endpoint.
 func (c *commandLine) ignored() (names []string) {
 	c.set.Visit(func(f *flag.Flag) {
 		postgres := strings.HasPrefix(f.Name, "datastore-") || slices.Contains([]string{"ca-file", "cert-file", "key-file"}, f.Name)

@@ -73,7 +73,7 @@ type Config struct {
 	parseErr error // set by ParseConfig, returned by Start
 }
 
-// maxRequestBytes is kine's limit on the size of a request. Objects of that size may be in kine's table.
+// maxRequestBytes is kine's limit on the size of a request. Keelson uses it too, because kine's table may have objects that large.
 const maxRequestBytes = 2 << 20
 
 // Start takes over kine's data and starts a server. It returns once the server is ready for clients.

@@ -34,7 +34,7 @@ type Status struct {
 	Searched []string
 	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
 	PublicBlocked bool
-	// Shadowed reports whether Schema is named after the role, and a later schema in the search path has a table kine.
+	// Shadowed reports whether Schema has the name of the Postgres role, and hides a table "kine" later in the search path.
 	Shadowed bool
 }
 
@@ -74,7 +74,7 @@ func OpenFile(ctx context.Context, source string) (*DB, error) {
 		return nil, wrapDamage(err, source)
 	}
 	d.path = source
-	d.db.SetMaxIdleConns(0) // DB.Unused would mistake an idle connection for a running kine
+	d.db.SetMaxIdleConns(0) // keep no idle connection, because DB.Unused would mistake it for a running kine
 	return d, nil
 }
 
@@ -82,7 +82,7 @@ func OpenFile(ctx context.Context, source string) (*DB, error) {
 func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	query := `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'kine'), EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'keelson_takeover'), ''`
 	if d.dialect == Postgres {
-		// kine creates its table in the first schema of the search path, even if a later schema has one.
+		// Look only in the first schema of the search path. kine creates its table there, even if a later schema has such a table.
 		query = `SELECT to_regclass(quote_ident(current_schema()) || '.kine') IS NOT NULL,
 			to_regclass(quote_ident(current_schema()) || '.keelson_takeover') IS NOT NULL, COALESCE(current_schema(), '')`
 	}

@@ -20,7 +20,7 @@ func (v *View) Check(ctx context.Context) error {
 	if v.dialect != SQLite {
 		return nil
 	}
-	// The check looks up each row in each index. With the default cache of 2 MB it would read most pages many times.
+	// Raise the cache to 128 MiB. The check looks up each row in each index, so with the default 2 MB it would reread most pages often.
 	if err := exec(ctx, v.tx, `PRAGMA cache_size = -131072`); err != nil {
 		return err
 	}
@@ -35,11 +35,11 @@ func (v *View) Check(ctx context.Context) error {
 	return fmt.Errorf("%w: SQLite finds: %s%s", ErrDamaged, strings.ReplaceAll(found, "\n", "; "), repairAdvice(v.path))
 }
 
-// selectIndexed is the query that older Keelson versions used. It finds each name's last row by an index.
+// selectIndexed is the query with which older Keelson versions copied the table. It finds each key's last row by an index.
 const selectIndexed = `SELECT id, name, created, deleted, create_revision, prev_revision, lease, value FROM kine
 	WHERE id > ? OR deleted = 0 AND id IN (SELECT MAX(id) FROM kine WHERE id <= ? GROUP BY name) ORDER BY id`
 
-// Hidden returns the ids of the rows that Kept finds but SQLite's indexes lack. Older Keelson versions missed these rows.
+// Hidden returns the ids of the rows that View.Kept finds but SQLite's indexes lack. Older Keelson versions missed these rows.
 func (v *View) Hidden(ctx context.Context) (map[int64]bool, error) {
 	hidden := map[int64]bool{}
 	if v.dialect != SQLite {

@@ -29,7 +29,7 @@ const (
 	insertPostgres = `INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`
 	insertMySQL    = `INSERT INTO kine_migrating (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
 
-	// kine sets old_value unless the previous change was a delete. The join uses the primary key.
+	// oldValues copies each key's previous value to old_value. Like kine, it skips rows that follow a delete. It joins by primary key.
 	oldValues      = `UPDATE kine SET old_value = p.value FROM kine AS p WHERE p.id = kine.prev_revision AND kine.prev_revision <> 0 AND p.deleted = 0`
 	oldValuesMySQL = `UPDATE kine_migrating AS k JOIN kine_migrating AS p ON p.id = k.prev_revision SET k.old_value = p.value
 		WHERE k.prev_revision <> 0 AND p.deleted = 0`
@@ -106,7 +106,7 @@ func (d *DB) vacant(ctx context.Context) error {
 	return nil
 }
 
-// Fill creates the table from the changes that fill adds, in the order of their ids. An error or a crash leaves no table.
+// Fill creates the table from the changes that the callback adds, in the order of their ids. An error or a crash leaves no table.
 func Fill(ctx context.Context, dialect Dialect, source string, fill func(add func(*Change) error) error) error {
 	if err := Vacant(ctx, dialect, source); err != nil {
 		return err
@@ -142,7 +142,7 @@ func fillFile(ctx context.Context, path string, fill func(add func(*Change) erro
 	if err != nil {
 		return fmt.Errorf("kine: %w", err)
 	}
-	// The file need not be durable until it is renamed.
+	// Turn off syncs, because the file need not be durable until it is renamed.
 	d, err := open(ctx, SQLite, sqliteURI(work, "mode=rwc&_journal_mode=MEMORY&_synchronous=OFF"))
 	if err != nil {
 		return err
@@ -230,7 +230,7 @@ func insertAll(ctx context.Context, tx *sql.Tx, insert string, fill func(add fun
 	return fill(func(c *Change) error {
 		value := c.Value
 		if value == nil && !c.Deleted {
-			value = []byte{} // an empty value, and not NULL
+			value = []byte{} // store an empty value, not NULL
 		}
 		_, err := stmt.ExecContext(ctx, c.ID, c.Name, number(c.Created), number(c.Deleted), c.CreateRevision, c.PrevRevision, c.Lease, value)
 		if err != nil {

@@ -13,7 +13,7 @@ import (
 // takeoverLock is the first key of TryLock's advisory lock. The second key is a hash of the schema name.
 const takeoverLock = 0x6b696e65
 
-// disableTimeouts turns off the timeouts that would end a long transaction. Older servers lack some of them.
+// disableTimeouts turns off the timeouts that would end a long transaction. It skips those that an older Postgres lacks.
 const disableTimeouts = `SELECT set_config(name, '0', true) FROM pg_settings
 	WHERE name IN ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')`
 

@@ -24,9 +24,9 @@ type Change struct {
 	ID               int64
 	Name             string
 	Created, Deleted bool
-	CreateRevision   int64 // 0 in most rows that have created set
+	CreateRevision   int64 // usually 0 if Created is true
 	PrevRevision     int64 // the id of the key's previous change, or 0
-	Lease            int64 // seconds
+	Lease            int64 // TTL in seconds
 	Value            []byte
 }
 

@@ -15,13 +15,13 @@ import (
 // ErrInUse means that a kine still runs on the table.
 var ErrInUse = errors.New("kine's table is still in use: stop every kine on this database, and start again")
 
-// observeFor is how long Unused watches for activity. It must exceed the poll interval of an idle kine, which is one second.
+// observeFor is how long DB.Unused watches for activity. It must exceed the poll interval of an idle kine, which is one second.
 const observeFor = 1500 * time.Millisecond
 
 // ownQuery marks Keelson's queries, so that probeSessions does not mistake them for kine's.
 const ownQuery = "/* keelson */"
 
-// Unused returns ErrInUse if it finds a running kine. It may miss an idle kine. After Block, that kine's next write fails.
+// Unused returns ErrInUse if it finds a running kine. It may miss an idle kine. That is safe, because its writes fail after Block.
 func (d *DB) Unused(ctx context.Context) error {
 	before, err := d.Status(ctx)
 	if err != nil {
@@ -49,8 +49,8 @@ func (d *DB) Unused(ctx context.Context) error {
 	return err
 }
 
-// probeFile tries to lock the whole file. In WAL mode every open connection prevents that, so the answer is certain. In other
-// modes it also searches the open files of all visible processes.
+// probeFile detects a running kine by trying to lock the whole file. In WAL mode every open connection prevents the lock, so the
+// answer is certain. In other journal modes, probeFile also searches the open files of all visible processes.
 func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err error) {
 	var mode string
 	probe, err := open(ctx, SQLite, sqliteURI(d.path, "mode=rw&_locking_mode=EXCLUSIVE&_busy_timeout=1000"))
@@ -70,7 +70,7 @@ func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err 
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	own, err := os.Stat(d.path)
 	for _, link := range links {
-		// The name is compared first: Stat may hang on another file system.
+		// Call Stat only if the file name matches, because Stat may hang on an unrelated file system.
 		if target, _ := os.Readlink(link); filepath.Base(target) == filepath.Base(d.path) {
 			if other, err := os.Stat(link); err == nil && os.SameFile(own, other) {
 				return true, fmt.Errorf("%w (process %s has %s open)", ErrInUse, strings.Split(link, "/")[2], d.path)

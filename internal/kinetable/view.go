@@ -36,17 +36,18 @@ type statements struct {
 var dialects = map[Dialect]statements{
 	SQLite: {
 		table: "kine NOT INDEXED", reverse: "kine NOT INDEXED", id: "?",
-		// SQLite allows any type in any column. Older tables declare name as INTEGER, so a name of digits is stored as a number.
+		// Check the types, because SQLite allows any type in any column. Accept an integer in the column "name": older tables declare that
+		// column as INTEGER, so a key that consists of digits is stored as a number.
 		invalid: `typeof(name) NOT IN ('text', 'integer') OR name = '' OR typeof(created) NOT IN ('integer', 'null') OR typeof(deleted) NOT IN ('integer', 'null')
 			OR typeof(create_revision) NOT IN ('integer', 'null') OR typeof(prev_revision) NOT IN ('integer', 'null') OR typeof(lease) NOT IN ('integer', 'null')`,
 	},
 	Postgres: {
 		table: "kine", reverse: "kine", id: "$1", invalid: `COALESCE(name, '') = ''`,
-		// These planner settings override any defaults of the server, the database or the user.
+		// Force a table scan forward and an index scan backward. This overrides any defaults of the server, the database or the user.
 		forward:  []string{disableTimeouts, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},
-	// InnoDB stores the rows in the primary key index, so that index is the table itself.
+	// Use the primary key index. It cannot lack rows, because InnoDB stores the rows in that index.
 	MySQL: {table: "kine FORCE INDEX (PRIMARY)", reverse: "kine FORCE INDEX (PRIMARY)", id: "?", invalid: `COALESCE(name, '') = ''`},
 }
 
@@ -111,7 +112,7 @@ func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
 	})
 }
 
-// last returns the ids of each name's last row up to the compact revision, in ascending order.
+// last finds each key's last row at or below the compact revision. It returns the ids of these rows in ascending order.
 func (v *View) last(ctx context.Context) (_ []int64, err error) {
 	if v.state.Compact == 0 {
 		return nil, nil

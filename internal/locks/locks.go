@@ -3,7 +3,7 @@
 // Both services are clients of the API: a lock or a candidate is a key with a lease.
 // So they only need a connection to their own server. Locks are valid on every server and survive leader changes.
 //
-// A client may wait for a lock forever. A stopping server cancels the wait and deletes the client's key while it still serves.
+// A client may wait for a lock forever. Before a server stops serving, it cancels the wait and deletes the client's key.
 // Otherwise the next client would have to wait until that key's lease expires.
 package locks
 
@@ -38,17 +38,17 @@ type Services struct {
 	stop     context.CancelFunc
 	passes   *token.Passes
 
-	mu    sync.Mutex // guards calls.Add against Stop
+	mu    sync.Mutex // ensures that calls.Add does not run after Stop has begun to wait
 	calls sync.WaitGroup
 }
 
-// Register adds the services to g. They dial the server on the first request. The argument passes lets them call the server with the
-// permissions of their own client.
+// Register adds the services to g. They dial the server on the first request. With the given token.Passes, they call the server
+// with the permissions of the client that sent the request.
 // The caller must call Stop before the server stops.
 func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), passes *token.Passes) (*Services, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:          []string{"locks"}, // appears only in error messages
-		Logger:             zap.NewNop(),      // errors are returned to the client
+		Logger:             zap.NewNop(),      // log nothing, because errors are returned to the client
 		MaxCallSendMsgSize: math.MaxInt32,     // the server has a limit of its own
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
@@ -64,7 +64,7 @@ func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), pass
 	return s, nil
 }
 
-// Stop cancels all calls and refuses new ones. It waits up to a second for the calls to delete their keys. It may be called again.
+// Stop cancels all calls and refuses new ones. It waits up to a second for the calls to delete their keys. It is idempotent.
 func (s *Services) Stop() {
 	s.mu.Lock()
 	s.stop()

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	// ErrEncrypted means that a key needs a password. The server has no option for one.
+	// ErrEncrypted means that a key needs a password. The server has no flag for such a password.
 	ErrEncrypted = errors.New("the key is encrypted")
 	// ErrDamaged means that a block is truncated or is not valid base64. The file may be half written.
 	ErrDamaged = errors.New("a PEM block is cut off, damaged, or has lost its line breaks")
@@ -73,7 +73,7 @@ func normalize(data []byte) []byte {
 		}
 	}
 	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
-	// Concatenated files may have an END marker and a BEGIN marker on the same line.
+	// Split a line that has both an END marker and a BEGIN marker. Concatenated files may have such lines.
 	data = bytes.ReplaceAll(data, []byte("----------BEGIN "), []byte("-----\n-----BEGIN "))
 	var text []byte
 	for line := range bytes.FieldsFuncSeq(data, func(r rune) bool { return r == '\n' || r == '\r' }) {

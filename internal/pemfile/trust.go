@@ -22,7 +22,7 @@ func splitTrust(block *pem.Block, use x509.ExtKeyUsage) (der []byte, trusted boo
 	var cert asn1.RawValue
 	rest, err := asn1.Unmarshal(block.Bytes, &cert)
 	if err != nil {
-		return block.Bytes, true // x509 rejects it later
+		return block.Bytes, true // package x509 rejects the malformed certificate later
 	}
 	if len(rest) == 0 {
 		return cert.FullBytes, true

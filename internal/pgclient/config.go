@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Parse reads a URL, or libpq's key=value pairs. It moves pgx's client-side parameters, such as pool_max_conns, to the map client,
+// Parse reads a URL, or libpq's key=value pairs. It moves pgx's client-side parameters, such as pool_max_conns, to the returned map,
 // because Postgres would refuse them. An error may show the password.
 func Parse(source string) (_ *pgconn.Config, client map[string]string, err error) {
 	config, err := pgconn.ParseConfig(source)

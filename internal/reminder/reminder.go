@@ -14,7 +14,7 @@ import (
 const (
 	// Every is the minimum time between two log lines with the same reason.
 	Every = time.Minute
-	// maxLines bounds the lines per interval, even if all reasons differ.
+	// maxLines bounds the log lines per minute, even if all reasons differ.
 	maxLines = 8
 )
 

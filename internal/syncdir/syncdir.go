@@ -26,7 +26,7 @@ func Sync(dir string) error {
 	return nil
 }
 
-// RenameNoReplace renames work to path. It fails if path exists. The caller must sync the directory.
+// RenameNoReplace moves a file to path. It fails if path exists. The caller must sync the directory.
 func RenameNoReplace(work, path string) error {
 	err := os.Link(work, path)
 	if err == nil {

@@ -34,7 +34,7 @@ type copier struct {
 	logged  time.Time
 }
 
-// copy makes two passes. The first copies kine's table into a draft store. The second reads both again and compares them.
+// copy makes two passes. The first copies kine's table into a draft store. The second compares the draft with the table.
 func (s *site) copy(ctx context.Context, open opener) error {
 	start := time.Now()
 	c := &copier{site: s, written: xxhash.New(), logged: start}
@@ -43,7 +43,7 @@ func (s *site) copy(ctx context.Context, open opener) error {
 	} else {
 		s.Logger.Info("kine has no data here: creating an empty store", "store", s.store.name())
 	}
-	var failed error // kept separately, because View labels every error as a read error
+	var failed error // the callback's own error; View would label it as a read error
 	err := s.table.View(ctx, func(v *kinetable.View) error {
 		c.state = v.State()
 		if failed = c.write(ctx, v, open); failed == nil {
@@ -152,7 +152,7 @@ func (c *copier) prove(ctx context.Context, v *kinetable.View, open opener) erro
 
 var errDiffers = errors.New("the copy differs from what was written: examine the disk")
 
-// readBack checks that log holds exactly the written entries. It adds each change that clients will see to the checksum events.
+// readBack checks that log holds exactly the written entries. It adds each change that clients will see to the given checksum.
 func (c *copier) readBack(ctx context.Context, log drivers.Log, events *kineconv.Sum) error {
 	dump, read := mvcc.NewDump(mvcc.NewIndex()), xxhash.New()
 	var kv mvccpb.KeyValue

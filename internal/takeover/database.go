@@ -87,7 +87,8 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	}
 	own := newSchema(s.Options, s.status.Schema)
 	if slices.Contains(s.status.Searched, own.name()) {
-		// The store's schema is in the search path, as for a role named keelson. Creating that schema would hide kine's table.
+		// Use the hashed name, unless the store already exists. The normal name is in the search path (for example, if the role is named
+		// keelson), so a new schema with that name would hide kine's table.
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err
 		}

@@ -21,7 +21,8 @@ import (
 // Suffix is appended to the path of kine's file to get the path of Keelson's data directory.
 const Suffix = ".keelson"
 
-// openFile takes the takeover lock, then opens kine's file. A waiting server with that file open would be mistaken for a running kine.
+// openFile takes the takeover lock, then opens kine's file. The order matters: a server that waited for the lock with the file
+// open would be mistaken for a running kine.
 func (s *site) openFile(ctx context.Context) (done func(), err error) {
 	if s.File, err = s.findFile(); err != nil {
 		return nil, err
@@ -64,7 +65,7 @@ func (s *site) findFile() (string, error) {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		switch {
 		case noStore == nil:
-			// The intent is unclear. The user may have removed kine's file to start with an empty store, or only to clean up.
+			// Fail, because it is unclear why the user removed kine's file: to start with an empty store, or only to clean up.
 			return "", fmt.Errorf("%s is missing, but Keelson's data are in %s. To keep them, create an empty %[1]s. To begin with an empty store, move %[2]s away", path, path+Suffix)
 		case s.IfThere:
 			return "", err
@@ -122,7 +123,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 }
 
 func (d directory) setAside(ctx context.Context) (string, error) {
-	// Hold the database open, so that no server starts on it. Go on if it is damaged: a return to kine must remain possible.
+	// Hold the database open, so that no server starts on it. Ignore damage, so that the user can always go back to kine.
 	log, err := openLog(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
 	switch {
 	case err == nil:

@@ -20,14 +20,14 @@ type Options struct {
 	File string
 	// Postgres is kine's database. Its Name is ignored.
 	Postgres postgres.Options
-	// IfThere skips the takeover if kine's table is missing. By default, Run then creates an empty table that refuses writes.
+	// IfThere skips the takeover if kine's table is missing. Without IfThere, Run creates an empty table that refuses writes.
 	IfThere bool
 	Logger  *slog.Logger
 }
 
 // store is where Keelson keeps its data: a data directory or a Postgres schema.
 type store interface {
-	// name returns the data directory, or the name of the log.
+	// name returns the path of the data directory, or the name of the Postgres schema.
 	name() string
 	exists(ctx context.Context) (bool, error)
 	// create calls fill to write the store under a temporary name. If fill succeeds, the store gets its final name.
@@ -195,7 +195,7 @@ const otherServer = "another server, which is taking over kine's data"
 // releasedSuffix is the time layout of the suffix that Release appends to a store's name.
 const releasedSuffix = "-released-20060102-150405"
 
-// releasedName returns store with the current time appended. While that name is taken, it adds one second to the time.
+// releasedName appends the current time to a store's name. While that name is taken, it adds one second to the time.
 func releasedName(store string, taken func(name string) (bool, error)) (string, error) {
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
 		name := store + at.Format(releasedSuffix)

@@ -279,7 +279,7 @@ func TestFileLinkedOrRemoved(t *testing.T) {
 	kt.Equal(t, run(t, d), store)
 }
 
-// A program that embeds the server may start child processes. Between fork and exec, each child holds the program's file locks.
+// A takeover must succeed while the program starts child processes. Between fork and exec, each child holds the program's file locks.
 func TestBesideForks(t *testing.T) {
 	var g errgroup.Group
 	for range 4 {
@@ -296,7 +296,8 @@ func TestBesideForks(t *testing.T) {
 	}
 }
 
-// Postgres first searches the schema that is named after the role. A store in that schema would hide kine's table.
+// The takeover must not put the store in the schema that is named after the role. Postgres searches that schema first, so it would
+// hide kine's table.
 func TestRoleNamedKeelson(t *testing.T) {
 	t.Parallel()
 	admin := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
@@ -308,7 +309,7 @@ func TestRoleNamedKeelson(t *testing.T) {
 	store := run(t, d)
 	kt.Equal(t, run(t, d), store)
 	kt.Equal(t, d.Rows(t), rows)
-	// A plain server creates an empty store in the role's own schema.
+	// Create an empty store in the role's own schema, as a server without a takeover does. Run must then fail.
 	log, err := postgres.Open(kt.Context(t), options(d).Postgres)
 	kt.OK(t, err)
 	kt.OK(t, log.Close())
@@ -327,7 +328,7 @@ func TestNoEmptyStoreBesideAnother(t *testing.T) {
 	inside := kt.Database{File: filepath.Join(run(t, kt.File(t)), "state.db")}
 	_, err := Run(kt.Context(t), options(inside))
 	kt.Fails(t, err, "is a data directory")
-	_, err = Run(kt.Context(t), options(inside)) // now the file exists
+	_, err = Run(kt.Context(t), options(inside)) // Run must also fail now that the first attempt has created the file
 	kt.Fails(t, err, "is a data directory")
 	_, err = server.DatabasePath(filepath.Dir(filepath.Dir(inside.File)))
 	kt.Fails(t, err, "is kine's directory")

@@ -29,7 +29,7 @@ func (p *Passes) Lend(ctx context.Context) (_ context.Context, end func()) {
 	return metadata.AppendToOutgoingContext(ctx, passKey, pass), func() { p.callers.Delete(pass) }
 }
 
-// Caller returns the owner of the pass in ctx, or nil if there is no valid pass.
+// Caller returns the client that the pass in ctx identifies, or nil if there is no valid pass.
 func (p *Passes) Caller(ctx context.Context) *mvcc.Caller {
 	names := metadata.ValueFromIncomingContext(ctx, passKey)
 	if p == nil || len(names) == 0 {

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// simple provides simple tokens. A token is the base64 encoding of:
+// simple is the Provider for --auth-token=simple. A token is the base64 encoding of:
 //
 //	16 bytes   the signature: a truncated HMAC-SHA256 of the rest and of the user's password hash
 //	 8 bytes   the time of the login, in milliseconds since 1970
@@ -91,7 +91,7 @@ func (s *simple) Caller(ix *mvcc.Index, token string) (*mvcc.Caller, error) {
 		return nil, ErrInvalid
 	}
 	k.used = now
-	// The password may have changed. The store checks that again when it evaluates the request.
+	// Refuse the token if the password has changed. The store checks that again when it evaluates the request.
 	if err := ix.CheckCaller(k.caller); err != nil {
 		return nil, ErrInvalid
 	}

@@ -29,7 +29,7 @@ func New(kind string, ttl time.Duration) (Provider, error) {
 	name, options, _ := strings.Cut(kind, ",")
 	switch name {
 	case "simple":
-		// etcd accepts and ignores options here.
+		// Like etcd, ignore any options after "simple".
 		return Simple(ttl), nil
 	case "jwt":
 		return newJWT(options)
@@ -39,7 +39,7 @@ func New(kind string, ttl time.Duration) (Provider, error) {
 	return nil, fmt.Errorf("the kind of token is %q: use simple or jwt", name)
 }
 
-// none is for servers whose clients all have certificates. It makes no tokens, like etcd's provider for --auth-token="".
+// none is the Provider for servers whose clients all have certificates. It makes no tokens, like etcd with --auth-token="".
 type none struct{}
 
 var errNone = errors.New("auth: this server makes no tokens")

@@ -260,7 +260,7 @@ func load(t *testing.T, n node) (stop func()) {
 					key := fmt.Appendf(nil, "pair/%d/%d/%c", w, i%50, side)
 					txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}})
 				}
-				// Errors are expected: the test kills the server.
+				// Ignore errors, because the test kills the server.
 				_, _ = pb.NewKVClient(n).Txn(ctx, txn)
 				time.Sleep(2 * time.Millisecond) // keep the history small
 			}
@@ -346,7 +346,7 @@ func TestDrill(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				// The interrupted backup may have been stored completely.
+				// Allow one backup more than --backup-keep, because the interrupted backup may have been stored completely.
 				if got := len(p.validBackups(t)); got < 1 || got > 4 {
 					t.Errorf("%d backups, want 1 to 4", got)
 				}
@@ -366,7 +366,7 @@ func TestDrill(t *testing.T) {
 				t.Fatal(err)
 			}
 			all := p.validBackups(t)
-			// The server may have stopped just before it removed the oldest backup.
+			// Allow a fourth backup, because the server may have stopped just before it removed the oldest backup.
 			if len(all) != 3 && len(all) != 4 {
 				t.Errorf("%d backups, want 3", len(all))
 			}

@@ -32,7 +32,7 @@ func TestImageRoot(t *testing.T) {
 	if out, err := exec.Command("cp", "-a", built+"/.", root).CombinedOutput(); err != nil {
 		t.Fatalf("copy the image's files: %v: %s", err, out)
 	}
-	// In a pod, the kubelet writes this file.
+	// Write /etc/hosts, as the kubelet does in a pod.
 	if err := os.WriteFile(filepath.Join(root, "etc/hosts"), []byte("127.0.0.1 localhost keelson.test\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +72,8 @@ func TestImageRoot(t *testing.T) {
 	if out, err := anybody.CombinedOutput(); err != nil {
 		t.Errorf("as nobody: %v: %s", err, out)
 	}
-	// A Postgres client must be able to look up host names and user names. Nothing listens on port 9 (discard).
+	// A Postgres client must be able to look up host names and user names. So the command must get as far as connecting.
+	// The connection then fails, because nothing listens on port 9 (discard).
 	out, err := chrootCommand(root, "keelson", "check", "--datastore", "postgres://keelson.test:9/kubernetes?sslmode=disable").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "127.0.0.1:9") {
 		t.Errorf("keelson check: %v: %s; want a failure to connect to 127.0.0.1:9", err, out)
@@ -119,7 +120,7 @@ func checkStatic(t *testing.T, path string) {
 	}
 }
 
-// chrootCommand returns a command that runs in a chroot at the directory root. Only PATH is set, as in a container.
+// chrootCommand returns a command that runs in a chroot at the given directory. Only PATH is set, as in a container.
 func chrootCommand(root, name string, args ...string) *exec.Cmd {
 	return &exec.Cmd{
 		Path: "/usr/local/bin/" + name, Args: append([]string{name}, args...), Dir: "/var/lib/etcd",

@@ -71,7 +71,7 @@ func goOutput(t *testing.T, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// copyUpstream copies etcd's test module, because go build cannot overlay files in the module cache.
+// copyUpstream copies etcd's test module, so that its files can be changed. "go build -overlay" does not work in the module cache.
 func copyUpstream(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -95,7 +95,7 @@ func oneMember(t *testing.T) string {
 	if bytes.Count(src, []byte(upstreamSize)) != 1 {
 		t.Fatalf("%s no longer says %q once", config, upstreamSize)
 	}
-	if err := os.Remove(config); err != nil { // the copy is read-only, like the cache
+	if err := os.Remove(config); err != nil { // remove the file first, in case it is read-only like the module cache
 		t.Fatal(err)
 	}
 	write(t, config, bytes.Replace(src, []byte(upstreamSize), []byte(size), 1))
@@ -178,7 +178,7 @@ func runTests(t *testing.T, binary, dir, pattern string) *results {
 	cmd.Dir = dir
 	cmd.Stdout = out
 	cmd.Stderr = out
-	runErr := cmd.Run() // the results show which tests failed
+	runErr := cmd.Run() // an error is not fatal here: the results show which tests failed
 	r, err := readResults(log)
 	if err != nil {
 		t.Fatalf("read the test results: %v (the run returned %v)", err, runErr)

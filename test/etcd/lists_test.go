@@ -15,7 +15,7 @@ const all = "all"
 type lists struct {
 	name    string            // name of the run
 	run     map[string]string // for each test, the pattern that selects its cases, or the word "all"
-	leftOut map[string]string // for each "Test" or "Test/cases", the reason
+	leftOut map[string]string // for each "Test" or "Test/cases", the reason why it is not run
 }
 
 func readLists(t *testing.T, name string) lists {

@@ -190,7 +190,7 @@ func Get(t testing.TB, c *clientv3.Client, key string) string {
 	return string(r.Kvs[0].Value)
 }
 
-// Certificate writes a self-signed certificate and its key, and returns their paths. It works for a server, a client and as their CA.
+// Certificate writes a self-signed certificate and its key, and returns their paths. It can serve as server, client and CA certificate.
 func Certificate(t testing.TB) (cert, key string) {
 	public, private, err := ed25519.GenerateKey(nil)
 	OK(t, err)

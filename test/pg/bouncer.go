@@ -40,7 +40,7 @@ type Bouncer struct {
 	proc   *process
 }
 
-// StartBouncer starts a pgbouncer, and returns when it accepts connections. The server need not run.
+// StartBouncer starts a pgbouncer, and returns when it accepts connections. The Postgres server may be down.
 func StartBouncer(ctx context.Context, server *Server, opts BouncerOptions) (*Bouncer, error) {
 	program, err := findBouncer()
 	if err != nil {

@@ -142,7 +142,7 @@ func TestBouncer(t *testing.T) {
 		t.Error("pgbouncer answers without its server")
 	}
 	check(t, s.Restart(t.Context()))
-	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(shortTimeout / 5) { // pgbouncer reconnects only after server_login_retry
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(shortTimeout / 5) { // retry, because pgbouncer reconnects only after server_login_retry
 		got, err := s.queryURL(t.Context(), b.URL("pooled"), "SELECT 1")
 		if err == nil && got == "1" {
 			break

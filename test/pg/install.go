@@ -31,7 +31,7 @@ type installation struct {
 	runAs *syscall.Credential
 }
 
-// findInstallation searches the same directories as test/tools/postgres.
+// findInstallation finds PostgreSQL's programs. It searches the same directories as the script test/tools/postgres.
 func findInstallation() (installation, error) {
 	runAs, err := unprivileged()
 	if err != nil {
@@ -53,7 +53,7 @@ func binDirs() []string {
 	if out, err := exec.Command("pg_config", "--bindir").Output(); err == nil {
 		dirs = append(dirs, strings.TrimSpace(string(out)))
 	}
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // the pattern is valid
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // Glob fails only on an invalid pattern
 	sort.Slice(found, func(i, j int) bool { return debianMajor(found[i]) > debianMajor(found[j]) })
 	dirs = append(dirs, found...)
 	if path, err := exec.LookPath("postgres"); err == nil {
@@ -62,13 +62,13 @@ func binDirs() []string {
 	return dirs
 }
 
-// debianMajor returns 15 for /usr/lib/postgresql/15/bin.
+// debianMajor returns the major version in a Debian path, such as 15 for /usr/lib/postgresql/15/bin.
 func debianMajor(dir string) int {
 	n, _ := strconv.Atoi(filepath.Base(filepath.Dir(dir))) // on an error n is 0, which sorts last
 	return n
 }
 
-// versionOf returns the major version of the programs in dir, or an error if one is missing.
+// versionOf returns the major version of the programs in dir, or an error if a program is missing.
 func versionOf(dir string) (int, error) {
 	for _, name := range []string{"initdb", "psql", "pg_basebackup"} {
 		if _, err := exec.LookPath(filepath.Join(dir, name)); err != nil {

@@ -16,7 +16,7 @@ import (
 // errExited means that a server exited unexpectedly.
 var errExited = errors.New("the server exited")
 
-// waitTimeout limits waits that have no other deadline. It is not a speed requirement.
+// waitTimeout limits waits that have no other deadline. It only guards against a hang, and is not a speed requirement.
 const waitTimeout = time.Minute
 
 // pollInterval is the time between two checks of a condition.
@@ -86,7 +86,7 @@ func (p *process) await(ctx context.Context, ready func() bool) error {
 // workingIn lists the processes whose working directory is dir.
 func workingIn(dir string) []int {
 	var pids []int
-	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // the pattern is valid
+	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // Glob fails only on an invalid pattern
 	for _, link := range links {
 		cwd, err := os.Readlink(link)
 		if err != nil || strings.TrimSuffix(cwd, " (deleted)") != dir {
@@ -105,7 +105,7 @@ func state(pid int) string {
 	if err != nil {
 		return ""
 	}
-	_, after, _ := strings.Cut(string(stat), ") ") // the names of PostgreSQL's programs contain no parenthesis
+	_, after, _ := strings.Cut(string(stat), ") ") // the state follows "(name) "; PostgreSQL's program names contain no parenthesis
 	return after[:min(1, len(after))]
 }
 

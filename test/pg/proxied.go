@@ -34,7 +34,7 @@ var errMessage = errors.New("not a message of Postgres")
 type proxied struct {
 	proxy          *Proxy
 	client, server net.Conn
-	// ctx ends with the connection. It is stored because other goroutines call cut.
+	// ctx ends with the connection. It is a field, so that other goroutines can cancel it through c.cut.
 	ctx    context.Context
 	cancel context.CancelFunc
 	abort  sync.Once
@@ -50,7 +50,7 @@ type proxied struct {
 
 // message is one message, or a part of the stream that is forwarded as it is.
 type message struct {
-	kind byte // 0 for the first message of a client
+	kind byte // the type byte, or 0 for the first message of a client
 	raw  []byte
 	due  time.Time
 }
@@ -82,7 +82,7 @@ func (c *proxied) end(reset bool) {
 				continue
 			}
 			if tcp, ok := conn.(*net.TCPConn); ok && reset {
-				_ = tcp.SetLinger(0) // a side that is gone needs no reset
+				_ = tcp.SetLinger(0) // makes Close send a reset; an error means that this side is already gone
 			}
 			_ = conn.Close()
 		}
@@ -111,14 +111,14 @@ func (c *proxied) serve() {
 	work.Wait()
 }
 
-// forward runs the function read, and writes each queued message at its due time. It stops when reading or writing fails.
+// forward writes the messages that the callback queues, each at its due time. It stops when reading or writing fails.
 // While Proxy.BlackHole is in effect, forward delays closing the connection, just as it delays data.
 func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	queue := make(chan message, queueLength)
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		defer close(queue)
-		_ = read(queue) // the other side is closed the same way after any error
+		_ = read(queue) // ignore the error: the connection is closed in the same way after any error
 	})
 	if c.write(to, queue) == nil {
 		_ = c.proxy.awaitGate(c.ctx) // an error means that the connection has ended, too
@@ -217,11 +217,11 @@ func (c *proxied) executed(m message) []byte {
 	switch m.kind {
 	case msgQuery:
 		return m.body()
-	case msgParse: // name, text, types
+	case msgParse: // the body has the statement's name, its text and the argument types
 		name, rest, _ := bytes.Cut(m.body(), []byte{0})
 		text, _, _ := bytes.Cut(rest, []byte{0})
 		c.statements[string(name)] = text
-	case msgBind: // portal, name, arguments
+	case msgBind: // the body has the portal, the statement's name and the arguments
 		_, rest, _ := bytes.Cut(m.body(), []byte{0})
 		name, _, _ := bytes.Cut(rest, []byte{0})
 		return c.statements[string(name)]

@@ -117,7 +117,7 @@ func (s *Server) configure() error {
 		s.workspace.writeFile(filepath.Join(s.data(), "pg_hba.conf"), []byte(access.String())))
 }
 
-// startOnFreePort chooses the server's port. It is called only for the first start.
+// startOnFreePort chooses a port and starts the server on it. It is called only for the first start.
 func (s *Server) startOnFreePort(ctx context.Context) error {
 	for try := 0; ; try++ {
 		var err error
@@ -253,7 +253,7 @@ func (s *Server) Kill() error {
 	if s.proc == nil {
 		return nil
 	}
-	s.proc.signal(syscall.SIGSTOP) // the postmaster must not notice that its children die, or start new ones
+	s.proc.signal(syscall.SIGSTOP) // suspend the postmaster first, so that it cannot notice and replace its killed children
 	s.signalAll(syscall.SIGKILL)
 	s.proc.signal(syscall.SIGKILL)
 	<-s.proc.exited

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// The range is below the kernel's ephemeral ports. Otherwise an outgoing connection or a listener on port 0 could take
-// the port of a stopped server. A client that dials an ephemeral port can even connect to itself.
+// Free picks ports from this range, which is below the kernel's ephemeral ports. Otherwise an outgoing connection or a listener on
+// port 0 could take the port of a stopped server. A client that dials an ephemeral port can even connect to itself.
 const (
 	first = 20000
 	last  = 32000

@@ -94,7 +94,7 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 	exited := make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // the server was killed, or its log has the cause
+		_ = cmd.Wait() // ignore the error: either the server was killed, or its log shows why it exited
 		close(exited)
 	}()
 	s.cmd, s.exited = cmd, exited
@@ -191,7 +191,7 @@ func (s *Server) Pause() error {
 	}
 }
 
-// stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine this takes a while.
+// stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine the signal may act late.
 func (s *Server) stopped() (bool, error) {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.cmd.Process.Pid))
 	if err != nil || len(threads) == 0 {
@@ -205,7 +205,7 @@ func (s *Server) stopped() (bool, error) {
 		if err != nil {
 			return false, fmt.Errorf("s3: %w", err)
 		}
-		// The state follows the thread's name, which is in parentheses and may contain any character.
+		// Read the state after the last ")", because the thread's name before it may contain any character. State T means stopped.
 		if state := text[bytes.LastIndexByte(text, ')')+1:]; !bytes.HasPrefix(state, []byte(" T")) {
 			return false, nil
 		}
