@@ -123,7 +123,7 @@ func (h *recording) round(ctx context.Context, load *history.Load, kill bool) er
 		}
 		return nil
 	}
-	_ = watchers.Wait() // the kill broke the streams
+	_ = watchers.Wait() // ignore the errors: the kill broke the streams
 	if err := errors.Join(killed, h.process.Restart(ctx)); err != nil {
 		return err
 	}
@@ -158,6 +158,6 @@ func (h *recording) awaitViews(ctx context.Context) error {
 		err = errors.Join(err, v.Await(ctx, resp.Header.Revision))
 	}
 	stop()
-	_ = watchers.Wait() // the errors come from the call to stop, which canceled the watchers
+	_ = watchers.Wait() // ignore the errors: stop() canceled the watchers
 	return err
 }

@@ -44,7 +44,7 @@ type rightsOfUser struct {
 }
 
 // wrong returns the first request that the server wrongly permitted or denied, or nil.
-// decided counts the checked requests for which the user's permission is known for certain.
+// The second result counts the checked requests for which the user's permission is known for certain.
 func (r *rightsOfUser) wrong() (wrong *use, decided int) {
 	for i := range r.uses {
 		u := &r.uses[i]
@@ -147,7 +147,7 @@ func TestRightsKilled(t *testing.T) {
 				r.flips = append(r.flips, flip{s, grant, err == nil})
 				r.mu.Unlock()
 				if err != nil {
-					continue // the outcome is unknown until a retry succeeds
+					continue // retry the same change, because its outcome is unknown
 				}
 				grant = !grant
 				time.Sleep(50 * time.Millisecond) // pause, so that most requests do not overlap a permission change

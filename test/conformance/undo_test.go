@@ -68,7 +68,7 @@ func TestUndo(t *testing.T) {
 		u.checkAll()
 	})
 	t.Run("small", func(t *testing.T) {
-		// The transactions that rewind plans are larger than the server's --max-request-bytes.
+		// "keelson rewind" must succeed even if its planned transactions are larger than the server's --max-request-bytes.
 		p := start(t, path, []string{"--history-retention=1h", "--max-request-bytes=20000"})
 		u := newUndo(t, p.conn, p.Endpoint())
 		for i := range 130 {
@@ -219,8 +219,8 @@ func (u *undo) untilGone(prefix string, rev int64) {
 	}
 }
 
-// undoShared runs two servers with different --history-retention on one log. Only the flag of the keeper, the server that
-// does the housekeeping, applies. Both servers must answer from the log's content, regardless of their own flag.
+// undoShared runs two servers with different --history-retention on one log. The server that does the housekeeping decides
+// how much history is kept. Both servers must answer from the log's content, regardless of their own flag.
 func undoShared(t *testing.T, path string) {
 	first := start(t, path, []string{"--history-retention=1h"})
 	second, err := launch.Start(t.Context(), launch.Options{Binary: path, Dir: t.TempDir(), Name: "second", Flags: first.flags[:2]})
@@ -353,7 +353,7 @@ func (u *undo) mistake() {
 	for _, by := range []string{"revision", "time"} {
 		to := fmt.Sprint(rev)
 		if by == "time" {
-			// The log stores times in milliseconds. So the deletion below must happen in a later millisecond than the rewind's target.
+			// Wait, so that the deletion below gets a later time than the rewind's target. The log stores only whole milliseconds.
 			to = u.nextMillisecond().Format(time.RFC3339Nano)
 		}
 		u.deleteAll("/a/")
@@ -388,7 +388,7 @@ func (u *undo) mistake() {
 	}
 }
 
-// nextMillisecond waits until the current millisecond is over, and returns the start of that millisecond.
+// nextMillisecond waits until the current millisecond is over, and returns the start of the millisecond that just ended.
 func (u *undo) nextMillisecond() time.Time {
 	now := time.Now().Truncate(time.Millisecond)
 	for !time.Now().Truncate(time.Millisecond).After(now) {

@@ -68,8 +68,8 @@ func TestOneConnection(t *testing.T) {
 	})
 }
 
-// TestManyPings sends HTTP/2 pings without a pause, with and without an open call. gRPC's own server closes such connections.
-// net/http, which serves etcd's TLS connections, keeps them open.
+// TestManyPings sends HTTP/2 pings without a pause, with and without an open call. Without TLS the server must close the connection,
+// as gRPC's own server does. With TLS it must keep the connection open, because etcd serves TLS through net/http.
 func TestManyPings(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		for _, secure := range []bool{true, false} {

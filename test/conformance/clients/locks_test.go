@@ -30,10 +30,10 @@ func (s *server) grpcConn(t *testing.T) *grpc.ClientConn {
 	return conn
 }
 
-// awaitKeys waits until n keys begin with the prefix.
+// awaitKeys waits until exactly n keys begin with prefix, which must end in "/".
 func awaitKeys(t *testing.T, conn *grpc.ClientConn, prefix string, n int64) {
 	t.Helper()
-	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix[:len(prefix)-1] + "0"), CountOnly: true} // "0" follows "/"
+	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix[:len(prefix)-1] + "0"), CountOnly: true} // "0" is the byte after "/"
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		resp, err := pb.NewKVClient(conn).Range(t.Context(), request)
 		if err != nil {

@@ -55,7 +55,7 @@ func TestWebSocket(t *testing.T) {
 				}
 				for _, want := range c.want {
 					kind, message, err := conn.ReadMessage()
-					// The spaces in the JSON vary between builds.
+					// Compare without the header and without the spaces after commas. Those spaces vary between builds.
 					if got := header.ReplaceAllString(strings.ReplaceAll(string(message), `, "`, `,"`), ""); kind != websocket.TextMessage || got != want {
 						t.Fatalf("got %s (%v), want %s", got, err, want)
 					}

@@ -199,8 +199,8 @@ func (c *cluster) awaitLeader() (leader, follower *node) {
 	return leader, follower
 }
 
-// awaitAllConnected waits until every node has been connected to the others for five seconds.
-// It polls by adding a peer URL that is in use. The server reports the duplicate URL only after the five seconds have passed.
+// awaitAllConnected waits until every node has been connected to the others for five seconds, as membership changes require.
+// It polls by adding a member with a peer URL that is in use. The server reports the duplicate only after those five seconds.
 func (c *cluster) awaitAllConnected() {
 	c.t.Helper()
 	for _, n := range c.nodes {

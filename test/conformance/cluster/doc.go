@@ -4,5 +4,5 @@
 // testdata/etcd.txt has etcd's answers, one line per call; -rewrite records them again. Some calls must time out on the server.
 // Their client deadline is much longer than etcd's request timeout, so the recorded line shows that the server answered first.
 //
-// The tests poll for conditions: the members have been connected for five seconds, a leader exists, or the leader is gone.
+// The tests wait by polling: until the members have been connected for five seconds, a leader exists, or the leader is gone.
 package cluster

@@ -8,7 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestAliveWithoutQuorum checks that /livez succeeds without a quorum. Writes block then, but restarting the member would not help.
+// TestAliveWithoutQuorum checks that /livez succeeds without a quorum. A failure would get the member restarted for nothing:
+// writes block without a quorum, but a restart cannot fix that.
 func TestAliveWithoutQuorum(t *testing.T) {
 	c := newCluster(t)
 	leader, _ := c.awaitLeader()

@@ -59,7 +59,7 @@ func (c *cluster) answer(call call) (proto.Message, string) {
 	if err != nil {
 		s, by := status.Convert(err), ""
 		if s.Code() == codes.DeadlineExceeded && strings.Contains(s.Message(), "RST_STREAM") {
-			<-ctx.Done() // the server noticed the deadline just before the client
+			<-ctx.Done() // the server hit the client's deadline first; record this as a timeout of the client
 			s = status.FromContextError(ctx.Err())
 		}
 		if ctx.Err() != nil {

@@ -144,7 +144,7 @@ func TestAlarm(t *testing.T) {
 	}
 	next, _ := c.leader(others...)
 	c.checkRefuses(leader)
-	// The member with the alarm may be elected, but hands over the leadership again.
+	// Try to make the member with the alarm the leader again. If it is elected, it must give up the leadership.
 	if _, err := next.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: leader.id}); err != nil {
 		t.Logf("MoveLeader: %v", err)
 	}

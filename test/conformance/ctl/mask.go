@@ -76,9 +76,9 @@ func masks() []rule {
 		{what: regexp.MustCompile(`etcd-endpoints://0x[0-9a-f]+/`), with: `etcd-endpoints://<pointer>/`},
 		{what: regexp.MustCompile(`LocalAddr: '127\.0\.0\.1:\d+'`), with: `LocalAddr: '<local>'`},
 		{what: regexp.MustCompile(`\(&\{\{\{\} \[\] \[\] 0x[0-9a-f]+\}`), with: `(&{{{} [] [] <pointer>}`},
-		// Protobuf's text format uses one or two spaces, chosen at random for each binary.
+		// Collapse the spaces in an alarm. Protobuf's text format uses one or two, chosen at random for each binary.
 		{what: regexp.MustCompile(`(memberID:[0-9]+) +alarm:`), with: `$1 alarm:`},
-		// IDs are padded with spaces.
+		// Collapse the spaces that pad member IDs.
 		{[]string{"member"}, regexp.MustCompile(` +`), ` `},
 		// Mask values that depend on time: a new member's ID, the member list (sorted by ID), and durations.
 		{[]string{"member add"}, regexp.MustCompile(`Member [0-9a-f]+ added`), `Member <member> added`},
@@ -88,16 +88,16 @@ func masks() []rule {
 		{[]string{"endpoint health"}, regexp.MustCompile(`"Took" : [0-9.]+(µs|ms|s)`), `"Took" : <duration>`},
 		{[]string{"endpoint health"}, regexp.MustCompile(`│ +[0-9.]+(µs|ms|s) │`), `│ <duration> │`},
 		{[]string{"defrag"}, regexp.MustCompile(`took [0-9.]+(µs|ms|s)`), `took <duration>`},
-		// The remaining TTL of a lease.
+		// Mask the remaining TTL of a lease.
 		{[]string{"lease timetolive"}, regexp.MustCompile(`remaining\(\d+s\)`), `remaining(<ttl>)`},
 		{[]string{"lease timetolive"}, regexp.MustCompile(`"ttl":\d+`), `"ttl":<ttl>`},
 		{[]string{"lease timetolive"}, regexp.MustCompile(`"TTL" : \d+`), `"TTL" : <ttl>`},
-		// File sizes and log positions depend on the storage format.
+		// Mask file sizes and Raft indexes, which depend on the storage format.
 		{status, regexp.MustCompile(`"(dbSize|dbSizeInUse|raftIndex|raftAppliedIndex)":\d+`), `"$1":<n>`},
 		{status, regexp.MustCompile(`"(DBSize|DBSizeInUse|RaftIndex|RaftAppliedIndex)" : \d+`), `"$1" : <n>`},
 		{status, regexp.MustCompile(`, [0-9.]+ [kM]B, [0-9.]+ [kM]B, \d+%, (.*, \d+), \d+, \d+, `), `, <size>, <size>, <percent>, $1, <n>, <n>, `},
 		{status, regexp.MustCompile(`│ +[0-9.]+ [kM]B │ +[0-9.]+ [kM]B │ +\d+% │(.*│ +\d+) │ +\d+ │ +\d+ │`), `│ <size> │ <size> │ <percent> │$1 │ <n> │ <n> │`},
-		// Lock and election keys contain a lease ID. The lease is gone before the session can learn its ID.
+		// Mask the lease ID in lock and election keys by a pattern. The lease is gone before the session can look up its ID.
 		{[]string{"lock", "elect"}, regexp.MustCompile(`the(lock|election)/[0-9a-f]{8,16}\b`), `the$1/<lease>`},
 		{[]string{"elect"}, regexp.MustCompile(`"Lease" : [1-9]\d*`), `"Lease" : <lease>`},
 	}

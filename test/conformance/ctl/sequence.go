@@ -53,7 +53,7 @@ func invalid(commands ...string) []Step {
 
 // Steps returns the sequence for one format. Its revision numbers assume that the server starts empty.
 func Steps(format string) []Step {
-	if format == "table" { // few commands print a table
+	if format == "table" { // use a shorter sequence, because few commands print a table
 		return append(slices.Concat(puts(), cluster(), alarms()), each("endpoint hashkv", "endpoint hashkv --rev=5", "endpoint hashkv --rev=99", "get a", "lease list", "auth status")...)
 	}
 	var all []Step
@@ -74,7 +74,7 @@ func Shared(steps []Step) []Step {
 	return steps
 }
 
-// puts writes the keys a, b, bin and others at revisions 2 to 13.
+// puts returns the steps for "etcdctl put". They write "a", "b", "bin" and other keys at revisions 2 to 13.
 func puts() []Step {
 	steps := each("get nothing", "get --prefix=true --count-only x", "put a 1", "put a 2", "put a 3 --prev-kv", "put b 1 --prev-kv")
 	return append(steps,
@@ -142,7 +142,7 @@ func txns() []Step {
 // watches returns the steps for "etcdctl watch", with past and future events.
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
-	// Text output is compared only up to the start of the last awaited event.
+	// The script ends with "echo PUT", which counts as another event. Otherwise Step.cut would remove the script's last output.
 	script := `echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; echo PUT`
 	return []Step{
 		run("watch a --rev=1").until(6).only(watched...),
@@ -185,8 +185,8 @@ func cluster() []Step {
 		"endpoint", "no-such-command", "get a --no-such-flag")...)
 }
 
-// alarms checks that alarms are listed, block writes or all requests, and can be disarmed.
-// It raises one alarm at a time, because etcd lists alarms in no fixed order.
+// alarms returns steps that raise, list and disarm alarms, and that try reads and writes while an alarm is set.
+// They raise one alarm at a time, because etcd lists alarms in no fixed order.
 func alarms() []Step {
 	raise := func(a pb.AlarmType) Step { return Step{Args: []string{"raise", a.String()}, Alarm: a} }
 	seen := []string{"alarm list", "endpoint health", "endpoint status", "put alarmed 1", "lease grant 100", "get alarmed", "del alarmed"}
@@ -214,7 +214,7 @@ func users() []Step {
 		invalid("user add", "role add", "user grant-role u", "role grant-permission r fly a", "role grant-permission r read a b --prefix", "user get", "role get")...)
 }
 
-// compactions returns steps that compact, and request hashes before and after the compact revision.
+// compactions returns the steps for "etcdctl compaction". They also ask for hashes below, at and above the compact revision.
 // They must run before any key has a lease ID that the server chose, because such an ID makes the hashes differ.
 func compactions() []Step {
 	return append(each("compaction 5", "get a --rev=4", "get a --rev=5", "compaction 5", "compaction 4", "compaction 9999", "compaction", "compaction x", "compaction -- -1",

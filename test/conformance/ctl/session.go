@@ -169,7 +169,7 @@ func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
 	if err := s.awaitWatchers(ctx, step); err != nil {
 		return err
 	}
-	if !step.is("watch") { // only a watch needs step.During to produce output; other commands print first
+	if !step.is("watch") { // wait for the output first, except for a watch, whose events may come from step.During
 		if err := s.awaitShown(ctx, step, stdout); err != nil {
 			return err
 		}
@@ -260,7 +260,7 @@ func (s *Session) learnLeases(ctx context.Context) error {
 }
 
 // Compare returns an entry for each unexpected difference, and for each expected difference that is missing.
-// Both results must come from the same steps.
+// Both lists of results must come from the same steps.
 func Compare(etcd, tested []Result) []string {
 	var found []string
 	if len(etcd) != len(tested) {

@@ -69,7 +69,7 @@ func (s Step) is(command ...string) bool {
 	return len(s.Args) >= len(command) && slices.Equal(s.Args[:len(command)], command)
 }
 
-// watchesFromNow reports whether the step watches from the current revision. Such a watch must be active before s.During runs.
+// watchesFromNow reports whether the step watches from the current revision. That watch must exist before s.During runs.
 func (s Step) watchesFromNow() bool {
 	return s.is("watch") && s.During != nil && !slices.ContainsFunc(s.Args, func(a string) bool { return strings.HasPrefix(a, "--rev") })
 }

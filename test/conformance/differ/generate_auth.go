@@ -2,7 +2,7 @@ package differ
 
 import "github.com/keelson-io/keelson/test/conformance/script"
 
-// There are few users and roles, so that requests often name the same one. The empty name is invalid.
+// users and roles return the names that scripts use. The lists are short, so that requests often collide. The empty name is invalid.
 func users() []string { return []string{"u", "v", "root", `"\x00"`, `""`} }
 func roles() []string { return []string{"r", "s", "root", "é", `""`} }
 

@@ -14,7 +14,7 @@ func GenerateWithJWT(seed uint64, n int) []Step { return generateWithAuth(seed, 
 // generateWithAuth returns a script with authentication on. It appends afterChange to each step that calls the Auth service.
 func generateWithAuth(seed uint64, n int, afterChange Step) []Step {
 	g := newGenerator(seed)
-	g.forward = true // in etcd, the permission for an empty range depends on the order of grants
+	g.forward = true // avoid empty ranges: whether etcd permits one depends on the order in which permissions were granted
 	steps := make([]Step, 0, n+10)
 	steps = append(steps, Step{"grant 10000 id=1"}, Step{"grant 20000 id=2"})
 	for _, key := range []string{"a", "aa", "b", "b/1", "c"} {
@@ -85,8 +85,8 @@ func (g *generator) stepOfSomebody() Step {
 	case "cancel", "cancelid", "closestream", "progress":
 		return asUser(pick(g, "auditor", "reader"), s)
 	case "call":
-		// The user "auditor" has the role root, and sends half of these calls. It also sends every call whose password is
-		// too long, because etcd reports that error even to users without permission.
+		// Send half of these calls as "auditor", who has the role root. Also use that user if the password is too long (p*73 is
+		// 73 bytes). For a user without permission the answers would differ, because etcd reports the invalid password first.
 		if g.oneIn(2) || strings.Contains(s[0], "p*73") {
 			return asUser("auditor", s)
 		}

@@ -9,7 +9,7 @@ import (
 
 // Shrink looks for a shorter script whose answers still differ at the same kind of command. It returns the shortest one's result.
 // It removes steps, then lines of transactions, then reduces relative revisions, then removes steps again.
-// tries limits the number of scripts that it plays. Each script runs on new servers.
+// The parameter tries is the maximum number of scripts to play. Each script runs on new servers.
 func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int) (*Result, error) {
 	s := &shrinker{
 		pair: p, steps: slices.Clone(steps[:found.Step+1]), best: found, left: tries,

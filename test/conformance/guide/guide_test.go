@@ -142,8 +142,8 @@ func (n *node) sh(m *member, script string) string {
 	return string(out)
 }
 
-// restore restarts the members on the data that script restores with etcdutl, and checks their keys.
-// On Postgres it uses "keelson snapshot restore", because etcdutl cannot write to Postgres.
+// restore restarts the members on a restored snapshot and checks their keys. script is the guide's etcdutl command for the restore.
+// On Postgres the data comes from "keelson snapshot restore", because etcdutl cannot write to Postgres.
 func (n *node) restore(script string) {
 	n.t.Helper()
 	const all = "etcdctl get /registry --prefix\n"
@@ -165,8 +165,8 @@ func (n *node) restore(script string) {
 	if got := n.sh(n.members[0], all); got != want {
 		n.t.Errorf("restored: %s, want %s", got, want)
 	}
-	// Clients may have cached data newer than the snapshot, and must list again.
-	// So the new revision must be higher than any they saw, and watches from older revisions must fail.
+	// Check that the revision was raised and that a watch from an old revision fails. This forces clients to list the keys again,
+	// which they must do because they may have cached data newer than the snapshot.
 	if out := n.sh(n.members[0], "etcdctl get none --write-out=json\n"); !regexp.MustCompile(`"revision":1\d{9}\b`).MatchString(out) {
 		n.t.Errorf("the revision was not raised: %s", out)
 	}

@@ -66,7 +66,7 @@ func Changed(response proto.Message) bool {
 	return false
 }
 
-// answer checks one response against the state at its revision.
+// answer checks op's response against the model's state at the revision in the response header.
 func (c *checker) answer(op *Op) {
 	h := op.header()
 	if h == nil {

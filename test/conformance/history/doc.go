@@ -5,17 +5,18 @@
 //
 //   - Revisions rise by one. A key's create_revision and version follow from its earlier values.
 //   - The events of a revision are exactly those of the answered request that created it. No two changes share a revision.
-//   - Every answer follows from the state at its header's revision. For a change, it follows from the state before.
+//   - Every answer follows from the state at its header's revision. For a write, the state is one revision earlier.
 //   - If request B began after A ended, B's revision is at least A's, and higher if B changed something.
 //     Only serializable reads may return older data.
-//   - If no answered change created a revision, an unanswered request or a lease revocation did. Each creates at most one.
+//   - Every revision without an answered write comes from an unanswered request or a lease revocation.
+//     Each such request creates at most one revision.
 //   - A revoked lease has no keys.
 //   - All watchers see the same events in the same order, once each, with correct previous values.
 //     A revision is never split, and a progress notification is never ahead of an event.
 //   - A lease is refused only if a client may have revoked it. A past revision is refused only if it may be compacted.
 //
-// A request is unanswered if its connection broke. It may take effect until the restarted server serves.
-// Everything else counts as an answer, and an error from the server means that nothing changed.
+// A request is unanswered if its outcome is unknown, for example after a broken connection. It may take effect until the restarted
+// server is ready. Every other result counts as an answer. If the answer is an error, the request must have changed nothing.
 //
 // [Check] depends only on the recording. [Recorder], [Load] and [View] are safe for concurrent use where their comments say so.
 // A client's requests depend only on its seed and on the answers it got. The interleaving of clients is not deterministic.

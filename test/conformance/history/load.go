@@ -49,7 +49,7 @@ type Load struct {
 }
 
 // Run sends the requests. Each client uses one connection at a time, and stops at a missing answer unless Persistent is set.
-// After the given number of answers, Run calls the callback then() once. Other requests are still in flight at that time.
+// When the clients together have got the given number of answers, Run calls its callback once, while other requests are in flight.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {
@@ -68,7 +68,7 @@ func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answer
 	all.Wait()
 }
 
-// client is used by one goroutine.
+// client generates and sends the requests of one simulated client. Only one goroutine uses it.
 type client struct {
 	*Load
 	n     int

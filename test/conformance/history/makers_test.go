@@ -61,7 +61,7 @@ func TestMakers(t *testing.T) {
 	s.do(put("k2", "c"))
 	second := s.do(wide)
 	dropAnswers(narrow, second)
-	// The wide deletion comes first, so a greedy matching would choose wrongly.
+	// Put the deletion of the wider range first. A greedy matching would then assign it the revision of the single-key deletion.
 	narrow.Begin, second.Begin = 1, 0
 	s.ops[1], s.ops[4] = second, narrow
 	if err := Check(s.ops, []*View{s.view}); err != nil {
@@ -83,7 +83,7 @@ func TestRefusals(t *testing.T) {
 	for _, test := range []struct {
 		name       string
 		before     []proto.Message
-		unanswered int // how many requests in before get no answer
+		unanswered int // how many of the requests in test.before get no answer
 		asked      proto.Message
 		err        error
 		ok         bool

@@ -115,7 +115,7 @@ type Outcome struct {
 	State State
 }
 
-// Execute runs a request on the state now. Any changes get revision rev. To read an older revision, Execute calls the function past.
+// Execute runs a request on a copy of the given state. Any changes get revision rev. Older states come from the callback.
 // The caller must check that leases exist.
 func Execute(now State, request proto.Message, rev int64, past func(rev int64) State) Outcome {
 	x := &run{past: past, now: maps.Clone(now), rev: rev}
@@ -153,7 +153,7 @@ func (s State) held(lease int64) []*mvccpb.KeyValue {
 func (s State) Holds(lease int64) bool { return len(s.held(lease)) > 0 }
 
 // execute runs a request on m.states[before]. It returns the response, without headers, and the events.
-// For a read, pass the revision of the response header as before. For a change, pass that revision minus one.
+// For a read, the index into m.states is the revision of the response header. For a write, it is that revision minus one.
 func (m *Model) execute(r proto.Message, before, rev int64) (proto.Message, []*mvccpb.Event) {
 	o := Execute(m.states[before], r, rev, m.State)
 	return o.Response, o.Events

@@ -157,7 +157,7 @@ func (c *client) branch() []*pb.RequestOp {
 			ops = append(ops, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: c.get(key, false)}})
 		default:
 			put := c.put(key)
-			put.Lease = 0 // a revoked lease would fail the whole transaction, which then tests nothing
+			put.Lease = 0 // use no lease: a revoked one would fail the whole transaction, which would then test nothing
 			put.Value = append(put.Value, key...)
 			ops = append(ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
 		}

@@ -99,7 +99,7 @@ func askForProgress(ctx context.Context, stream pb.Watch_WatchClient) {
 		}
 		request := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
 		if stream.Send(request) != nil {
-			return // Recv returns the cause
+			return // View.Watch gets the error from Recv
 		}
 	}
 }

@@ -23,7 +23,7 @@ func TestEveryFlagOfKine(t *testing.T) {
 	help, ours := spawn(t, binary(t, "kine"), "--help"), link(t)
 	help.exits(0, "GLOBAL OPTIONS")
 	flags := regexp.MustCompile(`(?m)^ +--([a-z0-9-]+)( value)? .*?(?:\[\$(\w+)\])?$`).FindAllStringSubmatch(help.String(), -1)
-	kt.Equal(t, len(flags), strings.Count(help.String(), "\n   --")-2) // all flags except --help and --version
+	kt.Equal(t, len(flags), strings.Count(help.String(), "\n   --")-2) // the pattern must match all flags except --help and --version
 	var args []string
 	for _, f := range flags {
 		if args = append(args, "--"+f[1]); f[2] != "" {
@@ -57,7 +57,7 @@ func replace(t *testing.T, line, socket string) (p *process) {
 	return p
 }
 
-// The command lines are from k0s' pkg/component/controller/kine.go.
+// TestK0s replaces kine with Keelson, using the command lines from k0s' pkg/component/controller/kine.go.
 func TestK0s(t *testing.T) {
 	for _, endpoint := range []string{"sqlite://file:DIR/state.db?mode=rwc&_journal=WAL", "sqlite://DIR/state.db?more=rwc&_journal=WAL&cache=shared"} {
 		dir, metrics := kt.Dir(t), ports.Address(t)
@@ -73,7 +73,7 @@ func TestK0s(t *testing.T) {
 	}
 }
 
-// The command line is from Kamaji's internal/builders/controlplane/deployment.go.
+// TestKamaji replaces kine with Keelson, using the command line from Kamaji's internal/builders/controlplane/deployment.go.
 func TestKamaji(t *testing.T) {
 	t.Parallel()
 	s := pg.Run(t, pg.Options{TLS: true})
@@ -100,7 +100,7 @@ func TestKamaji(t *testing.T) {
 	kt.OK(t, s.Await(kt.Context(t), "SELECT bool_and(client_dn IS NOT NULL) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'tenant'", "t"))
 }
 
-// The command lines are from vCluster's pkg/k8s/k8s.go.
+// TestVCluster replaces kine with Keelson, using the command lines from vCluster's pkg/k8s/k8s.go.
 func TestVCluster(t *testing.T) {
 	const line = "--endpoint=sqlite://DIR/state.db?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate --metrics-bind-address=0 --listen-address=unix://DIR/kine.sock"
 	for _, more := range []string{"", " --ca-file= --key-file= --cert-file="} {

@@ -49,7 +49,7 @@ func spawn(t *testing.T, path string, args ...string) *process {
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	kt.OK(t, p.cmd.Start())
 	go func() {
-		_ = p.cmd.Wait() // the exits method checks the exit code
+		_ = p.cmd.Wait() // process.exits checks the exit code
 		close(p.done)
 	}()
 	t.Cleanup(func() {

@@ -72,7 +72,7 @@ func Start(ctx context.Context, opts Options) (*Process, error) {
 // StartCluster starts several servers as one new cluster and returns when all have logged that they are ready.
 func StartCluster(ctx context.Context, all []Options) ([]*Process, error) {
 	var last error
-	for range 3 { // a port found free may be taken before the server binds it
+	for range 3 { // retry, because another process may take a free port before the server binds it
 		members, err := newCluster(all)
 		if err != nil {
 			return nil, err
@@ -203,7 +203,7 @@ func (p *Process) wait(in *io.PipeWriter) {
 	close(p.exited)
 }
 
-// scanLog copies the server's output to logFile until the pipe closes. When a line contains a text, scanLog calls texts[text].
+// scanLog copies the server's output to logFile until the pipe closes. If a line contains a key of texts, it calls that function.
 func scanLog(out io.Reader, logFile *os.File, texts map[string]func()) {
 	defer logFile.Close()
 	r := bufio.NewReader(out)

@@ -82,7 +82,7 @@ type extent struct{ from, to int64 }
 // compare checks that two servers have the same history, lease and user.
 func (s *server) compare(want *server, e extent) {
 	s.t.Helper()
-	// Skip the compact revision. For that revision, etcd returns the hash from before the compaction until etcd restarts.
+	// Skip the hash at the compact revision. Until etcd restarts, it answers there with the hash from before the compaction.
 	checkSame(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
 	checkSame(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
 	if w, g := want.events("/", "0", e.from+1, e.to, true), s.events("/", "0", e.from+1, e.to, true); w != g {
@@ -161,7 +161,7 @@ func TestEtcdDir(t *testing.T) {
 	migrate(t, data, "dir:"+target+"lossy", "--ignore-wal")
 
 	etcd = start(t, "etcd", dir, late...)
-	// Once etcd answers this read, it has replayed its WAL.
+	// Send a read, to wait until etcd has replayed its WAL.
 	must[*pb.RangeResponse](t)(etcd.Range(t.Context(), &pb.RangeRequest{Key: []byte("none")}))
 	if err := etcd.stop(); err != nil {
 		t.Fatal(err)
@@ -233,7 +233,8 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Let a short TTL pass between the writes. Do so again between reading back the keys and reading back the leases.
+				// Slow the migration down: wait until a short lease has expired. Do this between the writes, and again between
+				// reading back the keys and reading back the leases.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
 						steps[step] = true

@@ -134,7 +134,7 @@ func TestKine(t *testing.T) {
 	}
 }
 
-// drillKine runs TestKine on one database. skip uses up a row ID, as a rollback does; kine then records a gap.
+// drillKine runs TestKine on one database. The function skip uses up a row ID, as a rollback does, so that kine records a gap.
 func drillKine(t *testing.T, source, back string, skip func()) {
 	first := startKine(t, source)
 	k := &kube{server: first, rand: rand.New(rand.NewPCG(4, 0)), mod: map[string]int64{}, skip: skip}
@@ -164,7 +164,7 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 	if got := seen(keelson, false); got != events {
 		t.Errorf("a watch on Keelson sees\n%s\nwant\n%s", got, events)
 	}
-	// compact_rev_key, which kube-apiserver writes, is the exception: kine keeps a version for it. Keelson must preserve the version.
+	// Keelson must preserve the version of kube-apiserver's compact_rev_key. It is the only key for which kine keeps a version.
 	resp := must[*pb.RangeResponse](t)(keelson.Range(t.Context(), &pb.RangeRequest{Key: []byte("compact_rev_key")}))
 	if len(resp.Kvs) != 1 || resp.Kvs[0].Version != 3 {
 		t.Errorf("compact_rev_key is %v", resp.Kvs)
@@ -213,7 +213,7 @@ func postgres(t *testing.T) (source, target string, skip func()) {
 // mariadb starts a MariaDB server that listens only on a Unix socket, and returns two databases in it.
 func mariadb(t *testing.T) (source, target string, skip func()) {
 	t.Helper()
-	// The path of a socket must be short.
+	// Avoid t.TempDir, because the path of a socket must be short.
 	dir, err := os.MkdirTemp("", "mariadb")
 	if err != nil {
 		t.Fatal(err)

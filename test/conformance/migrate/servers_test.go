@@ -229,8 +229,8 @@ func checkSame(t *testing.T, what string, want, got map[int64]string) {
 	}
 }
 
-// events returns the watch events of the revisions [from, to]. The parameter before says whether to include previous values.
-// kine lacks previous values that are older than the compact revision.
+// events returns the watch events of the revisions [from, to]. The last argument says whether to include previous values.
+// Pass false to compare kine with Keelson: kine lacks previous values that are older than the compact revision.
 func (s *server) events(prefix, end string, from, to int64, before bool) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)

@@ -50,14 +50,16 @@
 //	events                waits for the expected events, and prints the new ones of every watch
 //	progress [STREAM]     requests progress until it is at the newest revision; does not wait if etcd would not answer
 //	notified NAME         waits for a progress notification of this watch
-//	fragments NAME        whether its responses came in fragments, none over the limit
-//	await REVISION        waits until the store is at this revision (an expiry)
-//	hashkv [REVISION]; snapshot           add "taken" for a compacted revision, after a physical compaction or a restart
-//	history               everything at every revision since the last compaction, and the leases
+//	fragments NAME        prints whether the watch's responses came in fragments, and whether one was over the size limit
+//	await REVISION        waits until the store is at this revision, for example after a lease expires
+//	hashkv [REVISION] [taken]   skips a revision that was passed to compact, unless the word "taken" is given;
+//	                            give it only after a physical compaction or a restart
+//	snapshot              downloads a snapshot, and prints whether it has data
+//	history               prints the keys and the hash at every revision since the last compaction, and the leases
 //	call SERVICE.METHOD [field=value ...]        any unary method, nested fields as a.b=
-//	login USER [PASSWORD] keeps the token for the commands of this user
-//	as USER COMMAND       plays a command with the user's token, and without one if there is none
-//	restart; kill         ends the server, cleanly or not, and starts it on the same data
+//	login USER [PASSWORD] logs in, and keeps the token for the commands of this user
+//	as USER COMMAND       plays a command with the user's token, or without a token if the user has not logged in
+//	restart; kill         stops the server (restart) or kills it (kill), and starts it on the same data
 //
 // The player has its own watch of all keys, which runs as the user "auditor". So a script that enables authentication
 // must create that user with the role root, and log it in before the next write.

@@ -105,7 +105,7 @@ func (pr *printer) message(margin string, line []string, m protoreflect.Message)
 	for i := range fields.Len() {
 		fd := fields.Get(i)
 		switch {
-		case fd.Name() == "header" || fd.Name() == "storageVersion": // etcd sets storageVersion some time after its start
+		case fd.Name() == "header" || fd.Name() == "storageVersion": // skip: the caller prints the header, and etcd sets storageVersion late
 		case !m.Has(fd):
 		case fd.Message() != nil && fd.IsList():
 			list := m.Get(fd).List()
@@ -246,7 +246,7 @@ func (pr *printer) single(m protoreflect.Message, fd protoreflect.FieldDescripto
 	case protoreflect.StringKind:
 		text := strings.ReplaceAll(v.String(), strconv.FormatUint(pr.player.memberID, 10), "<self>")
 		if _, ok := m.Interface().(*pb.StatusResponse); ok {
-			text = strings.Join(strings.Fields(text), " ") // protobuf's text format uses one or two spaces, depending on the build
+			text = strings.Join(strings.Fields(text), " ") // collapse spaces: their number in protobuf's text format varies by build
 		}
 		return strconv.Quote(text)
 	case protoreflect.EnumKind:

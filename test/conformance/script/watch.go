@@ -131,9 +131,10 @@ func (ws *watchState) settle(_ context.Context, p *Player) string {
 	return late.String()
 }
 
-// catchUp waits until the watches from past revisions have caught up, even those without events. Until then a compaction
-// would cancel them. A progress response proves that a stream has caught up. If etcd would not answer a progress request,
-// catchUp creates an extra watch instead. etcd sends events to that watch only after the earlier watches have caught up.
+// catchUp waits until the watches that start at past revisions have caught up, so that a compaction will not cancel them.
+// A watch may have no events to wait for, so catchUp waits for a progress response on the watch's stream.
+// If etcd would not send that response, catchUp creates an extra watch and waits for its first event.
+// etcd sends that event only after the earlier watches have caught up.
 func (ws *watchState) catchUp(ctx context.Context, p *Player) string {
 	late := ws.settle(ctx, p)
 	barrier := false
@@ -209,7 +210,7 @@ type stream struct {
 	byID     map[int64]*watch
 	creating []*watch
 	// progress is the highest revision in a progress response for the whole stream.
-	// progressDue is set once the player has expected such a response.
+	// progressDue is set by askProgress. Before that, a progress response counts as a violation.
 	progress    int64
 	progressDue bool
 	breaches    []string

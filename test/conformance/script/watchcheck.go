@@ -51,7 +51,7 @@ func (w *watch) breach(format string, args ...any) {
 }
 
 func (w *watch) handleFragment(resp *pb.WatchResponse) {
-	if len(resp.Events) > 1 { // a single event is never split
+	if len(resp.Events) > 1 { // ignore the size of a single event, which the server cannot split
 		w.largest = max(w.largest, proto.Size(resp))
 	}
 	if resp.Fragment || w.unfinished {

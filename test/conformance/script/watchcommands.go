@@ -79,13 +79,13 @@ func (p *Player) watchCancel(ctx context.Context, w *words, _ []string) (string,
 	return p.cancelWatch(ctx, target), nil
 }
 
-// cancelWatch cancels a watch after its expected events have arrived. etcd drops the unsent events of a cancelled watch.
+// cancelWatch cancels a watch. It first waits for the expected events, because etcd drops the unsent events of a cancelled watch.
 func (p *Player) cancelWatch(ctx context.Context, target *watch) string {
 	late := p.watch.settle(ctx, p)
 	target.dropped = true
 	p.watch.mu.Lock()
 	before := len(target.log)
-	target.canceled = false // a compaction may have set the field already
+	target.canceled = false // reset it to wait for the answer below; a compaction may have set it already
 	p.watch.mu.Unlock()
 	if err := sendCancel(target.stream, target.created.WatchId); err != nil {
 		return late + errorText(err)
@@ -188,8 +188,8 @@ func (p *Player) entry(e entry) string {
 	return e.breach
 }
 
-// progressIsDue reports whether etcd answers a progress request on s. The stream needs at least one watch,
-// and no watch may start at a future revision. If a compaction cancelled one of the watches, it returns defined=false.
+// progressIsDue reports whether etcd answers a progress request on s. etcd answers if the stream has watches and none of them
+// starts at a future revision. If a compaction cancelled one of them, etcd's behavior is unknown, and the second result is false.
 func (p *Player) progressIsDue(s *stream) (due, defined bool) {
 	due, defined = false, true
 	for _, w := range p.watch.watches {

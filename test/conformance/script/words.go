@@ -15,7 +15,7 @@ func syntaxErrorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrSyntax, fmt.Sprintf(format, args...))
 }
 
-// split cuts a line into words. It keeps the quotes, which the function literal removes later.
+// split cuts a line into words. It keeps the quotes, which literal() removes later.
 func split(line string) ([]string, error) {
 	var words []string
 	var word strings.Builder
@@ -72,7 +72,7 @@ func literal(word string) ([]byte, error) {
 	return []byte(strings.Repeat(text, n)), nil
 }
 
-// Quote formats bytes as a script word. It is the inverse of literal.
+// Quote formats bytes as a script word. It is the inverse of literal().
 func Quote(b []byte) string {
 	if n := len(b); n > 40 && strings.Count(string(b), string(b[:1])) == n {
 		return Quote(b[:1]) + "*" + strconv.Itoa(n)
@@ -104,7 +104,7 @@ func bare(b []byte) bool {
 }
 
 // words holds a command's positional and named arguments. Reading an argument consumes it.
-// done returns the first error, or an error about unused arguments.
+// The method done returns the first error, or an error about unused arguments.
 type words struct {
 	player *Player
 	pos    []string
@@ -204,7 +204,7 @@ func (w *words) parse(text string) int64 {
 		return math.MinInt64
 	case strings.HasPrefix(text, "$"):
 		id, ok := w.player.leaseByName[text[1:]]
-		if !ok { // the grant was refused, or was taken out of the script
+		if !ok { // the grant was refused or removed from the script; return an ID that no lease has
 			return 0x7fff_ffff_ffff_0000
 		}
 		return id

@@ -163,7 +163,7 @@ func TestAdoptRefused(t *testing.T) {
 	dir := t.TempDir()
 	s := start(t, dir)
 	s.change(rand.New(rand.NewPCG(74, 74)), 5)
-	// etcd is still running. The pause keeps it from changing its files.
+	// Keelson must refuse while etcd is running. Pause etcd, so that its files do not change during the check.
 	if err := s.Pause(); err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +181,7 @@ func TestAdoptRefused(t *testing.T) {
 	}
 	checkRefused(t, dir, "one of several members")
 
-	// The member was removed, and the cluster continued without it.
+	// Keelson must refuse the directory of a removed member, because the cluster continued without that member.
 	dir = t.TempDir()
 	s = start(t, dir)
 	list, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
@@ -201,7 +201,7 @@ func TestAdoptRefused(t *testing.T) {
 	}
 	checkRefused(t, dir, "to a member that was removed")
 
-	// The WAL is truncated.
+	// Keelson must refuse a directory with a truncated WAL.
 	dir, _ = stoppedEtcd(t, 75)
 	files, err := filepath.Glob(filepath.Join(dir, "data", "member", "wal", "*.wal"))
 	if err != nil || len(files) == 0 {
@@ -227,7 +227,7 @@ func TestAdoptRefused(t *testing.T) {
 	}
 	checkRefused(t, dir, "there is no write-ahead log")
 
-	// The converted data is missing, so Keelson would serve an empty store.
+	// Keelson must refuse if etcd's files were moved aside but the converted data is missing. It would serve an empty store.
 	if err := os.Rename(filepath.Join(dir, "data", "member"), aside); err != nil {
 		t.Fatal(err)
 	}
@@ -326,7 +326,7 @@ func TestAdoptKilled(t *testing.T) {
 	}
 }
 
-// intruder is a log handler that creates a file in dir as soon as dir/member exists.
+// intruder is a log handler that makes the removal of dir fail. It creates a file in dir as soon as dir/member exists.
 type intruder struct {
 	slog.Handler
 	dir string

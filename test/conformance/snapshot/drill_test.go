@@ -209,7 +209,7 @@ func (s *server) awaitSameRevision(with *server) {
 // catchUp waits until a member has applied all committed writes.
 func (s *server) catchUp() {
 	s.t.Helper()
-	if _, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte("none")}); err != nil { // a linearizable read waits for them
+	if _, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte("none")}); err != nil { // a linearizable read waits for those writes
 		s.t.Fatal(err)
 	}
 }

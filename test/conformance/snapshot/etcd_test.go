@@ -61,7 +61,7 @@ type server struct {
 	pb.ClusterClient
 }
 
-// start starts etcd in dir, which may be empty.
+// start starts etcd on the data directory dir/data, which need not exist.
 func start(t *testing.T, dir string) *server {
 	t.Helper()
 	return startBinary(t, "etcd", dir)
@@ -96,7 +96,7 @@ func connect(t *testing.T, p *launch.Process) *server {
 	return &server{t, p, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn), pb.NewAuthClient(conn), pb.NewClusterClient(conn)}
 }
 
-// restore restores a snapshot with etcdutl and returns a directory to pass to start.
+// restore restores a snapshot with etcdutl and returns the dir argument for start().
 func restore(t *testing.T, path string, flags ...string) (dir string) {
 	t.Helper()
 	return restoreBy(t, "etcdutl", path, flags...)

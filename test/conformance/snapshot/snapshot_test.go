@@ -215,7 +215,7 @@ func TestWritten(t *testing.T) {
 			history[main] = append(history[main], kv.String())
 		}
 	}
-	// A compaction keeps the keys that are live at its revision, and the tombstones of that revision.
+	// Write only the rows that a compaction would keep: the live keys and the tombstones of the compact revision, and all later rows.
 	newest := map[string]int{}
 	for i, v := range versions {
 		if v.row.Main <= compact {
@@ -318,7 +318,7 @@ func TestBumped(t *testing.T) {
 	for range 2 {
 		at := s.revision()
 		dir := restore(t, s.save(), "--bump-revision", "1000", "--mark-compacted")
-		f := open(t, copyFile(t, database(dir))) // etcd needs exclusive access to the original
+		f := open(t, copyFile(t, database(dir))) // open a copy, because etcd needs exclusive access to the original
 		if m := f.Meta(); m.Revision != at+1000 || m.Compact != at+1000 || f.Hashed() {
 			t.Errorf("revision %d, compact revision %d after %d", m.Revision, m.Compact, at)
 		}
