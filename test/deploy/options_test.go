@@ -138,7 +138,7 @@ func TestVerify(t *testing.T) {
 	}
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
-		return
+		t.Skip("the unit is not verified: systemd-analyze is not installed")
 	}
 	path := filepath.Join(t.TempDir(), "keelson.service")
 	if err := os.WriteFile(path, []byte(strings.Replace(unit, start, "\nExecStart="+binary(t)+"\n", 1)), 0o600); err != nil {
