@@ -23,8 +23,8 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// as returns a client that is logged in as user. The password equals the name. If user is empty, the client does not log in.
-func as(t *testing.T, user string, endpoints ...string) *clientv3.Client {
+// clientAs returns a client that is logged in as user. The password equals the name. If user is empty, the client does not log in.
+func clientAs(t *testing.T, user string, endpoints ...string) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints, Username: user, Password: user, DialTimeout: 10 * time.Second, Logger: zap.NewNop(),
@@ -50,7 +50,7 @@ func must[T any](t *testing.T) func(T, error) T {
 func users(t *testing.T, endpoint string, names ...string) {
 	t.Helper()
 	ctx := t.Context()
-	c := as(t, "", endpoint)
+	c := clientAs(t, "", endpoint)
 	_, err := c.UserAdd(ctx, "root", "root")
 	_, gerr := c.UserGrantRole(ctx, "root", "root")
 	if err := errors.Join(err, gerr); err != nil {
@@ -78,7 +78,7 @@ type watched struct {
 
 func watchAs(t *testing.T, address, user, prefix string) *watched {
 	t.Helper()
-	c := as(t, user, address)
+	c := clientAs(t, user, address)
 	ctx := t.Context()
 	if user != "" {
 		ctx = withToken(ctx, must[*clientv3.AuthenticateResponse](t)(c.Authenticate(ctx, user, user)).Token)
@@ -106,7 +106,7 @@ func TestWatchEndsWithTheRight(t *testing.T) {
 	if r := nobody.next(); !r.Canceled || r.CancelReason != rpctypes.ErrGRPCUserEmpty.Error() {
 		t.Errorf("anonymous watch: got %v, want it canceled", r)
 	}
-	root, watching, other := as(t, "root", address), watchAs(t, address, "a", "a/"), watchAs(t, address, "b", "b/")
+	root, watching, other := clientAs(t, "root", address), watchAs(t, address, "a", "a/"), watchAs(t, address, "b", "b/")
 	watching.next()
 	other.next()
 	// Keep writing while the permission is revoked. The revisions then show which writes came before the revocation.
@@ -165,7 +165,7 @@ func TestServicesAskForRights(t *testing.T) {
 	address := serveNode(t)
 	users(t, address, "a", "b")
 	ctx := t.Context()
-	a, b := as(t, "a", address), as(t, "b", address)
+	a, b := clientAs(t, "a", address), clientAs(t, "b", address)
 	for _, key := range []string{"a/1", "a/2"} {
 		if _, err := a.Put(ctx, key, "secret of a"); err != nil {
 			t.Fatal(err)
@@ -179,7 +179,7 @@ func TestServicesAskForRights(t *testing.T) {
 		name string
 		err  error
 	}{
-		{"own", lock(a, "a/lock")}, {"of another", lock(b, "a/lock")}, {"nobody's", lock(as(t, "", address), "a/lock")},
+		{"own", lock(a, "a/lock")}, {"of another", lock(b, "a/lock")}, {"nobody's", lock(clientAs(t, "", address), "a/lock")},
 	} {
 		if (l.err == nil) != (l.name == "own") {
 			t.Errorf("the lock %s: %v", l.name, l.err)
@@ -206,13 +206,13 @@ func TestServicesAskForRights(t *testing.T) {
 	if found, err := changes(b); err != nil || len(found) != 0 {
 		t.Errorf("b finds %q, %v", found, err)
 	}
-	if found, err := changes(as(t, "", address)); !errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty) {
+	if found, err := changes(clientAs(t, "", address)); !errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty) {
 		t.Errorf("anonymous history: got %q, %v, want ErrUserEmpty", found, err)
 	}
-	if _, err := as(t, "root", address).UserAdd(ctx, "roleless", "roleless"); err != nil {
+	if _, err := clientAs(t, "root", address).UserAdd(ctx, "roleless", "roleless"); err != nil {
 		t.Fatal(err)
 	}
-	if found, err := changes(as(t, "roleless", address)); !errors.Is(rpctypes.Error(err), rpctypes.ErrPermissionDenied) {
+	if found, err := changes(clientAs(t, "roleless", address)); !errors.Is(rpctypes.Error(err), rpctypes.ErrPermissionDenied) {
 		t.Errorf("a user without rights finds %q, %v", found, err)
 	}
 	in, err := b.Authenticate(ctx, "b", "b")
@@ -246,9 +246,9 @@ func checkAuthOnAll(t *testing.T, addresses []string) {
 	ctx := t.Context()
 	last := addresses[len(addresses)-1]
 	users(t, last, "a", "b")
-	in := must[*clientv3.AuthenticateResponse](t)(as(t, "a", last).Authenticate(ctx, "a", "a"))
+	in := must[*clientv3.AuthenticateResponse](t)(clientAs(t, "a", last).Authenticate(ctx, "a", "a"))
 	for i, address := range addresses {
-		c := as(t, "", address)
+		c := clientAs(t, "", address)
 		with := withToken(ctx, in.Token)
 		key := fmt.Sprintf("a/%d", i)
 		if _, err := c.Put(with, key, "v"); err != nil {
@@ -274,20 +274,20 @@ func checkAuthOnAll(t *testing.T, addresses []string) {
 		if _, err := c.Put(with, key, "v", clientv3.WithLease(l.ID)); err != nil {
 			t.Error(err)
 		}
-		if _, err := as(t, "b", address).Revoke(ctx, l.ID); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		if _, err := clientAs(t, "b", address).Revoke(ctx, l.ID); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 			t.Errorf("b revokes a lease of a on server %d: %v", i, err)
 		}
-		if _, err := as(t, "a", address).KeepAliveOnce(ctx, l.ID); err != nil {
+		if _, err := clientAs(t, "a", address).KeepAliveOnce(ctx, l.ID); err != nil {
 			t.Errorf("a keeps the lease alive on server %d: %v", i, err)
 		}
 	}
 	for i, address := range addresses {
-		root := as(t, "root", address)
+		root := clientAs(t, "root", address)
 		if _, err := root.UserRevokeRole(ctx, "a", "a"); err != nil {
 			t.Fatal(err)
 		}
 		for j, address := range addresses {
-			if r, err := as(t, "", address).Get(withToken(ctx, in.Token), "a/0"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+			if r, err := clientAs(t, "", address).Get(withToken(ctx, in.Token), "a/0"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 				t.Errorf("server %d took the right away, and server %d answers %v, %v", i, j, r, err)
 			}
 		}
@@ -295,16 +295,16 @@ func checkAuthOnAll(t *testing.T, addresses []string) {
 			t.Fatal(err)
 		}
 		for j, address := range addresses {
-			if _, err := as(t, "", address).Get(withToken(ctx, in.Token), "a/0"); err != nil {
+			if _, err := clientAs(t, "", address).Get(withToken(ctx, in.Token), "a/0"); err != nil {
 				t.Errorf("server %d gave the right back, and server %d answers %v", i, j, err)
 			}
 		}
 	}
-	if _, err := as(t, "root", addresses[0]).UserChangePassword(ctx, "a", "other"); err != nil {
+	if _, err := clientAs(t, "root", addresses[0]).UserChangePassword(ctx, "a", "other"); err != nil {
 		t.Fatal(err)
 	}
 	for j, address := range addresses {
-		if _, err := as(t, "", address).Get(withToken(ctx, in.Token), "a/0"); !errors.Is(err, rpctypes.ErrInvalidAuthToken) {
+		if _, err := clientAs(t, "", address).Get(withToken(ctx, in.Token), "a/0"); !errors.Is(err, rpctypes.ErrInvalidAuthToken) {
 			t.Errorf("after another password server %d answers %v", j, err)
 		}
 	}
@@ -319,14 +319,14 @@ func TestAuthInCluster(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
 	checkAuthOnAll(t, m.clients)
-	in := must[*clientv3.AuthenticateResponse](t)(as(t, "b", m.clients[1]).Authenticate(t.Context(), "b", "b"))
+	in := must[*clientv3.AuthenticateResponse](t)(clientAs(t, "b", m.clients[1]).Authenticate(t.Context(), "b", "b"))
 	leader := slices.IndexFunc(nodes, func(n *Node) bool { return n.cluster().leaderID() == n.member.Load() })
 	if leader < 0 {
 		t.Fatal("nobody leads")
 	}
 	stops[leader]()
 	next := m.clients[(leader+1)%3]
-	if _, err := as(t, "", next).Put(withToken(t.Context(), in.Token), "b/k", "v"); err != nil {
+	if _, err := clientAs(t, "", next).Put(withToken(t.Context(), in.Token), "b/k", "v"); err != nil {
 		t.Errorf("under another leader: %v", err)
 	}
 }

@@ -266,8 +266,8 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 	return s.divergedErr()
 }
 
-// window returns the changes in win's current range of the log that match w, oldest first and without values. If they take too much
-// memory, it shortens the range.
+// window scans the current range of win. It returns the changes that match the filter w, oldest first and without values.
+// If the changes reach windowBytes, it shortens the range.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {

@@ -39,7 +39,7 @@ func (s *tailCache) snapshot() (known drivers.End, version uint64) {
 	return s.tailEnd, s.version
 }
 
-// position returns the position of the newest known end.
+// position returns the last log position that this server knows of.
 func (s *tailCache) position() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

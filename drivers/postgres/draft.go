@@ -224,7 +224,7 @@ func (d *Draft) readLastRow(ctx context.Context) error {
 // target schema holds another process's log, or a server has already appended to the published draft.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Take the name's lock, to wait until the transaction of d.claim has ended.
+		// Wait for the transaction on d.claim to end. It holds the advisory lock for the target schema, so take the same lock.
 		if err := run(ctx, c, claimSQL+"; SELECT pg_advisory_xact_lock("+d.lock()+")"); err != nil {
 			return err
 		}

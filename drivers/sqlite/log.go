@@ -110,7 +110,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	}
 	if err := l.open(); err != nil {
 		err = classify(err)
-		if l.damagedOrForeign(err) {
+		if l.mustStayOpen(err) {
 			// Keep the lock and the connection of recoverFiles until the process exits. Closing the connection would copy an
 			// older Keelson's -wal into the database, and delete the -wal.
 			return nil, fmt.Errorf("open the log %s: %w", opts.Path, err)
@@ -120,9 +120,9 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	return l, nil
 }
 
-// damagedOrForeign reports whether the connection must stay open after err. A damaged, foreign or newer database must not be changed,
-// but closing the connection would copy its -wal into it.
-func (l *Log) damagedOrForeign(err error) bool {
+// mustStayOpen reports whether closing the connection would change a damaged, foreign or newer database.
+// Closing copies a non-empty -wal file into the database, unless the log is read-only.
+func (l *Log) mustStayOpen(err error) bool {
 	if !errors.Is(err, drivers.ErrCorrupt) && !errors.Is(err, drivers.ErrForeign) && !errors.Is(err, drivers.ErrNewer) {
 		return false
 	}

@@ -22,7 +22,7 @@ func (l *Log) recoverFiles() error {
 		return err
 	}
 	if err := l.checkpointWAL(c); err != nil {
-		if l.damagedOrForeign(classify(err)) {
+		if l.mustStayOpen(classify(err)) {
 			return err // leave the connection open: see Open
 		}
 		return errors.Join(err, c.close())

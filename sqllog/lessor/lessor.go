@@ -135,7 +135,7 @@ func (l *Lessor) Promote(term uint64) {
 	l.idle, l.term = false, term
 	now := time.Now()
 	for _, le := range l.leases {
-		// Reset doubtful too: the store ignores checkpoints of earlier terms.
+		// It is safe to clear le.doubtful. That checkpoint belongs to an earlier term, so the store ignores it.
 		le.deadline, le.renewed, le.expiring, le.doubtful = now.Add(le.recorded), false, false, nil
 	}
 	heap.Init(&l.queue)

@@ -55,9 +55,9 @@ type observation struct {
 type leaseState struct {
 	id  int64
 	ttl time.Duration
-	// renewed is when the last answered renewal was sent. The lease must not expire before renewed+ttl.
+	// renewed is the send time of the last renewal that got an answer. The lease must not expire before renewed+ttl.
 	renewed time.Time
-	// left is an upper bound for the lease's remaining time. It applies at the moment in the field at.
+	// left is an upper bound for the lease's remaining time. The field "at" says when that was true.
 	left time.Duration
 	at   time.Time
 	// unsure is set if a grant or revocation had no answer, so the lease may or may not exist.
