@@ -58,7 +58,8 @@ func TestClocks(t *testing.T) {
 	}
 	d.step("the leader hands over, and all clocks differ", func() error {
 		for n := range d.members {
-			if err := d.setClock(n, (n-1)*24*hour); err != nil {
+			// No shift is 0. A member whose clock was never set would see no change, and log nothing.
+			if err := d.setClock(n, (2*n-1)*24*hour); err != nil {
 				return err
 			}
 		}
@@ -88,12 +89,13 @@ type shortLease struct {
 }
 
 func (d *drill) grantShortLease(n int) (b shortLease, err error) {
-	return b, d.until("the grant of a short lease", func(ctx context.Context) error {
+	err = d.until("the grant of a short lease", func(ctx context.Context) error {
 		asked := time.Now()
 		r, err := pb.NewLeaseClient(d.conn(n)).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: shortTTL})
 		b = shortLease{r.GetID(), r.GetTTL(), asked}
 		return err
 	})
+	return b, err
 }
 
 // awaitExpiry waits until the leases have expired. It returns an error if a lease expires early.
