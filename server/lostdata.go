@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -140,17 +141,20 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 	return nil
 }
 
-// lostData returns an error if a running cluster already knows this server, which is starting as an initial member without data. It
-// compares peer URLs as well as IDs, because an added or replaced member does not have the ID computed from its flags. The URLs are
-// compared even if the cluster IDs differ, because a cluster that grew from a single server has another ID. Only a server restored
-// from a snapshot may ignore a cluster with another ID.
+// lostData is called when this server starts as an initial member without data. It returns an error if a running cluster already
+// knows the server. It compares peer URLs as well as IDs, because the ID of an added member does not follow from its flags.
+//
+// A cluster with another ID may still be this server's own: it may have grown from a single server. So lostData ignores such a
+// cluster only if the operator clearly wants a new one:
+//   - This server was restored from a snapshot.
+//   - The running cluster still has its initial members. Then its ID differs only because the flags, such as the token, have changed.
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })
 	if i >= 0 {
 		return checkUnpublished(known.Members[i])
 	}
 	other := known.Cluster != founder.Cluster
-	if len(known.Members) == 0 || other && founder.Origin != 0 {
+	if len(known.Members) == 0 || other && (founder.Origin != 0 || hasInitialMembers(known)) {
 		return nil
 	}
 	i = slices.IndexFunc(known.Members, func(m *pb.Member) bool {
@@ -170,4 +174,13 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 		err = fmt.Errorf("%w. To found a new cluster instead, stop all members of the old one first", err)
 	}
 	return err
+}
+
+// hasInitialMembers reports whether a cluster has exactly the members that founded it. A cluster's ID is a hash of their IDs.
+func hasInitialMembers(known *peer.ClusterView) bool {
+	var ids []membership.ID
+	for _, m := range known.Members {
+		ids = append(ids, membership.ID(m.ID))
+	}
+	return uint64(membership.ClusterID(ids)) == known.Cluster
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -109,6 +110,7 @@ func TestFounderDetectsLostData(t *testing.T) {
 		"strangers":                   {cluster: 6, members: []*pb.Member{other}},
 		"a member of a grown cluster": {cluster: 6, members: []*pb.Member{other, serves}, want: errBootstrapped},
 		"added to a grown cluster":    {cluster: 6, members: []*pb.Member{other, added}, want: errAdded},
+		"another token":               {cluster: uint64(membership.ClusterID([]membership.ID{1, 9})), members: []*pb.Member{serves, other}},
 		"restored beside the old one": {cluster: 6, origin: 3, members: []*pb.Member{other, serves}},
 	} {
 		founder := raft.Identity{Cluster: 5, Member: 2, Origin: c.origin}
