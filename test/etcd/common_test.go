@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 var (
@@ -173,8 +174,13 @@ func runTests(t *testing.T, binary, dir, pattern string) *results {
 		t.Fatal(err)
 	}
 	defer out.Close()
+	// Let etcd's tests time out before this test does, so that the results name the test that hangs.
+	var timeout time.Duration
+	if deadline, ok := t.Deadline(); ok {
+		timeout = time.Until(deadline) * 19 / 20
+	}
 	cmd := exec.CommandContext(t.Context(), "go", "tool", "test2json", "-t", binary, "-test.v=test2json",
-		"-test.run="+pattern, "-test.timeout=20m", "-bin-dir="+binaries(t))
+		"-test.run="+pattern, "-test.timeout="+timeout.String(), "-bin-dir="+binaries(t))
 	cmd.Dir = dir
 	cmd.Stdout = out
 	cmd.Stderr = out

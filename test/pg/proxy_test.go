@@ -3,7 +3,6 @@ package pg
 import (
 	"context"
 	"errors"
-	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -54,8 +53,9 @@ func TestProxyRefusesAndCuts(t *testing.T) {
 	sleepers := "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	check(t, s.Await(t.Context(), sleepers, "1"))
 	p.Refuse()
-	if _, err := net.Dial("tcp", p.Address()); err == nil {
-		t.Error("connected after Refuse")
+	// Try a query instead of a dial. A process that another test has just forked can keep the port open for a moment.
+	if _, err := queryThrough(t.Context(), s, p, "SELECT 1"); err == nil {
+		t.Error("a new connection worked after Refuse")
 	}
 	if got := query(t, s, sleepers); got != "1" {
 		t.Errorf("%s sleeping queries, want 1", got)
