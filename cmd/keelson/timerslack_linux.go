@@ -1,0 +1,29 @@
+package main
+
+// Timer slack is how late Linux may wake a sleeping thread. This file raises it on machines with one or two processors.
+//
+// Go's scheduler polls with sleeps of a few microseconds while a request waits for the disk. These wake-ups take about a fifth of
+// the processor time of a single write. More slack makes them rare. It does not delay a wake-up by the network or the disk.
+//
+// Larger machines keep the default. The scheduler starts no other thread during some of these sleeps, so processors could stay idle.
+//
+// The code is a C constructor, because a thread inherits its slack and Go starts threads before main.
+
+/*
+#define _GNU_SOURCE
+#include <sched.h>
+#include <sys/prctl.h>
+
+enum { default_slack_ns = 50000, raised_slack_ns = 500000 };
+
+__attribute__((constructor)) static void raise_timer_slack(void) {
+	cpu_set_t cpus;
+	if (prctl(PR_GET_TIMERSLACK, 0UL, 0UL, 0UL, 0UL) != default_slack_ns) {
+		return; // the operator has chosen a value
+	}
+	if (sched_getaffinity(0, sizeof cpus, &cpus) == 0 && CPU_COUNT(&cpus) <= 2) {
+		prctl(PR_SET_TIMERSLACK, (unsigned long)raised_slack_ns, 0UL, 0UL, 0UL);
+	}
+}
+*/
+import "C"
