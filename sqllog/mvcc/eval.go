@@ -3,6 +3,8 @@ package mvcc
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/keelson-io/keelson/drivers"
 )
 
 // MaxLeaseTTL is the longest time to live in seconds, as in etcd.
@@ -88,6 +90,7 @@ func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
 	var failed map[int]error
 again:
 	b := ix.Edit(true)
+	b.entries = make([]drivers.Entry, 0, len(requests)) // most requests write one entry
 	for i, r := range requests {
 		if err := failed[i]; err != nil {
 			results[i] = Result{Err: err}

@@ -3,7 +3,7 @@ package mvcc
 import "iter"
 
 // maxItems is the capacity of a node. Wide nodes make lookups cheap and copies expensive. At 32, a write to a tree of a million
-// keys copies about 5 KiB.
+// keys copies about 2 KiB.
 const (
 	maxItems = 32
 	minItems = maxItems / 4
@@ -22,11 +22,12 @@ type tree[V weighted] struct {
 type owner struct{ _ byte }
 
 type node[V weighted] struct {
-	owner *owner
-	total int // sum of the weights below
-	keys  []string
-	vals  []V        // leaves only, parallel to keys
-	kids  []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
+	owner      *owner
+	sharedKeys bool // a published node has the same keys slice; call ownKeys before changing it
+	total      int  // sum of the weights below
+	keys       []string
+	vals       []V        // leaves only, parallel to keys
+	kids       []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
 }
 
 func (n *node[V]) leaf() bool { return n.kids == nil }
@@ -142,18 +143,25 @@ func (n *node[V]) walk(r Range, live bool, yield func(string, V) bool) bool {
 	return true
 }
 
-// mutable returns a node that o may change: n itself or a copy of it.
+// mutable returns a node that o may change: n itself or a copy of it. A copy shares n's keys, because most changes keep them.
 func (n *node[V]) mutable(o *owner) *node[V] {
 	if n.owner == o {
 		return n
 	}
-	c := &node[V]{owner: o, total: n.total, keys: append(make([]string, 0, maxItems), n.keys...)}
+	c := &node[V]{owner: o, total: n.total, keys: n.keys, sharedKeys: true}
 	if n.leaf() {
 		c.vals = append(make([]V, 0, maxItems), n.vals...)
 	} else {
 		c.kids = append(make([]*node[V], 0, maxItems), n.kids...)
 	}
 	return c
+}
+
+// ownKeys copies the keys of a mutable node if they are shared.
+func (n *node[V]) ownKeys() {
+	if n.sharedKeys {
+		n.keys, n.sharedKeys = append(make([]string, 0, maxItems), n.keys...), false
+	}
 }
 
 // set stores v at key and returns the changed tree.
@@ -184,6 +192,7 @@ func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta in
 			n.total += delta
 			return n, nil, delta
 		}
+		n.ownKeys()
 		delta = v.weight()
 		n.total += delta
 		if len(n.keys) == maxItems {
@@ -205,11 +214,13 @@ func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta in
 	n.kids[i] = kid
 	n.total += delta
 	if key < n.keys[i] {
+		n.ownKeys()
 		n.keys[i] = key
 	}
 	if extra == nil {
 		return n, nil, delta
 	}
+	n.ownKeys()
 	i++
 	if len(n.keys) < maxItems {
 		n.keys, n.kids = insertAt(n.keys, i, extra.keys[0]), insertAt(n.kids, i, extra)
@@ -280,6 +291,7 @@ func (n *node[V]) del(o *owner, key string) (delta int) {
 	if n.leaf() {
 		i := n.find(key)
 		delta = -n.vals[i].weight()
+		n.ownKeys()
 		n.keys, n.vals = removeAt(n.keys, i), removeAt(n.vals, i)
 		n.total += delta
 		return delta
@@ -298,6 +310,7 @@ func (n *node[V]) del(o *owner, key string) (delta int) {
 // rebalance is called when child i is too small. It drops an empty child. It merges any other child with a neighbour, if the two
 // together fill at most 3/4 of a node.
 func (n *node[V]) rebalance(o *owner, i int) {
+	n.ownKeys()
 	if len(n.kids[i].keys) == 0 {
 		n.keys, n.kids = removeAt(n.keys, i), removeAt(n.kids, i)
 		return
@@ -309,6 +322,7 @@ func (n *node[V]) rebalance(o *owner, i int) {
 		return
 	}
 	left, right := n.kids[i].mutable(o), n.kids[i+1]
+	left.ownKeys()
 	left.keys = append(left.keys, right.keys...)
 	left.vals = append(left.vals, right.vals...)
 	left.kids = append(left.kids, right.kids...)
