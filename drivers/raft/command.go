@@ -3,6 +3,7 @@ package raft
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -19,13 +20,13 @@ type command struct {
 // commandVersion is the first byte of an encoded command.
 const commandVersion = 1
 
-// encodeCommand returns an encoded command. The result shares no memory with b.
-func encodeCommand(after drivers.End, b *drivers.Batch) []byte {
+// appendCommand appends an encoded command to out.
+func appendCommand(out []byte, after drivers.End, b *drivers.Batch) []byte {
 	size := 1 + 3*binary.MaxVarintLen64 + 2*len(b.ID) + 8
 	for i := range b.Entries {
 		size += 1 + 2*binary.MaxVarintLen32 + len(b.Entries[i].Meta) + len(b.Entries[i].Value)
 	}
-	out := append(make([]byte, 0, size), commandVersion)
+	out = append(slices.Grow(out, size), commandVersion)
 	out = binary.AppendUvarint(out, uint64(after.Position))
 	out = append(out, after.Batch[:]...)
 	out = append(out, b.ID[:]...)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -287,22 +288,28 @@ func (n *node) dropWaiters(why error) {
 	}
 }
 
+// commandBuffers holds the buffers in which commands are encoded. Raft copies each proposal, so a buffer is free after Propose.
+// TestRaftCopiesProposals checks that for each version of the library.
+var commandBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
 // append proposes a command and waits until this member has applied it.
 func (n *node) append(after drivers.End, batch *drivers.Batch) error {
 	if !n.leading.Load() {
 		return n.notLeading()
 	}
-	data := encodeCommand(after, batch)
+	data := commandBuffers.Get().(*[]byte)
+	*data = appendCommand((*data)[:0], after, batch)
 	id, answer := batch.ID, make(chan error, 1)
 	term := batch.Term
 	propose := func() {
+		defer commandBuffers.Put(data)
 		// Check the term here, because only the Raft loop can do so without a race. The member may have lost and regained the leadership.
 		if term != 0 && term != n.rn.BasicStatus().GetTerm() {
 			answer <- n.notLeading()
 			return
 		}
 		n.waiters[id] = answer
-		if err := n.rn.Propose(data); err != nil {
+		if err := n.rn.Propose(*data); err != nil {
 			delete(n.waiters, id)
 			answer <- n.notLeading()
 		}
