@@ -52,6 +52,13 @@ var (
 // errNotLeading means that the request needs the leader, and this server is not the leader. The request had no effect.
 var errNotLeading = status.Error(codes.Unavailable, "keelson: this server does not lead")
 
+// noWait is a context that has already ended. With it, LeaderFinder.Leader returns at once.
+var noWait = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
 // leaderRetry is the pause before a request is retried after errNotLeading.
 const leaderRetry = 5 * time.Millisecond
 
@@ -219,7 +226,14 @@ func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 
 // withLeader calls fn with the current leader. It retries while fn returns errNotLeading, for up to Options.Timeout.
 func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
-	bounded, cancel := context.WithTimeout(ctx, s.opts.Timeout)
+	deadline := time.Now().Add(s.opts.Timeout)
+	// Usually the leader is known. Try that first, because a timer for each write is expensive.
+	if leader, err := s.opts.Lead.Leader(noWait); err == nil {
+		if err := fn(leader); !errors.Is(err, errNotLeading) {
+			return err
+		}
+	}
+	bounded, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	for {
 		leader, err := s.opts.Lead.Leader(bounded)
