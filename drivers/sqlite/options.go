@@ -45,8 +45,11 @@ type Options struct {
 	PageSize int
 
 	// FreePages is the percentage of the file that may be free before Run releases pages. Appends reuse free pages, so
-	// releasing all of them would only make the file shrink and grow. Defragment releases all. Default: 25. -1 means never.
+	// releasing all of them would only make the file shrink and grow. Defragment releases all. -1 means never.
+	// Default: 25 percent, but at least 16 MiB.
 	FreePages int
+	// minFree is the number of free bytes that Run never releases.
+	minFree int64
 
 	// Logger receives warnings from the background work. Default: slog.Default().
 	Logger *slog.Logger
@@ -62,7 +65,9 @@ func (o Options) withDefaults() Options {
 	o.CheckpointBytes = cmp.Or(o.CheckpointBytes, 4<<20)
 	o.SaveEvery = cmp.Or(o.SaveEvery, 30*time.Second)
 	o.PageSize = cmp.Or(o.PageSize, 1024)
-	o.FreePages = cmp.Or(o.FreePages, 25)
+	if o.FreePages == 0 {
+		o.FreePages, o.minFree = 25, 16<<20
+	}
 	o.vfs = cmp.Or(o.vfs, "unix-excl")
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return o

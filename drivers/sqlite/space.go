@@ -44,7 +44,7 @@ func (l *Log) vacuumer(ctx context.Context) {
 	}
 }
 
-// releaseFreePages vacuums until about Options.FreePages percent of the file are free.
+// releaseFreePages vacuums until the free space is within the limit of Options.FreePages.
 func (l *Log) releaseFreePages(ctx context.Context) error {
 	if l.opts.FreePages < 0 {
 		return nil
@@ -54,7 +54,7 @@ func (l *Log) releaseFreePages(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		excess := (total - inUse) - total*int64(l.opts.FreePages)/100
+		excess := (total - inUse) - max(total*int64(l.opts.FreePages)/100, l.opts.minFree)
 		if excess < vacuumBytes {
 			return nil
 		}

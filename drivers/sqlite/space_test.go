@@ -241,6 +241,18 @@ func TestSaveInterruptsCheck(t *testing.T) {
 	}
 }
 
+// By default, a small file keeps up to 16 MiB of free pages for later appends.
+func TestSmallFileKeepsFreePages(t *testing.T) {
+	l := openLog(t, Options{Lazy: true})
+	scrubExcept(t, l, appendBatches(t, l, 24, 100, 10_000), 1000)
+	if err := l.releaseFreePages(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if total, inUse, err := l.Size(t.Context()); err != nil || (total-inUse+vacuumBytes)>>20 != 16 {
+		t.Errorf("%d bytes are free, %v; want about 16 MiB", total-inUse, err)
+	}
+}
+
 // Background vacuuming pauses during a page check, so that it does not interrupt the check.
 func TestNoVacuumDuringCheck(t *testing.T) {
 	l := openLog(t, Options{Lazy: true, CheckpointBytes: 16 << 10, FreePages: 1})
