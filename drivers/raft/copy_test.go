@@ -67,6 +67,24 @@ func TestInstallAgain(t *testing.T) {
 	}
 }
 
+// A member can stop while it has no database: the old one is closed, and the copy could not be installed.
+func TestStopDuringReplace(t *testing.T) {
+	c, n, snap := joining(t)
+	if err := os.Remove(n.log.opts.Database.Path + copySuffix); err != nil {
+		t.Fatal(err)
+	}
+	if err := n.log.replace(snap); err == nil {
+		t.Fatal("replace succeeded without a copy")
+	}
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	if err := n.log.Run(stopped); !errors.Is(err, context.Canceled) {
+		t.Errorf("Run = %v, want context.Canceled", err)
+	}
+	c.close(2)
+	c.open(2)
+}
+
 // install must work if the commit index is above the marker's index. That happens when one raft.Ready has a marker and later entries.
 func TestInstallWithEntries(t *testing.T) {
 	_, n, snap := joining(t)

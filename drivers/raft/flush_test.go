@@ -6,6 +6,7 @@ import (
 	"os"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -38,6 +39,31 @@ func TestNoFile(t *testing.T) {
 	if err := l.flush(t.Context()); err != nil || l.tail.pending() > 0 {
 		t.Errorf("flush = %v with %d bytes pending, want nil and 0", err, l.tail.pending())
 	}
+}
+
+// The database is saved soon after a burst of writes. After a single write, the save waits much longer.
+func TestSaveDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.found(1)
+		c.put(10)
+		savedAfter := func(d time.Duration) drivers.End {
+			time.Sleep(d)
+			synctest.Wait()
+			end, _ := c.log(1).saved()
+			return end
+		}
+		if end := c.put(flushBytes / 2); savedAfter(burstDelay) != end {
+			t.Error("a burst is not saved after burstDelay")
+		}
+		end := c.put(10)
+		if savedAfter(flushDelay/2) == end {
+			t.Error("a single write is saved before flushDelay")
+		}
+		if savedAfter(flushDelay/2) != end {
+			t.Error("a single write is not saved after flushDelay")
+		}
+	})
 }
 
 // The marker does not move while the database is ahead of the applied index.

@@ -228,13 +228,15 @@ func (l *Log) Run(ctx context.Context) error {
 		l.fileMu.RLock()
 		file, fileCtx := l.file, l.fileCtx
 		l.fileMu.RUnlock()
-		runCtx, cancel := context.WithCancel(ctx)
-		end := context.AfterFunc(fileCtx, cancel)
-		err := file.Run(runCtx)
-		end()
-		cancel()
-		if fileCtx.Err() == nil { // ignore the error of a replaced database
-			return err
+		if file != nil { // nil after Close, or after a failed replacement
+			runCtx, cancel := context.WithCancel(ctx)
+			end := context.AfterFunc(fileCtx, cancel)
+			err := file.Run(runCtx)
+			end()
+			cancel()
+			if fileCtx.Err() == nil { // ignore the error of a replaced database
+				return err
+			}
 		}
 		select {
 		case <-replaced:

@@ -1,8 +1,11 @@
 package copywatch
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -54,5 +57,33 @@ func TestActive(t *testing.T) {
 		open("b")
 		w.Reset()
 		after(0, false, "it was the owner")
+	})
+}
+
+// If the kernel's queue overflows, an open may be among the lost events. The watcher must then assume a copy.
+func TestLostEvents(t *testing.T) {
+	text, err := os.ReadFile("/proc/sys/fs/inotify/max_queued_events")
+	queue, parseErr := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err := errors.Join(err, parseErr); err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		var w Watcher
+		if err := w.Add(dir, func(string) bool { return false }); err != nil {
+			t.Fatal(err)
+		}
+		defer w.Close()
+		for range queue/2 + 1 { // each round queues an open and a close
+			if err := os.WriteFile(filepath.Join(dir, "other"), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if !w.Active() {
+			t.Error("Active is false after an overflow")
+		}
+		if time.Sleep(Pause); w.Active() {
+			t.Error("Active stays true after an overflow")
+		}
 	})
 }
