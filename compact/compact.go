@@ -33,14 +33,15 @@ const (
 type Options struct {
 	Store  Store
 	Logger *slog.Logger
-	// Mode is etcd's --auto-compaction-mode. Depending on it, Period or Revisions is etcd's --auto-compaction-retention: the amount
-	// of history to keep. If that amount is zero, only clients compact.
+	// Mode is etcd's --auto-compaction-mode. The amount of history to keep (--auto-compaction-retention) is Period in Periodic mode, and
+	// Revisions in Revision mode. If that amount is zero, only clients compact.
 	Mode      Mode
 	Period    time.Duration
 	Revisions int64
 	// MinRevisions is the minimum number of recent revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// Due reports whether entries kept as history can now be deleted. It is called every DueEvery, at least once a minute. Optional.
+	// Due reports whether entries kept as history can now be deleted. DueEvery is the time between calls of Due. Its default and its
+	// maximum are one minute. Optional.
 	Due      func(context.Context) bool
 	DueEvery time.Duration
 }
@@ -54,7 +55,7 @@ const (
 	retryEvery    = 30 * time.Second
 )
 
-// Compactor runs automatic compactions. It also scrubs (deletes the freed entries) after every compaction, whoever requested it.
+// Compactor runs automatic compactions. It also scrubs (deletes the freed entries) after every compaction, even a client's.
 type Compactor struct {
 	opts  Options
 	work  chan struct{}

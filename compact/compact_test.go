@@ -29,7 +29,7 @@ type fakeStore struct {
 	slices   int             // the number of steps that each Prune takes
 	work     time.Duration   // the duration of one step
 	pruneErr error
-	pruning  chan struct{} // serializes Prune calls; not a Mutex, because waiting on one would stop the synctest clock
+	pruning  chan struct{} // a lock for Prune; waiting on a real Mutex would stop the synctest clock
 }
 
 type compaction struct {
@@ -221,7 +221,7 @@ func TestRevisionModeTriesAgain(t *testing.T) {
 	})
 }
 
-// TestNoRetention: without a retention setting only clients compact. The compactor still scrubs after them.
+// TestNoRetention: without a retention setting only clients compact. The compactor still scrubs after a client's compaction.
 func TestNoRetention(t *testing.T) {
 	for _, mode := range []Mode{Periodic, Revision} {
 		running(t, Options{Mode: mode}, func(t *testing.T, s *fakeStore, c *Compactor) {
@@ -243,7 +243,7 @@ func TestNoRetention(t *testing.T) {
 func TestScrubAtStartup(t *testing.T) {
 	running(t, Options{}, func(t *testing.T, s *fakeStore, _ *Compactor) {
 		if got := s.pruned(); !slices.Equal(got, []time.Duration{0}) {
-			t.Errorf("scrubbed at %v", got)
+			t.Errorf("scrubbed at %v, want once at startup", got)
 		}
 	})
 }
@@ -374,7 +374,7 @@ func TestScrubWhenDue(t *testing.T) {
 		due.Store(true)
 		time.Sleep(10 * time.Second)
 		if n := len(s.pruned()) - before; n != 1 {
-			t.Errorf("scrubbed %d times", n)
+			t.Errorf("scrubbed %d times after Due returned true, want 1", n)
 		}
 	})
 }
