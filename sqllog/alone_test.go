@@ -10,7 +10,7 @@ import (
 // alone makes the store treat its log as not shared.
 func alone(o *Options) { o.Log = struct{ drivers.Log }{o.Log} }
 
-// starter is the type of the function start, which starts a test server.
+// starter is a function that starts a test server.
 type starter func(t *testing.T, mem *memory.Store, change ...func(*Options)) *server
 
 // bothWays runs a test on a shared log, and on an unshared log like a SQLite file.

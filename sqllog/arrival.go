@@ -29,8 +29,8 @@ func (a *arrivals) arrived(position int64) {
 	})
 }
 
-// Await waits until the index reaches a log position. It asks no other server. It returns ErrStalled if this server is blocked and
-// cannot make progress (drivers.Replica.Halted).
+// Await waits until the index reaches a log position. It asks no other server. It returns ErrStalled if this server is stalled, for
+// example by a hanging disk (drivers.Replica.Halted).
 func (s *Store) Await(ctx context.Context, position int64) error {
 	a := &s.arrivals
 	a.mu.Lock()

@@ -21,8 +21,8 @@ type Change struct {
 	Gone bool
 	// User is the name of the user who made the change, "" if authentication was off or the server made it.
 	User string
-	// Written is the time of the change's batch, in Unix milliseconds by the writing server's clock. If the batch's last entry was
-	// scrubbed, Written is the time of the next batch that still has its last entry.
+	// Written is the time of the change's batch, in Unix milliseconds by the writing server's clock. Only the last entry of a batch stores
+	// the time. If that entry was scrubbed, Written is the next time that the log still has.
 	Written int64
 }
 
@@ -89,8 +89,8 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}
-	// Find where the complete history starts. No change is missing above the highest scrubbed position, or above the compact revision. If
-	// the first change above that position is in the middle of a revision, start at the next revision.
+	// The complete history starts at the first whole revision above the highest scrubbed position. It starts no later than ix.Compact+1,
+	// because only compacted changes are scrubbed.
 	first, err := s.changeAfter(ctx, scrubbed, ix.End.Position)
 	from := first.Main
 	switch {
@@ -153,10 +153,10 @@ func (s *Store) changeAfter(ctx context.Context, position, upTo int64) (v mvcc.V
 	return v, err
 }
 
-// positionBefore searches the log up to end for the position just before revision rev. Changes of earlier revisions are at or below
-// the result. All other changes are above it.
+// positionBefore returns the position that divides the log at revision rev. Changes before rev are at or below that position, and all
+// other changes are above it. The search covers the positions [0, end].
 func (s *Store) positionBefore(ctx context.Context, rev, end int64) (int64, error) {
-	lo, hi := int64(0), end // changes up to lo are before rev; changes after hi are not
+	lo, hi := int64(0), end // changes up to position lo have revisions < rev; changes after hi have revisions >= rev
 	for lo < hi {
 		mid := lo + (hi-lo)/2
 		v, err := s.changeAfter(ctx, mid, hi)
@@ -199,7 +199,7 @@ func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, writte
 		case revision > 0:
 			return revision, written, nil
 		}
-		// The scanned range has no key change in or before the batch that was found. Search further back for the last change.
+		// The batch was found, but its revision is unknown: this window has no key change up to that batch. Search further back.
 		for w := backward(0, found); w.next(0); {
 			last := int64(0)
 			err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
@@ -266,8 +266,8 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 	return s.divergedErr()
 }
 
-// window scans the current range of win. It returns the changes that match the filter w, oldest first and without values.
-// If the changes reach windowBytes, it shortens the range.
+// window scans the current range of win. It returns the changes that match the filter w, oldest first and without values. To limit
+// memory, it shortens the range when the changes reach windowBytes.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {

@@ -397,10 +397,10 @@ func TestWindowsAreBounded(t *testing.T) {
 	})
 }
 
-// TestWindowsOfHoles: windows grow over scrubbed positions, and shrink again where the log is dense.
-func TestWindowsOfHoles(t *testing.T) {
+// TestWindowsAdaptToScrubbedGaps: windows grow over scrubbed positions, and shrink again where the log is dense.
+func TestWindowsAdaptToScrubbedGaps(t *testing.T) {
 	for _, newest := range []bool{false, true} {
-		const holes, all = 1 << 30, 1<<30 + 1<<22 // the entries start after position holes
+		const holes, all = 1 << 30, 1<<30 + 1<<22 // the first 1<<30 positions are scrubbed
 		sparse, large, most := 0, 0, 0
 		for win := (&windows{hi: all, newest: newest}); win.next(0); {
 			win.read = int(max(win.upTo, holes) - max(win.after, holes))

@@ -201,7 +201,6 @@ func TestDivergedLogIsNotScrubbed(t *testing.T) {
 	}
 }
 
-// peers is a fake Peers.
 type peers struct {
 	mu      sync.Mutex
 	keeper  bool

@@ -5,11 +5,11 @@
 //
 // # Invariants
 //
-// The numbers are those of DESIGN.md. They are not the rule names of package verify.
+// The numbers refer to DESIGN.md. Package verify numbers its rules separately.
 //
 //	I8  Each commit is published once, whole, and in order.
-//	I10 An answer implies that the write is durable. The answer was true at some moment between request and answer. It follows the
-//	    append of its batch or, if nothing was appended, a ReadIndex that found the index current.
+//	I10 An answer implies that the write is durable. The answer was true at some moment between request and answer. The store answers
+//	    after it has appended the batch. If there is nothing to append, it first checks with ReadIndex that the index is current.
 //	I13 The index changes only in the commit loop, and only as a result of entries in the log.
 //
 // The revision in response headers advances after the index does, so readers see only durable data.

@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 )
 
-// fence lets Prune wait for the reads that may still need the entries it will scrub. Readers take no lock: each is counted in one
-// of two epochs. pass switches to the other epoch, and waits until the old one has no readers.
+// fence lets Prune wait for the reads that may still need the entries it will scrub. Readers take no lock. Each reader is counted in
+// the current one of two epochs. fence.pass switches epochs, and waits until the old epoch has no readers.
 type fence struct {
-	mu      sync.Mutex // one pass at a time
+	mu      sync.Mutex // serializes calls of fence.pass
 	epoch   atomic.Uint32
 	readers [2]atomic.Int64
 	drained atomic.Pointer[chan struct{}]
@@ -49,7 +49,7 @@ func (f *fence) pass(ctx context.Context) error {
 	c := make(chan struct{}, 1)
 	f.drained.Store(&c)
 	defer f.drained.Store(nil)
-	// Wait until the next epoch is empty before switching to it. It may still have readers if an earlier call of pass was cancelled.
+	// A cancelled call of fence.pass may have left readers in the next epoch. Wait for those readers before switching.
 	if err := f.drain(ctx, c, (f.epoch.Load()+1)&1); err != nil {
 		return err
 	}

@@ -10,11 +10,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// After an append conflict, the next contendedBatches batches lock the log first (takeTurn). Otherwise they would probably conflict too.
+// contendedBatches is how many batches lock the log (takeTurn) after an append conflict. The lock prevents further conflicts.
 const contendedBatches = 32
 
-// doubt describes an append whose outcome is unknown. The field "after" is the end of the log before the append. The append succeeded
-// ("landed") if its batch follows that end. It has failed for good if another batch follows, or if the log confirms that none does.
+// doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. The append succeeded
+// (doubt.landed) if its batch comes next in the log. It failed if another batch comes next, or if ReadIndex still reports the old end.
 type doubt struct {
 	after  drivers.End
 	id     drivers.BatchID
@@ -34,9 +34,8 @@ func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.
 	return b.Index(ix.End), nil
 }
 
-// load reads the whole log, without values, on one goroutine and builds the index on another. The superseded entries may not fit in
-// memory, so load periodically removes them from the index and passes them to freed. Entries that are superseded after the last call
-// of freed stay in the index.
+// load builds an index from the whole log, which a second goroutine reads without values. The superseded entries may not fit in memory.
+// So load periodically moves them from the index to the callback freed(). The most recently superseded entries stay in the index.
 func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -79,7 +78,7 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 	return ix, nil
 }
 
-// scanAll calls fn with a consistent view of the whole log. If other servers may delete entries, only Load gives such a view, not Scan.
+// scanAll calls fn with a consistent view of the whole log. It uses Load if other servers may delete entries during the scan.
 func (s *Store) scanAll(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	if s.followed != nil {
 		return s.followed.Load(ctx, values, fn)
@@ -99,7 +98,7 @@ func (s *Store) Follow(ctx context.Context) error {
 			err = s.applyKnown(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
-			// Wait and retry, because the error may be temporary. readFailed or writeFailed has already reported it.
+			// The error may be temporary, so wait and retry. Do not log it: readFailed or writeFailed has done that.
 			select {
 			case <-time.After(followAgain):
 			case <-s.stopped:
@@ -159,8 +158,8 @@ func (s *Store) catchUp(ctx context.Context) error {
 	return s.applyToEnd(ctx, bounds.End)
 }
 
-// applyToEnd applies the log to the index, up to end. The caller must have read end after this server's last append. If end is behind
-// the index, the log has lost entries, and the store is marked as diverged.
+// applyToEnd brings the index to the given end of the log. That end must have been read after this server's last append. If the index
+// is already further, the log has lost entries, and applyToEnd marks the store as diverged.
 func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	seen := s.index.Load().End
 	if behind(end, seen) {
@@ -182,7 +181,7 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	if position <= ix.End.Position {
 		return nil
 	}
-	// Use log.Follow instead of log.Scan, because it checks that the new entries continue the history in the index.
+	// Unlike log.Scan, log.Follow checks that the new entries continue the history in the index.
 	b, end := ix.Edit(true), ix.End
 	err := s.log.Follow(ctx, ix.End, func(batch *drivers.Batch) error {
 		if err := b.Load(batch.Entries); err != nil {
@@ -242,7 +241,7 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	return nil
 }
 
-// checkContinues marks the store as diverged if the newly loaded index ix is behind the index old, which was served before the load.
+// checkContinues marks the store as diverged if the newly loaded index (ix) is behind the index served before the load (old).
 func (s *Store) checkContinues(old, ix *mvcc.Index) error {
 	if ix.Rev < old.Rev || ix.Compact < old.Compact || behind(ix.End, old.End) {
 		return s.markDiverged(fmt.Errorf("the log ends at %d with revision %d, but this server has seen %d and %d: %w", ix.End.Position, ix.Rev, old.End.Position, old.Rev, drivers.ErrDiverged))

@@ -92,8 +92,8 @@ func TestFollowFails(t *testing.T) {
 	})
 }
 
-// TestFollowDoubt: an append succeeds, but returns ErrUncertain. Follow publishes it once the log answers, without a further request.
-func TestFollowDoubt(t *testing.T) {
+// An append succeeds, but returns ErrUncertain. Follow publishes it once the log answers, without a further request.
+func TestFollowPublishesUncertainAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		s := start(t, mem)

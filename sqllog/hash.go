@@ -33,8 +33,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	return s.hash(ctx, ix, rev)
 }
 
-// LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use it to compare their data.
-// Members may have stored hashes for different compactions. So it returns a stored hash only if rev is too old to be hashed again.
+// LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use it to compare their data. It
+// uses a stored hash only if rev is too old to be hashed again, because not all members store the same hashes.
 func (s *Store) LocalHashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, true)
 	if err != nil {
@@ -116,7 +116,7 @@ func (h *hashes) dropDue() {
 	h.due = nil
 }
 
-// next returns the oldest queued compaction. ok is false if there is none up to the given compact revision.
+// next returns the oldest queued compaction. ok is false if the queue has no compaction at or below the given revision.
 func (h *hashes) next(compact int64) (c mvcc.Compaction, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -166,7 +166,7 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	for c, due := s.hashes.next(ix.Compact); due; c, due = s.hashes.next(ix.Compact) {
 		sum, err := s.sum(ctx, ix, ix.NewCompactionHasher(c), pause)
 		if err == nil {
-			err = s.refresh(ctx) // calls dropDue if the log was replaced by another member's
+			err = s.refresh(ctx) // discards this hash (dropDue) if the log was replaced by another member's copy
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -179,8 +179,8 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	return nil
 }
 
-// hashable reports whether the log is small enough to be read at each compaction. With Options.Retain the log may be much larger than
-// the index. hashable then returns false until this server has counted all retained entries (backlogComplete).
+// hashable reports whether the log is small enough to be read at each compaction. With Options.Retain, the size includes the retained
+// entries. hashable returns false until this server has counted all of them (backlogComplete).
 func (s *Store) hashable() bool {
 	if s.opts.Retain > 0 && !s.backlogComplete() {
 		return false

@@ -20,7 +20,7 @@ func (s *server) hashKV(rev int64) Hash {
 	if err != nil {
 		s.t.Errorf("HashKV at %d: %v", rev, err)
 	}
-	h.Current = 0 // depends on the time of the call
+	h.Current = 0 // ignore this field: it changes with every write
 	return h
 }
 
@@ -67,10 +67,10 @@ func TestHashOfCompaction(t *testing.T) {
 	// LocalHashKV prefers a computed hash to a stored one.
 	here, err := s.LocalHashKV(t.Context(), 10)
 	if err != nil || here.Compact != 10 {
-		t.Errorf("for another member: %+v, %v", here, err)
+		t.Errorf("LocalHashKV(10) = %+v, %v, want a computed hash with Compact 10", here, err)
 	}
 	if here, err = s.LocalHashKV(t.Context(), 8); err != nil || here.Sum != want[8].Sum {
-		t.Errorf("for another member that is behind: %+v, %v", here, err)
+		t.Errorf("LocalHashKV(8) = %+v, %v, want the stored hash", here, err)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestHashAfterCancelledPrune(t *testing.T) {
 	}
 	s.prune()
 	if got := s.hashKV(3); got != want {
-		t.Errorf("%+v, want %+v", got, want)
+		t.Errorf("hash at revision 3 = %+v, want %+v", got, want)
 	}
 	for range rememberedHashes {
 		s.must(put("k", "3"))

@@ -24,9 +24,9 @@ import (
 //  4. publish replaces the index, and passes the events to the watch hub (I8).
 //  5. commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
-// Step 3 fails if another server appended first. decide then applies the new entries and returns to step 2. On a shared log it
-// takes a turn (the sole right to append) first, so that it cannot lose again. If the outcome of an append is unknown, decide
-// looks for the batch in the log. It retries only if the batch is certainly missing.
+// Step 3 fails if another server appended first. Store.decide then applies the new entries and returns to step 2. On a shared log it
+// first locks the log ("takes a turn"), to prevent a second conflict. If the outcome of an append is unknown, Store.decide looks for
+// the batch in the log. It retries only if the batch is certainly missing.
 //
 // Between batches the loop runs edits. An edit prunes the index, or applies the entries of other servers (follow.go).
 
@@ -125,7 +125,7 @@ func (s *Store) enqueue(ctx context.Context, c *call, timedOut, stalled <-chan s
 	}
 }
 
-// abandon is called when the caller stops waiting for c. Once the loop has finished c, abandon tells Prune not to wait for c (fence.go).
+// abandon cleans up after a caller that stopped waiting for c. It releases c's ticket (fence.go), which would otherwise delay Prune.
 func (s *Store) abandon(c *call) {
 	go func() {
 		select {
@@ -136,7 +136,7 @@ func (s *Store) abandon(c *call) {
 	}()
 }
 
-// batchTimeout has a channel that is closed when a batch exceeds Options.Timeout. All requests share it, so none needs its own timer.
+// batchTimeout has a channel that is closed when a batch exceeds Options.Timeout. Requests share it, to avoid a timer per request.
 type batchTimeout struct{ c chan struct{} }
 
 // withTimeout runs fn. If fn takes too long, the waiting callers get ErrTimeout and the health checks fail.
@@ -178,9 +178,9 @@ const (
 	fewSingles = 8
 )
 
-// collect adds the queued requests to a batch. An append costs nearly the same for a hundred requests as for one. So collect first
-// yields the CPU to goroutines that may be decoding a request. It skips this while requests arrive one at a time, because each yield
-// has the cost of waking idle threads.
+// collect adds the queued requests to a batch. Large batches are efficient: an append costs nearly the same for 100 requests as for
+// one. So collect first yields the CPU, to let other goroutines finish decoding their requests. It does not yield while requests arrive
+// one at a time, because yielding wakes idle threads and that takes time.
 func (s *Store) collect(batch []*call) []*call {
 	if len(s.calls) > 0 {
 		s.singles = 0
@@ -204,7 +204,7 @@ func (s *Store) collect(batch []*call) []*call {
 	return batch
 }
 
-// commit runs all steps for one batch. It calls takeTurn before collect, so requests that arrive while takeTurn waits join the batch.
+// commit runs all steps for one batch. It collects requests after takeTurn, to include those that arrive while it waits for the lock.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	var results []mvcc.Result
 	var err error
@@ -246,14 +246,14 @@ type decision struct {
 	callers  []*mvcc.Caller // nil if no request has a caller
 	turn     drivers.Turn   // the lock on a shared log; nil if it is not held
 	term     uint64         // the term of the last evaluation
-	stale    int            // the number of attempts that found a value scrubbed
+	stale    int            // the number of attempts that needed a value that was already scrubbed
 	applying time.Duration  // the time spent evaluating and publishing
 }
 
-// decide tries to commit a batch until the outcome is final, and releases d.turn. The results are based on the whole log (I10).
+// decide tries to commit a batch until the outcome is final, and releases d.turn. The results reflect all earlier writes (I10).
 //
-// ctx ends when the server stops. decide then still finishes a running append, but does not resolve an unknown outcome. In a
-// cluster without a quorum, resolving would take long and then fail.
+// ctx ends when the server stops. A running append still finishes. If its outcome is unknown, decide does not look for the batch in the
+// log. Without a quorum, that search would delay the shutdown and then fail.
 func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	serving := ctx
 	ctx = context.WithoutCancel(ctx)
@@ -280,7 +280,7 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 				continue
 			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
-			// Catch up with the log and retry. ErrUnresolved can occur even if s.doubt is nil: a scrub outside this loop may cause it.
+			// Catch up with the log and retry. ErrUnresolved does not imply s.doubt: the write with the unknown outcome may be a scrub.
 			if err = s.catchUp(ctx); err == nil {
 				continue
 			}
@@ -326,8 +326,8 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 // errStale means that another server has scrubbed a value that the evaluation needs.
 var errStale = errors.New("the index is behind the log")
 
-// tryOnce evaluates the batch on the current index and commits it. If another server has scrubbed a needed value, it returns errStale
-// to ask for a retry. After readAttempts retries, only the request that needs the value fails.
+// tryOnce evaluates the batch on the current index and commits it. It returns errStale, to ask for a retry, if another server has
+// scrubbed a needed value. After readAttempts retries, it fails the request that needs the value and commits the others.
 func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	var stale error
 	d.term = s.opts.Term()
@@ -427,7 +427,7 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 // notWritable records a write error for the health checks, and logs it.
 func (s *Store) notWritable(err error) {
 	if s.failure.Swap(&err) == nil {
-		s.writeReminder.Over() // the previous failure has ended
+		s.writeReminder.Over() // this is a new failure, so log it at once
 	}
 	if s.writeReminder.Due(err.Error()) {
 		s.opts.Logger.Error("the log cannot be written to", "error", err)

@@ -54,11 +54,11 @@ type Options struct {
 	Compacted func()
 	// Retain is how long a superseded entry stays in the log, even if a compaction has freed it. See retain.go. Default: 0.
 	Retain time.Duration
-	// Pressed reports whether the log is so large that retained entries must be deleted early. Its argument needed() counts the indexed
-	// and retained entries, and the bytes of their keys and values. That function is slow, and must not be called after Pressed returns.
-	// Optional.
+	// Pressed reports whether the log is so large that retained entries must be deleted early. It may call needed() to count the indexed
+	// and retained entries, and the bytes of their keys and values. needed() is slow, and is valid only during the call. Optional.
 	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
-	// Peers are the other servers on a shared log. If nil, this server scrubs at once, and assumes that no scrub is lost.
+	// Peers are the other servers on a shared log. If Peers is nil, this server scrubs without waiting for other servers. It also assumes
+	// that the database never undoes a scrub.
 	Peers Peers
 	// Appended is called after every append, for metrics. Optional.
 	Appended func(requests, entries int, took time.Duration)
@@ -74,7 +74,7 @@ type Options struct {
 	loadAtOnce int
 	// maxQueueBytes limits the memory of the scrub queue (rule T4 in retain.go).
 	maxQueueBytes int
-	// maxHashedBytes is the largest log, in bytes of keys and values, that is hashed at each compaction. More takes too long on a slow disk.
+	// maxHashedBytes keeps compactions fast on a slow disk. A log with more bytes of keys and values is not hashed at a compaction.
 	maxHashedBytes int64
 }
 
@@ -140,7 +140,7 @@ func (o *Options) EnsureDefaults() {
 type Peers interface {
 	// Keeper reports whether this server is the one that scrubs (deletes superseded entries from the shared log).
 	Keeper() bool
-	// Reached waits until every live server has applied the log up to position. Then no server needs entries superseded earlier.
+	// Reached waits until every live server has applied the log up to a position. Entries superseded up to there can then be scrubbed.
 	Reached(ctx context.Context, position int64) error
 }
 

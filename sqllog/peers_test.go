@@ -129,7 +129,7 @@ func TestOnlyKeeperScrubs(t *testing.T) {
 		t.Errorf("the next keeper scrubbed %d entries", n)
 	}
 	f.checkClean()
-	// Let server 0 scrub the same entries again, which must do no harm. It does not know that server 2 has scrubbed them.
+	// Server 0 does not know that server 2 has scrubbed these entries. Scrubbing them again must do no harm.
 	f.keeper(0)
 	f.servers[0].prune()
 	f.checkClean()
@@ -250,8 +250,8 @@ func TestLostScrub(t *testing.T) {
 	}
 }
 
-// TestLostWhileScrubbing: a failover undoes an earlier scrub while Prune runs. At any step, Prune must then stop. Scrubbing more
-// entries could bring a deleted key back.
+// TestLostWhileScrubbing: a failover undoes an earlier scrub while Prune runs. Prune must stop, whichever step it has reached.
+// Scrubbing more entries could bring a deleted key back.
 func TestLostWhileScrubbing(t *testing.T) {
 	for name, inject := range map[string]func(*fleet, func()){
 		"before the survey's end": func(f *fleet, lose func()) { f.servers[0].log.Inject(memory.OpScan, memory.Fault{Before: lose}) },
@@ -294,7 +294,7 @@ func TestSurveyFails(t *testing.T) {
 	for range 3 {
 		f.servers[1].log.Inject(memory.OpScan, memory.Fault{Apply: true, Err: errors.New("no answer")})
 		if err := f.prune(1); err == nil || f.mem.Bounds().Scrubbed > 0 || f.servers[1].backlog.complete {
-			t.Errorf("scrubbed up to %d, %v", f.mem.Bounds().Scrubbed, err)
+			t.Errorf("Prune scrubbed up to %d and returned %v, want no scrub and the survey's error", f.mem.Bounds().Scrubbed, err)
 		}
 	}
 	if err := f.prune(1); err != nil {
@@ -317,7 +317,7 @@ func TestSurveyDetectsDivergence(t *testing.T) {
 		}
 	}})
 	if err := f.prune(1); !errors.Is(err, drivers.ErrDiverged) || f.mem.Bounds().Scrubbed > 0 {
-		t.Errorf("scrubbed up to %d, %v", f.mem.Bounds().Scrubbed, err)
+		t.Errorf("Prune scrubbed up to %d and returned %v, want no scrub and the survey's error", f.mem.Bounds().Scrubbed, err)
 	}
 	f.servers[1].refusesAll()
 }
@@ -516,8 +516,8 @@ func (f *fleet) step(r *rand.Rand) {
 	}
 }
 
-// TestPruneCancelled: entries that a cancelled Prune took from the index stay in the backlog. Otherwise later entries would be
-// scrubbed without them.
+// TestPruneCancelled: entries that a cancelled Prune took from the index stay in the backlog. If they were lost, newer entries would be
+// scrubbed while these older entries stay in the log.
 func TestPruneCancelled(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
 		for range 20 {

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Prune works in small steps. These limits on one step bound how long commits wait.
+// Prune works in small steps, so that commits do not wait long. These constants limit one step.
 const (
 	prunedKeys     = 512    // keys pruned in the index between two batches
 	prunedAtOnce   = 20_000 // versions pruned between two batches; a single key may exceed this
@@ -64,7 +64,7 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	for total := 0; ; {
 		removed, err := s.pruneOnce(ctx, pause, bound)
 		total += removed
-		// Some due entries did not fit in the queue. Search the log for them again, as long as each round removes something.
+		// An incomplete backlog means that some due entries did not fit in memory. Repeat to find them, unless this round removed nothing.
 		if err == nil && removed > 0 && !s.backlog.complete {
 			continue
 		}
@@ -75,8 +75,8 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 }
 
-// pruneOnce runs steps 2 to 5 of Prune. It scrubs the entries superseded at or below the position bound. If they did not all fit in
-// memory, it marks the backlog incomplete.
+// pruneOnce runs steps 2 to 5 of Prune. It scrubs the entries that were superseded at or below the given position. If some of them did
+// not fit in memory, it marks the backlog incomplete.
 func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
 	if s.backlog.queue.evictedDue(bound) {
 		s.backlog.complete = false
@@ -153,7 +153,7 @@ func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) erro
 	return s.edit(ctx, edit{fn: func(b *mvcc.Builder) { fn(b.TakeGarbage()) }})
 }
 
-// prunedTogether returns as many of the first keys as one edit of the index may prune.
+// prunedTogether returns the longest prefix of the key list that one edit of the index may prune.
 func prunedTogether(ix *mvcc.Index, keys []string) []string {
 	versions := 0
 	for i, key := range keys {
@@ -169,11 +169,11 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	all := s.backlog.positions
 	slices.Sort(all)
 	all = slices.Compact(all)
-	// Scrub only the positions before the index's last entry. That entry marks the end of the log, and no later one can be freed yet.
+	// Stop before the index's last entry, which must stay because it marks the end of the log. Later positions cannot be freed yet.
 	last, _ := slices.BinarySearch(all, s.index.Load().End.Position)
 	for removed < last {
 		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
-		// Stop if the log has lost or replaced entries, which refresh detects. These positions could then hold live entries.
+		// refresh fails if the log has lost or replaced entries. Stop then, because these positions could hold live entries.
 		if err = s.refresh(ctx); err != nil {
 			break
 		}
@@ -189,8 +189,8 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	return removed, err
 }
 
-// remove deletes entries from the log. If other servers write too, the database may have lost earlier deletions. remove then fails
-// (rule S2 in survey.go).
+// remove deletes entries from the log. If other servers write too, it first checks that the database has lost no earlier scrub, as can
+// happen in a failover (rule S2 in survey.go).
 func (s *Store) remove(ctx context.Context, positions []int64) error {
 	if s.followed == nil {
 		return s.log.Scrub(ctx, positions)

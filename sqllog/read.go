@@ -19,7 +19,7 @@ func (s *Store) snapshot(ctx context.Context, serializable bool) (*mvcc.Index, e
 	return s.Linearizable(ctx)
 }
 
-// read calls fn with the current index. Prune waits until fn returns. If fn still finds a value scrubbed, read retries on a newer index.
+// read calls fn with the current index. Prune waits until fn returns. If a value is scrubbed anyway, fn runs again on a newer index.
 func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index, mvcc.Values) error) error {
 	for attempt := 0; ; attempt++ {
 		err := s.readOnce(ctx, serializable, fn)
@@ -30,7 +30,7 @@ func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index
 			return fmt.Errorf("%w: %w", ErrStorage, err)
 		}
 		if serializable && s.followed != nil {
-			// Update the index before the retry. It still has a version that another server has scrubbed.
+			// The index refers to a version that another server has scrubbed. Update the index before the retry.
 			if err := s.applyKnown(ctx); err != nil {
 				return err
 			}
@@ -117,9 +117,9 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 	})
 }
 
-// History calls fn with the events in the revisions [from, ix.Rev], with values, until fn returns false. It never splits a
-// revision between calls. Events freed by a concurrent compaction may be missing. To detect that, the caller checks the compact
-// revision of the current index, which by then includes the compactions of all servers.
+// History calls fn with the events in the revisions [from, ix.Rev], with values, until fn returns false. It never splits a revision
+// between calls. Events freed by a concurrent compaction may be missing. The caller can detect that from Index().Compact. History
+// updates the index before each call of fn, so the index shows the compactions of all servers.
 func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) (err error) {
 	var herr error
 	h := history{ix: ix, from: from, fn: func(events []*mvcc.Event) bool {
@@ -146,7 +146,7 @@ func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func
 // scan calls fn with the entries and values from a revision up to the end of ix.
 func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]drivers.Entry) error) error {
 	if ix.End.Position == 0 {
-		return nil // UpTo: 0 would scan everything that other servers have appended since
+		return nil // do not scan: UpTo 0 means no limit, and other servers may have appended since
 	}
 	return s.log.Scan(ctx, drivers.ScanOptions{After: ix.Before(from), UpTo: ix.End.Position, Values: true}, fn)
 }
@@ -247,8 +247,8 @@ func (s *Store) fetch(ctx context.Context, positions []int64) ([][]byte, error) 
 // maxCachedFetch keeps large reads from flushing the cache. A read that fetches more values than this from the log caches none of them.
 const maxCachedFetch = 1000
 
-// Values returns values by position. They are shared and must not be modified. If a value is gone, it returns
-// drivers.ErrScrubbed, and the current index has the compaction that freed the value.
+// Values returns values by position. They are shared and must not be modified. If a value is gone, Values returns drivers.ErrScrubbed.
+// The current index then already shows the compaction that freed the value.
 func (s *Store) Values(ctx context.Context, positions []int64) ([][]byte, error) {
 	got, err := s.fetch(ctx, positions)
 	if errors.Is(err, drivers.ErrScrubbed) && s.followed != nil {

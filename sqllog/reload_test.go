@@ -99,7 +99,7 @@ func TestReloadFails(t *testing.T) {
 	s.checkSame(other)
 }
 
-// copied is a replica whose log may be replaced by another member's copy at any time.
+// copied is a fake Raft replica. Its log may be replaced by another member's copy at any time.
 type copied struct {
 	drivers.Followed
 	mem *memory.Store
@@ -199,7 +199,7 @@ func TestHistoryOfEmptyIndex(t *testing.T) {
 	}
 }
 
-// TestHashDuringCompaction: a hash equals the hash of every other server at the same compact revision.
+// TestHashDuringCompaction: another server compacts while HashKV runs. Both servers must still compute the same hash.
 func TestHashDuringCompaction(t *testing.T) {
 	for _, rev := range []int64{0, 650} {
 		for slice := range 8 {
@@ -245,7 +245,7 @@ func TestValuesDuringCompaction(t *testing.T) {
 	other.must(put("j", "x"))
 	other.prune()
 	if _, err := s.Values(t.Context(), []int64{pos}); !errors.Is(err, drivers.ErrScrubbed) || s.Index().Compact != 3 {
-		t.Errorf("%v, the index says compacted at %d", err, s.Index().Compact)
+		t.Errorf("Values returned %v with compact revision %d, want ErrScrubbed and 3", err, s.Index().Compact)
 	}
 }
 

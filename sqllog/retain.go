@@ -27,9 +27,9 @@ import (
 //	T2  An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
 //	    So a version never outlives the tombstone after it.
 //	T3  The bound is where the log ended one period ago, by this process's monotonic clock. For entries older than the process, the
-//	    times stored in the batches are used. A batch never counts as newer than a later batch, and the gap between two times counts
-//	    as at most 1/24 of the period. So clocks that jump or differ between servers do no harm. A long time without writes is
-//	    underestimated, and the log then retains more.
+//	    times stored in the batches are used. Two rules protect against clocks that jump or differ between servers. A batch never
+//	    counts as newer than a later batch. The gap between two batch times counts as at most 1/24 of the period. So a long time
+//	    without writes is underestimated, and the log then retains more.
 //	T4  The queue takes a few bytes per entry, up to maxQueueBytes. When full, it evicts the entries superseded last, and keeps
 //	    only their totals. A survey finds them again when they are due. A restarted server or a new keeper finds them in the log too.
 //	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
@@ -88,7 +88,7 @@ func (r *retention) bound() int64 {
 	return r.samples[0].position
 }
 
-// stamp records that the entries up to position were written no later than at. at is the time of a batch, in Unix milliseconds.
+// stamp pairs a log position with a batch time, in Unix milliseconds. All entries up to the position were written by that time.
 type stamp struct{ position, at int64 }
 
 // begin builds the first samples from stamps, which must be sorted by position. It treats the last stamp as written just now, and
@@ -151,7 +151,7 @@ type timeSampler struct {
 	stamps []stamp
 }
 
-// ask reads the stamp of a position, and appends it to *to. The stamp has the time of the first batch that ends after the position.
+// ask appends the stamp of a position to a list. The stamp has the time of the first batch that ends after the position.
 func (r *timeSampler) ask(to *[]stamp, position int64) error {
 	r.left--
 	at, err := r.s.writtenAfter(r.ctx, position)
@@ -201,8 +201,8 @@ func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err
 	return at, err
 }
 
-// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (rule T1 above). The result "early" is true
-// if the log is too large, so that entries must go before their retention period ends (Options.Pressed, rule T5).
+// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (rule T1 above). The second result is true
+// if the log is too large, and the retention period was cut short (Options.Pressed, rule T5).
 func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	ix := s.index.Load()
 	if s.opts.Retain <= 0 || ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
@@ -210,7 +210,7 @@ func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	}
 	s.retention.record(ix.End.Position)
 	bound = s.retention.bound()
-	// If the log is too large, scrub the oldest quarter of the queue. Pressed may be slow, so ask it only if that would raise the bound.
+	// If the log is too large, scrub the oldest quarter of the queue. Pressed may be slow, so it is the last condition.
 	if quarter := s.backlog.queue.quarter(); quarter > bound && s.opts.Pressed != nil && s.opts.Pressed(ctx, s.needed) {
 		return quarter, true
 	}

@@ -22,7 +22,7 @@ type retainingServer struct {
 	mem    *memory.Store
 	change []func(*Options)
 	ever   []drivers.Entry
-	at     []time.Time // when each was appended
+	at     []time.Time // the append time of each recorded entry
 }
 
 const retained = 24 * time.Hour
@@ -326,8 +326,8 @@ func TestRetainSurveyed(t *testing.T) {
 	})
 }
 
-// TestRetainCountsOthers: entries that do not change a key are retained and counted too (T6).
-func TestRetainCountsOthers(t *testing.T) {
+// TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too (T6).
+func TestRetainCountsNonKeyEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		k.must(&pb.LeaseGrantRequest{ID: 1, TTL: 60})
@@ -358,8 +358,8 @@ func (k *retainingServer) many() {
 	k.prune()
 }
 
-// TestLoadMuchKept: loading keeps most retained entries out of the index, with or without Retain. They are scrubbed when due.
-func TestLoadMuchKept(t *testing.T) {
+// Loading keeps most retained entries out of the index, with or without Retain. They are scrubbed when due.
+func TestLoadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
 			k := startRetaining(t, memory.NewStore())
@@ -436,8 +436,8 @@ func TestScrubOrderAfterEviction(t *testing.T) {
 	}
 }
 
-// TestReloadMuchKept: a reload keeps most retained entries out of the index. Prune must find them in the log before it scrubs newer ones.
-func TestReloadMuchKept(t *testing.T) {
+// A reload keeps most retained entries out of the index. Prune must find them in the log before it scrubs newer ones.
+func TestReloadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		for _, during := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) { reloadMuchKept(t, retain, during) })

@@ -13,14 +13,14 @@ import (
 // Rewound is a key that has changed since a revision.
 type Rewound struct {
 	Key string
-	// The field Then is the key's version at that revision, and Now is its current version. A missing key has a tombstone or the zero Version.
+	// These are the key's version at that revision, and its current version. A missing key has a tombstone or the zero Version.
 	Then, Now mvcc.Version
 	Value     []byte // at the revision
-	// Same is set if Then and Now have the same value and lease.
+	// Same is set if the two versions have the same value and lease.
 	Same bool
-	// LeaseEnded is set if the lease of Then is known to have ended, even if a new lease has the same ID.
+	// LeaseEnded is set if the lease of the old version is known to have ended, even if a new lease has the same ID.
 	LeaseEnded bool
-	// Written is the time of Then; see Change.Written.
+	// Written is the time of the old version. See Change.Written.
 	Written int64
 }
 
@@ -109,7 +109,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 type changed struct {
 	first, now, then mvcc.Version
 	written          int64
-	known            bool // whether the field "then" is valid; a valid zero Version means that the key did not exist
+	known            bool // whether changed.then is known; if it is known and zero, the key did not exist
 }
 
 // changedIn returns the keys that match w and that changed at a position in (after, upTo].
@@ -142,7 +142,7 @@ func (s *Store) changedIn(ctx context.Context, w *Wanted, after, upTo int64) (ke
 	return keys, s.readFailed(ctx, err)
 }
 
-// endedIn sets leases[id] for each lease revoked in (after, upTo]. It adds no IDs to the map, since there may be very many.
+// endedIn sets leases[id] for each lease revoked in (after, upTo]. To limit memory, it ignores leases that are not in the map.
 func (s *Store) endedIn(ctx context.Context, leases map[int64]bool, after, upTo int64) error {
 	if len(leases) == 0 || after >= upTo {
 		return nil
@@ -176,8 +176,8 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 			if k == nil || k.known || k.then.Main > 0 {
 				continue
 			}
-			// Accept c only if it is the version directly before k.first. If k.first is a put, its Count shows whether a version between them
-			// is missing. If k.first is a tombstone, no version between them is missing, because older versions are scrubbed first.
+			// Accept c only if it is the version directly before k.first. For a put, k.first.Count reveals a missing version. A tombstone needs
+			// no check: older versions are scrubbed first, so all versions after c still exist.
 			k.then, k.written = c.Version, c.Written
 			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
 				unknown--

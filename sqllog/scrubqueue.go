@@ -33,7 +33,7 @@ type block struct {
 	data        []byte
 }
 
-// add queues the freed entries, and modifies their slice. A delete may be listed once for each of its keys, but counts as one entry.
+// add queues the freed entries. It modifies the slice. A delete of many keys may be listed many times, but counts as one entry.
 func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
 	slices.SortFunc(freed, func(a, b mvcc.Freed) int {
 		return cmp.Or(cmp.Compare(a.By, b.By), cmp.Compare(a.Position, b.Position))

@@ -70,7 +70,6 @@ func (c *workload) run(seed uint64) {
 	c.finish()
 }
 
-// any returns a random server.
 func (c *workload) any(r *rand.Rand) *server { return c.servers[r.IntN(len(c.servers))] }
 
 // fail sometimes injects a fault into the log of a random server.

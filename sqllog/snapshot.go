@@ -12,10 +12,9 @@ import (
 // snapshotAttempts limits the attempts of Snapshot. An attempt can fail if the log is compacted or replaced while it is read.
 const snapshotAttempts = 5
 
-// Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It passes the rows of
-// the key bucket, in revision order, to the function that begin returns. A row is valid only until that function returns. The
-// returned index has all state other than keys. If a compaction interferes, Snapshot calls begin again, and the caller must
-// discard the earlier rows.
+// Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It first calls begin() to
+// get a callback. The callback receives the rows of the key bucket in revision order, and must not keep them. The returned index has
+// all state other than keys. If a compaction interferes, Snapshot calls begin() again, and the caller must discard the earlier rows.
 //
 // Reads and writes continue, but scrubs are delayed. Memory use is bounded. As in etcd, no leader or majority is needed.
 func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {

@@ -28,8 +28,8 @@ func (h *stallingLog) Halted() <-chan struct{} { return *h.stalled.Load() }
 
 func (h *stallingLog) resume() { h.stalled.Store(new(make(chan struct{}))) }
 
-// TestStalledReplica: when a server stalls, accepted requests fail at once with ErrStalled, and the others with ErrNotLeader. The
-// server commits the accepted requests when it resumes.
+// TestStalledReplica: when a server stalls, requests that are already queued or running fail at once with ErrStalled. The server still
+// commits them when it resumes. All other requests fail with ErrNotLeader.
 func TestStalledReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h *stallingLog

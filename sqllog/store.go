@@ -60,12 +60,12 @@ type Store struct {
 	backlog backlog       // guarded by pruning
 	freeing int64         // the compact revision up to which Prune frees the index; guarded by pruning
 	kept    atomic.Pointer[Kept]
-	// dropped counts the reloads that discarded superseded entries. When it rises, Prune searches the log for them (rule S3 in survey.go).
+	// dropped counts the reloads that discarded superseded entries. Prune must find such entries in the log again (rule S3 in survey.go).
 	dropped   atomic.Uint64
 	retention retention
 }
 
-// Open loads the log and builds the index. The store serves reads at once, and writes when Run is running.
+// Open loads the log and builds the index. Reads work at once. Writes wait until Run is called.
 func Open(ctx context.Context, opts Options) (*Store, error) {
 	opts.EnsureDefaults()
 	s := &Store{
@@ -196,7 +196,7 @@ const probeRoom = 64 << 10
 func (s *Store) Probe(ctx context.Context) error {
 	switch _, err := s.Do(ctx, &mvcc.Barrier{Room: probeRoom}, probeRoom); {
 	case errors.Is(err, drivers.ErrNotLeader):
-		s.failure.Store(nil) // only the leader writes
+		s.failure.Store(nil) // a follower does not append, so an old write error no longer matters
 	case err != nil:
 		return err
 	}

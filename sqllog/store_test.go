@@ -25,7 +25,7 @@ type server struct {
 	mem  *memory.Store
 	log  *memory.Log
 	stop func()
-	// mu guards events, the events published so far.
+	// mu guards the list of published events.
 	mu     sync.Mutex
 	events []*mvcc.Event
 }
@@ -152,9 +152,9 @@ func testConflictIsDecidedAgain(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestAnswerWithoutAppendIsProven: requests that append nothing must still see the latest writes of other servers. The test uses a
+// Requests that append nothing must still see the latest writes of other servers. The test uses a
 // failed compare, a refused revocation and a read-only transaction.
-func TestAnswerWithoutAppendIsProven(t *testing.T) {
+func TestAnswerWithoutAppendSeesLatestWrites(t *testing.T) {
 	mem := memory.NewStore()
 	s := start(t, mem)
 	s.must(put("k", "old"))
@@ -172,7 +172,8 @@ func TestAnswerWithoutAppendIsProven(t *testing.T) {
 	if err != nil || string(resp.Responses[0].GetResponseRange().Kvs[0].Value) != "newest" {
 		t.Errorf("a read-only transaction: %v, %v", resp, err)
 	}
-	// Such a request must fail if the end of the log cannot be read. The store uses Hold after a recent conflict, and otherwise ReadIndex.
+	// A request that appends nothing must fail if the log's end cannot be read. Test both ways to read it: Hold (used after a recent
+	// conflict) and ReadIndex.
 	s.log.Inject(memory.OpHold, memory.Fault{Err: errors.New("no answer")})
 	if _, err := s.do(&pb.LeaseRevokeRequest{ID: 7}); !errors.Is(err, ErrStorage) {
 		t.Errorf("Hold fails: got %v, want ErrStorage", err)
@@ -424,7 +425,7 @@ func testHistory(t *testing.T, start starter) {
 	}
 }
 
-// TestManyWriters: every acknowledged write has the revision in its response header, even after a restart.
+// TestManyWriters: every write is stored at the revision that its response reported, and is still there after a restart.
 func TestManyWriters(t *testing.T) { bothWays(t, testManyWriters) }
 
 func testManyWriters(t *testing.T, start starter) {

@@ -10,12 +10,12 @@ import (
 
 // Surveys
 //
-// Suppose that a key is put at p1 and p2, and deleted at p3. If p2 and p3 are scrubbed but p1 is not, the next load brings the
-// key back. Leases have the same risk. Scrubbing in ascending order prevents this, but only if the backlog has every superseded
-// entry. It may lack some if another server scrubbed before, or if a failover to an asynchronous standby lost scrubs. The keeper
-// then surveys the log: it reads the log again to rebuild the backlog.
+// Suppose that a key is put at p1 and p2, and deleted at p3. If p2 and p3 are scrubbed but p1 is not, the next load brings the key
+// back. Leases have the same risk. Scrubbing in ascending order prevents this, but only if the backlog has every superseded entry. The
+// backlog may be incomplete if another server was the keeper before. A failover to an asynchronous standby can also bring scrubbed
+// entries back. The keeper then surveys the log: it reads the log again to rebuild the backlog.
 //
-//	S1  While backlog.complete is set, every superseded entry in the log of backlog.epoch is in the backlog or the served index.
+//	S1  While backlog.complete is set, the backlog and the served index together have every superseded entry (as of backlog.epoch).
 //	    The exception is evicted entries, which are due later than all others (scrubQueue.evictedFrom). Only survey and Open set
 //	    the flag. Code that prunes the index without adding to the backlog must clear the flag first.
 //	S2  The driver scrubs only if the log is still in backlog.epoch. So a scrub succeeds only if no earlier scrub was lost.
@@ -23,7 +23,7 @@ import (
 //	    new index. backlog.dropped is that count from before the last survey. S1 holds only while the two are equal. So Prune
 //	    compares them after it prunes the index, and scrubs only if they are equal.
 //
-// Two keepers at once do no harm. Each has a complete backlog, and the other keeper can only scrub entries that are on it.
+// Two keepers at once do no harm. Each keeper's backlog is complete, so it includes every entry that the other keeper scrubs.
 
 // backlog holds the entries that this server has to scrub.
 type backlog struct {
@@ -41,8 +41,8 @@ const freshEntries = 1 << 20
 // add records entries that were just pruned from the index. It runs in the commit loop.
 func (b *backlog) add(freed []mvcc.Freed) { b.fresh = append(b.fresh, freed...) }
 
-// enqueueFresh moves b.fresh to the queue. Every entry must pass through the queue, even without retention, to keep the order of
-// scrubs. If the queue has evicted an older version of a key, the newer versions must not be scrubbed before that version.
+// enqueueFresh moves b.fresh to the queue. Entries pass through the queue even without retention, because the queue keeps scrubs in
+// order. If it has evicted an old version of a key, it holds back the newer versions too.
 func (b *backlog) enqueueFresh(limit int) {
 	b.queue.add(b.fresh, limit)
 	b.fresh = nil
@@ -75,7 +75,7 @@ func (s *Store) survey(ctx context.Context, pause func(context.Context) error) e
 	if err := s.syncLoop(ctx); err != nil {
 		return err
 	}
-	s.hashes.dropDue() // the survey may also find entries freed by later compactions
+	s.hashes.dropDue() // this Prune may now scrub entries that the pending hashes need
 	old, epoch := s.index.Load(), s.epoch()
 	found := backlog{complete: true, epoch: epoch, dropped: s.dropped.Load()}
 	ix, err := s.loadFreed(ctx, func(freed []mvcc.Freed) { found.queue.add(freed, s.opts.maxQueueBytes) })

@@ -29,8 +29,8 @@ func TestExpiryOfAnEarlierTerm(t *testing.T) {
 	s.must(&mvcc.Expire{ID: 1, Entry: entry, Term: 7})
 }
 
-// TestBatchOfATerm: a batch carries the term of its evaluation, so the log can refuse it in another term.
-func TestBatchOfATerm(t *testing.T) {
+// TestBatchCarriesItsTerm: a batch carries the term of its evaluation, so the log can refuse it in another term.
+func TestBatchCarriesItsTerm(t *testing.T) {
 	var term atomic.Uint64
 	term.Store(5)
 	var refused atomic.Int64

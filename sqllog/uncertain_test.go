@@ -260,8 +260,8 @@ func TestUnresolved(t *testing.T) {
 	}
 }
 
-// TestStaleDecision: a compare uses the current value, even if the index is stale and another server has scrubbed the old value.
-func TestStaleDecision(t *testing.T) {
+// A compare uses the current value, even if the index is stale and another server has scrubbed the old value.
+func TestCompareWithStaleIndex(t *testing.T) {
 	for _, n := range []int{1, 3} { // with 3, the server also falls behind the scrub mark
 		mem := memory.NewStore()
 		other := start(t, mem)

@@ -1,6 +1,7 @@
 package sqllog
 
-// windows iterates over ranges of log positions, forward or backward. It adapts their size so that a scan of one finds few changes.
+// windows splits the log into ranges of positions ("windows"), and visits them forward or backward. It adapts the window size, so that
+// each window has a limited number of changes.
 type windows struct {
 	lo, hi      int64 // the positions in (lo, hi] are not read yet
 	size        int64
@@ -12,7 +13,7 @@ type windows struct {
 
 const (
 	minWindow     = 1 << 10 // minimum positions in a window
-	maxWindow     = 1 << 20 // maximum positions; needed because many entries may follow a long scrubbed gap
+	maxWindow     = 1 << 20 // maximum positions; stops the growth in a long scrubbed gap, which many entries may follow
 	windowEntries = 1 << 15 // windows grow until they have about this many entries
 	windowChanges = 1000    // windows shrink when they have this many results
 	windowBytes   = 4 << 20 // a window ends early when its results take this much memory
@@ -45,7 +46,8 @@ func (w *windows) next(found int) bool {
 	return true
 }
 
-// narrow ends the current window at a position. The rest goes into the next window.
+// narrow splits the current window after a position. Going forward, the window keeps the older part. Going backward, it keeps the newer
+// part. The other part is left for later windows.
 func (w *windows) narrow(position int64) {
 	if w.newest {
 		w.after, w.hi = position, position

@@ -101,9 +101,9 @@ func TestRenewalOfADeposedLeader(t *testing.T) {
 	}
 }
 
-// TestRenewalWaitsForNoDeposedLeader: a renewal stops waiting for a revocation when the leader is deposed or stalls. The client
-// can then go to the next leader, which restarts the TTL. Otherwise the other leases on the same stream would expire.
-func TestRenewalWaitsForNoDeposedLeader(t *testing.T) {
+// A renewal stops waiting for a revocation when the leader is deposed or stalls. The client can
+// then go to the next leader, which restarts the TTL. A blocked renewal would let the other leases on its stream expire.
+func TestRenewalStopsWaitingWhenLeaderIsDeposed(t *testing.T) {
 	for what, c := range map[string]struct {
 		happens func(s *member, stalled chan struct{})
 		want    error
@@ -163,7 +163,7 @@ func TestRequestsOfEarlierTerm(t *testing.T) {
 		})
 		time.Sleep(4 * time.Second)
 		synctest.Wait()
-		go s.lessor.Stop(t.Context()) // a checkpoint of the other lease
+		go s.lessor.Stop(t.Context()) // Stop sends a checkpoint of lease 1
 		synctest.Wait()
 		if n := late.Load(); n != 2 {
 			t.Fatalf("got %d blocked requests, want 2", n)

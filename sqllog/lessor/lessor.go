@@ -9,7 +9,7 @@
 //  4. Expiry. At the deadline, Run revokes the lease with an ordinary request through the log.
 //
 // With Raft, only the leader counts down. With a shared log, every server counts down, and every renewal goes through the log. An
-// expiry names its term and the lease's last entry, so the store refuses an expiry that is out of date.
+// expiry request carries its Raft term and the position of the lease's last entry. The store refuses the request if either has changed.
 package lessor
 
 import (
@@ -54,7 +54,7 @@ const (
 	maxPerRound     = 1000 // leases checkpointed or revoked in one round
 
 	// For a shared log:
-	pingEvery      = time.Second     // the interval of pings
+	pingEvery      = time.Second     // the time between checks that the log answers
 	minOutage      = 2 * time.Second // if the log does not answer for longer than this, leases are extended
 	nonKeeperDelay = time.Second     // how much later than the keeper the other servers expire a lease
 )
@@ -69,7 +69,7 @@ type Lessor struct {
 	mu     sync.Mutex
 	leases map[int64]*lease
 	queue  queue
-	// idle is set while another server counts down the leases. term is the last term in which this server counted them down.
+	// Lessor.idle is set while another server counts down the leases. Lessor.term is the term of this server's latest countdown.
 	idle bool
 	term uint64
 	// termEnded is closed when this server stops counting down. Blocked renewals then fail, so they can be sent to the new leader.
@@ -90,8 +90,8 @@ type lease struct {
 	gone     chan struct{}
 	// recording is closed when the running checkpoint of this lease is done. It is nil if none is running.
 	recording <-chan struct{}
-	// doubtful is the last checkpoint of this lease that returned an error. That checkpoint may still reach the log, ahead of later
-	// requests. So the next renewal must clear it in the log. A renewal or a new term resets this field.
+	// doubtful is the latest checkpoint request for this lease that returned an error. The checkpoint may still reach the log, before
+	// any later request. So the next renewal must write the full TTL to the log. A renewal or a new term resets this field.
 	doubtful *mvcc.Checkpoint
 	at       int // the index in the queue
 }
@@ -165,8 +165,8 @@ func (l *Lessor) Counting() bool {
 	return l.countingLocked()
 }
 
-// countingLocked is Counting for a caller that holds mu. It asks Options.Lead, because l.idle may be out of date: Demote may be called
-// late, or not at all if leadership was lost and won again.
+// countingLocked is Counting for a caller that holds mu. It asks Options.Lead, because l.idle may be out of date. Demote may be called
+// late, or never if this server has lost the leadership and won it again.
 func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Lead == nil {
 		return !l.idle
@@ -197,8 +197,8 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 			renewed := granted.Renewal() != le.renewal
 			le.recorded, le.entry, le.renewal = recordedTTL(granted), granted.Entry(), granted.Renewal()
 			if renewed {
-				// Clear le.expiring, because the store refuses an expiry that was decided before this renewal. Compute the deadline from
-				// le.recorded instead of the full TTL, because a checkpoint may have followed the renewal.
+				// The renewal cancels any pending expiry: the store will refuse that request. A checkpoint may have followed the renewal, so the
+				// new deadline uses le.recorded instead of the full TTL.
 				le.renewed, le.expiring = true, false
 				if deadline := time.Now().Add(le.recorded); deadline.After(le.deadline) {
 					le.deadline = deadline
@@ -303,7 +303,7 @@ func (l *Lessor) Run(ctx context.Context) error {
 
 func (l *Lessor) keeper() bool { return l.Counting() && (!l.shared() || l.opts.Keeper()) }
 
-// ping checks that the log answers. Clients cannot renew during an outage, so ping then extends all leases by the outage's length.
+// ping checks that the log answers. After an outage it extends all leases by the lost time, because clients could not renew.
 func (l *Lessor) ping(ctx context.Context) error {
 	if l.count() == 0 {
 		l.lastAnswer = time.Now()
@@ -422,7 +422,7 @@ func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	}
 }
 
-// finishCheckpoint wakes the renewals that wait for c. If c failed, it is saved in lease.doubtful, because it may still reach the log.
+// finishCheckpoint wakes the renewals that wait for c. A failed checkpoint may still reach the log, so lease.doubtful records it.
 func (l *Lessor) finishCheckpoint(c *mvcc.Checkpoint, done chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -493,7 +493,7 @@ func (q *queue) Pop() any {
 	return le
 }
 
-// before calls fn for each overdue lease in the subtree at i, until fn returns false.
+// before calls fn for each overdue lease in the heap's subtree with root i. It stops when fn returns false.
 func (q queue) before(now time.Time, i int, fn func(*lease) bool) bool {
 	if i >= len(q) || q[i].deadline.After(now) {
 		return true

@@ -66,9 +66,9 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	return int64(le.ttl / time.Second), l.confirm(ctx, term, nil)
 }
 
-// confirm returns the given answer if this server is still the leader of term. Otherwise it returns an error, because another leader
-// may have revoked or granted the lease. One check after the renewal is enough: the renewal has cleared the checkpoint, so the next
-// leader starts from the full TTL.
+// confirm returns the given answer if this server still leads in the given term. Otherwise it returns an error, because another leader
+// may have revoked or granted the lease. A change of leader after this check is safe. The renewal has cleared the checkpoint, so the
+// next leader starts from the full TTL.
 func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
 	if l.opts.Lead == nil {
 		return answer
@@ -85,8 +85,8 @@ func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
 	return answer
 }
 
-// clearCheckpoint records in the log that a lease has its full TTL. It first waits for a running checkpoint, which could
-// overwrite that record. It does not affect a newer lease with the same ID.
+// clearCheckpoint records in the log that a lease has its full TTL. It first waits for any running checkpoint, so that the checkpoint
+// cannot overwrite the record. A newer lease with the same ID is not affected.
 func (l *Lessor) clearCheckpoint(ctx context.Context, le *lease, term uint64, recording <-chan struct{}) error {
 	if recording != nil {
 		select {
@@ -101,7 +101,7 @@ func (l *Lessor) clearCheckpoint(ctx context.Context, le *lease, term uint64, re
 	_, err := l.store.Do(ctx, &mvcc.Checkpoint{Term: term, Leases: []mvcc.Remaining{{ID: le.id, Grant: le.grant}}}, 0)
 	if err == nil {
 		l.mu.Lock()
-		// Keep le.doubtful if it has changed: a newer checkpoint has then failed, and may still reach the log.
+		// If le.doubtful has changed, keep it. It is then a newer failed checkpoint, which may still reach the log.
 		if le.doubtful == doubtful {
 			le.doubtful = nil
 		}

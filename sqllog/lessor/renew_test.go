@@ -142,7 +142,7 @@ func TestGrantedAgainDuringExpiry(t *testing.T) {
 	})
 }
 
-// checkpointed grants a lease of 100 s and checkpoints it at 50 s. It then starts a renewal, which blocks until the test sends on "hold".
+// checkpointed grants a lease of 100 s, checkpoints it at 50 s, and starts a renewal. The renewal blocks until "hold" gets a value.
 func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan error) {
 	t.Helper()
 	s = begin(mvcc.NewIndex())
@@ -316,7 +316,7 @@ func tryRenewals(t *testing.T, r *rand.Rand) {
 	}
 }
 
-// TestRenewalAtDeadline: a lease can be renewed 1 ns before its deadline. At the deadline it cannot, even if not yet revoked.
+// TestRenewalAtDeadline: a renewal succeeds 1 ns before the deadline. It fails at the deadline, even before the lease is revoked.
 func TestRenewalAtDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())

@@ -138,7 +138,7 @@ func (s *sharedServer) must(request any) {
 
 func (s *sharedServer) alive() bool { return s.Index().Lease(1) != nil }
 
-// lasts waits for the revocation of lease 1, and checks that the wait is in the range [least, most].
+// lasts waits for the revocation of lease 1, and checks that the waiting time is between the two limits.
 func (s *sharedServer) lasts(least, most time.Duration) {
 	s.t.Helper()
 	begun := time.Now()
@@ -337,8 +337,8 @@ func TestRenewalBeforeCheckpoint(t *testing.T) {
 	})
 }
 
-// TestOnlyKeeperRecords: only the keeper writes checkpoints. After all servers restart, leases continue from the checkpoint.
-func TestOnlyKeeperRecords(t *testing.T) {
+// TestOnlyKeeperWritesCheckpoints: only the keeper writes checkpoints. After all servers restart, leases continue from the checkpoint.
+func TestOnlyKeeperWritesCheckpoints(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true).start(), l.join(t, false).start()
@@ -425,8 +425,8 @@ func TestOutageOfOneServer(t *testing.T) {
 	})
 }
 
-// TestStoppedProcess: a process resumes after SIGSTOP or a suspend. It must not expire leases that were renewed on other servers,
-// or that no client could renew.
+// TestStoppedProcess: a process resumes after SIGSTOP or a suspend. It must not expire a lease at once. Either the client has renewed
+// the lease on another server, or the client had no chance to renew it.
 func TestStoppedProcess(t *testing.T) {
 	for _, renewed := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -434,7 +434,7 @@ func TestStoppedProcess(t *testing.T) {
 			a, b := l.join(t, true), l.join(t, false)
 			a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 			a.lastAnswer = time.Now()
-			a.lagging.Store(true) // a.Run is not running either
+			a.lagging.Store(true) // simulate the stopped process: it sees no new entries, and a.Run was never started
 			for range 10 {
 				time.Sleep(9 * time.Second)
 				if renewed {

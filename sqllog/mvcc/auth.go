@@ -46,7 +46,7 @@ func (*Role) weight() int { return 1 }
 // Authentication says whether users must log in. It is immutable.
 type Authentication struct {
 	Enabled bool
-	// Key signs tokens. After a restore it is empty, until a server starts on the store.
+	// Key signs tokens. A restore leaves it empty. The first server that starts afterwards sets a new key.
 	Key []byte
 	AuthChange
 }
@@ -112,8 +112,8 @@ func (b *Builder) applyAuthentication(a *Authentication) {
 	b.advanceAuth(a.AuthChange)
 }
 
-// advanceAuth raises the auth revision to c.AuthRev. If c is a removal, its entry stays in the log until the next auth change, because
-// no other entry records the current auth revision (invariant I11).
+// advanceAuth raises the auth revision to c.AuthRev. The entry of a removal stays in the log until the next auth change. Until then it
+// is the only record of the current auth revision (invariant I11).
 func (b *Builder) advanceAuth(c AuthChange) {
 	if b.ix.authRemoval != 0 {
 		b.discard(b.ix.authRemoval)

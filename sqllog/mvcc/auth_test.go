@@ -405,7 +405,7 @@ func TestUnencodableRequest(t *testing.T) {
 }
 
 // The password hash appears only in the user's entry.
-func TestPasswordsStayInside(t *testing.T) {
+func TestPasswordHashOnlyInUserEntry(t *testing.T) {
 	hash := []byte("a hash that nobody sees")
 	b, results := Evaluate(NewIndex(), Env{}, []any{
 		&pb.AuthUserAddRequest{Name: "u", HashedPassword: base64.StdEncoding.EncodeToString(hash)},

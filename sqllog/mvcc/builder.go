@@ -29,7 +29,7 @@ type Builder struct {
 // Edit returns a builder that starts from ix. If collect is set, the builder records its events and compactions.
 func (ix *Index) Edit(collect bool) *Builder {
 	b := &Builder{ix: *ix, own: new(owner), collect: collect}
-	// Clip the slice, so that appending to it makes a copy. Another builder may share its array.
+	// Another builder may share the array of ix.marks. Clip the slice, so that an append makes a copy.
 	b.ix.marks = slices.Clip(ix.marks)
 	return b
 }
@@ -131,7 +131,7 @@ func (b *Builder) load(e *drivers.Entry) error {
 	return nil
 }
 
-// Settle is called after a whole log is loaded. It drops the leases that a key referred to, but that have no entry (see attach).
+// Settle must be called after a whole log is loaded. It drops the placeholder leases (see attach) whose entry never appeared.
 func (b *Builder) Settle() {
 	var gone []int64
 	for l := range b.ix.Leases() {
@@ -184,7 +184,7 @@ func (b *Builder) change(key string, old *record, v Version, value []byte) {
 	}
 }
 
-// advance raises the current revision to main. Every markEvery revisions, it records the revision's log position in marks.
+// advance raises the current revision. Once in markEvery revisions, it also records the revision's log position in ix.marks.
 func (b *Builder) advance(main, pos int64) {
 	if main <= b.ix.Rev {
 		return
@@ -236,7 +236,7 @@ func (b *Builder) applyCompaction(rev, pos int64) {
 	}
 	b.ix.Compact, b.ix.compactPos = rev, pos
 	b.compactMarkers(rev)
-	// Raise Rev to at least the compact revision. During a load Rev may be lower, if the last changes were deletes that are now scrubbed.
+	// During a load, Rev can be below the compact revision: the last changes may be deletes that were scrubbed. Correct that here.
 	b.ix.Rev = max(b.ix.Rev, rev)
 }
 
@@ -257,7 +257,7 @@ func (b *Builder) applyAlarm(a Alarm, on bool) {
 	b.ix.alarms = alarms
 }
 
-// discard marks the entry at pos as garbage. It is superseded by the entry being loaded, or by the last emitted entry.
+// discard marks the entry at pos as garbage. The superseding entry is the one being loaded, or else the last one emitted.
 func (b *Builder) discard(pos int64) {
 	b.garbage = append(b.garbage, Freed{Position: pos, By: max(b.loading, b.next()-1)})
 }

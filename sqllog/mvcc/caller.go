@@ -80,7 +80,7 @@ func (ix *Index) CheckWrite(c *Caller, keys Range) error {
 	return ix.checkKeys(c, func(r *rights) bool { return r.write.cover(keys) })
 }
 
-// CheckReadLease returns an error unless the caller may read all keys of a lease. Every user may read a lease without keys.
+// CheckReadLease returns an error unless the caller may read all keys of a lease. If the lease has no keys, any user may read it.
 func (ix *Index) CheckReadLease(c *Caller, l *Lease) error {
 	if l.keys.total() == 0 {
 		return ix.CheckCaller(c)

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// The kinds of entries in the log. Numbers are on disk: never reuse one.
+// The kinds of entries in the log. These numbers are stored on disk, so never reuse a number.
 const (
 	// KindPut is one put: a version of a key, and its value.
 	KindPut uint8 = 1
@@ -36,7 +36,7 @@ const (
 	// KindRole is like KindUser, for a role.
 	KindRole uint8 = 10
 	// KindJoined holds the whole state of a member other than the log's first, or the permanent removal of any member. It is a separate
-	// kind so that Keelson versions without cluster support refuse the log. Such a version would read any member's entry as its own.
+	// kind so that Keelson versions without cluster support refuse the log. They would mistake another member's entry for their own.
 	KindJoined uint8 = 11
 	// KindMarker raises the revision and changes no key.
 	KindMarker uint8 = 12

@@ -66,7 +66,7 @@ func TestKeyValueBytes(t *testing.T) {
 				}
 				got := AppendKeyValue([]byte("head"), key, &v, value)
 				if !bytes.Equal(got, append([]byte("head"), want...)) {
-					t.Errorf("%+v: %x, want %x", v, got, want)
+					t.Errorf("AppendKeyValue(%+v) = %x, want the prefix and %x", v, got, want)
 				}
 				if n := KeyValueSize(key, &v, len(value)); n != len(want) {
 					t.Errorf("%+v: size %d, want %d", v, n, len(want))

@@ -15,10 +15,10 @@
 //
 //	I2  Main revisions rise by 1 per request that changes a key, from 2 on.
 //	I3  The subs of a revision count from 0.
-//	I4  A key's create_revision is the revision of its generation's first put,
-//	    its version counts the puts since.
+//	I4  A key's create_revision is the revision of the put that created the key.
+//	    The key's version is 1 at that put, and rises by 1 with each later put.
 //	I6  A read at revision r sees exactly r, for compact revision <= r <= current.
-//	I7  Scrubbing, in the log and in the index, is invisible.
+//	I7  Scrubbing, in the log and in the index, is invisible to clients.
 //	I9  Evaluation is a function of its arguments.
 //	I11 The auth revision rises by 1 per request that changes users or roles, from 2 on. Every entry of a
 //	    user or role carries it. The newest such entry is never garbage, even if it is a removal.

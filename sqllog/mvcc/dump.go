@@ -16,8 +16,8 @@ type Row struct {
 }
 
 // Dump converts log entries to the rows that etcd's database would hold after finishing its compactions (etcd's
-// server/storage/mvcc/key_index.go, compact). The entries must be a consistent view of the log. An index at least as new as that
-// view decides which versions are kept. So scrubbing does not affect the result.
+// server/storage/mvcc/key_index.go, compact). The entries must be a consistent view of the log. The index must be at least as new as
+// that view. The index decides which versions are kept, so scrubbing does not affect the result.
 type Dump struct {
 	index *Index
 	state *Builder

@@ -9,12 +9,12 @@ import (
 const (
 	// maxEffort is how many keys the compares and ranges of a transaction may visit, not counting the largest operation.
 	maxEffort = 2_000_000
-	// A compare of a value must read the value from the log. So it costs as much as visiting valueEffort + size/bytesEffort keys. etcd's
-	// default limits allow at most 128 compares of 1.5 MiB values, which cost less than maxEffort.
+	// Comparing a value needs a read from the log. That read counts as (valueEffort + size/bytesEffort) visited keys. etcd's default
+	// limits allow 128 compares of 1.5 MiB values. Such a transaction stays below maxEffort.
 	valueEffort = 8
 	bytesEffort = 128
-	// maxKeptBytes limits the total size of the values that a transaction rewrites for puts with ignore_value. etcd's default maximum
-	// of 128 puts stays below it.
+	// maxKeptBytes limits the bytes that a transaction copies for puts with ignore_value. Each such put writes the old value to the log
+	// again. A transaction within etcd's default limit of 128 puts stays below maxKeptBytes.
 	maxKeptBytes = 256 << 20
 )
 
@@ -57,8 +57,8 @@ type Read struct {
 	resp *pb.RangeResponse
 }
 
-// deferEffort is the most keys that a range may visit during the evaluation, if Env.Later is set. Result.Finish answers larger ranges,
-// and all ranges that sort by value.
+// deferEffort keeps large reads out of the commit loop. If Env.Later is set, a range with more keys than this is answered later, by
+// Result.Finish. So is any range that sorts by value.
 const deferEffort = 1000
 
 // read answers a range of a transaction, or leaves it to Result.Finish.

@@ -46,18 +46,18 @@ func evaluateOne(ix *Index, l *testLog, r *pb.TxnRequest) error {
 
 // Validating a transaction must take linear time. Comparing each ignore_value put with every earlier delete would take hours here. The
 // last operation is invalid on purpose, so that the transaction is validated but does not run.
-func TestDeletesBeforeKeptValues(t *testing.T) {
+func TestTxnValidationTakesLinearTime(t *testing.T) {
 	ix, l := filled(t, 1, []byte("v"))
 	const n = 1_000_000
 	ops := append(slices.Repeat([]*pb.RequestOp{deleteOp("a", "b")}, n), slices.Repeat([]*pb.RequestOp{keepOp("k00000")}, n)...)
 	ops = append(ops, rangeOp(&pb.RangeRequest{Key: []byte("a"), Revision: 99}))
 	if err := evaluateOne(ix, l, &pb.TxnRequest{Success: ops}); !errors.Is(err, ErrFutureRev) {
-		t.Errorf("%v, want %v", err, ErrFutureRev)
+		t.Errorf("the transaction returned %v, want %v", err, ErrFutureRev)
 	}
 }
 
 // A put with ignore_value is refused if the transaction has already deleted its key with a range that has no upper bound.
-func TestDeleteFromKeyOnBeforeKeptValue(t *testing.T) {
+func TestIgnoreValueAfterUnboundedDelete(t *testing.T) {
 	ix, l := filled(t, 3, []byte("v"))
 	for _, c := range []struct {
 		deletes []string
@@ -152,7 +152,7 @@ func TestLargeValuesCost(t *testing.T) {
 }
 
 // Puts with ignore_value write the old values again. The total size of these values is limited, and is checked before any is read.
-func TestKeptBytes(t *testing.T) {
+func TestIgnoreValueBytesAreLimited(t *testing.T) {
 	ix, _ := filled(t, maxKeptBytes>>20+1, make([]byte, 1<<20))
 	var ops []*pb.RequestOp
 	for k := range ix.Scan(Everything, ix.Rev) {

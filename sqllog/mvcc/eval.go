@@ -17,12 +17,13 @@ type Checkpoint struct {
 	Term   uint64
 }
 
-// Remaining is the time in seconds that a lease has left. It is ignored if a nonzero Grant or Entry differs from that of the Lease.
+// Remaining is the time in seconds that a lease has left. Grant and Entry are optional conditions. If either is set and does not match
+// the Lease, the checkpoint skips that lease.
 type Remaining struct{ ID, Remaining, Grant, Entry int64 }
 
 // Expire is an internal request that revokes an expired lease. Entry is the last Lease.Entry that the sender saw. The request is
-// refused if any server has renewed or replaced the lease since. It is also refused if Term differs from Env.Term: a leader renews
-// leases without log entries, so a later leader may have renewed this one.
+// refused if the lease has a newer entry. It is also refused if Term differs from Env.Term. In that case a later leader may have
+// renewed the lease, and a leader's renewals need no log entry.
 type Expire struct {
 	ID, Entry int64
 	Term      uint64
@@ -161,8 +162,8 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 	case *pb.LeaseRevokeRequest:
 		return ev.revoke(r)
 	case *Expire:
-		// An outdated expiry (see Expire) gets ErrLeaseNotFound even if the lease exists. For the sender, package lessor, this error
-		// means that there is nothing to revoke. The lessor would log any other error as a failure, and retry.
+		// An outdated expiry (see Expire) gets ErrLeaseNotFound even if the lease exists. This tells the lessor that there is nothing to
+		// revoke. The lessor would log any other error as a failure, and retry.
 		if l := ev.b.ix.Lease(r.ID); l == nil || l.position != r.Entry || r.Term != ev.env.Term {
 			return nil, ErrLeaseNotFound
 		}
@@ -221,7 +222,7 @@ func (ev *evaluator) values(positions []int64) ([][]byte, error) {
 	return out, err
 }
 
-// fill adds the values that this batch wrote to the response. It queues the other fills for Result.Finish, which reads the log.
+// fill sets the response values that this batch has written itself. The other values are in the log, and Result.Finish reads them.
 func (ev *evaluator) fill(fills []Fill) {
 	for _, f := range fills {
 		if at := f.Position - ev.b.ix.End.Position - 1; at >= 0 {

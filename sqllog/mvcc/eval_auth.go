@@ -88,7 +88,7 @@ func (ev *evaluator) writeAuthentication(a *Authentication) {
 	ev.b.applyAuthentication(a)
 }
 
-// protected reports whether a user or role must not be deleted. That is root while authentication is on: only root can turn it off.
+// protected reports whether a user or role must not be deleted. While authentication is on, root is needed to turn it off again.
 func (ev *evaluator) protected(name string) bool { return name == RootName && ev.b.ix.AuthEnabled() }
 
 func (ev *evaluator) nextAuth() AuthChange { return AuthChange{AuthRev: ev.b.ix.AuthRev + 1} }
@@ -255,9 +255,9 @@ func (ps byKey) Len() int           { return len(ps) }
 func (ps byKey) Less(i, j int) bool { return bytes.Compare(ps[i].Key, ps[j].Key) < 0 }
 func (ps byKey) Swap(i, j int)      { ps[i], ps[j] = ps[j], ps[i] }
 
-// roleGrantPermission copies two quirks of etcd that clients can see. First, it looks only at the first permission with the same start
-// key. It replaces that permission if the range is equal, and otherwise adds the new one, even as a duplicate. Second, it sorts
-// permissions with an unstable sort.
+// roleGrantPermission copies two quirks of etcd that clients can see. First, it compares the new permission with only one old
+// permission: the first with the same start key. So it may add a duplicate instead of replacing a permission. Second, its sort is
+// unstable.
 func (ev *evaluator) roleGrantPermission(r *pb.AuthRoleGrantPermissionRequest) error {
 	switch {
 	case r.Perm == nil:

@@ -7,9 +7,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Membership requests are internal. They are checked against the index, as etcd checks a configuration change when it applies it.
-// So if two requests conflict, the later one is refused. The checks run in etcd's order (RaftCluster.ValidateConfigurationChange in
-// 3.7.4). Package etcdv3 translates the errors for clients.
+// Membership requests are internal. As in etcd, they are checked when they are applied, against the current members. So if two requests
+// conflict, the later one is refused. The checks run in etcd's order (RaftCluster.ValidateConfigurationChange in 3.7.4). Package etcdv3
+// translates the errors for clients.
 //
 //	AddMember      Ready (if Strict)   ErrMemberRemoved, ErrMemberExists, ErrPeerURLExists, ErrTooManyLearners (a learner)
 //	RemoveMember   Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrNotEnoughStarted (the last voter)
@@ -111,7 +111,7 @@ func (r *PromoteMember) Ready(members []*pb.Member) error {
 	return checkQuorum(all+1, started+1)
 }
 
-// members evaluates a membership request. It passes any other request to auth.
+// members evaluates a membership request. It passes any other request to ev.auth.
 func (ev *evaluator) members(request any) (any, error) {
 	var err error
 	switch r := request.(type) {
@@ -169,7 +169,7 @@ func (ev *evaluator) writeMember(m *Member) error {
 	return nil
 }
 
-// changeMember applies change to a copy of a member, and records the copy.
+// changeMember calls change() on a copy of a member, and records the copy.
 func (ev *evaluator) changeMember(old *Member, change func(*pb.Member)) error {
 	m := &Member{ClusterID: old.ClusterID, Member: proto.CloneOf(old.Member), founder: old.founder}
 	change(m.Member)

@@ -13,7 +13,7 @@ import (
 )
 
 // A batch has the same results as its requests evaluated one by one.
-func TestBatchIsOneByOne(t *testing.T) {
+func TestBatchMatchesSingleRequests(t *testing.T) {
 	for seed := range uint64(10) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		m, together, single := newModel(), newTestLog(), newTestLog()
@@ -33,7 +33,7 @@ func TestBatchIsOneByOne(t *testing.T) {
 				}
 				b = builder.Index(single.append(builder.Entries()))
 				sameResult(t, req, together, results[i], single, one[0])
-				_ = m.request(req) // randomRequest needs the model's revision for compactions
+				_ = m.request(req) // keep the model current, because randomRequest picks compact revisions from it
 			}
 			if dump(a) != dump(b) {
 				t.Fatalf("seed %d: together\n%s\none by one\n%s", seed, dump(a), dump(b))

@@ -10,8 +10,8 @@ import (
 // revisions and KeyValues that etcd holds up to a revision, once its compaction has finished. The index decides which versions the
 // compaction keeps, so scrubbing does not affect the hash.
 //
-// etcd also skips a version at or below the compact revision if a compaction at the hashed revision would free it. There is one
-// exception: if that compaction would free every key, etcd skips nothing.
+// etcd has an extra rule for versions at or below the compact revision. It skips those that a compaction at the hashed revision would
+// free. The rule does not apply if that compaction would free every key.
 type Hasher struct {
 	ix    *Index
 	rev   int64
@@ -40,7 +40,7 @@ func (ix *Index) NewCompactionHasher(c Compaction) *Hasher {
 	before := *ix
 	before.Compact = c.Before
 	h := before.NewHasher(c.Revision)
-	// Clear h.empty if c.Revision deleted a key. A compaction keeps the tombstones of its own revision, so it does not free every key.
+	// A compaction keeps the tombstones of its own revision. So the store does not count as empty if c.Revision deleted a key.
 	h.empty = h.empty && !before.deletedAt(c.Revision)
 	return h
 }

@@ -125,7 +125,7 @@ func TestHash(t *testing.T) {
 			for _, req := range []any{&pb.CompactionRequest{Revision: m.rev - 3}, all} {
 				b, _ := Evaluate(ix, Env{Values: l.values}, []any{req})
 				ix = b.Index(l.append(b.Entries()))
-				_ = m.request(req) // the revision may be compacted already
+				_ = m.request(req) // ignore the error: the revision may be compacted already
 			}
 			check()
 		})

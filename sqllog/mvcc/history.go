@@ -2,7 +2,7 @@ package mvcc
 
 import "github.com/keelson-io/keelson/drivers"
 
-// Events decodes an entry's key changes, or returns none if their revision is below "from". It sets Event.Prev where the index has it.
+// Events decodes an entry's key changes from the given revision on. It sets Event.Prev if the index has the previous version.
 func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {

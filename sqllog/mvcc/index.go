@@ -36,7 +36,7 @@ type Index struct {
 	// markers are the entries that only raise the revision (marker.go), in ascending order.
 	markers []marker
 
-	// members and removed are the current and the former members (invariant I12), sorted by id.
+	// These two lists hold the current and the removed members (invariant I12), sorted by id.
 	members []*Member
 	removed []*Member
 	cluster uint64

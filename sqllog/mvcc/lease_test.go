@@ -66,7 +66,7 @@ func (m leaseModel) request(request any, position int64) error {
 	return nil
 }
 
-// compareLeases compares the leases of an index with the model. If scrubbed is true, a checkpointed lease may have lost its Renewal.
+// compareLeases compares the leases of an index with the model. In a scrubbed log, Renewal may return 0 for a checkpointed lease.
 func compareLeases(t *testing.T, what string, ix *Index, m leaseModel, scrubbed bool) {
 	t.Helper()
 	n := 0
@@ -203,7 +203,7 @@ func sequence(t *testing.T, ix *Index, requests ...any) (*Index, []Result) {
 }
 
 // Expire is refused if the lease has changed since the given entry, even within one batch.
-func TestExpireNamesTheEntry(t *testing.T) {
+func TestExpireRefusedAfterLeaseChanged(t *testing.T) {
 	ix, _ := sequence(t, NewIndex(), &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.PutRequest{Key: []byte("k"), Lease: 7})
 	seen := ix.Lease(7).Entry()
 	expire := &Expire{ID: 7, Entry: seen}
@@ -226,7 +226,7 @@ func TestExpireNamesTheEntry(t *testing.T) {
 	ix, _ = sequence(t, ix, &pb.PutRequest{Key: []byte("j"), Lease: 7}, &pb.DeleteRangeRequest{Key: []byte("k")})
 	after, results := sequence(t, ix, expire)
 	if results[0].Err != nil || after.Lease(7) != nil || after.Keys() != 0 || after.Rev != ix.Rev+1 {
-		t.Errorf("%v, revision %d after %d, %d keys", results[0].Err, after.Rev, ix.Rev, after.Keys())
+		t.Errorf("Expire returned %v, revision %d after %d, %d keys; want the lease and its keys deleted in one revision", results[0].Err, after.Rev, ix.Rev, after.Keys())
 	}
 	if _, results := sequence(t, ix, &Expire{ID: 7}); results[0].Err == nil {
 		t.Error("Expire without an Entry succeeded, want an error")

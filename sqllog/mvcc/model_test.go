@@ -145,7 +145,6 @@ func (m *model) request(request any) error {
 	return nil
 }
 
-// attached returns the keys of a lease.
 func (m *model) attached(id int64) (keys []string) {
 	for _, k := range m.live(Everything, m.rev) {
 		if m.at(k, m.rev).lease == id {

@@ -64,8 +64,8 @@ func (r *record) prunable(rev int64) bool {
 
 // Freed is an entry that is not needed any more.
 type Freed struct {
-	// Position is the entry's position, and By is the position of the entry that superseded it. For a tombstone they are equal. By
-	// never decreases from an older version of a key to a newer one.
+	// Position is the entry's position, and By is the position of the entry that superseded it. For a tombstone they are equal. Among the
+	// versions of one key, a newer version never has a lower By.
 	Position, By int64
 	// Size is the length of the key plus the value. It is 0 for entries other than puts and deletes.
 	Size int64
@@ -141,9 +141,8 @@ func (b *Builder) TakeGarbage() []Freed {
 // pruneBatch is how many keys TakeSuperseded visits for each call of Prune.
 const pruneBatch = 20_000
 
-// TakeSuperseded removes all unneeded entries from a builder that has loaded the log up to position. It returns them unordered,
-// possibly with duplicates. This allows loading a log whose superseded entries do not fit into memory. It is safe because no later
-// entry depends on a superseded one.
+// TakeSuperseded limits the memory of a load. It removes the superseded entries from the builder, and returns them unordered, possibly
+// with duplicates. The argument is the last position loaded. This is safe because no later entry depends on a superseded entry.
 func (b *Builder) TakeSuperseded(position int64) (freed []Freed) {
 	ix := b.Index(drivers.End{Position: position})
 	for from, more := "", ix.Compact > 0; more; {

@@ -26,7 +26,7 @@ const maxAnswer = math.MaxInt32
 // Values fetches values by position, in the order asked for.
 type Values func(positions []int64) ([][]byte, error)
 
-// Fetch fills in the values of fills.
+// Fetch reads the missing value of each Fill, and stores it in Fill.KV.
 func Fetch(fills []Fill, values Values) error {
 	if len(fills) == 0 {
 		return nil
@@ -324,8 +324,9 @@ func sortItems(items []item, r *pb.RangeRequest, values Values) error {
 // firstChunk is the number of keys in the first chunk of a stream, as in etcd.
 const firstChunk = 10
 
-// Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More.
-// Chunks must end at the same keys as in etcd: with a sort target but no sort order, each chunk is sorted on its own.
+// Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More. Each
+// chunk must end at the same key as in etcd, because that can affect the order of keys. With a sort target but no sort order, each
+// chunk is sorted separately.
 func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send func(*pb.RangeResponse, []Fill) error) error {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {
@@ -369,7 +370,7 @@ func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send 
 	}
 }
 
-// nextChunk returns how many keys the next chunk should have to be about "want" bytes long. keys and size describe the previous chunk.
+// nextChunk returns the number of keys for the next chunk. It takes the previous chunk's key count and size, and the desired size.
 func nextChunk(keys int64, size, want int) int64 {
 	switch {
 	case size < want/2:

@@ -126,14 +126,14 @@ func (r *Restorer) auth(s *Metadata) error {
 		}
 	}
 	if s.AuthEnabled {
-		// Leave out the random token key; a server adds it later. Each member restores the snapshot separately, and all need the same log.
+		// Members restore the snapshot separately, and must get equal logs. So leave out the random token key, which a server adds later.
 		a := &Authentication{Enabled: true, AuthChange: c}
 		return r.emit(drivers.Entry{Kind: KindAuth, Meta: encodeAuthentication(a)})
 	}
 	if s.AuthRev < 2 || len(s.Users)+len(s.Roles) > 0 {
 		return nil
 	}
-	// No user or role exists whose entry could carry the auth revision (invariant I11). So write the removal of a nonexistent user.
+	// Some entry must carry the auth revision (invariant I11), but there are no users or roles. So write a dummy removal of a user.
 	return r.change(KindUser, c.removal(), &authpb.User{Name: []byte(RootName)})
 }
 

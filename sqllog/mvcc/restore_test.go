@@ -159,7 +159,7 @@ func TestMarkers(t *testing.T) {
 		kept      bool
 	}{{100, 99, true}, {100, 100, true}, {100, 150, true}, {100, 200, false}, {200, 250, true}, {300, 250, true}, {200, 300, false}, {300, 1000, true}} {
 		if ix.keptMarker(m.main, m.rev) != m.kept {
-			t.Errorf("marker %d at a compaction at %d", m.main, m.rev)
+			t.Errorf("keptMarker(%d, %d) returned the wrong answer", m.main, m.rev)
 		}
 	}
 	if len(ix.markers) != 3 || len(compacted.markers) != 2 {

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/authpb"
 )
 
-// rights are the keys that a user may read and write, by all of the user's roles.
+// rights holds the key ranges that a user may read and write, merged from all of the user's roles.
 type rights struct{ read, write ranges }
 
 // ranges is a sorted list of key ranges that neither overlap nor touch.

@@ -9,7 +9,7 @@ const (
 	minItems = maxItems / 4
 )
 
-// weighted is a value in a tree. Each node stores the total weight of its subtree, so rank follows only one path from root to leaf.
+// weighted is a value in a tree. Each node stores the total weight of its subtree, so tree.rank needs only one walk to a leaf.
 type weighted interface{ weight() int }
 
 // tree is a copy-on-write B+tree from strings to V, ordered by bytes. A tree value is a snapshot, safe for concurrent reads. A
@@ -143,7 +143,7 @@ func (n *node[V]) walk(r Range, live bool, yield func(string, V) bool) bool {
 	return true
 }
 
-// mutable returns a node that o may change: n itself or a copy of it. A copy shares n's keys, because most changes keep them.
+// mutable returns a node that o may change: n itself or a copy of it. A copy shares n's keys, because most writes add no key.
 func (n *node[V]) mutable(o *owner) *node[V] {
 	if n.owner == o {
 		return n

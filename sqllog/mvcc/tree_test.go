@@ -174,8 +174,8 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// TestPast writes a key very often. A lookup must find each version in few steps.
-func TestPast(t *testing.T) {
+// TestOldVersionLookupIsFast writes a key very often. A lookup must find each version in few steps.
+func TestOldVersionLookupIsFast(t *testing.T) {
 	const n = 100_000
 	rec := &record{Version: Version{Main: 2, Count: 1}}
 	for main := int64(4); main <= 2*n; main += 2 {

@@ -213,16 +213,16 @@ func (ev *evaluator) prefetch(positions []int64) error {
 
 // checked is the state that check collects about a transaction.
 type checked struct {
-	// open is true if the transaction has deleted a range without an upper bound. The field "from" is the lowest start of such a range.
+	// These two fields track deletes without an upper bound: whether the transaction has one, and the lowest start key among them.
 	open bool
 	from string
-	// kept has the positions of the values that puts with ignore_value reuse. bytes is their total size.
+	// These two fields track the old values that puts with ignore_value reuse: their log positions and their total size.
 	kept  []int64
 	bytes int64
 }
 
-// delete records r if its range has no upper bound, so that checkNestedPut can detect a later put in that range. Package etcdv3 has
-// already refused all other overlaps of a delete and a put. Like etcd, it treats a range without an upper bound as empty.
+// delete records r if its range has no upper bound. checkNestedPut can then detect a later put in that range. Package etcdv3 refuses
+// all other overlaps of a delete and a put. It misses this case because, like etcd, it treats such a range as empty.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start
@@ -318,7 +318,7 @@ func (ev *evaluator) do(br *branch) (*pb.TxnResponse, error) {
 	return resp, nil
 }
 
-// compareVersion reports whether v satisfies c. As in etcd, an unknown target compares equal, and an unknown operator is true.
+// compareVersion reports whether v satisfies c. As in etcd, an unknown c.Target counts as equal, and an unknown c.Result gives true.
 func compareVersion(c *pb.Compare, v *Version, value []byte) bool {
 	var result int
 	switch c.Target {

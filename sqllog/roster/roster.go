@@ -83,8 +83,8 @@ func (r *Roster) Self() drivers.Server {
 	return r.self
 }
 
-// Quit removes this server from the roster permanently, while the process keeps running. It does not block. It is called when the
-// log has diverged, because the server's position would then mislead the others.
+// Quit removes this server from the roster permanently, while the process keeps running. It does not block. It is called when the log
+// has lost or replaced entries. This server's position would then mislead the other servers.
 func (r *Roster) Quit() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -17,7 +17,7 @@
 //	I7  The value of every live key exists and has the recorded length. Compact revisions rise.
 //	I8  Keys are attached to leases that exist, and leases list the keys attached to them.
 //	I11 Auth revisions ascend. The index is at the newest one, and has the same users and roles as the log. A user's roles are
-//	    sorted and unique. They exist, except that the role root need not.
+//	    sorted and unique. Each of them, except root, must exist.
 //	I12 A removed member has no later entry. The index has the same members as the log, all of one cluster. There is at most one
 //	    founder and at least one voter. No two members share a peer URL.
 //

@@ -104,7 +104,7 @@ func (w *walk) revision(c *mvcc.Event) {
 
 // next checks the first change of a revision.
 func (w *walk) next(c *mvcc.Event, whole bool) {
-	// Expect the revision after the previous one or, if that is higher, after the compact revision. An empty store is at revision 1.
+	// An uncompacted revision must directly follow the previous revision or the compact revision. An empty store is at revision 1.
 	if before := max(w.main, w.index.Compact, 1); whole && c.Main != before+1 {
 		w.report("I2", c.Position, "revision %d follows revision %d", c.Main, before)
 	}

@@ -133,8 +133,8 @@ func walkLog(t *testing.T, log drivers.Log) ([]Finding, Summary) {
 	return all, s
 }
 
-// TestMuchSuperseded: load drops superseded entries as it reads, because they may not fit in memory.
-func TestMuchSuperseded(t *testing.T) {
+// TestLoadDropsSupersededEntries: load drops superseded entries as it reads, because they may not fit in memory.
+func TestLoadDropsSupersededEntries(t *testing.T) {
 	var requests []any
 	for i := range 1000 {
 		if requests = append(requests, put(fmt.Sprint("k", i%7), "x")); i%50 == 49 {
@@ -365,7 +365,7 @@ func testStore(t *testing.T, r *rand.Rand) {
 	go func() { ended <- store.Run(ctx) }()
 	defer func() { cancel(); <-ended }()
 	for range 300 {
-		// Some requests are refused (no such lease, already compacted). That is intended.
+		// Ignore the error: some random requests are invalid on purpose (no such lease, already compacted).
 		store.Do(ctx, request(r, store.Index()), 0)
 		if r.IntN(40) > 0 {
 			continue
