@@ -14,9 +14,10 @@ import (
 
 // addresses are the peer URLs at which a member reaches the others.
 type addresses struct {
-	// urls maps member IDs to the peer URLs in the log. Until the log lists members, urls is from the flags, from a peer, or nil.
+	// urls maps member IDs to the peer URLs in the log. Until the log lists members, the URLs come from the flags or from another
+	// member. The map is nil while no URLs are known.
 	urls map[uint64][]string
-	// claims holds the URLs that members report for themselves, while these are newer than the local log.
+	// claims holds the URLs that members report for themselves. A claim is kept only while it is newer than the local log.
 	claims map[uint64]peerLocation
 	// dropped has a key for each removed member. dropPeer sets the value to true when it is time to disconnect that member.
 	dropped map[uint64]bool
@@ -33,9 +34,10 @@ type peerLocation struct {
 // maxClaims limits the size of addresses.claims, because anybody who reaches the peer port can claim to be a member.
 const maxClaims = 64
 
-// recordClaim stores the URLs that a member reports for itself, and reports whether they changed. The later log position wins. Claims
-// are needed because a member's URLs may have changed while this server was down. Replies to the old URLs would be lost, so this
-// server would never receive the entry with the new URLs.
+// recordClaim stores the URLs that a member claims for itself, if their log position is newer. It reports whether the URLs changed.
+//
+// A member's URLs may have changed while this server was down. Without the claim, this server would reply to the old URLs, and would
+// never receive the entry with the new URLs.
 func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool {
 	m := ix.MemberByID(id)
 	_, met := a.urls[id]
@@ -43,7 +45,7 @@ func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool 
 	case ix.Removed(id), m == nil && len(ix.Members()) == 0 && !met:
 		return false // unknown sender
 	case m == nil && len(ix.Members()) > 0 && (w.position <= ix.End.Position || len(a.claims) >= maxClaims):
-		return false // not a member. Only a sender added after the local log's end is accepted, because it may be the leader.
+		return false // probably not a member. A sender that was added after the local log's end is accepted: it may be the leader.
 	case m != nil && m.Position() >= w.position, a.claims[id].position >= w.position:
 		return false
 	}
@@ -68,8 +70,8 @@ func (a *addresses) seed(members []*pb.Member) {
 
 // update sets the URLs from the index. It returns each newly removed member once, for the caller to disconnect later.
 //
-// A removed member keeps its URLs while it is in Raft's configuration, even after a restart, because Raft may need its vote to commit
-// the removal. It then stays connected for a while, so that it can answer pending requests and learn of its removal.
+// Raft may need the vote of a removed member to commit the removal. So the member keeps its URLs while it is in Raft's configuration,
+// even after a restart. It stays connected a little longer, to answer pending requests and learn of its removal.
 func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (removed []uint64) {
 	if ix.End.Position < a.position {
 		return nil // a newer index was already applied

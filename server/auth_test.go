@@ -97,7 +97,7 @@ func (w *watched) next() *pb.WatchResponse {
 }
 
 // A watch gets all events until its user loses the permission, and none after that.
-func TestWatchEndsWithTheRight(t *testing.T) {
+func TestWatchEndsWhenPermissionIsRevoked(t *testing.T) {
 	address := serveNode(t)
 	ctx := t.Context()
 	nobody := watchAs(t, address, "", "a/")
@@ -160,8 +160,8 @@ func TestWatchEndsWithTheRight(t *testing.T) {
 	}
 }
 
-// TestServicesAskForRights: locks, the history and the JSON API run with the rights of their callers.
-func TestServicesAskForRights(t *testing.T) {
+// Locks, the history and the JSON API must check the permissions of their callers.
+func TestServicesCheckPermissions(t *testing.T) {
 	address := serveNode(t)
 	users(t, address, "a", "b")
 	ctx := t.Context()

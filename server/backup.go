@@ -102,7 +102,7 @@ func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 	return places.Room(size)
 }
 
-// snapshotSize estimates the size of a snapshot, which omits retained history and free or dead space. If the log knows exactly how
+// snapshotSize estimates the size of a snapshot. A snapshot has no retained history and no unused space. If the log knows exactly how
 // many bytes it uses, that number caps the estimate.
 func (n *Node) snapshotSize(ctx context.Context) (int64, error) {
 	needs := etcdfile.EstimateSize(n.store.Index().Versions())

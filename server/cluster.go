@@ -49,7 +49,7 @@ type cluster struct {
 	gone        chan struct{} // closed when the server stops by itself; the next field holds the reason
 	why         error
 	goOnce      sync.Once
-	leaveOnce   sync.Once // used by removedBy
+	leaveOnce   sync.Once // makes removedBy schedule the stop only once
 
 	openOnce        sync.Once
 	listeners       []*listen.Listener // on the peer URLs; guarded by mu
@@ -87,8 +87,8 @@ func RaftDir(o config.Options) string {
 	return filepath.Join(dir, "raft")
 }
 
-// FindRaftDir returns the directory of a store's Raft log. A Raft log that was added to an existing store is in the data directory,
-// even with --wal-dir. That flag had no effect on the store until then, so it might name a temporary disk.
+// FindRaftDir returns the directory of a store's Raft log. If a store began without a Raft log, the log is in the data directory even
+// with --wal-dir. Such a store has never used that flag, so the flag might name a temporary disk.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.Clustered(dir)
@@ -102,7 +102,7 @@ func FindRaftDir(o config.Options) (string, error) {
 	return dir, err
 }
 
-// raftDefaults replaces zero options by their defaults and logs that, as etcd does.
+// raftDefaults gives the Raft snapshot options their default values if they are 0. It logs each change, as etcd does.
 func (n *Node) raftDefaults() {
 	usual := config.Default()
 	if o := &n.opts; o.SnapshotCount == 0 {
@@ -199,7 +199,7 @@ func (c *cluster) start(ctx context.Context) error {
 			}
 		}
 		if c.node.opts.ForceNewCluster && ix.Removed(id.Member) {
-			// Refuse a removed member here too: the store's log records a removal before Raft's configuration does.
+			// Raft's own check for a removed member is not enough, because the store's log records the removal first.
 			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
 		}
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
@@ -228,7 +228,7 @@ func (c *cluster) self() raft.Identity {
 	return id
 }
 
-// needsPeerPort reports whether to open the peer port: if another server is or was a member, or with --force-new-cluster.
+// needsPeerPort reports whether to open the peer port. A server that was always alone opens it only with --force-new-cluster.
 func (c *cluster) needsPeerPort(ix *mvcc.Index) bool {
 	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.node.opts.ForceNewCluster
 }

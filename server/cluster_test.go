@@ -105,7 +105,7 @@ func TestLostData(t *testing.T) {
 	}
 }
 
-// A single server that lost its Raft log starts only with --force-new-cluster. It may have lost acknowledged writes, even the first.
+// A single server that lost its Raft log may have lost any acknowledged write. So it must start only with --force-new-cluster.
 func TestLostRaftLog(t *testing.T) {
 	m := newMembers(t, 1)
 	start := func() (*Node, func()) {
@@ -188,8 +188,8 @@ func TestRemoveLeader(t *testing.T) {
 	}
 }
 
-// A member that the leader reports as removed waits before it stops, so that its Raft log can record the removal.
-func TestToldOfRemoval(t *testing.T) {
+// The leader tells a member that it was removed. The member must not stop at once, so that its Raft log can record the removal.
+func TestRemovedMemberWaitsBeforeStopping(t *testing.T) {
 	nodes, _ := newMembers(t, 2).start(t)
 	until(t, func() bool { return nodes[0].group.inCharge() || nodes[1].group.inCharge() })
 	leader, other := nodes[0], nodes[1].cluster()
@@ -207,7 +207,7 @@ func TestToldOfRemoval(t *testing.T) {
 }
 
 // A removed member lost its Raft log, and its database lists only the other member. It must not start as that other member.
-func TestForceOther(t *testing.T) {
+func TestForceRefusesOtherMembersIdentity(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.start(t)
 	m.remove(t, nodes)
@@ -262,7 +262,7 @@ func TestForceRemoved(t *testing.T) {
 }
 
 // After an interrupted --force-new-cluster, the flag is required until the other members are removed.
-func TestForceBrokenOff(t *testing.T) {
+func TestForceRequiredAfterInterruption(t *testing.T) {
 	m := newMembers(t, 2)
 	_, stops := m.start(t)
 	stops[0]()
@@ -333,7 +333,7 @@ func (m members) remove(t *testing.T, nodes []*Node) {
 
 // One of three members is down. A second member is removed from the log, but not yet from Raft's configuration. After a restart the
 // removed member's vote is needed, so the log must still have its URLs.
-func TestRemovedVotes(t *testing.T) {
+func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
 	for _, n := range nodes {
@@ -381,7 +381,7 @@ func TestRemovedVotes(t *testing.T) {
 
 // Both members are down, and the newly added one restarts first, still without data. It must keep asking for the member list, because
 // no leader can be elected without its vote.
-func TestJoinerFirst(t *testing.T) {
+func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}
 	start := func(m members, i int, state string) (*Node, func()) {

@@ -40,7 +40,7 @@ func DatabasePath(dataDir string) (string, error) {
 	// Check again, because a restore may have begun meanwhile. The server and the restore each create their own directory before they
 	// look for the other's. So at least one of them notices the conflict.
 	if err := checkNotRestoring(dataDir); err != nil {
-		_ = os.Remove(dir) // only if empty
+		_ = os.Remove(dir) // removes the directory only if it is empty
 		return "", err
 	}
 	return filepath.Join(dir, databaseName), nil

@@ -66,6 +66,6 @@ func TestUnwritableSnapshotDirIsIgnored(t *testing.T) {
 	}
 	n.opts.SnapshotDir = filepath.Join(file, "dir")
 	if dir := n.snapshotOptions(1).Dir; !strings.HasPrefix(dir, os.TempDir()) || strings.HasPrefix(dir, file) || !strings.Contains(log.String(), "--snapshot-dir") {
-		t.Errorf("in %s, logged %s", dir, log.String())
+		t.Errorf("got directory %s and log %s, want the default directory and a warning", dir, log.String())
 	}
 }

@@ -25,7 +25,7 @@ const (
 	hashTime = time.Minute
 )
 
-// compareMembers compares the members' logs while this server is the leader, and their databases if the options ask for it.
+// compareMembers periodically compares the members' logs while this server is the leader. Optionally, it compares their databases too.
 func (c *cluster) compareMembers(ctx context.Context) error {
 	select {
 	case <-c.open:
@@ -99,7 +99,7 @@ func (c *cluster) memberID() uint64 {
 	return c.id.Member
 }
 
-// compareLogs compares the hashes of the applied commands. It skips members too far behind to have the recent positions.
+// compareLogs compares the members' hashes of the applied commands at a recent position. It skips members that are too far behind.
 func (c *cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	hashes := map[int64]map[uint64]uint64{}
@@ -135,8 +135,8 @@ type databaseHash struct {
 	ahead bool
 }
 
-// compareDatabases compares the members' database hashes at one revision. It skips members that lag or have another compact
-// revision. complete reports that no member was skipped.
+// compareDatabases compares the members' database hashes at one revision. It skips members that lag or have a different compact
+// revision. It returns true if no member was skipped.
 func (c *cluster) compareDatabases(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	own, err := c.node.store.HashKV(ctx, 0)
@@ -179,7 +179,7 @@ func hashOf(ctx context.Context, conn *grpc.ClientConn, revision int64) (*pb.Has
 	return pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 }
 
-// raiseCorrupt raises the CORRUPT alarm for members, if this server is still the leader of term.
+// raiseCorrupt raises the CORRUPT alarm for the given members, if this server is still the leader in the given term.
 func (c *cluster) raiseCorrupt(ctx context.Context, term uint64, members []uint64, found ...any) error {
 	var errs []error
 	for _, id := range members {

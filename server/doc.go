@@ -16,11 +16,12 @@
 //
 // # Members that differ
 //
-// Every ten seconds the leader compares the members' hashes of all commands up to a common position. It compares their databases
-// with etcd's HashKV every --corrupt-check-time, and after compactions with the feature gate CompactHashCheck. A member that
-// differs from a majority of the voters gets the CORRUPT alarm. Without a majority the alarm names member 0, which means all. With
-// InitialCorruptCheck, a member refuses to start if its database differs from another member's.
+// Every ten seconds the leader compares the members' hashes of all commands up to a common position. Every --corrupt-check-time it
+// compares their databases, using etcd's HashKV. The feature gate CompactHashCheck adds that comparison after compactions.
 //
-// In etcd, any CORRUPT alarm makes all members refuse writes. Here it stops only the members that it names. These also refuse reads
-// and watches, and give up leadership. The leader is checked like any member, whereas etcd's periodic check trusts it.
+// A member that differs from a majority of the voters gets the CORRUPT alarm. If no majority agrees, the alarm names member 0, which
+// means all members. With the gate InitialCorruptCheck, a member refuses to start if its database differs from another member's.
+//
+// In etcd, any CORRUPT alarm makes all members refuse writes. In Keelson, only the named members refuse writes. They also refuse
+// reads and watches, and give up leadership. Keelson checks the leader like any member, but etcd's periodic check trusts the leader.
 package server

@@ -71,7 +71,7 @@ func (n *Node) open(ctx context.Context, e endpoint, urls []url.URL, tls *listen
 	return nil
 }
 
-// listen serves all endpoints until ctx ends. It runs announce once their servers are started.
+// listen serves all endpoints until ctx ends. It calls the function announce after it has started to serve.
 func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(context.Context) error) error {
 	// A watch stream stays open until its client closes it. So a stopping server ends these streams first.
 	streams, endStreams := context.WithCancel(context.WithoutCancel(ctx))
@@ -130,8 +130,8 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(con
 	return eg.Wait()
 }
 
-// becameReady is called once the other servers know this server's client URLs. etcd becomes ready at the same point. Before that,
-// the server already answers the requests that it can.
+// becameReady is called when the other servers know this server's client URLs. etcd becomes ready at the same point. The server
+// already accepts requests before it is ready.
 func (n *Node) becameReady() {
 	close(n.ready)
 	n.logger.Info("ready to serve client requests", "addresses", n.opts.ListenClientURLs.Strings())

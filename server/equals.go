@@ -43,7 +43,7 @@ func (e *equals) wireStore(o *sqllog.Options) {
 	o.Peers = e.roster
 	o.Diverged = func(err error) {
 		e.node.hub.Break(err)
-		e.roster.Quit() // leave the list of servers, because this server's view of the log differs from theirs
+		e.roster.Quit() // leave the list of servers, because this server's index no longer matches the shared log
 	}
 	o.Appended = func(requests, entries int, took time.Duration) {
 		// Report the duration of the append as both sync time and commit time. This server cannot measure the disk in any other way.

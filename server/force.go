@@ -52,8 +52,8 @@ func (c *cluster) loadMembers(ctx context.Context) (*mvcc.Index, error) {
 	return b.Index(drivers.End{}), nil
 }
 
-// refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer. Any
-// server with this cluster's ID counts: also a member's replacement, or an empty server that was started with the same flags.
+// refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer. Any server
+// that answers with this cluster's ID counts. That includes a member's replacement, and an empty server with the same flags.
 func (c *cluster) refuseIfOthersRun(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -106,9 +106,10 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	return slices.Compact(urls)
 }
 
-// removedBy is called when member id reports that this server was removed. It stops the server if the sender is the leader. A leader
-// disconnects removed members, so a follower's report counts too, but only after a while without a leader. While a leader is
-// connected, other members' reports are ignored: such a sender must have been started with --force-new-cluster.
+// removedBy is called when another member reports that this server was removed. The effect depends on the sender:
+//   - The leader's report stops this server.
+//   - A follower's report stops this server after a while without a leader. This is needed because leaders disconnect removed members.
+//   - While a leader is connected, other reports are ignored. Their sender must have been started with --force-new-cluster.
 //
 // The server stops after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a later start. An initial
 // member without Raft entries stops at once. It has lost its data, and must not create the cluster again with other empty members.
@@ -139,11 +140,11 @@ func (c *cluster) removedBy(id uint64) {
 // removalReports tracks reports from followers that this server was removed.
 type removalReports struct {
 	since time.Time       // time of the first report since the leader was lost; zero while there is a leader
-	last  time.Time       // latest report; a long gap between reports resets the field above
+	last  time.Time       // time of the latest report; a long gap between reports restarts the wait
 	heard map[uint64]bool // the senders
 }
 
-// believed records a report. It returns true once reports have continued for timeout without a leader.
+// believed records a report. It returns true if reports have kept arriving for the whole timeout, with no leader during that time.
 func (h *removalReports) believed(led bool, now time.Time, timeout time.Duration) bool {
 	switch {
 	case led:

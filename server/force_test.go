@@ -36,7 +36,7 @@ func putSomewhere(t *testing.T, key string, nodes ...*Node) {
 	})
 }
 
-// --force-new-cluster is refused and changes nothing while another member runs, even if either member has lost its Raft log.
+// While another member runs, --force-new-cluster must fail and change nothing. This also holds if either member has lost its Raft log.
 func TestForceRefused(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -111,7 +111,7 @@ func TestForceIgnoresOtherClusters(t *testing.T) {
 }
 
 // After --force-new-cluster, a member tells the old members that they were removed. They have their own leader, so they keep running.
-func TestForceBesideOthers(t *testing.T) {
+func TestForceDoesNotStopOldCluster(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
 	for _, stop := range stops {

@@ -65,7 +65,7 @@ func (l leaderFinder) find(ctx context.Context) (uint64, *grpc.ClientConn, error
 	}
 }
 
-// ready returns the connection to a member, or nil if it is not established.
+// ready returns the connection to a member, or nil if the member is not connected.
 func (l leaderFinder) ready(id uint64) *grpc.ClientConn {
 	net := l.connections()
 	if id == 0 || net == nil {

@@ -7,7 +7,7 @@ import (
 )
 
 // The cluster ID is random with default flags, and follows etcd's formula otherwise.
-func TestFoundedAlone(t *testing.T) {
+func TestClusterIDOfSingleServer(t *testing.T) {
 	ids := func(args ...string) (cluster, member uint64) {
 		t.Helper()
 		opts, _, err := config.Load(config.Input{Args: args})
@@ -24,7 +24,7 @@ func TestFoundedAlone(t *testing.T) {
 	one, member := ids()
 	other, _ := ids("--name=other")
 	if one == other || one == etcds || other == etcds || member != etcdsMember {
-		t.Errorf("the clusters %x and %x, the member %x", one, other, member)
+		t.Errorf("got cluster IDs %x and %x, member ID %x; want random cluster IDs and etcd's member ID", one, other, member)
 	}
 	for _, flag := range []string{"--initial-cluster-token=mine", "--initial-advertise-peer-urls=http://10.0.0.1:2380"} {
 		one, _ := ids(flag)

@@ -81,7 +81,8 @@ func founder(o *config.Options) (raft.Identity, error) {
 	return id, nil
 }
 
-// adopt creates the Raft log for a database that has none: a restored one, or one from a single server of an older Keelson version.
+// adopt creates the Raft log for a database that never had one. Such a database comes from a restore, or from a single server of an
+// older Keelson version.
 func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	var id raft.Identity
 	if m := ix.Member(); m != nil {
@@ -241,8 +242,8 @@ func (c *cluster) seedAddresses(ctx context.Context, cluster uint64) error {
 
 var errNoMemberList = errors.New("the server that answers is not a member of the cluster, or has no data yet")
 
-// pollMembers calls seedAddresses repeatedly until the log lists members. Without their URLs this server cannot vote, and the election
-// may need its vote. It continues after a successful call, because a member that is added later may become the leader.
+// pollMembers calls seedAddresses repeatedly until the log lists members. An election may need this server's vote, and voting needs
+// the members' URLs. Polling continues after a successful call, because a member that is added later may become the leader.
 func (c *cluster) pollMembers(ctx context.Context) error {
 	id := c.self()
 	for c.founders == nil && len(c.node.store.Index().Members()) == 0 {

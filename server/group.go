@@ -17,8 +17,8 @@ import (
 //   - cluster: each member has files of its own, and Raft keeps them equal. A single server is a cluster of one.
 //   - equals: the servers share one log, and each of them may append. A server in memory is the only one on its log.
 //
-// A Node coordinates with other servers only through this interface. Four places depend on the implementation, and call hasFiles to
-// find out which it is: the space for backups, the snapshot options, /livez, and whether members can be added.
+// A Node coordinates with other servers only through this interface. Four features call hasFiles to tell the implementations apart:
+// the space check for backups, the snapshot options, /livez, and adding members.
 type group interface {
 	wiring
 	lifecycle
@@ -26,7 +26,7 @@ type group interface {
 	condition
 }
 
-// wiring has the methods with which the group sets its fields in the options of the lessor, the store, the API and the metrics.
+// wiring lets the group fill in its part of the options of the lessor, the store, the API and the metrics.
 type wiring interface {
 	wireLessor(*lessor.Options)
 	wireStore(*sqllog.Options)

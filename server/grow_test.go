@@ -28,8 +28,8 @@ func openAlone(t *testing.T, dir string) (*Node, error) {
 	return Open(t.Context(), opts, slog.New(slog.DiscardHandler))
 }
 
-// Even a canceled request to add a member opens the peer URLs. The grown cluster refuses to start without its Raft log.
-func TestGrowAndGiveUp(t *testing.T) {
+// Even a canceled MemberAdd opens the peer URLs. After a member was added, the server must not start without its Raft log.
+func TestCanceledMemberAddOpensPeerURLs(t *testing.T) {
 	dir := t.TempDir()
 	n, err := openAlone(t, dir)
 	if err != nil {
@@ -67,8 +67,8 @@ func TestGrowAndGiveUp(t *testing.T) {
 	}
 }
 
-// Adding a second voter that is not running loses the quorum. cluster.Change must still succeed, and so must a later call of configure.
-func TestAddSecond(t *testing.T) {
+// The cluster loses its quorum when it adds a second voter that is not running. cluster.Change and cluster.configure must still succeed.
+func TestAddSecondVoterWithoutQuorum(t *testing.T) {
 	n, err := openAlone(t, t.TempDir())
 	if err != nil {
 		t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 )
 
 // A request forwarded to a hanging leader fails when a new leader takes over, although the connection still works.
-func TestAnswerOfAnEarlierLeader(t *testing.T) {
+func TestRequestToFormerLeaderFails(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, _ := m.start(t)
 	leader := -1

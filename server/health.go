@@ -59,7 +59,8 @@ func explained(err error) error {
 	return errors.New(etcdv3.Explain(err))
 }
 
-// SerializableRead implements httpapi.Health. It is the only check of /livez, where a failure causes a restart. So it ignores:
+// SerializableRead implements httpapi.Health. It is the only check of /livez, and a failing /livez gets the server restarted. So it
+// ignores the failures that a restart does not fix:
 //   - a full disk: reads still work, and a start may fail
 //   - an unreachable database
 //   - a deleted directory: only the running server still has the data
@@ -80,7 +81,7 @@ func (n *Node) failure() error {
 	return n.store.Failure()
 }
 
-// healthy returns the storage error as Node.failure does, but first probes whether the storage still fails.
+// healthy returns the current storage error, or nil. Unlike Node.failure, it first tests whether the storage still fails.
 func (n *Node) healthy(ctx context.Context) error {
 	if err := n.group.diskFailure(); err != nil {
 		return err

@@ -32,9 +32,9 @@ type Host struct {
 	StopTimeout time.Duration
 	// Version is the version of etcd that Status reports. Default: config.EtcdVersion.
 	Version string
-	// MinRevisions is how many revisions an automatic compaction keeps at least.
+	// MinRevisions is the minimum number of revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// Postgres has the settings of the connections. The server sets the URL, the name, the password file and the logger.
+	// Postgres configures the connections to Postgres. The server overwrites the URL, the name, the password file and the logger.
 	Postgres postgres.Options
 }
 

@@ -20,8 +20,8 @@ const (
 	inUseRetry   = 100 * time.Millisecond
 )
 
-// AwaitUnused calls try repeatedly while another process holds a resource, for up to 30 seconds. It returns at once if ctx ends or
-// try fails for another reason. Messages use the parameter "what" as the name of the resource.
+// AwaitUnused retries the given function for up to 30 seconds, while another process holds a resource. It returns at once if ctx ends
+// or the function fails for another reason. The parameter "what" names the resource in messages.
 func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
 	start := time.Now()
 	for waiting := false; ; waiting = true {
@@ -46,7 +46,7 @@ func inUse(err error) bool {
 	return errors.Is(err, drivers.ErrLocked) || errors.Is(err, etcdfile.ErrInUse) || errors.Is(err, syscall.EADDRINUSE)
 }
 
-// lockDir locks a directory until the file is closed or the process ends. It only warns if the file system cannot lock.
+// lockDir locks a directory until the returned file is closed or the process ends. If the file system has no locks, it logs a warning.
 func lockDir(dir string, logger *slog.Logger) (*os.File, error) {
 	f, err := os.Open(dir)
 	if err != nil {

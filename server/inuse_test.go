@@ -59,7 +59,6 @@ func TestAwaitUnused(t *testing.T) {
 	}
 }
 
-// signalWriter closes the channel seen when a write contains text.
 type signalWriter struct {
 	text string
 	seen chan struct{}

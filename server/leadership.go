@@ -77,7 +77,7 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	case !c.notCorrupt(id.Member):
 		why = "a CORRUPT alarm is raised for it"
 	case err != nil && c.handoverBackoff.over(time.Now()):
-		// Pass the leadership from member to member until one can write. This member does not know whose disk works.
+		// This member does not know whose disk works. So the members take turns as the leader until a leader can write.
 		why, hand = err.Error(), c.log.RotateLeadership
 	default:
 		return false
@@ -101,7 +101,7 @@ type handoverBackoff struct {
 
 const maxHandoverPause = time.Minute
 
-// over reports whether the pause is over. If so, it starts a longer one.
+// over reports whether the current pause has ended. If so, it starts a longer pause.
 func (p *handoverBackoff) over(now time.Time) bool {
 	if now.Sub(p.last) < p.pause {
 		return false
@@ -151,8 +151,8 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	}}
 }
 
-// removeOthers removes all other members for --force-new-cluster, once. Until it is done, a start without that flag is refused,
-// because the unreachable members would become voters again.
+// removeOthers removes all other members for --force-new-cluster. It does nothing after its first success. Until then, the server
+// refuses to restart without that flag, because the unreachable members would become voters again.
 func (c *cluster) removeOthers(ctx context.Context) error {
 	select {
 	case <-c.forceDone:
@@ -180,7 +180,7 @@ func (c *cluster) removeOthers(ctx context.Context) error {
 	return nil
 }
 
-// awaitForceDone waits for removeOthers under --force-new-cluster, so that clients only ever see a cluster of one.
+// awaitForceDone waits until --force-new-cluster, if set, has removed the other members. Clients must not see the old members.
 func (c *cluster) awaitForceDone(ctx context.Context) {
 	if !c.node.opts.ForceNewCluster {
 		return
@@ -211,8 +211,8 @@ func (c *cluster) stalled() bool {
 	}
 }
 
-// abandonOldLeaders fails the requests forwarded to a leader, one election timeout after another leader replaces it. The delay lets
-// the old leader learn and report the outcome of these requests.
+// abandonOldLeaders fails the forwarded requests that still wait for a former leader. It does so one election timeout after the
+// leader change. The delay lets the former leader learn and report the outcome of these requests.
 func (c *cluster) abandonOldLeaders(ctx context.Context) error {
 	grace := time.Duration(c.node.opts.ElectionTimeout) * time.Millisecond
 	var last uint64
@@ -312,7 +312,7 @@ func (c *cluster) quorate() bool {
 	return 2*connected > voters
 }
 
-// indexes implements group. If Raft does not answer, it returns the applied index for both.
+// indexes implements group. If Raft does not answer, both results are the applied index.
 func (c *cluster) indexes() (index, applied uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

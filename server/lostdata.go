@@ -54,7 +54,7 @@ var errLostRaft = errors.New("the database belongs to a server with a Raft log, 
 // started without its flags, or that member has removed this server.
 var errOtherRaft = errors.New("the database belongs to a server with a Raft log and another name, but that log is missing: were --wal-dir and --name given before?")
 
-// lacksRaft checks a database that has no Raft log. It returns an error if the member list or the last batch shows that it had one.
+// lacksRaft returns an error if the Raft log is missing although it once existed. The member list or the last batch shows that it did.
 func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	err := errNoRaft
 	switch members := ix.Members(); {
@@ -69,7 +69,7 @@ func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	return fmt.Errorf("%w (looked for in %s)", err, RaftDir(c.node.opts))
 }
 
-// MayBeStale reports whether log may lack newer data that are on other members, or in a Raft log in another directory.
+// MayBeStale reports whether the given log may be out of date. Newer data may be on other members, or in a Raft log in another directory.
 func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	switch l := log.(type) {
 	case *raft.Log:
@@ -81,8 +81,8 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	return false
 }
 
-// forceWithoutRaftLog forces a new cluster after the Raft log was lost. Exactly one member must have this server's name; otherwise
-// it returns the given error. The name is checked even if only one member is listed: that member may have removed this server.
+// forceWithoutRaftLog forces a new cluster after the Raft log was lost. It returns the given error unless exactly one member has this
+// server's name. The name matters even if only one member is listed, because that member may have removed this server.
 func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why error) error {
 	members := slices.DeleteFunc(slices.Clone(ix.Members()), func(m *mvcc.Member) bool { return !c.hasOwnName(m) })
 	if len(members) != 1 {

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// change tries a member change on each node until done is true for the first node.
+// change retries a member change on each node, until the first node's index satisfies the given condition.
 func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*Node) {
 	t.Helper()
 	until(t, func() bool {
@@ -28,7 +28,6 @@ func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*Node) {
 	})
 }
 
-// refused checks that opening member i fails with the error want.
 func (m members) refused(t *testing.T, i int, want error) {
 	t.Helper()
 	n, err := m.open(t, i, config.ClusterStateNew)

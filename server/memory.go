@@ -9,8 +9,8 @@ import (
 
 const (
 	quietCheck = time.Second
-	// quietFor defines when the server is quiet enough to release memory: one quietCheck interval may allocate at most 1/quietFor of the
-	// spare memory. This also keeps releases rare. Each release costs a garbage collection.
+	// quietFor keeps memory releases rare, because each release costs a garbage collection. Memory is released only if the server has
+	// allocated at most 1/quietFor of its spare memory since the last check.
 	quietFor = 30
 	// minRelease is the least amount of memory that is worth a garbage collection.
 	minRelease = 4 << 20
@@ -18,8 +18,8 @@ const (
 
 // usage is a sample of the heap statistics, in bytes.
 type usage struct {
-	allocated uint64 // by all allocations so far
-	live      uint64 // after the last collection
+	allocated uint64 // total of all allocations so far
+	live      uint64 // objects that survived the last garbage collection
 	objects   uint64 // all heap objects, live or not yet collected
 	free      uint64 // reserved for future objects
 }

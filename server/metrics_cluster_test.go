@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// page scrapes the node's /metrics.
 func (n *Node) page(t *testing.T) map[string]float64 {
 	t.Helper()
 	return scrape(t, n.endpoints[0].listeners[0].Addr().String())
@@ -170,7 +169,7 @@ func TestClusterMetrics(t *testing.T) {
 }
 
 // Counters are not reset when a single server grows into a cluster. They keep following Raft's indexes.
-func TestGrownMetrics(t *testing.T) {
+func TestMetricsSurviveAddingMember(t *testing.T) {
 	m := newMembers(t, 1)
 	nodes, _ := m.start(t)
 	n := nodes[0]
@@ -218,7 +217,7 @@ func TestGrownMetrics(t *testing.T) {
 	}
 }
 
-// Both members count the database copy for a new learner. Only the leader counts the promotion.
+// When a new learner gets a copy of the database, the metrics of both members count the copy. Only the leader counts the promotion.
 func TestCopyMetrics(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}

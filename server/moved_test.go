@@ -121,7 +121,7 @@ func TestOnlyNewerAddressClaimsCount(t *testing.T) {
 	after := grown(before, &mvcc.UpdateMember{ID: 2, PeerURLs: []string{"http://bb"}}, &mvcc.RemoveMember{ID: 3})
 	was, is := before.MemberByID(2).Position(), after.MemberByID(2).Position()
 	if is <= was {
-		t.Fatalf("positions %d and %d", was, is)
+		t.Fatalf("the member's position went from %d to %d, want an increase", was, is)
 	}
 	configured := func(uint64) bool { return true }
 	of := func(ix *mvcc.Index) *addresses {
@@ -151,7 +151,7 @@ func TestOnlyNewerAddressClaimsCount(t *testing.T) {
 	a.claims[2] = bb
 	a.update(before, configured)
 	there(a, 2, "http://bb")
-	// The claim of an unknown sender is accepted only if its position is after the end of the local log. It may be a new member.
+	// An unknown sender may be a new member. Its claim is accepted only if the claim's position is after the end of the local log.
 	if a.recordClaim(before, 4, peerLocation{[]string{"http://x"}, before.End.Position}) || a.urls[4] != nil {
 		t.Error("the claim of a non-member was accepted")
 	}

@@ -47,8 +47,8 @@ type Node struct {
 	passes    token.Passes
 }
 
-// Open opens the log, loads the store and binds the sockets. It waits a while if a stopping server still holds them. The caller
-// calls Run to serve, and must call Close.
+// Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
+// The caller calls Run to serve, and must call Close.
 func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node, error) {
 	return OpenIn(ctx, opts, Host{Logger: logger, OwnsProcess: true, OpenBucket: BackupTarget})
 }
@@ -140,7 +140,7 @@ func (n *Node) acquireLog(ctx context.Context) error {
 // hasFiles reports whether the store is in this server's data directory.
 func (n *Node) hasFiles() bool { return n.opts.Datastore == "" }
 
-// openLog opens the log that the options name, and sets the group that belongs to it.
+// openLog opens the configured log, and sets n.group to the matching implementation.
 func (n *Node) openLog(ctx context.Context) error {
 	if n.hasFiles() {
 		c, err := n.openCluster(ctx)

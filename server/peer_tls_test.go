@@ -25,7 +25,7 @@ func peerNode(t *testing.T, dir, args string) *Node {
 	return &Node{opts: opts, logger: slog.New(slog.DiscardHandler)}
 }
 
-// handshake connects two members.
+// handshake runs a TLS handshake over a pipe, and returns the errors of both sides.
 func handshake(t *testing.T, server *listen.TLS, client *tls.Config) error {
 	t.Helper()
 	a, b := net.Pipe()

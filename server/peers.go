@@ -34,8 +34,8 @@ func (c *cluster) bindPeers() error {
 	return err
 }
 
-// serve serves the peer URLs once there is another member. With --force-new-cluster it first waits until the old members are
-// removed, so that it never answers them from the old member list.
+// serve serves the peer URLs once there is another member. With --force-new-cluster it first waits until the old members are removed.
+// Otherwise it would treat them as current members.
 func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	select {
 	case <-c.open:
@@ -135,7 +135,7 @@ func (s service) Hashes(_ context.Context, positions []int64) ([]*peerpb.Positio
 	return out, nil
 }
 
-// Copy implements peer.Service. Returning closes the stream, which also ends a blocked send.
+// Copy implements peer.Service. When Copy returns, gRPC closes the stream, and any blocked send ends.
 func (s service) Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) (err error) {
 	ended := s.node.counted.Peer(peer.From(ctx)).Sending()
 	defer func() { ended(err) }()

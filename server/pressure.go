@@ -6,17 +6,18 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Thresholds of nearQuota, in percent of the quota. When the data reach pressedAt, history is kept for less than the configured
-// time. When the total size reaches fullAt, the NOSPACE alarm is near, because that alarm counts free space as used. If the size of
-// the data is only an estimate, the threshold for the data then drops from pressedAt to halfFull.
+// Thresholds of nearQuota, in percent of the quota:
+//   - pressedAt: when the data reach this size, history is kept for less than the configured time.
+//   - fullAt: when the whole database reaches this size, the NOSPACE alarm is near. That alarm counts free space as used.
+//   - halfFull: replaces pressedAt once the database has reached fullAt, if the size of the data is only an estimate.
 const (
 	pressedAt = 80
 	fullAt    = 95
 	halfFull  = 50
 )
 
-// nearQuota reports whether the data nearly fill the quota. If their size is unknown, it is estimated from the entries. Free space in
-// the database does not count. If it did, history would be deleted again and again, because deleting does not shrink the database.
+// nearQuota reports whether the data nearly fill the quota. An unknown data size is estimated from the entries. Free space in the
+// database must not count: deleting history does not shrink the database, so history would be deleted again and again.
 func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int64)) bool {
 	quota := n.opts.QuotaBackendBytes
 	if quota <= 0 {

@@ -27,7 +27,7 @@ func TestNearQuota(t *testing.T) {
 	for name, c := range map[string]struct {
 		log   Datastore
 		quota int64
-		bytes int64 // of 1,000 entries
+		bytes int64 // total size of the log's 1,000 entries
 		want  bool
 	}{
 		"below":                        {sized{total: 790_000, inUse: 790_000}, quota, 0, false},

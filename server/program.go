@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// releaseProgram drops the executable's pages from memory, ignoring errors. Package initialization maps nearly the whole file,
-// about 28 MiB, because the kernel also maps neighbouring pages. Serving needs few of them, and these come back from the page
-// cache. Only read-only mappings that were never written are dropped, since they equal the file.
+// releaseProgram drops the executable's pages from memory, and ignores errors. After package initialization nearly the whole file
+// (about 28 MiB) is in memory, because the kernel also maps neighbouring pages. Serving needs only a few pages, which the kernel maps
+// again from the page cache. Only unchanged read-only mappings are dropped, because they can be read again from the file.
 func releaseProgram() {
 	program, err := os.Readlink("/proc/self/exe")
 	if err != nil {
@@ -35,7 +35,7 @@ func releaseProgram() {
 	}
 }
 
-// mapping is an area of memory, as /proc/self/smaps has it.
+// mapping is an area of memory that /proc/self/smaps lists.
 type mapping struct {
 	from, to    uintptr
 	perms, path string

@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// TestReadyIsListed: a member that is ready is in the list of members with its client URLs, as in etcd.
-func TestReadyIsListed(t *testing.T) {
+// As in etcd, the member list must show the client URLs of a member that is ready.
+func TestReadyMemberHasClientURLs(t *testing.T) {
 	m := newMembers(t, 3)
 	var ready sync.WaitGroup
 	for i := range m.names {

@@ -84,7 +84,7 @@ func TestRestoredAgain(t *testing.T) {
 		}
 	}
 
-	// The restored member starts while the other two are down. When one of them comes back, the two must not form a majority.
+	// The restored member starts while the others are down. It must not form a majority with the first member that comes back.
 	stops[1]()
 	stops[2]()
 	n, err := m.open(t, 0, config.ClusterStateNew)
@@ -111,7 +111,7 @@ func TestRestoredAgain(t *testing.T) {
 	putSomewhere(t, "m", last, other)
 }
 
-// A member that lost its data and created the cluster again is stopped when another member comes back.
+// A member loses its data, and creates the cluster again while the others are down. It must stop when another member comes back.
 func TestFoundedAgain(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -133,9 +133,9 @@ func TestFoundedAgain(t *testing.T) {
 	}
 }
 
-// A member restored from another snapshot, or from none, is refused until it restores the right one. A member that joins later
-// inherits the cluster's Origin, which identifies the snapshot.
-func TestRestoredOtherwise(t *testing.T) {
+// A member is refused until it is restored from the same snapshot as the others. A member that joins later inherits the cluster's
+// Origin, which identifies the snapshot.
+func TestRestoredFromDifferentSnapshot(t *testing.T) {
 	m := newMembers(t, 3)
 	snapshot := drivers.BatchID{1}
 	m.restore(t, 0, snapshot)

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// stopTime is the timeout of each final write during a stop.
+// stopTime limits each of the last steps of a stopping server: handing over the leadership, and checkpointing the leases.
 const stopTime = 2 * time.Second
 
 // Run serves until ctx ends, or this member was removed from its cluster, and then stops gracefully.

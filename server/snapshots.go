@@ -28,8 +28,8 @@ func (n *Node) snapshotOptions(cluster uint64) snapshot.Options {
 	return o
 }
 
-// checkSnapshotDir ignores a --snapshot-dir that cannot be written. ETCD_SNAPSHOT_DIR may be meant for another program, and a
-// snapshot elsewhere is better than none.
+// checkSnapshotDir falls back to the default directory if --snapshot-dir is not writable. That is better than making no snapshots.
+// The value may also come from an ETCD_SNAPSHOT_DIR that was meant for another program.
 func (n *Node) checkSnapshotDir(cluster uint64) {
 	if n.opts.SnapshotDir == "" {
 		return
@@ -40,8 +40,8 @@ func (n *Node) checkSnapshotDir(cluster uint64) {
 	}
 }
 
-// ownDir returns this server's subdirectory of --snapshot-dir. Without that flag, the parameter usual is the parent directory. Other
-// servers may share the parent. The name includes the cluster ID, because member IDs can repeat across clusters.
+// ownDir returns this server's subdirectory of --snapshot-dir, or of the given directory if that flag is not set. Other servers may
+// share the parent directory. The name includes the cluster ID, because member IDs can repeat across clusters.
 func (n *Node) ownDir(usual string, cluster uint64) string {
 	return filepath.Join(cmp.Or(n.opts.SnapshotDir, usual), fmt.Sprintf("keelson-%x-%x", cluster, n.member.Load()))
 }

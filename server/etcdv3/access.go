@@ -44,7 +44,7 @@ func accessTo(method string) access {
 	case pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName,
 		pb.KV_Txn_FullMethodName,
 		pb.Auth_UserGet_FullMethodName, pb.Auth_RoleGet_FullMethodName, // users may read their own user and roles; root may read all
-		pb.Maintenance_Alarm_FullMethodName, // depends on the action
+		pb.Maintenance_Alarm_FullMethodName, // the required permission depends on the alarm action
 		v3lockpb.Lock_Lock_FullMethodName, v3lockpb.Lock_Unlock_FullMethodName,
 		v3electionpb.Election_Campaign_FullMethodName, v3electionpb.Election_Proclaim_FullMethodName, v3electionpb.Election_Leader_FullMethodName,
 		v3electionpb.Election_Observe_FullMethodName, v3electionpb.Election_Resign_FullMethodName:
@@ -69,7 +69,7 @@ func accessTo(method string) access {
 	return denied
 }
 
-// forMember reports whether method is one that members call on each other without a client's request. Such calls have no user.
+// forMember reports whether members call this method on each other for their own needs. Such calls have no user.
 func forMember(method string) bool {
 	return method == pb.Maintenance_HashKV_FullMethodName || method == pb.Cluster_MemberList_FullMethodName ||
 		strings.HasPrefix(method, peerService)
@@ -78,7 +78,7 @@ func forMember(method string) bool {
 // peerService is the prefix of the methods that only members call.
 const peerService = "/keelson.peer.v1.Peer/"
 
-// admitting wraps handler so that admit checks access first. For a forwarded request, that check runs on the leader.
+// admitting adds the access check (Server.admit) to a handler. For a forwarded request, that check runs on the leader.
 func (s *Server) admitting(method string, handler grpc.UnaryHandler) grpc.UnaryHandler {
 	return func(ctx context.Context, req any) (any, error) {
 		ctx, err := s.admit(ctx, method)

@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// TestEveryMethodHasARule goes through all methods of the services on client ports.
 func TestEveryMethodHasARule(t *testing.T) {
 	g := New(Options{Store: emptyStore(t), MaxRequestBytes: 1}).Register()
 	healthpb.RegisterHealthServer(g, health.NewServer())

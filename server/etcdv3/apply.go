@@ -71,7 +71,7 @@ func formatRequest(req any) (prefix, request string) {
 	return "", ""
 }
 
-// readOnly reports whether a transaction changes nothing, whatever its compares say.
+// readOnly reports whether both branches of a transaction contain only range requests.
 func readOnly(r *pb.TxnRequest) bool {
 	for _, side := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		for _, op := range side {

@@ -85,7 +85,7 @@ var errNoPassword = status.Error(codes.Unknown, "auth: authentication failed, pa
 // Authenticate checks a password and returns a token. Refusing an unknown user takes as long as refusing a wrong password.
 func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
 	password := r.Password
-	r.Password = "" // keep it out of the log of slow requests
+	r.Password = "" // keep the password out of the log of slow requests
 	ix, header, err := s.current(ctx, r)
 	if err != nil {
 		return nil, err

@@ -85,7 +85,6 @@ func newAuthFixture(t *testing.T, cost int) *authFixture {
 	return f
 }
 
-// stored returns the stored hash of a user's password.
 func (f *authFixture) stored(name string) []byte { return f.store.Index().User(name).Password }
 
 // The store gets only a hash. Neither hash nor password appears in a response or in the debug log.

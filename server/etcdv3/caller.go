@@ -13,7 +13,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// caller returns the user of a call, and the index used to find that user. The user is nil if not logged in or if authentication is off.
+// caller returns the user of a call, and the index in which it looked up the user. The user is nil if the client has not logged in,
+// or if authentication is off.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()
 	if !ix.AuthEnabled() && s.opts.Lead == nil && !s.opts.Cluster.Equal {
@@ -37,7 +38,7 @@ func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) 
 			return c, ix, nil
 		}
 	}
-	// Check the token again with an up-to-date index. The server that issued it may have applied more of the log than this one.
+	// Check the token again with an up-to-date index. This server may lag behind the server that issued the token.
 	ix, err := s.opts.Store.Linearizable(ctx)
 	if err != nil {
 		return nil, nil, grpcError(err)

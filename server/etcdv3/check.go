@@ -103,9 +103,9 @@ func checkCollisions(r *pb.TxnRequest) error {
 	return nil
 }
 
-// checkOverlaps returns an error if one operation puts a key that another puts or deletes. The two branches of a nested transaction
-// may overlap, since only one runs. As in etcd, a delete collides with puts at the same or an outer nesting level, and with puts in
-// later nested transactions.
+// checkOverlaps returns an error if two operations put the same key, or if a key is both put and deleted. The two branches of a
+// nested transaction may overlap, since only one branch runs. As in etcd, a delete collides with puts at the same or an outer nesting
+// level, and with puts in later nested transactions.
 //
 // Each branch is visited in this order: deletes, nested transactions, puts. A put collides with any earlier change that can run
 // together with it. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
@@ -182,8 +182,10 @@ type touched struct {
 	dels []int // a Fenwick tree of where spans begin (+1) and end (-1)
 }
 
-// visit counts the changes in c. It returns false at the first put of a key that is already put or deleted. The smaller branch of a
-// nested transaction is subtracted while the larger is visited, and then added back. So each change is counted O(log n) times.
+// visit adds the changes in c to the counts. It returns false at the first put of a key that is already put or deleted.
+//
+// The two branches of a nested transaction may overlap, so one branch is subtracted while the other is visited. Subtracting the
+// smaller branch means that each change is counted only O(log n) times.
 func (t *touched) visit(c *changes) bool {
 	for _, s := range c.dels {
 		t.delete(s, 1)

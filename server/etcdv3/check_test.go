@@ -55,7 +55,7 @@ func takes(d *pb.DeleteRangeRequest, key string) bool {
 	}
 }
 
-// collide reports whether the put p collides with the operation other. It looks at the first step in which their paths differ.
+// collide reports whether the put p collides with another operation. It looks at the first step in which their paths differ.
 func collide(p, other placed) bool {
 	i := 0
 	for p.way[i] == other.way[i] {
@@ -67,7 +67,7 @@ func collide(p, other placed) bool {
 	if other.put != nil {
 		return string(p.put.Key) == string(other.put.Key)
 	}
-	direct := i == len(p.way)-1 || i == len(other.way)-1 // one of them is directly in this branch
+	direct := i == len(p.way)-1 || i == len(other.way)-1 // at least one of the two operations is not nested any deeper
 	return takes(other.del, string(p.put.Key)) && (direct || other.way[i].op < p.way[i].op)
 }
 
@@ -133,7 +133,7 @@ func modelForm(r *pb.TxnRequest, ops, maxOps int) error {
 // txnMaker makes random transactions.
 type txnMaker struct {
 	*rand.Rand
-	keys   []string // to choose from
+	keys   []string // the keys that the operations may use
 	faulty int      // one in this many operations is malformed; 0: none
 }
 
@@ -275,7 +275,7 @@ func TestCheckTxnMatchesModel(t *testing.T) {
 }
 
 // newChanges must put the smaller branch first. touched.visit counts that branch again, and this extra work must stay O(n log n).
-func TestChangesAreNotedRarely(t *testing.T) {
+func TestSmallerBranchComesFirst(t *testing.T) {
 	m := txnMaker{Rand: rand.New(rand.NewPCG(2, 2)), keys: numbers(50)}
 	for round := range 2000 {
 		// Nest a random transaction in the failure branches of other transactions. Each of those has one put in its success branch.

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// clusterServer uses Options.Members if set. Otherwise it answers for a single server, or for servers that share a database.
+// clusterServer implements etcd's Cluster service. If Options.Members is nil, the server has no Raft: it is alone or shares a database.
 type clusterServer struct {
 	*Server
 	pb.UnsafeClusterServer
@@ -95,7 +95,7 @@ func (s *clusterServer) add(ctx context.Context, m *pb.Member) (*pb.MemberAddRes
 	return &pb.MemberAddResponse{Header: s.header(), Member: m, Members: members}, nil
 }
 
-// MemberRemove removes a member. For the only member it fails with etcd's error "not enough started members" and the code Unknown.
+// MemberRemove removes a member. Removing the last member fails with etcd's error "not enough started members" and the code Unknown.
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	if s.opts.Members != nil {
 		change := &mvcc.RemoveMember{ID: r.ID, Strict: s.opts.StrictReconfigCheck}

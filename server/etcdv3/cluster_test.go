@@ -66,7 +66,7 @@ func (f *fakeMembers) Change(_ context.Context, request any) ([]*pb.Member, erro
 
 func (f *fakeMembers) MoveLeader(ctx context.Context, _ uint64) error { return f.move(ctx) }
 
-// newFake returns a cluster with the started and connected voters 1 to n, and the learner 9.
+// newFake returns a cluster with the voters 1 to n and the learner 9. The voters have started and are connected.
 func newFake(t *testing.T, n uint64) *fakeMembers {
 	f := &fakeMembers{store: emptyStore(t), ix: mvcc.NewIndex(), active: map[uint64]time.Duration{}, progress: map[uint64]Progress{}, leader: 1}
 	var founders []*pb.Member
@@ -106,7 +106,7 @@ const (
 )
 
 // The cases cover the table in members.go. If two checks fail, the earlier one decides the error.
-func TestMembersOrder(t *testing.T) {
+func TestOrderOfMemberChecks(t *testing.T) {
 	add := func(urls ...string) func(*clusterServer) error {
 		return func(s *clusterServer) error {
 			_, err := s.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: urls})
@@ -285,7 +285,7 @@ func TestMoveLeader(t *testing.T) {
 	}
 	f.leader = 2
 	if err := moved(t.Context(), 2); !errors.Is(err, rpctypes.ErrGRPCNotLeader) {
-		t.Errorf("by another: %v", err)
+		t.Errorf("MoveLeader on a follower: got %v, want ErrGRPCNotLeader", err)
 	}
 }
 
@@ -311,7 +311,7 @@ type stream struct {
 func (s stream) Context() context.Context { return s.ctx }
 
 // A learner serves only serializable reads, its status, and snapshots.
-func TestLearnerAnswersLittle(t *testing.T) {
+func TestLearnerRefusesMostRequests(t *testing.T) {
 	learner := true
 	s := newFake(t, 3).server(true).Server
 	s.opts.Observe, s.opts.Learner, s.opts.SlowRequest, s.opts.Logger = noopObserver{}, func() bool { return learner }, time.Hour, slog.New(slog.DiscardHandler)
@@ -347,7 +347,7 @@ func TestLearnerAnswersLittle(t *testing.T) {
 	}
 }
 
-// A client that requires a leader is refused without one. Its open streams end after a long time without a leader.
+// While there is no leader, clients that require a leader are refused. Their open streams end after a long time without a leader.
 func TestRequireLeader(t *testing.T) {
 	f := newFake(t, 3)
 	s := f.server(true).Server

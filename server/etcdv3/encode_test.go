@@ -68,7 +68,7 @@ func (h *history) cluster() *Server {
 	return &Server{opts: Options{Cluster: Cluster{ID: id(), Member: id(), Term: func() uint64 { return term }}}}
 }
 
-// TestRangeEncoding: an answer encoded from the index is the message that etcd would send.
+// A response that is encoded directly from the index must equal the message that etcd would send.
 func TestRangeEncoding(t *testing.T) {
 	longest := 0
 	for seed := range uint64(25) {

@@ -92,7 +92,7 @@ func storageErrorTexts() []struct {
 
 const storageFails = "the data cannot be read or written: the server's log says why"
 
-// Explain describes err for status and health reports. It uses etcd's text if there is one, and never that of a lower layer.
+// Explain describes err for status and health reports. It prefers etcd's texts, and never reveals the error text of a lower layer.
 func Explain(err error) string {
 	for _, t := range storageErrorTexts() {
 		if errors.Is(err, t.is) {

@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Each error, also when wrapped, gets etcd's code and text. Of several errors, the most specific wins.
+// Each error must get etcd's code and text, even if it is wrapped. If an error wraps several causes, the most specific cause decides.
 func TestErrors(t *testing.T) {
 	const (
 		compacted   = "etcdserver: mvcc: required revision has been compacted"
@@ -42,7 +42,7 @@ func TestErrors(t *testing.T) {
 		tooLarge    = "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit"
 	)
 	// Do not look these texts up in etcd's client package. It does not know them, or knows them with another code.
-	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, "keelson: this server does not lead"} // the last is for servers only
+	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, "keelson: this server does not lead"} // clients never see the last text
 	both := func(a, b error) error { return fmt.Errorf("%w: %w", a, b) }
 	for _, c := range []struct {
 		err  error

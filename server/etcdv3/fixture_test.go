@@ -25,7 +25,7 @@ type history struct {
 	*rand.Rand
 	t          *testing.T
 	ix         *mvcc.Index
-	values     [][]byte // by position, from 1 on
+	values     [][]byte // indexed by log position, which starts at 1
 	live       map[string]*mvccpb.KeyValue
 	events     []*mvcc.Event
 	wantEvents []*mvccpb.Event // parallel to events, with prev_kv
@@ -115,7 +115,7 @@ func (h *history) fill(changes int) {
 		}
 		key := fmt.Sprintf("k%02d", h.IntN(20))
 		if h.IntN(4) == 0 {
-			key += string(h.bytes(200)) // any bytes
+			key += string(h.bytes(200)) // keys may contain any bytes
 		}
 		h.put(key, h.value(), leases[h.IntN(len(leases))])
 	}

@@ -24,7 +24,7 @@ type LeaderFinder interface {
 	Leader(ctx context.Context) (Leader, error)
 }
 
-// Leader is another server that leads, or did a moment ago.
+// Leader is the remote server that was last known as the leader. It may have lost the leadership since.
 type Leader interface {
 	// Answer runs Server.Answer on the leader, for the user in sqllog.CallerOf(ctx). It fails with ErrNotSent, ErrLost or ctx's error.
 	Answer(ctx context.Context, method string, request []byte) (Answer, error)
@@ -169,7 +169,7 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 	return got, err
 }
 
-// answerWithoutLeader answers the member changes that this server can refuse by itself. Otherwise it returns errNotLeading.
+// answerWithoutLeader refuses a member change if that decision needs no leader. For all other requests it returns errNotLeading.
 func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:
@@ -207,7 +207,6 @@ func (s *Server) Answer(ctx context.Context, method string, request []byte) Answ
 	return a
 }
 
-// method is a unary call of a service.
 type method struct {
 	service any
 	desc    *grpc.MethodDesc
@@ -259,7 +258,7 @@ func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 	}
 }
 
-// forward sends a request to the leader, and waits until this server has applied it. So the client can read its write here.
+// forward sends a request to the leader. It then waits until the result is applied locally, so that the client can read its write.
 func (s *Server) forward(ctx context.Context, leader Leader, method string, req any, resp proto.Message) error {
 	caller, _, err := s.caller(ctx)
 	switch {
@@ -304,7 +303,7 @@ func (s *Server) await(ctx context.Context, position int64) error {
 	defer cancel()
 	err := s.opts.Store.Await(bounded, position)
 	if err != nil && bounded.Err() != nil && ctx.Err() == nil {
-		return rpctypes.ErrGRPCTimeout // although the request is committed
+		return rpctypes.ErrGRPCTimeout // the request is committed, but this server has not applied it in time
 	}
 	return grpcError(err)
 }

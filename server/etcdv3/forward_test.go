@@ -40,8 +40,8 @@ func (l *leaders) Renew(context.Context, int64) (ttl, position int64, err error)
 	return 0, 0, errLast
 }
 
-// An unanswered request goes to the next leader only if it certainly had no effect, or is a read.
-func TestForwardTwice(t *testing.T) {
+// An unanswered read is retried on the next leader. An unanswered write is retried only if it certainly had no effect.
+func TestForwardRetriesOnlyIfSafe(t *testing.T) {
 	for name, test := range map[string]struct {
 		method string
 		leaders

@@ -39,7 +39,7 @@ func learnerServes(req any) bool {
 
 func (s *Server) learner() bool { return s.opts.Learner != nil && s.opts.Learner() }
 
-// wantsLeader reports whether the client asked that its call fail if the server has no leader.
+// wantsLeader reports whether the client requires a leader. Such a client's calls must fail while there is no leader.
 func (s *Server) wantsLeader(ctx context.Context) bool {
 	vs := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
 	return s.opts.Members != nil && len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader

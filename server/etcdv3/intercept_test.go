@@ -139,7 +139,7 @@ func (m *marker) leaks(text string) (found []string) {
 
 // No value, password or token of a request or response is logged, for any method, outcome or log level.
 func TestLogHidesValues(t *testing.T) {
-	secrets := map[string]int{} // in the requests
+	secrets := map[string]int{} // the number of secrets in the requests of each method
 	services := pb.File_rpc_proto.Services()
 	for i := range services.Len() {
 		methods := services.Get(i).Methods()
@@ -225,14 +225,14 @@ func TestLogShowsKeys(t *testing.T) {
 	}
 }
 
-// balance is an observer that knows how many calls have begun and not ended.
+// balance is an Observer that counts the calls in progress.
 type balance struct{ open int }
 
 func (b *balance) Started(string, string, string)               { b.open++ }
 func (b *balance) Handled(string, string, error, time.Duration) { b.open-- }
 
 // A call that is refused for lack of a leader is counted as finished.
-func TestRefusedIsHandled(t *testing.T) {
+func TestRefusedCallCountsAsFinished(t *testing.T) {
 	f := newFake(t, 3)
 	s := f.server(true).Server
 	var calls balance

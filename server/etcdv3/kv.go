@@ -15,7 +15,7 @@ type kvServer struct {
 	pb.UnsafeKVServer
 }
 
-// Range is served by rangeEncoded: see kvService.
+// Range exists only to satisfy pb.KVServer. kvService sends the calls to rangeEncoded instead.
 func (s *kvServer) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "etcdv3: Range answers in encoded form")
 }

@@ -38,7 +38,7 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 		return nil, grpcError(err)
 	}
 	if !s.opts.Lessor.Counting() {
-		// This server has just won or lost the leadership, so its lease timers do not run. The error makes the request be retried.
+		// This server has just won or lost the leadership, so its lease timers do not run. ErrNotLeader causes a retry.
 		return nil, grpcError(drivers.ErrNotLeader)
 	}
 	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}
@@ -83,7 +83,7 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	return resp, nil
 }
 
-// mayRenew returns an error if the client may not write all keys of a lease.
+// mayRenew checks that the client has permission to write every key of a lease.
 func (s *leaseServer) mayRenew(ctx context.Context, id int64) error {
 	ix := s.opts.Store.Index()
 	if !ix.AuthEnabled() {
@@ -122,7 +122,7 @@ func (s *leaseServer) keepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 		if err != nil {
 			return err
 		}
-		// Build the header before the renewal, so that a renewed lease certainly had not expired at the header's revision.
+		// Build the header first. If the renewal then succeeds, the lease was certainly alive at the header's revision.
 		resp := &pb.LeaseKeepAliveResponse{ID: r.ID, Header: s.fill(nil)}
 		if err := s.mayRenew(stream.Context(), r.ID); err != nil {
 			return grpcError(err)

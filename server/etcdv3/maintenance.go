@@ -87,8 +87,8 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return alarm, nil
 }
 
-// addDiskFullAlarm adds NOSPACE to a client's alarm list if this server's disk is full. So "etcdctl endpoint health", which reads
-// the list, agrees with /health. The alarm is not in the log, where it would stop writes on all members.
+// addDiskFullAlarm adds NOSPACE to the alarm list for a client, if this server's disk is full. This makes "etcdctl endpoint health"
+// agree with /health. The alarm is not written to the log, because it would then stop writes on all members.
 func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	r, ok := req.(*pb.AlarmRequest)
 	list, _ := resp.(*pb.AlarmResponse)
@@ -117,8 +117,8 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	return &pb.DefragmentResponse{}, nil
 }
 
-// finishCompaction waits until the compacted entries are deleted from the log. Old reads or a snapshot can delay that, so it waits for
-// at most half of the time until ctx's deadline.
+// finishCompaction waits until the compacted entries are deleted from the log. Old reads or a snapshot can delay the deletion. So the
+// wait is limited to half of the time until ctx's deadline.
 func (s *maintenanceServer) finishCompaction(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -168,8 +168,8 @@ var (
 	errSnapshotUnread = status.Errorf(codes.DeadlineExceeded, "keelson: the client has read nothing of the snapshot for %v", 2*snapshotIdleCheck)
 )
 
-// Snapshot streams the database, then its sha256 in a separate message. It sends from another goroutine: if the client stops
-// reading, Send blocks until this function returns.
+// Snapshot streams the database, then its sha256 in a separate message. A separate goroutine sends, so that Snapshot can return if
+// the client stops reading. Only that return ends a blocked Send.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
 	select {
 	case s.sending <- struct{}{}:

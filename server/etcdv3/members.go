@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Members is one server's view of a cluster whose log lists the members. It must be safe for concurrent use.
+// Members is one server's view of the members of a Raft cluster. It must be safe for concurrent use.
 type Members interface {
 	// Members returns the members in the log, sorted by ID. The caller must not change them.
 	Members() []*pb.Member
@@ -26,7 +26,7 @@ type Members interface {
 	// Change commits an mvcc.AddMember, RemoveMember, PromoteMember or UpdateMember on the leader. It returns the new members once the
 	// change is in effect, so that the next change can follow.
 	Change(ctx context.Context, request any) ([]*pb.Member, error)
-	// MoveLeader is called on the leader. It returns when voter id has become the leader, or ctx ends.
+	// MoveLeader is called on the leader. It returns when the given voter has become the leader, or ctx ends.
 	MoveLeader(ctx context.Context, id uint64) error
 }
 
@@ -99,7 +99,7 @@ func peerURLs(given []string) (urls []string, ok bool) {
 	return urls, len(urls) > 0
 }
 
-// connected counts the voters, and the voters that have been connected for healthInterval.
+// connected returns the number of voters, and how many of them have been connected for at least healthInterval.
 func (s *clusterServer) connected() (voters, connected int) {
 	since := time.Now().Add(-healthInterval)
 	for _, m := range s.opts.Members.Members() {
@@ -115,7 +115,8 @@ func (s *clusterServer) connected() (voters, connected int) {
 	return voters, connected
 }
 
-// mayAdd is the --strict-reconfig-check for MemberAdd. It assumes that the new member is down, but lets a single server add a member.
+// mayAdd does the --strict-reconfig-check for MemberAdd. The connected voters must form a quorum even while the new member is down. A
+// cluster with one voter is exempt, because it could otherwise never grow.
 func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	if !r.Strict {
 		return nil

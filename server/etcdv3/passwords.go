@@ -11,8 +11,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// passwords hashes and verifies passwords. Each operation uses a CPU for tens of milliseconds, so operations wait in a queue that
-// leaves one CPU free. Each user has one place in the queue, so many login attempts of one user do not delay other users.
+// passwords hashes and verifies passwords. Each operation uses a CPU for tens of milliseconds. So operations wait in a queue, and one
+// CPU stays free for other work. Each user has one place in the queue, so one user's many logins do not delay other users.
 //
 // Each user's last correct password is cached, because etcdctl logs in for each command. The cache holds only an HMAC, whose key
 // never leaves the process.
@@ -42,7 +42,6 @@ func newPasswords() *passwords {
 	return p
 }
 
-// turn runs fn when it is the user's turn.
 func (p *passwords) turn(ctx context.Context, user string, fn func()) error {
 	p.mu.Lock()
 	own := p.users[user]
@@ -79,7 +78,6 @@ func (p *passwords) hash(ctx context.Context, user, password string, cost int) (
 	return hashed, err
 }
 
-// matches reports whether password matches hash.
 func (p *passwords) matches(ctx context.Context, user, password string, hash []byte) (right bool, err error) {
 	h := hmac.New(sha256.New, p.key[:])
 	h.Write(hash) // the hash has a fixed length, so no separator is needed

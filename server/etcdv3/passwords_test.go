@@ -19,7 +19,7 @@ import (
 )
 
 // Many queued logins of one user delay another user by only one password check.
-func TestPasswordsInTurns(t *testing.T) {
+func TestPasswordQueueIsFair(t *testing.T) {
 	p := newPasswords()
 	p.turns = make(chan struct{}, 1)
 	first, release := make(chan struct{}), make(chan struct{})
@@ -68,7 +68,7 @@ func TestPasswordsInTurns(t *testing.T) {
 }
 
 // The cached password stops matching when the password changes.
-func TestLastPassword(t *testing.T) {
+func TestPasswordCacheFollowsChanges(t *testing.T) {
 	p := newPasswords()
 	hash := func(password string) []byte {
 		h, err := p.hash(t.Context(), "u", password, bcrypt.MinCost)

@@ -12,14 +12,14 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// quota estimates the database size without a query: the last measured size, plus the bytes admitted since.
+// quota estimates the database size without a query. It adds the bytes of recent requests to the last measured size.
 type quota struct {
 	measured  atomic.Int64 // the last measured size; 0 before the first measurement
 	since     atomic.Int64
 	measuring sync.Mutex // one request measures at a time
 }
 
-// The bytes that the quota charges for each lease, and for each put in addition to its key and value. The numbers are etcd's.
+// A lease counts as leaseOverhead bytes towards the quota. A put counts as kvOverhead plus its key and value. The numbers are etcd's.
 const leaseOverhead, kvOverhead = 64, 256
 
 // checkQuota refuses a request that would exceed the quota, and raises the NOSPACE alarm.

@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/watch"
 )
 
-// Backend is what the Maintenance API needs of the storage.
+// Backend has the storage operations that the Maintenance API needs.
 type Backend interface {
 	// Size returns the bytes on disk, and how many of them are in use.
 	Size(ctx context.Context) (total, inUse int64, err error)
@@ -51,7 +51,7 @@ type Cluster struct {
 	// Members returns the current members. Leader returns the ID that Status reports as the leader.
 	Members func() []*pb.Member
 	Leader  func() uint64
-	// Update changes the peer URLs that Members shows of this member.
+	// Update changes this server's peer URLs in the member list.
 	Update func(ctx context.Context, peerURLs []string) error
 	// Raft returns the last and the applied Raft index for Status. If it is nil, the log's position is used for both.
 	Raft func() (index, applied uint64)
@@ -70,7 +70,7 @@ type Options struct {
 	Compactor Compactor
 	Snapshots Snapshots
 	Cluster   Cluster
-	// Members is nil without Raft. If it is set, the log lists the members, and Cluster's Members, Update and Equal are ignored.
+	// Members manages the members of a Raft cluster, and is nil without Raft. It replaces Cluster.Members, Cluster.Update and Cluster.Equal.
 	Members Members
 	// Lead finds the leader for forwarding. If it is nil, this server answers all requests itself.
 	Lead LeaderFinder
@@ -78,11 +78,11 @@ type Options struct {
 	ForMembers bool
 	// Timeout is how long a request may take to find a leader. Required with Lead.
 	Timeout time.Duration
-	// StrictReconfigCheck refuses changes of Members that would cost the quorum: --strict-reconfig-check.
+	// StrictReconfigCheck refuses member changes that would lose the quorum (--strict-reconfig-check).
 	StrictReconfigCheck bool
-	// MaxLearners bounds the learners among Members: --max-learners.
+	// MaxLearners is the maximum number of learners (--max-learners).
 	MaxLearners int
-	// Learner reports whether this server is a learner, which refuses most requests. Nil means never.
+	// Learner reports whether this server is a learner. A learner refuses most requests. Default: not a learner.
 	Learner func() bool
 	// Failure returns the last known storage error, or nil. Default: Store.Failure.
 	Failure func() error
@@ -91,8 +91,8 @@ type Options struct {
 	// LeaderLost returns a channel that is closed after a long time without a leader (in etcd, three election timeouts). Streams that
 	// require a leader then end. Nil means that there is always a leader.
 	LeaderLost func() <-chan struct{}
-	// Corrupted returns a channel that is closed while a CORRUPT alarm names this server. Requests for keys are then refused. If it is
-	// nil, only the store checks that alarm.
+	// Corrupted returns a channel that is closed while a CORRUPT alarm names this server. Requests for keys are then refused. If the
+	// field is nil, only the store checks that alarm.
 	Corrupted func() <-chan struct{}
 	Logger    *slog.Logger
 	// MaxTxnOps and MaxRequestBytes bound requests: --max-txn-ops, --max-request-bytes.
@@ -155,7 +155,7 @@ type Server struct {
 	passwords *passwords
 }
 
-// streamWorkers is the number of goroutines kept for calls, to reuse their stacks. More start when all are busy.
+// streamWorkers is the size of gRPC's goroutine pool, which lets calls reuse stacks. gRPC starts more goroutines if the pool is busy.
 const streamWorkers = 128
 
 // grpcOverhead is the number of bytes by which a message may exceed MaxRequestBytes.
@@ -213,7 +213,7 @@ func (s *Server) Register(extra ...grpc.ServerOption) *grpc.Server {
 	return g
 }
 
-// fill completes a header; a revision of 0 becomes the current one.
+// fill sets the IDs and the term in a header. If the header has no revision, it gets the current revision.
 func (s *Server) fill(h *pb.ResponseHeader) *pb.ResponseHeader {
 	if h == nil {
 		h = &pb.ResponseHeader{}

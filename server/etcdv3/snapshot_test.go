@@ -28,7 +28,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// snapshots makes snapshots of a file, or fails.
+// snapshots is a fake Snapshots. Its Open method streams a file, or returns the error if one is set.
 type snapshots struct {
 	path string
 	err  error
@@ -116,7 +116,7 @@ func TestSnapshotStalls(t *testing.T) {
 		}
 		synctest.Wait()
 		if err := m.Snapshot(&pb.SnapshotRequest{}, &sentSnapshot{ctx: t.Context()}); err != errManySnapshots {
-			t.Errorf("one more: %v", err)
+			t.Errorf("snapshot above the limit: got %v, want errManySnapshots", err)
 		}
 		for range maxSnapshots {
 			if err := <-stalled; err != errSnapshotUnread {
@@ -187,7 +187,7 @@ func TestSnapshotUnread(t *testing.T) {
 	}
 }
 
-// An error of the snapshot's file is reported as such and logged. Other failures get etcd's errors.
+// A failure of the snapshot file is logged, and the client gets its cause. Other failures are translated to etcd's errors.
 func TestSnapshotErrors(t *testing.T) {
 	full := &fs.PathError{Op: "write", Path: "/snapshots/db", Err: syscall.ENOSPC}
 	for _, c := range []struct {

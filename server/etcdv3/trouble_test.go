@@ -104,6 +104,6 @@ func TestFullDisk(t *testing.T) {
 	check("room again", alarms(get, pb.AlarmType_NONE), none)
 	s.opts.Backend = brokenBackend{}
 	if _, err := m.Status(t.Context(), nil); !errors.Is(err, rpctypes.ErrGRPCUnhealthy) {
-		t.Errorf("no size: %v", err)
+		t.Errorf("Status with a failing backend: got %v, want ErrGRPCUnhealthy", err)
 	}
 }

@@ -132,7 +132,7 @@ type watchGuard struct {
 	open   bool
 }
 
-// Permit implements watch.Guard. An open watch continues when other users or roles change, even if that makes its JWT outdated.
+// Permit implements watch.Guard. A change to other users or roles makes the caller's JWT outdated, but must not end an open watch.
 func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	c := g.caller
 	if g.open && c != nil && c.LoginRev > 0 {
@@ -142,7 +142,6 @@ func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	return grpcError(ix.CheckRead(c, g.keys))
 }
 
-// send sends the hub's responses to the client until the stream ends.
 func (ws *watchStream) send(ctx context.Context) error {
 	observer, observed := ws.opts.Observe.(WatchObserver)
 	for {

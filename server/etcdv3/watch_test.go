@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/watch"
 )
 
-// sent is a stream that records the sent messages.
 type sent struct {
 	pb.Watch_WatchServer
 	messages []*encoded
@@ -28,7 +27,7 @@ func (s *sent) SendMsg(m any) error {
 	return nil
 }
 
-// watched is the stream of a client that watches a history.
+// watched is a watch stream on the test fixture of type history.
 type watched struct {
 	*history
 	ws     watchStream
@@ -165,9 +164,9 @@ func TestFragmentsAtTheLimit(t *testing.T) {
 	}
 }
 
-// A watch needs a prev_kv that was deleted from the log. It must be canceled as compacted, and get no events. The other watch
+// Watch 1 needs a prev_kv that was deleted from the log. That watch must be canceled as compacted, and get no events. Watch 2
 // continues, and the progress response comes last.
-func TestWatchGivenUp(t *testing.T) {
+func TestWatchCanceledIfPrevKVIsScrubbed(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("a", []byte("1"), 0)
 	h.put("b", []byte("1"), 0)

@@ -32,9 +32,9 @@ type call struct {
 const (
 	// sendTimeout is how long one send may block before the call can lose its slot. It can be short, because most messages are small.
 	sendTimeout = 10 * time.Second
-	// maxWait limits the wait for a slot or for access to the log. It exceeds sendTimeout, so a blocked call loses its slot first.
+	// maxWait limits the wait for a slot or for access to the log. It exceeds sendTimeout, so a blocked call frees its slot in time.
 	maxWait = 15 * time.Second
-	// checkInterval is how often a call that waits for a slot looks for calls that are blocked in a send.
+	// checkInterval is how often a waiting call tries to take the slot of a blocked call.
 	checkInterval = time.Second
 )
 
@@ -69,8 +69,8 @@ func (s *limiter) enter(ctx context.Context) (*call, error) {
 	}
 }
 
-// tryEnter takes a free slot. If there is none, it returns a channel that is closed when a slot becomes free. In that case it also
-// ends the call that has been blocked longest in a send, provided that the send has lasted for sendTimeout.
+// tryEnter takes a free slot. If all slots are taken, it returns a channel that is closed when a slot becomes free. To free a slot,
+// it ends the call with the oldest blocked send, if that send is older than sendTimeout.
 func (s *limiter) tryEnter() (*call, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,7 +114,7 @@ func (c *call) mark(since time.Time) {
 	c.since = since
 }
 
-// run takes a slot and calls fn in a new goroutine. So run can return while fn is blocked in a send, which makes gRPC end that send.
+// run takes a slot and calls fn. It uses a new goroutine, so that it can return while fn is blocked in a send. gRPC then ends that send.
 func (s *limiter) run(ctx context.Context, fn func(*call) error) error {
 	c, err := s.enter(ctx)
 	if err != nil {
@@ -123,7 +123,7 @@ func (s *limiter) run(ctx context.Context, fn func(*call) error) error {
 	done := make(chan error, 1)
 	go func() {
 		err := fn(c)
-		c.leave() // first, so that the slot is free when the client gets the answer
+		c.leave() // free the slot before the client gets the answer
 		done <- err
 	}()
 	select {

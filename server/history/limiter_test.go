@@ -18,7 +18,7 @@ import (
 type reader struct {
 	grpc.ServerStream
 	ctx   context.Context
-	takes time.Duration // negative: for ever
+	takes time.Duration // time for each message; if negative, the client never reads
 	got   int
 }
 
@@ -44,7 +44,7 @@ type rewinder struct{ *reader }
 
 func (r rewinder) Send(*historypb.RewoundResponse) error { return r.reader.Send(nil) }
 
-// asStream runs call and ends the stream when it returns, as gRPC does.
+// asStream runs a handler in a goroutine, and ends the stream when the handler returns, as gRPC does.
 func asStream(t *testing.T, r *reader, call func() error) (err <-chan error) {
 	ctx, cancel := context.WithCancel(t.Context())
 	r.ctx = ctx
@@ -77,7 +77,7 @@ func (s *limiter) taken() int {
 func aFake() *fake { return &fake{extent: sqllog.Extent{Rev: 9, Compact: 6, Complete: 4}} }
 
 // While slots are free, a client that does not read delays no other client and is never dropped.
-func TestUnreadDoesNoHarm(t *testing.T) {
+func TestBlockedClientDelaysNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := history(aFake())
 		unread := s.changesTo(t, &reader{takes: -1})
@@ -100,10 +100,10 @@ func TestUnreadDoesNoHarm(t *testing.T) {
 }
 
 // When all slots are taken, a client that has stopped reading loses its slot to a waiting call. A slow client keeps its slot.
-func TestUnreadMakesRoom(t *testing.T) {
+func TestBlockedClientLosesSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := history(aFake())
-		slow := s.changesTo(t, &reader{takes: sendTimeout - time.Second}) // three messages
+		slow := s.changesTo(t, &reader{takes: sendTimeout - time.Second}) // this call receives three messages
 		unread := s.changesTo(t, &reader{takes: -1})
 		synctest.Wait()
 		start := time.Now()
@@ -173,7 +173,7 @@ func (e endless) Changes(_ context.Context, _ sqllog.Extent, _ sqllog.Wanted, fn
 }
 
 // A client that does not read also loses its slot on a real connection that stays open.
-func TestUnreadConnection(t *testing.T) {
+func TestBlockedClientLosesSlotOverGRPC(t *testing.T) {
 	s := New(Options{Store: endless{aFake()}, Streams: 1})
 	s.changing.sendTimeout = 20 * time.Millisecond
 	c := clientOf(t, s)

@@ -32,7 +32,7 @@ type Hider interface {
 // Options configures a Service.
 type Options struct {
 	Store Store
-	// Cluster and Member are the ids that answers carry.
+	// Cluster and Member are the IDs to report in responses.
 	Cluster, Member uint64
 	// AtOnce limits how many calls read the log at once. It also limits the open Rewound calls, which need much memory. Default: 2.
 	AtOnce int
@@ -99,8 +99,8 @@ func (s *Service) extentMessage(ctx context.Context, e sqllog.Extent, keys *hist
 	}
 }
 
-// moment returns the revision of m, or 0 if m is not set. For a time, it also returns when that revision was written. It returns
-// ErrNotKept if the whole log is newer than that time.
+// moment converts m to a revision, or to 0 if m is not set. If m is a time, the second result says when that revision was written.
+// The error is ErrNotKept if the whole log is newer than m.
 func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Moment) (rev, written int64, err error) {
 	switch at := m.GetAt().(type) {
 	case *historypb.Moment_Revision:
@@ -113,8 +113,8 @@ func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Mome
 		return at.Revision, 0, nil
 	case *historypb.Moment_UnixMs:
 		if rev, written, err = s.o.Store.RevisionAt(ctx, e, at.UnixMs); err == nil && rev == 0 {
-			// The time is before the first entry. Return an error, because the store may have had keys then: a restore resets the entries'
-			// times, and clocks can change. A client that wants the empty store must ask for revision 1.
+			// The time is before the first entry, but the store may have had keys then: a restore resets the entries' times, and clocks can
+			// change. So return an error. A client that wants the empty store must ask for revision 1.
 			err = fmt.Errorf("%w: it is complete only from revision %d on, which was written after that time", sqllog.ErrNotKept, e.Complete)
 		}
 		return rev, written, err

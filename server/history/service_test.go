@@ -125,10 +125,10 @@ func TestChanges(t *testing.T) {
 			t.Errorf("got change %v, want all fields as in the store", c)
 		}
 		if last, err := stream.Recv(); err != nil || last.Extent.GetCompleteRevision() != 4 || len(last.Changes) > 0 {
-			t.Errorf("the last is %v, %v", last, err)
+			t.Errorf("last response: got %v, error %v; want only the extent", last, err)
 		}
 		if _, err := stream.Recv(); err != io.EOF {
-			t.Errorf("it ends with %v", err)
+			t.Errorf("end of the stream: got %v, want io.EOF", err)
 		}
 		if f.wanted.From != test.from || f.wanted.To != test.to {
 			t.Errorf("%v: asked for %+v", test.r, f.wanted)

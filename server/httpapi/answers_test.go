@@ -15,7 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// question is a request with the response of etcd 3.7.4. peers_test.go sends the same sequence to a real etcd.
+// question holds a request, and the response that etcd 3.7.4 gives. peers_test.go checks the questions against a real etcd.
 type question struct {
 	url    string // "client", "metrics" or "peer"
 	method string

@@ -67,12 +67,12 @@ type Options struct {
 	Members Members
 	// Metrics provides the data for /metrics. Nil disables the endpoint.
 	Metrics *prometheus.Registry
-	// Gateway serves /v3/ and /v3beta/; nil leaves them out.
+	// Gateway serves /v3/ and /v3beta/. Nil disables these endpoints.
 	Gateway http.Handler
 	// RejectCertificateName reports whether to reject gateway requests whose client certificate has a common name.
 	// Such a client expects to act as the user with that name, but the gateway ignores the name. If nil, no request is rejected.
 	RejectCertificateName func() bool
-	// CORS lists the allowed origins. HostWhitelist lists the allowed hosts for plaintext. Empty or "*" allows all.
+	// CORS lists the allowed origins. HostWhitelist lists the allowed hosts for requests without TLS. An empty list or "*" allows all.
 	CORS, HostWhitelist []string
 	// Pprof serves profiles under /debug/pprof/.
 	Pprof bool
@@ -135,7 +135,6 @@ func (a *API) Peer() http.Handler {
 	return mux
 }
 
-// observe adds the health and metrics endpoints.
 func (a *API) observe(mux *http.ServeMux) {
 	a.health(mux)
 	if a.o.Metrics != nil {

@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// newServer returns a healthy server with all endpoints enabled. change may be nil.
+// newServer returns a healthy server with all endpoints enabled. The optional function can change the options.
 func newServer(t *testing.T, change func(*Options)) *server {
 	t.Helper()
 	s := &server{}

@@ -25,8 +25,8 @@ type Gateway struct {
 	conn *grpc.ClientConn
 }
 
-// jsonFactor multiplies the gRPC request limit to give the size limit of a JSON request. JSON needs more room:
-// base64 adds a third to the size, and a transaction of tiny operations is five times larger than in protobuf.
+// jsonFactor is how many times larger than the gRPC limit a JSON request may be. Base64 adds a third to the size, and a transaction
+// of tiny operations is five times larger in JSON than in protobuf.
 const jsonFactor = 8
 
 // NewGateway returns a Gateway that dials the gRPC server on the first request. maxRequestBytes is that server's request limit.

@@ -19,7 +19,6 @@ var errLearner = errors.New("not supported for learner")
 // A check tests one aspect of the server's health.
 type check func(context.Context) error
 
-// health adds /health, /livez, /readyz and the paths below these.
 func (a *API) health(mux *http.ServeMux) {
 	mux.HandleFunc("/health", a.healthz)
 	a.checks(mux, "livez", map[string]check{

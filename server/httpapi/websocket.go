@@ -61,8 +61,8 @@ func (a *API) mayConnect(r *http.Request) bool {
 	return err == nil && strings.EqualFold(u.Host, r.Host)
 }
 
-// bearer returns the auth token from the cookie "token", or else from the header "Sec-WebSocket-Protocol: Bearer, TOKEN".
-// Browsers cannot set other headers on a WebSocket. The second result reports whether that header starts with "Bearer".
+// bearer returns the auth token from the cookie "token", or else from the header "Sec-WebSocket-Protocol: Bearer, TOKEN". The second
+// result reports whether that header starts with "Bearer". Browsers cannot set other headers on a WebSocket.
 func bearer(r *http.Request) (token string, found bool) {
 	if cookie, err := r.Cookie("token"); err == nil {
 		token = cookie.Value
@@ -74,7 +74,7 @@ func bearer(r *http.Request) (token string, found bool) {
 	return token, found
 }
 
-// copyMessages copies the client's messages until it disconnects. A newline after each one keeps JSON fragments apart.
+// copyMessages copies the client's messages to w until the client disconnects. It separates the JSON messages with newlines.
 func copyMessages(w io.Writer, conn *websocket.Conn) error {
 	for {
 		_, message, err := conn.NextReader()

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// ID identifies a member or a cluster. The chance that it is 0 is one in 2^64.
+// ID identifies a member or a cluster. An ID is a hash, so it is almost never 0 (one chance in 2^64).
 type ID uint64
 
 // String returns the id as etcd writes it, in hexadecimal.
@@ -28,8 +28,8 @@ type Founder struct {
 // ErrSameID says that two members would have the same id, since they have the same peer URLs.
 var ErrSameID = errors.New("two members of the initial cluster have the same id")
 
-// MemberID returns the ID of an initial member: the first eight bytes of the SHA-1 of its sorted peer URLs and the cluster token.
-// The member's name does not affect the ID.
+// MemberID returns the ID of an initial member. It hashes the sorted peer URLs and the cluster token with SHA-1, and takes the first
+// eight bytes. The member's name does not affect the ID.
 func MemberID(peerURLs []string, token string) ID {
 	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + token))
 }
@@ -40,7 +40,7 @@ func AddedMemberID(peerURLs []string, at time.Time) ID {
 	return MemberID(peerURLs, strconv.FormatInt(at.Unix(), 10))
 }
 
-// ClusterID returns the first eight bytes of the SHA-1 of the initial members' sorted IDs. Later membership changes do not affect it.
+// ClusterID hashes the initial members' sorted IDs with SHA-1, and returns the first eight bytes. Later member changes keep this ID.
 func ClusterID(founders []ID) ID {
 	var b []byte
 	for _, id := range slices.Sorted(slices.Values(founders)) {
@@ -54,7 +54,7 @@ func hashID(b []byte) ID {
 	return ID(binary.BigEndian.Uint64(sum[:8]))
 }
 
-// Found computes the IDs for a new cluster. It returns a copy of founders with the IDs set, sorted by ID, and the cluster ID.
+// Found computes the member IDs and the cluster ID of a new cluster. The returned members are a copy, sorted by ID.
 func Found(founders []Founder, token string) ([]Founder, ID, error) {
 	members := slices.Clone(founders)
 	ids := make([]ID, len(members))

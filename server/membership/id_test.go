@@ -80,7 +80,7 @@ func TestSameURLsSameID(t *testing.T) {
 	}
 }
 
-func TestAddedMemberIsAnotherEachTime(t *testing.T) {
+func TestAddedMemberIDDependsOnTime(t *testing.T) {
 	urls := []string{"http://a:1"}
 	at := time.Unix(1700000000, 0)
 	if a, b := AddedMemberID(urls, at), AddedMemberID(urls, at.Add(time.Second)); a == b || a == MemberID(urls, "") {

@@ -33,7 +33,7 @@ type started struct {
 	Msg     string `json:"msg"`
 }
 
-// start runs a real etcd until the test ends. It returns the first log line for which want returns true.
+// start runs a real etcd until the test ends. It returns the first log line that satisfies the given condition.
 func start(t *testing.T, want func(started) bool, args ...string) started {
 	args = append(args, "--data-dir", t.TempDir(), "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")
 	cmd := exec.CommandContext(t.Context(), peer(t, "etcd"), args...)
