@@ -38,7 +38,7 @@ func aliases() []alias {
 	)
 }
 
-// aliasValue is the flag.Value of an old flag name. It only stores the text. applyAliases uses it later, unless the new name is set.
+// aliasValue is the flag.Value of an old flag name. It only stores the text, which applyAliases later copies to the new flag or gate.
 type aliasValue struct {
 	alias
 	isBool bool
@@ -58,7 +58,7 @@ func (v *aliasValue) Set(text string) error {
 	return nil
 }
 
-// aliases defines the older names. They are not shown in the help, which would double in length.
+// aliases defines the older flag names. The help text omits them, because they would double its length.
 func (f *flags) aliases() {
 	for _, a := range aliases() {
 		v := &aliasValue{alias: a, isBool: a.gate != ""}
@@ -71,7 +71,7 @@ func (f *flags) aliases() {
 }
 
 // applyAliases copies each alias's value to the flag or gate that replaces it, unless that flag or gate is already set.
-// given holds the names of the flags that are set. applyAliases updates it.
+// The argument lists the flags that are set. applyAliases adds each flag that it sets.
 func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 	gates := f.Lookup("feature-gates").Value.(Gates)
 	var warnings []Warning

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// answer is the exit code and error of etcd 3.7.4 for an invalid command line. peers_test.go checks it against a real etcd.
+// An answer is how etcd 3.7.4 rejects an invalid command line. peers_test.go checks each answer against a real etcd.
 type answer struct {
 	args string
 	exit int
@@ -107,8 +107,8 @@ func TestRefusesWhatEtcdRefuses(t *testing.T) {
 	}
 }
 
-// TestRefusesMore covers invalid command lines that etcd's validation accepts.
-func TestRefusesMore(t *testing.T) {
+// TestStricterThanEtcd covers invalid command lines that etcd's validation accepts.
+func TestStricterThanEtcd(t *testing.T) {
 	for _, c := range []struct{ args, says string }{
 		// etcd panics on an unknown log level.
 		{"--log-level foo", `unrecognized level: "foo"`},

@@ -55,7 +55,7 @@ func (o *Options) Founders() (map[string]URLs, error) {
 	return c, nil
 }
 
-// advertiseMatches compares this member's URLs in the initial cluster with those that it advertises.
+// advertiseMatches returns an error unless this member advertises the same peer URLs that the initial cluster lists for it.
 func (o *Options) advertiseMatches(ctx context.Context, initial URLs) error {
 	advertised := o.AdvertisePeerURLs.Strings()
 	sort.Strings(advertised)
@@ -116,7 +116,7 @@ func canonicalHost(hostport string) string {
 	return hostport
 }
 
-// resolved replaces host names by IP addresses. It skips localhost and Unix sockets.
+// resolved returns urls with each host name replaced by an IP address. It leaves localhost and Unix sockets unchanged.
 func resolved(ctx context.Context, urls URLs) (URLs, error) {
 	result := slices.Clone(urls)
 	for i, u := range urls {

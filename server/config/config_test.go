@@ -77,11 +77,11 @@ func TestKubeadm(t *testing.T) {
 
 	a, warnings := load(t, Input{Args: newer})
 	if got := warnedFlags(warnings); len(got) > 0 {
-		t.Errorf("warnings of a newer one: %v", warnings)
+		t.Errorf("newer kubeadm: got warnings %v, want none", warnings)
 	}
 	b, warnings := load(t, Input{Args: older})
 	if got := warnedFlags(warnings); !slices.Equal(got, []string{"experimental-watch-progress-notify-interval", "experimental-initial-corrupt-check"}) {
-		t.Errorf("warnings of an older one: %v", warnings)
+		t.Errorf("older kubeadm: got warnings %v, want one for each experimental flag", warnings)
 	}
 	if !reflect.DeepEqual(a, b) {
 		t.Errorf("want equal options from both kubeadm versions:\nnewer %+v\nolder %+v", a, b)
@@ -112,7 +112,7 @@ func TestEnvironment(t *testing.T) {
 func TestEnvironmentErrors(t *testing.T) {
 	_, _, err := Load(Input{Args: []string{"--name=a"}, Environ: []string{"ETCD_NAME="}})
 	if !errors.Is(err, ErrShadowedEnv) {
-		t.Errorf("flag and variable: %v", err)
+		t.Errorf("flag and variable both set: got %v, want ErrShadowedEnv", err)
 	}
 	_, _, err = Load(Input{Environ: []string{"ETCD_HEARTBEAT_INTERVAL=100 # ms"}})
 	if err == nil || err.Error() != `invalid value "100 # ms" for ETCD_HEARTBEAT_INTERVAL: parse error` || errors.Is(err, ErrUsage) {

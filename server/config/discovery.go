@@ -43,7 +43,7 @@ type Discovery struct {
 	// InsecureSkipVerify accepts any certificate.
 	InsecureSkipVerify bool
 
-	// Username may have the form name:password if Password is empty. EnsureDefaults then splits it into the two fields.
+	// Username and Password are the login. If Password is empty, Username may be name:password, which EnsureDefaults splits.
 	Username string
 	Password string
 	// AuthToken, if set, is used instead of Username and Password.

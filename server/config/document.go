@@ -49,7 +49,7 @@ func parseDocument(data []byte) (document, []Warning, error) {
 	return doc, warnings, nil
 }
 
-// explain returns a clearer cause for a YAML parser error, or nil if it knows none.
+// explain returns a clearer cause for a YAML parser error. It returns nil if it does not recognize the error.
 func explain(data []byte, err error) error {
 	marked := bytes.HasPrefix(data, []byte("\xff\xfe")) || bytes.HasPrefix(data, []byte("\xfe\xff"))
 	switch {
@@ -63,7 +63,7 @@ func explain(data []byte, err error) error {
 
 var duplicateKey = regexp.MustCompile(`line (\d+): key "(.*?)" already set in map`)
 
-// duplicates returns a warning for each repeated key. etcd silently uses the last one.
+// duplicates returns a warning for each repeated key. etcd uses the key's last value without a warning.
 func duplicates(data []byte) []Warning {
 	_, err := yaml.YAMLToJSONStrict(data)
 	if err == nil {
@@ -126,7 +126,7 @@ func readValue(key string, raw json.RawMessage, into any) error {
 	return fmt.Errorf("%s: expected %s, but found %s", key, expected(wrong.Type), found(wrong.Value))
 }
 
-// textOf describes the string format that key requires. readValue puts it in the error if the file has a mapping or a list instead.
+// textOf describes the string format that key requires, for an error message.
 func textOf(key string, into any) string {
 	switch into.(type) {
 	case *URLs, *List:

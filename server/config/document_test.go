@@ -43,8 +43,8 @@ func TestFileNamesTheKey(t *testing.T) {
 	}
 }
 
-// TestEveryKeyNamesItself sets each key to an invalid nested list. The error must name the key.
-func TestEveryKeyNamesItself(t *testing.T) {
+// TestErrorNamesEveryKey sets each key to an invalid nested list. The error must name the key.
+func TestErrorNamesEveryKey(t *testing.T) {
 	for key := range keysOf(reflect.TypeFor[Options]()) {
 		_, _, err := Load(Input{Args: []string{"--config-file", writeFile(t, key+": [[{a: [b]}]]")}})
 		if err == nil || !strings.Contains(err.Error(), ".yaml: "+key+": expected ") {

@@ -39,8 +39,8 @@ func TestVariablesOfOtherPrograms(t *testing.T) {
 	}
 }
 
-// TestOlderVariablesStop checks that an invalid variable is an error if ignoring it would stop backups or select the wrong database.
-func TestOlderVariablesStop(t *testing.T) {
+// TestFatalVariables covers invalid variables that must be errors. Ignoring them would stop backups or select the wrong database.
+func TestFatalVariables(t *testing.T) {
 	for environ, says := range map[string]string{
 		"ETCD_BACKUP_SCHEDULE=@daily":                                           "--backup-schedule needs a place for the backups",
 		"ETCD_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_KEEP=7d":     "ETCD_BACKUP_KEEP: parse error: --backup-keep takes a whole number",
@@ -80,7 +80,7 @@ func TestOwnVariables(t *testing.T) {
 	}
 	_, _, err := Load(Input{Args: []string{"--history-retention=1h"}, Environ: []string{"KEELSON_HISTORY_RETENTION=2h"}})
 	if !errors.Is(err, ErrShadowedEnv) {
-		t.Errorf("flag and variable: %v", err)
+		t.Errorf("flag and variable both set: got %v, want ErrShadowedEnv", err)
 	}
 	if o, _ := load(t, Input{Environ: []string{"ETCD_HISTORY_RETENTION=2h", "ETCD_SNAPSHOT_DIR=/x", "ETCD_DATASTORE=postgres://db/a"}}); o.HistoryRetention != 2*time.Hour || o.SnapshotDir != "/x" || o.Datastore != "postgres://db/a" {
 		t.Errorf("the options do not match the ETCD_ variables: %+v", o)

@@ -64,7 +64,7 @@ func (f *flags) begin(title string) *group {
 	return &f.groups[len(f.groups)-1]
 }
 
-// own reports whether a flag is one that etcd does not have.
+// own reports whether the named flag exists only in Keelson.
 func (f *flags) own(name string) bool {
 	return slices.ContainsFunc(f.groups, func(g group) bool { return g.own && slices.Contains(g.flags, name) })
 }

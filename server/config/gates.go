@@ -90,7 +90,7 @@ func (g Gates) String() string {
 	return strings.Join(pairs, ",")
 }
 
-// Set parses a comma-separated list of name=bool. AllAlpha and AllBeta apply to the unset gates of their stage.
+// Set parses a comma-separated list of name=bool. AllAlpha sets every alpha gate that has no value yet. AllBeta works likewise.
 func (g Gates) Set(list string) error {
 	given := map[string]bool{}
 	for pair := range strings.SplitSeq(list, ",") {

@@ -31,7 +31,7 @@ type Options struct {
 	// SnapshotDir holds snapshots while they are sent. By default they are under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
 
-	// HistoryRetention is how long old values are kept despite compaction, for the history and rewind commands. Only Keelson has it.
+	// HistoryRetention is how long the history and rewind commands can use old values, despite compaction. etcd lacks this option.
 	HistoryRetention time.Duration `json:"history-retention"`
 
 	// BackupSchedule is a crontab(5) schedule; empty means no backups. The Backup options exist only in Keelson.
@@ -115,8 +115,8 @@ type Options struct {
 
 	// QuotaBackendBytes is the store size that raises the NOSPACE alarm. A negative value means no limit.
 	QuotaBackendBytes int64 `json:"quota-backend-bytes"`
-	// BootstrapDefragThreshold is the unused space in the database, in megabytes, that triggers a defragmentation at startup.
-	// 0 disables that. Space is then released only while the server runs.
+	// BootstrapDefragThreshold makes the server defragment at startup if at least this many megabytes of the database are unused.
+	// With 0, space is released only while the server runs.
 	BootstrapDefragThreshold uint `json:"bootstrap-defrag-threshold-megabytes"`
 	// MaxTxnOps limits the number of operations in a transaction. MaxRequestBytes limits the size of a request.
 	MaxTxnOps       uint `json:"max-txn-ops"`
@@ -125,7 +125,7 @@ type Options struct {
 	MaxConcurrentStreams uint32 `json:"max-concurrent-streams"`
 	// GRPCKeepAliveMinTime is the shortest allowed interval between a client's pings. Faster clients are disconnected.
 	GRPCKeepAliveMinTime time.Duration `json:"grpc-keepalive-min-time"`
-	// GRPCKeepAliveInterval and GRPCKeepAliveTimeout are for the server's own pings; 0 sends none.
+	// GRPCKeepAliveInterval and GRPCKeepAliveTimeout control the server's pings to clients. 0 disables the pings.
 	GRPCKeepAliveInterval time.Duration `json:"grpc-keepalive-interval"`
 	GRPCKeepAliveTimeout  time.Duration `json:"grpc-keepalive-timeout"`
 	// EnableGRPCGateway serves the JSON form of the API under /v3/.
@@ -133,8 +133,8 @@ type Options struct {
 	// SocketOptions are set on TCP listeners.
 	SocketOptions SocketOptions `json:"socket-options"`
 
-	// AutoCompactionMode is CompactionPeriodic or CompactionRevision, and says how AutoCompactionRetention is
-	// read: as a duration (a bare number counts hours), or as a number of revisions. "0" compacts nothing.
+	// AutoCompactionMode sets the unit of AutoCompactionRetention. CompactionPeriodic takes a duration or a number of hours.
+	// CompactionRevision takes a number of revisions. A retention of "0" disables automatic compaction.
 	AutoCompactionMode      string `json:"auto-compaction-mode"`
 	AutoCompactionRetention string `json:"auto-compaction-retention"`
 	// CompactionBatchLimit and CompactionSleepInterval are accepted, but have no effect.
@@ -145,7 +145,7 @@ type Options struct {
 	CorruptCheckTime     time.Duration `json:"corrupt-check-time"`
 	// WatchProgressNotifyInterval is the interval of progress notifications, for idle watches that request them.
 	WatchProgressNotifyInterval time.Duration `json:"watch-progress-notify-interval"`
-	// A commit slower than WarningApplyDuration logs a warning, as does a request slower than WarningUnaryRequestDuration.
+	// The server logs a warning if a commit exceeds WarningApplyDuration, or if a request exceeds WarningUnaryRequestDuration.
 	WarningApplyDuration        time.Duration `json:"warning-apply-duration"`
 	WarningUnaryRequestDuration time.Duration `json:"warning-unary-request-duration"`
 	// UnsafeNoFsync has no effect: writes are always durable before the response. The server logs that at startup.
@@ -336,7 +336,7 @@ func (o *Options) EnsureDefaults() {
 	}
 }
 
-// raftTimeoutFloor is the minimum of RaftReadTimeout and RaftWriteTimeout. EnsureDefaults raises shorter values to it, as etcd does.
+// raftTimeoutFloor is the lower limit for RaftReadTimeout and RaftWriteTimeout. Shorter values are raised, as in etcd.
 const raftTimeoutFloor = 5 * time.Second
 
 func setDefault[T comparable](field *T, value T) {

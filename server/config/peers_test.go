@@ -41,8 +41,8 @@ func run(t *testing.T, args ...string) (int, string) {
 	return cmd.ProcessState.ExitCode(), string(output)
 }
 
-// TestEtcdSaysSo checks the table of answers against a real etcd.
-func TestEtcdSaysSo(t *testing.T) {
+// TestAnswersMatchEtcd checks the table of answers against a real etcd.
+func TestAnswersMatchEtcd(t *testing.T) {
 	for _, a := range answers() {
 		t.Run(a.args, func(t *testing.T) {
 			args := strings.Fields(a.args)

@@ -81,8 +81,8 @@ func secretFlags() []string {
 	return []string{"datastore", "discovery-endpoints", "discovery-user", "discovery-password", "backup-s3-endpoint", "user", "password", "to-user", "endpoint", "s3-access-key", "s3-secret-key", "s3-session-token"}
 }
 
-// withoutSecrets returns only the scheme, user, host and path of a URL.
-// It hides the query, and any text that is not a URL, because both may contain passwords.
+// withoutSecrets returns only the scheme, user name, host and path of a URL. The other parts may contain passwords.
+// Text that is not a URL is hidden completely, for the same reason.
 func withoutSecrets(text string) string {
 	if text == "" || text == DatastoreMemory {
 		return text

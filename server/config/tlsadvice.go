@@ -6,7 +6,7 @@ import "slices"
 type tlsSide struct {
 	tls    TLS
 	urls   URLs
-	more   URLs   // further URLs with the same TLS settings; they may be plaintext on purpose
+	more   URLs   // the metrics URLs; they share the TLS settings, but may be plaintext on purpose
 	name   string // "client" or "peer", as in the names of most flags
 	prefix string // "" or "peer-", for flags such as --auto-tls and --peer-auto-tls
 	cn     string // name of the option that sets AllowedCNs
@@ -26,7 +26,7 @@ func (o *Options) tlsAdvice() []Warning {
 	return ws
 }
 
-// unused warns of certificates that are given and not used.
+// unused warns about TLS options that are set but ignored.
 func (s tlsSide) unused() []Warning {
 	var ws []Warning
 	listen := "listen-" + s.name + "-urls"

@@ -151,8 +151,8 @@ func clusterOf(name string, urls URLs) string {
 	return strings.Join(pairs, ",")
 }
 
-// advertiseHost replaces the default advertised host by the machine's address if the server listens on 0.0.0.0.
-// Other machines could not reach the default, "localhost". If the machine has no default route, nothing changes.
+// advertiseHost makes a server that listens on 0.0.0.0 advertise the machine's address, because others cannot reach "localhost".
+// It replaces only the default advertise URLs. If the machine has no default route, nothing changes.
 func (o *Options) advertiseHost() {
 	for _, pair := range []struct {
 		listen    URLs
@@ -173,7 +173,7 @@ func (o *Options) advertiseHost() {
 	}
 }
 
-// defaultHost returns the source address of the default route. Connecting a UDP socket selects it without sending a packet.
+// defaultHost returns the source address of the default route. It finds the address by connecting a UDP socket, which sends nothing.
 func defaultHost() (string, error) {
 	conn, err := net.Dial("udp", "198.51.100.1:9")
 	if err != nil {

@@ -45,7 +45,7 @@ func (o *Options) Validate() error {
 	return nil
 }
 
-// validateOwn checks only Keelson's own options. Validate runs the same checks.
+// validateOwn runs only the part of Validate that checks Keelson's own options.
 func (o *Options) validateOwn() error {
 	return errors.Join(o.ValidateDatastore(), o.validateHistory(), o.validateBackups())
 }

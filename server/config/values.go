@@ -36,7 +36,7 @@ func (l *List) UnmarshalJSON(data []byte) error {
 	return l.Set(list)
 }
 
-// Has reports whether the list is empty or contains word or "*". This is etcd's rule for origins and hosts.
+// Has reports whether the list allows the given word. As in etcd, an empty list or the entry "*" allows every word.
 func (l List) Has(word string) bool {
 	return len(l) == 0 || slices.Contains(l, "*") || slices.Contains(l, word)
 }
