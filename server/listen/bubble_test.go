@@ -100,7 +100,7 @@ func TestFirstAnswerKeepsToSettings(t *testing.T) {
 	})
 }
 
-// TestNothingIsServedAfterGoAway checks that a stream after GOAWAY is refused, because the client will retry it elsewhere.
+// TestNothingIsServedAfterGoAway opens a stream after GOAWAY. The server must refuse it, because the client will retry it elsewhere.
 func TestNothingIsServedAfterGoAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { t.Error("served") })
@@ -132,9 +132,9 @@ func TestNothingIsServedAfterGoAway(t *testing.T) {
 	})
 }
 
-// TestTransportHasItsTurn checks that gRPC's transport can still write while HTTP handlers send endless responses.
+// TestHTTPDoesNotStarveGRPC checks that gRPC's transport can still write while HTTP handlers send endless responses.
 // The client's flow-control window is so large that the responses never pause.
-func TestTransportHasItsTurn(t *testing.T) {
+func TestHTTPDoesNotStarveGRPC(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) {
 			for {

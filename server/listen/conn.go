@@ -15,7 +15,7 @@ import (
 type conn struct {
 	net.Conn                      // the TLS connection if there is TLS
 	state    *tls.ConnectionState // nil without TLS
-	replay   []byte               // read already, to be read again
+	replay   []byte               // bytes from protocol detection; Read returns them first
 	closed   sync.Once
 	release  func()
 }
@@ -43,7 +43,7 @@ func (c *conn) Close() error {
 	return err
 }
 
-// fill reads one chunk from the connection and appends it to the given slice. It stores the result in c.replay and returns it.
+// fill reads one more chunk from the connection. It sets c.replay to the given bytes plus that chunk, and returns c.replay.
 func (c *conn) fill(at []byte) ([]byte, error) {
 	buf := make([]byte, sniffChunk)
 	n, err := c.Conn.Read(buf)

@@ -9,7 +9,7 @@ import (
 )
 
 // NewClientTLS returns a function that provides the TLS configuration for dialing other members.
-// The function reloads changed files, and keeps the last good configuration if that fails. It may be called concurrently.
+// The function may be called concurrently. It reloads changed files. If a reload fails, it returns the last good configuration.
 //
 // CertFile and KeyFile are the optional client certificate. The server's certificate is checked against TrustedCAFile, the
 // revocation list and the allowed names. An empty TrustedCAFile means the system's CAs.
@@ -36,7 +36,7 @@ func (o TLSOptions) clientConfig(files tlsFiles, unverified bool) (*tls.Config, 
 		if err != nil {
 			return nil, err
 		}
-		// Use a callback, so that the certificate is always sent. With config.Certificates, Go omits it unless the server lists its CA.
+		// Use a callback, so that the certificate is always sent. Go sends config.Certificates only if the server lists their CA.
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	}
 	var err error

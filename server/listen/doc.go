@@ -1,9 +1,9 @@
 // Package listen opens a server's sockets and dispatches each connection by protocol.
 //
-// A client URL carries gRPC, HTTP/1.1 and HTTP/2. One port may serve both TLS and plaintext. The first bytes of a connection show
-// whether it uses TLS, and which HTTP version. Detection has a timeout and its own goroutine, so a silent client delays nobody.
+// A client URL carries gRPC, HTTP/1.1 and HTTP/2. One port may serve both TLS and plaintext. The first bytes of a connection reveal
+// its protocol. Each connection is examined in its own goroutine, with a timeout. So a silent client delays no other client.
 //
-// net/http serves HTTP/1.1. gRPC's transport serves HTTP/2, because it is faster.
+// net/http serves HTTP/1.1. HTTP/2 is served by gRPC's transport, the HTTP/2 server inside grpc-go, which is faster than net/http.
 // Reverse proxies mix gRPC calls and other requests on one connection. shared.go passes the non-gRPC requests to the http.Handler.
 //
 // TLS files, including CAs and the revocation list, are reloaded when they change.

@@ -31,7 +31,7 @@ type exchange struct {
 	cancel context.CancelFunc
 
 	// s.mu guards the fields below.
-	body      *sync.Cond // signals changes of unread, bodyEnded, closed and wasReset; per stream, to avoid waking many idle readers
+	body      *sync.Cond // wakes only this stream's reader, when r.unread, r.bodyEnded, r.closed or r.wasReset changes
 	window    int64      // the stream's send window, in bytes
 	unread    []byte     // body bytes received but not yet read
 	bodyEnded bool       // the client has sent the whole body
@@ -144,9 +144,8 @@ func (r *exchange) serve(req *http.Request) {
 	}
 }
 
-// restBytes and restTime limit the wait for the rest of a request body after the response is complete. If at most restBytes are
-// missing, the server waits up to restTime before it resets the stream. Clients finish sending a small body even after the
-// response, and some would report the reset as an error.
+// Clients finish sending a small request body even after the response, and some report a stream reset as an error.
+// So if at most restBytes of the body are missing, the server waits up to restTime before it resets the stream.
 const (
 	restBytes = 32 << 10
 	restTime  = time.Second
@@ -201,7 +200,7 @@ func (r *exchange) refuse(code http2.ErrCode) error {
 	return r.s.reply(resetFrame(r.stream, code))
 }
 
-// finish is called when the request has been served. It closes a draining connection after the last request.
+// finish removes a request that has been served. If gRPC's transport has called Close, the last request closes the connection.
 func (r *exchange) finish() {
 	r.cancel()
 	r.s.mu.Lock()

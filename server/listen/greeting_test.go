@@ -10,8 +10,8 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// TestStopBeforeGreeting sends an incomplete greeting (the HTTP/2 preface and SETTINGS).
-// The gRPC server must not get such a connection, because it would then block when it is stopped.
+// TestStopBeforeGreeting sends only part of the greeting, which is the HTTP/2 preface plus SETTINGS.
+// Such a connection must not reach the gRPC server, or stopping that server would block.
 func TestStopBeforeGreeting(t *testing.T) {
 	for _, only := range []bool{true, false} {
 		for _, said := range []string{"", "PRI *", http2.ClientPreface, http2.ClientPreface + "\x00\x00", http2.ClientPreface + "\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00"} {

@@ -41,12 +41,12 @@ type inbound struct {
 	decoder *hpack.Decoder
 	fields  []hpack.HeaderField // decoded from the current header block
 	size    uint32              // total size of fields
-	// plain caches the last gRPC header block if it contains only references to HPACK tables.
-	// Such a block does not change the tables, so an identical next block needs no decoding.
+	// plain caches the last gRPC header block, so that an identical next block needs no decoding.
+	// Only a block that consists of HPACK table references is cached, because such a block leaves the tables unchanged.
 	plain []byte
 }
 
-// Read is called by gRPC's transport. It returns the client's frames, except non-gRPC headers and other frames that s consumes.
+// Read returns the client's frames to gRPC's transport. It omits frames that are handled here, such as non-gRPC HEADERS.
 func (s *shared) Read(p []byte) (int, error) {
 	in := &s.in
 	for len(in.ready) == 0 {
@@ -98,8 +98,8 @@ func (s *shared) readEnded() {
 	}
 }
 
-// demux processes the client's frames in b. It returns the number of leading bytes that pass to gRPC's transport unchanged.
-// From the first changed or removed frame on, demux appends the bytes for the transport to in.ready.
+// demux filters the client's frames in b for gRPC's transport. It returns the length of the prefix of b that needs no change.
+// The filtered bytes after that prefix are appended to s.in.ready.
 func (s *shared) demux(b []byte) (same int, err error) {
 	in := &s.in
 	for i := 0; i < len(b); {
@@ -254,7 +254,7 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(frame[:frameHeader]), uint32(more-kept))
 }
 
-// headers handles a header block. gRPC headers go to the transport. Other blocks start a request or end its body.
+// headers handles a header block. A gRPC block goes to the transport. Any other block starts an HTTP request or holds its trailers.
 func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in
 	block, err := blockOf(frames)
@@ -318,7 +318,7 @@ func (in *inbound) add(f hpack.HeaderField) {
 	}
 }
 
-// isPlain reports whether a header block consists of references to HPACK's tables: bytes with the highest bit set.
+// isPlain reports whether a header block has only references to HPACK tables. A reference is a byte with its highest bit set.
 func isPlain(block []byte) bool {
 	for _, b := range block {
 		if b < 0x80 {

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// cutConn is a connection that returns short reads. Each byte of cuts, in turn, determines the size of one read.
+// cutConn is a connection that returns short reads. The sizes of the reads are derived from the bytes in cutConn.cuts.
 type cutConn struct {
 	net.Conn
 	rest []byte

@@ -85,7 +85,7 @@ type mixedClient struct {
 	*http.ClientConn
 }
 
-// one sends a request and checks the answer.
+// one sends a random request and checks the response.
 func (c *mixedClient) one(ctx context.Context, r *rand.Rand) error {
 	size := r.IntN(1 << r.IntN(19))
 	switch r.IntN(6) {
@@ -108,7 +108,7 @@ func (c *mixedClient) one(ctx context.Context, r *rand.Rand) error {
 	return c.exchange(ctx, http.MethodPost, "/a/call", body, body)
 }
 
-// messages returns a gRPC stream of messages with size bytes in all.
+// messages returns a series of gRPC messages whose payloads add up to the given size.
 func messages(r *rand.Rand, size int) []byte {
 	var b []byte
 	for size > 0 || b == nil {

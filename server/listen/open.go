@@ -28,7 +28,7 @@ type Options struct {
 	ReusePort, ReuseAddress bool
 }
 
-// Listener is a bound socket. It serves plaintext, TLS or both. If it serves both, a connection's first byte selects one.
+// Listener is a bound socket. It serves plaintext, TLS or both. With both, a connection's first byte shows whether it uses TLS.
 type Listener struct {
 	socket net.Listener
 	tls    *TLS

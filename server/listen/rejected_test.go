@@ -102,9 +102,9 @@ func TestRejectionsAreBounded(t *testing.T) {
 		t.Errorf("%d lines were admitted, want maxRejections", lines)
 	}
 	if missing, ok := r.admit(now.Add(rejectionPeriod)); !ok || missing != 1000-maxRejections {
-		t.Errorf("the next period: %d are missing, %v", missing, ok)
+		t.Errorf("first line of the next period: admit = %d, %v; want the suppressed count, true", missing, ok)
 	}
 	if missing, ok := r.admit(now.Add(rejectionPeriod)); !ok || missing != 0 {
-		t.Errorf("then: %d are missing, %v", missing, ok)
+		t.Errorf("second line of the next period: admit = %d, %v; want 0, true", missing, ok)
 	}
 }

@@ -138,8 +138,8 @@ type stamp struct {
 	seen time.Time
 }
 
-// settling is how old a file's modification time must be before stamp.same trusts it.
-// File times are coarse, so two writes within this period may get the same modification time.
+// settling is how long a file counts as possibly changed after a write.
+// File times are coarse, so a second write within this period may leave the modification time unchanged.
 const settling = time.Second
 
 // same reports whether the file is certainly unchanged since the older stamp b.

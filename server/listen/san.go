@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// checkRemote checks that a client connects from a host named in its certificate. The errors are etcd's.
-// Certificates without host names and non-TCP connections always pass.
+// checkRemote checks that a client connects from a host named in its certificate. The error texts match etcd's.
+// The check is skipped for non-TCP connections, and for certificates that name no host.
 func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) error {
 	addr, ok := remote.(*net.TCPAddr)
 	if !ok || len(cert.IPAddresses) == 0 && len(cert.DNSNames) == 0 {
@@ -35,7 +35,8 @@ func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) e
 	return fmt.Errorf("tls: %q does not match any of DNSNames %q", host, cert.DNSNames)
 }
 
-// comesFrom reports whether host matches one of names, by reverse or forward lookup. err is the resolver's last error.
+// comesFrom reports whether the IP address in host belongs to one of the DNS names. It tries a reverse lookup, then forward lookups.
+// If nothing matches, err is the resolver's last error.
 func comesFrom(ctx context.Context, host string, names []string) (ok bool, err error) {
 	found, err := net.DefaultResolver.LookupAddr(ctx, host)
 	for _, name := range found {

@@ -62,7 +62,7 @@ type Server struct {
 // reservedFiles is the number of file descriptors reserved for files and peers, as in etcd.
 const reservedFiles = 150
 
-// NewServer returns a Server that does nothing until it is Run.
+// NewServer returns a Server. Call Run to start it.
 func NewServer(o ServerOptions) *Server {
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 10*time.Second)
 	o.FirstRequestTimeout = cmp.Or(o.FirstRequestTimeout, time.Minute)

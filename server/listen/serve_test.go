@@ -66,7 +66,7 @@ func echo(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "%s %s tls=%t %d", r.Proto, r.URL.Path, r.TLS != nil, len(body))
 }
 
-// serve runs a Server until the test ends. change may be nil.
+// serve runs a Server until the test ends. The optional callback adjusts the Server's options.
 func serve(t *testing.T, listeners []*Listener, change func(*ServerOptions)) *running {
 	t.Helper()
 	r := &running{}
@@ -284,7 +284,7 @@ func TestDialInProcess(t *testing.T) {
 	}
 }
 
-// TestSilentClients checks that clients that hang before their first request do not affect others.
+// TestSilentClients lets clients hang before their first request. Other clients must still be served.
 func TestSilentClients(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
@@ -326,7 +326,7 @@ func TestSilentClientsTimeOut(t *testing.T) {
 	}
 }
 
-// TestIdleGRPC checks that a client that sends no request still reaches the gRPC server and can ping it.
+// TestIdleGRPC connects without sending a request. The connection must still reach the gRPC server, which must answer a ping.
 func TestIdleGRPC(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, func(o *ServerOptions) { o.FirstRequestTimeout = 20 * time.Millisecond })
@@ -478,7 +478,7 @@ func TestStopEndsStreams(t *testing.T) {
 	}
 }
 
-func TestRunFailsWithAListener(t *testing.T) {
+func TestRunFailsOnClosedListener(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	listeners[0].Close()
 	if err := NewServer(ServerOptions{Listeners: listeners, HTTP: http.NotFoundHandler()}).Run(t.Context()); !errors.Is(err, net.ErrClosed) {
@@ -550,7 +550,7 @@ func TestBusySocketStays(t *testing.T) {
 		defer conn.Close()
 	}
 	if !errors.Is(err, syscall.EAGAIN) {
-		t.Fatalf("a socket with many waiting: %v", err)
+		t.Fatalf("dial with a full backlog: got %v, want EAGAIN", err)
 	}
 	if listeners, err := Open(parse(t, "unix://"+path), Options{}); err == nil {
 		closeAll(listeners)

@@ -16,19 +16,19 @@ import (
 
 // shared is an HTTP/2 connection that may carry both gRPC calls and other requests.
 //
-// gRPC's transport serves the connection, because it is faster than net/http. But it rejects non-gRPC requests. So shared removes
-// them from the transport's input and passes them to an http.Handler. It writes the handler's responses between the transport's
-// frames. On a pure gRPC connection, it parses only the frame headers and each header block that differs from the previous one.
+// gRPC's transport serves the connection, because it is faster than net/http. But the transport rejects non-gRPC requests.
+// This type removes them from the transport's input and passes them to an http.Handler. The responses are written between the
+// transport's frames. Pure gRPC traffic stays cheap: only frame headers and changed header blocks are parsed.
 //
 // Invariants ("response" means a response of the http.Handler):
 //
 //  1. The transport sees every client frame, except the HEADERS of non-gRPC requests and the PINGs answered here.
 //     It ignores the other frames of those requests, but refills the connection's receive window for them.
-//  2. The HPACK tables belong to the transport and the client. Responses do not use them. The transport's table is stale
-//     after the first non-gRPC request, so later gRPC headers are re-encoded without tables.
+//  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport misses the
+//     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
 //  3. Responses and the transport together stay within the connection's send window. The transport does not know about
 //     the bytes that responses use. These bytes are borrowed: they are subtracted from the client's next window updates.
-//     Until then the transport may send too much, and shared delays the excess.
+//     Until then the transport may send too much. The excess waits in shared.delayed.
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport take turns, so neither starves.
 //  6. Write never waits for the client's window, and Read waits only for the client. If Write waited, the transport would
@@ -45,7 +45,7 @@ type shared struct {
 	mu        sync.Mutex
 	changed   *sync.Cond           // signals a change of any field below
 	writing   bool                 // a goroutine is writing to the connection
-	writeNext bool                 // Write is blocked and has the next turn
+	writeNext bool                 // Write is waiting, and writes before flush does
 	left      int                  // unwritten bytes of the transport's current frame
 	inBlock   bool                 // the transport's next frame continues a header block
 	outbox    []byte               // frames to be written before the transport's next one
@@ -60,7 +60,7 @@ type shared struct {
 	requests  map[uint32]*exchange // requests that are not gRPC, by stream
 	newest    uint32               // highest non-gRPC stream; 0 if there was none
 	last      uint32               // last stream announced in GOAWAY
-	draining  bool                 // the transport has closed the connection
+	draining  bool                 // the transport has called Close; non-gRPC requests may still run
 	broken    bool                 // the client has closed the connection
 }
 
@@ -196,7 +196,7 @@ func (s *shared) split() []byte {
 }
 
 // allowed returns the prefix of p that may be written now. p holds frames of gRPC's transport.
-// The caller must write the result, because the send window and the other state in s are already updated for it.
+// It updates s, including the send window, as if the prefix were already sent. So the caller must write the prefix.
 func (s *shared) allowed(p []byte) []byte {
 	for i := 0; i < len(p); {
 		if s.left > 0 {
@@ -270,7 +270,7 @@ func (s *shared) startFlush() {
 	go s.flush()
 }
 
-// flush writes until s.outbox and s.delayed are empty. Write also drains both, because frequent Writes could starve flush.
+// flush writes until s.outbox and s.delayed are empty. Frequent calls of Write could starve flush, so Write drains these queues too.
 func (s *shared) flush() {
 	s.mu.Lock()
 	for s.ctx.Err() == nil && (s.writing || len(s.outbox) > 0 || len(s.delayed) > 0) {

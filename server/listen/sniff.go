@@ -22,8 +22,8 @@ var errNoGreeting = errors.New("neither the HTTP/2 preface nor SETTINGS")
 // sniff detects the protocol of a connection. The bytes that it reads are replayed later.
 //
 // Some HTTP/2 clients wait for the server's SETTINGS after the preface, so sniff sends an empty SETTINGS frame.
-// gRPC's transport sends a second one later, which HTTP/2 allows.
-// sniff also waits for the client's SETTINGS. Otherwise the transport would wait for them, and could not be stopped meanwhile.
+// gRPC's transport sends its own SETTINGS later, which HTTP/2 allows.
+// sniff also waits for the client's SETTINGS, because the gRPC server cannot stop while its transport waits for them.
 func sniff(c *conn) (traffic, error) {
 	if found, err := hasPreface(c); err != nil || !found {
 		return trafficHTTP1, err

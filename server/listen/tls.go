@@ -30,7 +30,7 @@ type TLSOptions struct {
 	ClientCertAuth bool
 	// CRLFile lists revoked client certificates, in DER or PEM.
 	CRLFile string
-	// A client certificate must match one of AllowedCNs or AllowedHostnames. At most one of the lists may be set.
+	// AllowedCNs and AllowedHostnames list the accepted names in client certificates. At most one of the two lists may be set.
 	AllowedCNs, AllowedHostnames []string
 	// CheckRemoteSAN requires a client to connect from a host named in its certificate, if the certificate names any.
 	CheckRemoteSAN bool

@@ -246,6 +246,6 @@ func TestSelfSigned(t *testing.T) {
 		t.Errorf("the existing certificate was replaced (%v)", err)
 	}
 	if _, err := SelfSigned(t.TempDir(), urls, 0); !errors.Is(err, ErrNoValidity) {
-		t.Errorf("for no years: %v", err)
+		t.Errorf("validity of 0 years: got %v, want ErrNoValidity", err)
 	}
 }
