@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// unary returns an interceptor that adds the caller's metadata and decodes refusals.
+// unary returns an interceptor that adds the caller's metadata to each call, and passes errors through checkRefusal.
 func (n *Network) unary(who caller) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		return n.checkRefusal(who.to, next(n.withUnbegun(who).attach(ctx), method, req, reply, conn, opts...))
@@ -29,7 +29,8 @@ func (n *Network) withUnbegun(who caller) caller {
 	return who
 }
 
-// checkRefusal decodes a refusal in err. For ErrRemoved and ErrBegun, it also schedules the matching callback of NetworkOptions.
+// checkRefusal converts a refusal by the other member's Guard to an error such as ErrRemoved.
+// For ErrRemoved and ErrBegun, it also schedules the matching callback of NetworkOptions.
 func (n *Network) checkRefusal(to uint64, err error) error {
 	if err == nil {
 		return nil

@@ -24,11 +24,11 @@ import (
 const (
 	// The backoff stays short, so that a restarted member is found soon even after a long outage.
 	firstBackoff, lastBackoff = 100 * time.Millisecond, time.Second
-	// defaultDialTimeout limits one attempt to connect. It is short because the kernel doubles its pause after each unanswered SYN. So after
-	// a network outage, a new attempt connects sooner than an old one.
+	// defaultDialTimeout limits one attempt to connect. It is short, so that members reconnect soon after a network outage.
+	// A long attempt would react slowly, because the kernel doubles its pause after each unanswered SYN.
 	defaultDialTimeout = 1500 * time.Millisecond
-	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It exceeds maxSilence, so a connection to a
-	// silent member always fails with the same error, the read timeout.
+	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It is longer than maxSilence on purpose.
+	// A silent member then always causes the same error, a read timeout.
 	greetTimeout = defaultDialTimeout + maxSilence + time.Second
 )
 
@@ -133,7 +133,7 @@ func (o dialOptions) watch(conn net.Conn) net.Conn {
 	return conn
 }
 
-// deadlineConn is a connection whose reads fail after too long a silence.
+// deadlineConn is a connection with a timeout for each Read.
 type deadlineConn struct {
 	net.Conn
 	silence time.Duration

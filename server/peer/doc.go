@@ -3,14 +3,15 @@
 //
 // A member opens three connections to each other member:
 //
-//   - appends carries every MsgApp, and any other Raft message with entries. An empty MsgApp goes here too, because the follower
-//     would reject it if it overtook a full one.
-//   - control carries the other Raft messages, so that a heartbeat does not wait behind megabytes.
-//   - calls carries forwarded etcd requests, database copies and lease renewals.
+//   - "appends" carries every MsgApp, and any other Raft message with entries. Empty MsgApps must stay in order with the others,
+//     or the follower would reject them.
+//   - "control" carries the other Raft messages, so that a heartbeat does not wait behind megabytes of entries.
+//   - "calls" carries forwarded etcd requests, database copies and lease renewals.
 //
-// Raft messages flow one way. The receiver sends a pulse on each connection every second. A connection is closed after five seconds
-// of silence; gRPC's own pings would take fifteen. Messages that cannot be sent soon are dropped and reported, because Raft repairs
-// losses and old messages are useless. An optional Counter records bytes, dropped messages and round trip times.
+// On each connection, Raft messages flow one way. Every second the receiver sends back a pulse, an empty keep-alive message.
+// The sender closes a connection after five seconds of silence. gRPC's own pings would need fifteen seconds to detect the failure.
+// Messages that cannot be sent soon are dropped and reported, because Raft repairs losses and old messages are useless.
+// An optional Counter records bytes, dropped messages and round trip times.
 //
 // Only the control connection dials a member that is down. The other two connections dial once the member answers (presence.go). The
 // reason for an outage is logged once a minute, in etcd's words (healthlog.go).
@@ -19,10 +20,10 @@
 // It cannot catch up until it knows where to send its answers. So each member announces its own URLs on the calls connection, with
 // the log position that set them.
 //
-// Every call names its cluster, sender, recipient and origin (metadata.go). A founding member that has never had a Raft entry also
-// marks its calls as "unbegun". The Guard refuses calls that contradict its own knowledge. This protects against mistakes, such as an
-// address that now belongs to another cluster. Only TLS authenticates: without client certificates a caller can claim to be any
-// member, as in etcd.
+// Every call names its cluster, sender and recipient (metadata.go). It also carries the origin, an ID of the cluster's initial log.
+// A founding member without any Raft entry marks its calls as "unbegun". The receiver's Guard refuses a call if these data contradict
+// what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
+// Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
 //
 // Invariants:
 //

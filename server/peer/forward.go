@@ -204,7 +204,7 @@ func (f *forwarder) failPending() {
 	f.queue = nil
 }
 
-// endIdle marks the stream as ended if no call is pending. It reports whether it did.
+// endIdle marks the stream as ended and returns true, unless a call is pending.
 func (f *forwarder) endIdle() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

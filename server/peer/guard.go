@@ -21,8 +21,8 @@ type GuardOptions struct {
 	// Removed reports whether a member was removed from the cluster. It is called concurrently, for every call and message. It must
 	// return false for an unknown member, which may have just been added.
 	Removed func(id uint64) bool
-	// Begun reports whether a member is known to have had Raft entries. It is called if that member claims to have had none (see
-	// NetworkOptions.Unbegun). If it returns true, the member has lost its data, and its call is refused with ErrBegun. Optional.
+	// Begun detects a member that has lost its data. It is called when a caller claims to have no Raft entries (NetworkOptions.Unbegun).
+	// It reports whether that caller is known to have had entries earlier. If so, the call is refused with ErrBegun. Optional.
 	Begun func(id uint64) bool
 	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter
@@ -31,7 +31,7 @@ type GuardOptions struct {
 }
 
 // Guard admits calls from members of the cluster. Other callers may only list the members. Every service on the peer port must use
-// its interceptors.
+// the Guard's interceptors.
 type Guard struct{ o GuardOptions }
 
 // NewGuard returns a Guard. It holds no resources.

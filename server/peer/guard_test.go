@@ -48,7 +48,7 @@ func TestCalls(t *testing.T) {
 	}
 	hashes, err := c.Hashes(t.Context(), &peerpb.HashesRequest{})
 	if err != nil || len(hashes.GetHashes()) != 1 || hashes.GetHashes()[0].GetHash() != 1<<63 {
-		t.Errorf("Hashes: %v, %v", hashes, err)
+		t.Errorf("Hashes = %v, %v; want the one hash of the fake service", hashes, err)
 	}
 	stream, err := c.Copy(t.Context(), &peerpb.CopyRequest{})
 	if err != nil {
@@ -88,14 +88,14 @@ func TestRefused(t *testing.T) {
 		for range 2 {
 			_, err := client(t, n).Hashes(t.Context(), &peerpb.HashesRequest{}, grpc.WaitForReady(true))
 			if !errors.Is(err, c.want) || status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), c.text) {
-				t.Errorf("unary: %v", err)
+				t.Errorf("unary call: got %v, want the Guard's refusal", err)
 			}
 			stream, err := client(t, n).Copy(t.Context(), &peerpb.CopyRequest{}, grpc.WaitForReady(true))
 			if err == nil {
 				_, err = stream.Recv()
 			}
 			if !errors.Is(err, c.want) {
-				t.Errorf("stream: %v", err)
+				t.Errorf("stream: got %v, want the Guard's refusal", err)
 			}
 		}
 		await(t, r.unreachable, "a report")
@@ -150,8 +150,8 @@ func TestOrigin(t *testing.T) {
 	}
 }
 
-// A caller is refused with ErrBegun only if it claims that it never had a Raft entry, and the peer knows that it had some.
-func TestUnbegun(t *testing.T) {
+// ErrBegun needs two conditions: the caller claims to have no Raft entries, and the receiver knows that the caller had entries earlier.
+func TestRefusesMemberThatLostData(t *testing.T) {
 	var unbegun, begun atomic.Bool
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Begun: func(id uint64) bool { return id == self && begun.Load() }}})
 	reported := make(chan uint64, 1<<16)

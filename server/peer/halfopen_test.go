@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// relay is a TCP proxy. After blackhole, its existing connections stay open but pass no data.
+// relay is a TCP proxy. After a call of relay.blackhole, the existing connections stay open but pass no data.
 type relay struct {
 	listener net.Listener
 	target   string

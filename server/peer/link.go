@@ -21,7 +21,8 @@ type common struct {
 	presence  *presence
 }
 
-// link is one connection to a member. Its stream carries Raft messages or, on the calls link, only pulses and peer URLs.
+// link is one of the three connections to a member. The streams of the "control" and "appends" links carry Raft messages.
+// The stream of the "calls" link carries only keep-alive messages and peer URLs.
 type link struct {
 	name         string // "control", "appends" or "calls"
 	onDisconnect func() // called when an accepted stream ends; optional
@@ -31,7 +32,7 @@ type link struct {
 	isControl   bool   // the control link probes the member for all three links
 	back        func() // called by the control link when the member answers again
 	onStreamEnd func() // called after a stream has ended
-	// The function "at" returns this member's URLs, to send when a stream opens or announce is called. Only the calls link has it.
+	// link.at returns this member's URLs. They are sent on each new stream and after link.announce. Only the "calls" link sets this field.
 	at            func() *peerpb.Whereabouts
 	announcements chan struct{}
 
@@ -83,7 +84,7 @@ func (l *link) run(ctx context.Context) {
 // errEnded means that the other member ended a stream without an error.
 var errEnded = errors.New("the member has ended the stream")
 
-// recordFailure records why a stream ended or failed to open. It also logs the reason, unless that is left to the control link.
+// recordFailure records and logs why a stream ended or failed to open. If the whole member is down, only the control link logs.
 func (l *link) recordFailure(err error) {
 	l.healthLog.streamDown(l.name)
 	if l.wasStable() {
@@ -103,15 +104,16 @@ func (l *link) recordFailure(err error) {
 // wasStable reports whether the last stream lasted long enough to count as working.
 func (l *link) wasStable() bool { return !l.since.IsZero() && time.Since(l.since) > lastBackoff }
 
-// tried records whether the control link could open a stream, and calls l.back if the member has returned. Other links do nothing.
+// tried records the result of an attempt to open a stream. It calls l.back if the member is reachable again.
+// It has an effect only on the control link.
 func (l *link) tried(err error) {
 	if l.isControl && l.presence.set(err) {
 		l.back()
 	}
 }
 
-// await waits before the next attempt to open a stream. With a working connection, it backs off exponentially. Otherwise it waits up
-// to a second for a connection. If there is still none, the next attempt fails at once with the current connection error.
+// await waits before the next attempt to open a stream. If the connection works, the pause grows exponentially. If it is broken,
+// await waits up to a second for gRPC to reconnect. Without a connection, the next attempt fails at once with the latest dial error.
 func (l *link) await(ctx context.Context) error {
 	if state := l.conn.GetState(); state == connectivity.TransientFailure {
 		// Wait for a state change, which means success: gRPC stays in TransientFailure until it has a connection.
@@ -137,13 +139,13 @@ func (l *link) stream(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	l.since = time.Time{}
-	// This waits while the connection is being made, and fails when it cannot be made.
+	// Messages blocks while gRPC connects. It fails if the attempt to connect fails.
 	s, err := peerpb.NewPeerClient(l.conn).Messages(ctx)
 	l.tried(err)
 	if err != nil {
 		return err
 	}
-	l.queue.accept() // link.run leaves the queue closed if the connection was not ready yet
+	l.queue.accept() // the queue may still refuse messages after an earlier failed attempt
 	began, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		if header, err := s.Header(); err == nil && len(header.Get(keyFrom)) > 0 {
@@ -213,8 +215,8 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 	}
 }
 
-// begun records that the member has accepted the stream. The returned channel fires when the stream counts as working, normally at once.
-// After an outage it fires one second later, because the new stream may also fail soon.
+// begun records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy.
+// Normally it fires at once. After an outage it waits one second, because the new stream may also fail soon.
 func (l *link) begun() <-chan time.Time {
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())

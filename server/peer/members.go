@@ -73,7 +73,7 @@ func (d Dialing) membersAt(ctx context.Context, text string, opts ...grpc.CallOp
 	return pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, opts...)
 }
 
-// AsksForPasswords reports whether a member can ask clients for passwords. Members of older versions cannot.
+// AsksForPasswords reports whether a member supports client authentication. Older versions of Keelson do not.
 func (n *Network) AsksForPasswords(ctx context.Context, id uint64) (bool, error) {
 	conn, err := n.Conn(id)
 	if err != nil {

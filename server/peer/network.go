@@ -33,18 +33,18 @@ type NetworkOptions struct {
 	Count func(id uint64) Counter
 	// Logger receives connection events. Optional.
 	Logger *slog.Logger
-	// Unreachable is called when messages to a member are lost. After a report, a connection reports no further loss until it has sent a
-	// message. Optional.
+	// Unreachable is called when messages to a member are lost. Each connection reports only the first loss after a successful send.
+	// Optional.
 	Unreachable func(id uint64)
-	// SnapshotLost is called when a MsgSnap was dropped, or its stream broke later. Raft would otherwise keep waiting. Optional.
+	// SnapshotLost is called when a MsgSnap was dropped or its stream broke, so that Raft stops waiting for the result. Optional.
 	SnapshotLost func(id uint64)
 	// Removed is called whenever another member refuses a call with ErrRemoved. Optional.
 	Removed func(by uint64)
 	// Unbegun reports whether this member is a founding member that has no Raft entry yet. Such a member is new, or has lost its data.
 	// Each outgoing call carries the result, and the receiver checks it with GuardOptions.Begun. Optional.
 	Unbegun func() bool
-	// Begun is a notification, not the opposite of Unbegun. It is called when another member refuses a call with ErrBegun. That member
-	// knows that this member once had Raft entries, so this member has lost its data. Optional.
+	// Begun is called when another member refuses a call with ErrBegun, which means that this member has lost its data.
+	// Despite its name, it is not the opposite of Unbegun. Optional.
 	Begun func(by uint64)
 	// DialTimeout bounds one attempt to connect to one address; 0 means 1.5 s.
 	DialTimeout time.Duration
@@ -60,7 +60,7 @@ type Network struct {
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	at      atomic.Pointer[peerpb.Whereabouts] // this member's URLs; nil until Located
+	at      atomic.Pointer[peerpb.Whereabouts] // this member's URLs; nil until Located is called
 
 	mu     sync.RWMutex
 	peers  map[uint64]*peer
@@ -112,8 +112,8 @@ func NewNetwork(o NetworkOptions) *Network {
 	return n
 }
 
-// SetPeers sets the other members and their URLs, without blocking. It closes the connections to removed members, which fails their
-// calls. A member listens on new URLs only after a restart, so its old connections are kept while any of them works.
+// SetPeers sets the other members and their URLs, without blocking. Connections to removed members are closed, and calls on them fail.
+// If a member's URLs have changed, its old connections stay until all are broken. The member uses the new URLs only after a restart.
 func (n *Network) SetPeers(urls map[uint64][]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -139,8 +139,8 @@ func (n *Network) SetPeers(urls map[uint64][]string) {
 	}
 }
 
-// Located announces this member's URLs to the other members. position is that of the log entry that set the URLs. The call is ignored
-// unless position is higher than in all earlier calls.
+// Located announces this member's URLs to the other members. The position identifies the log entry that set the URLs.
+// A call has an effect only if its position is the highest so far.
 func (n *Network) Located(urls []string, position int64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -311,7 +311,7 @@ func (n *Network) Retry(id uint64) {
 
 func (p *peer) retry() {
 	for _, l := range p.links() {
-		// Reset the backoff only in TransientFailure. Other states have none, and a reset there can race with gRPC's creation of transports.
+		// Only the state TransientFailure has a backoff. In other states, a reset could race with gRPC's creation of transports.
 		if l.conn.GetState() == connectivity.TransientFailure {
 			l.conn.ResetConnectBackoff()
 		}

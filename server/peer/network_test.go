@@ -61,7 +61,7 @@ func TestBeforeConnected(t *testing.T) {
 }
 
 // A new stream carries messages even if a failed attempt has closed the queue.
-func TestJustConnected(t *testing.T) {
+func TestNewStreamReopensQueue(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, _ := network(t, nil)
 	addresses, err := parseURLs([]string{m.url})
@@ -174,7 +174,7 @@ func TestReconnect(t *testing.T) {
 	}
 }
 
-// Raft is told of a snapshot that may not have arrived.
+// If the stream breaks after a snapshot was sent, the snapshot is reported as lost.
 func TestSnapshotOnBrokenStream(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, r := network(t, nil, m.url)
@@ -239,8 +239,8 @@ func TestMoveWhileReconnecting(t *testing.T) {
 	reach(t, n, b, 3)
 }
 
-// After a member's URL changes, the old URL is used until that member stops. Unchanged members keep their connections. Removed members
-// lose theirs.
+// If a member's URL changes, the old URL is used until that member stops. SetPeers keeps the connections to unchanged members,
+// and closes the connections to removed members.
 func TestSetPeers(t *testing.T) {
 	a, b := start(t, memberOptions{}), start(t, memberOptions{})
 	third := start(t, memberOptions{GuardOptions: GuardOptions{Self: 0xd}})

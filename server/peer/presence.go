@@ -33,7 +33,7 @@ func (p *presence) set(err error) (back bool) {
 	return back
 }
 
-// invalidate is called when the control connection breaks. presence.wait then blocks until presence.set records the next attempt.
+// invalidate marks the member's state as unknown after the control connection breaks. Dials then wait for the next call of presence.set.
 func (p *presence) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -49,8 +49,8 @@ func (p *presence) answers() bool {
 	return p.decided && p.away == nil
 }
 
-// wait returns nil if the member may be dialed, or else the reason why it is unreachable. It blocks only during the first attempt to
-// connect or reconnect. So calls to a member that is down fail at once.
+// wait returns nil if the member may be dialed, or else the reason why the member is unreachable. It blocks only during the control
+// link's first attempt to connect or reconnect. After that attempt, calls to a member that is down fail at once.
 func (p *presence) wait(ctx context.Context) error {
 	p.mu.Lock()
 	known := p.known

@@ -61,7 +61,7 @@ func TestOutageReasonsAreLogged(t *testing.T) {
 	}
 }
 
-// If a member ends one stream at its first message, the failure is logged even though the other streams work.
+// A failing stream is logged even if the other streams to the same member work.
 func TestFailingStreamIsLogged(t *testing.T) {
 	t.Parallel()
 	for stream, message := range map[string]*raftpb.Message{"control": heartbeat(1), "appends": appendOf(1, 1)} {
@@ -86,7 +86,7 @@ func TestFailingStreamIsLogged(t *testing.T) {
 	}
 }
 
-// Only one connection dials a member that is down. The other two connect once it answers, and its return is logged.
+// Only the control link dials a member that is down. Once the member answers, the other two links connect and the recovery is logged.
 func TestOnlyControlLinkProbes(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

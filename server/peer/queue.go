@@ -23,7 +23,7 @@ type queue struct {
 	mu           sync.Mutex
 	messages     []sized
 	bytes        int
-	refuses      bool // no stream is open or being opened
+	refuses      bool // push drops all messages, because no stream is open or being opened
 	lossReported bool // a loss was reported, and nothing was sent since
 	hasSnapshot  bool // a MsgSnap was queued since the stream last broke
 }

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// reports runs the callbacks of a Network on one goroutine. Equal pending reports are merged.
+// reports runs the callbacks of a Network on one goroutine. If the same event is queued several times, its callback runs once.
 type reports struct {
 	o    *NetworkOptions
 	wake chan struct{}

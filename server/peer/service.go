@@ -19,13 +19,13 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// Service handles the calls of other members. Its methods are called concurrently, and From returns the calling member. Errors are
-// sent to the caller, so they should be gRPC status errors.
+// Service handles the calls of other members. Its methods are called concurrently. They can get the caller's ID with From(ctx).
+// Errors are sent to the caller, so they should be gRPC status errors.
 type Service interface {
-	// Deliver takes ownership of one Raft message. Calls are sequential for each of a member's two Raft connections. Blocking delays
-	// all later messages, including heartbeats. An error ends the stream, so return nil if Raft merely ignores the message.
+	// Deliver takes ownership of one Raft message. The messages of a connection are delivered one at a time, so blocking delays
+	// later messages, including heartbeats. An error ends the stream. Return nil if Raft merely ignores the message.
 	Deliver(ctx context.Context, m *raftpb.Message) error
-	// Copy sends the rows of the database, as of some time after the call began. send blocks while the receiver is slow.
+	// Copy sends the rows of the database, from a state no older than the call. The send function blocks while the receiver is slow.
 	Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) error
 	// Renew renews a lease on the leader. It returns the TTL and the renewal's position in the log.
 	Renew(ctx context.Context, lease int64) (ttl, position int64, err error)
@@ -39,7 +39,8 @@ type Service interface {
 
 // Locator is an optional interface of a Service. It receives the peer URLs that members announce.
 type Locator interface {
-	// Located receives the caller's URLs, and the log position that set them. The URLs are valid but untested. It must not block.
+	// Located receives the caller's URLs and the log position that set them. It must not block.
+	// The URLs are well-formed, but may be unreachable.
 	Located(ctx context.Context, urls []string, position int64)
 }
 
@@ -55,10 +56,11 @@ const (
 	connWindow   = 16 << 20
 	// bufferSize is how much one system call reads or writes at most.
 	bufferSize = 32 << 10
-	// The server sends a pulse every pulseTime. The client closes a connection that is silent for maxSilence.
+	// The server sends a keep-alive message every pulseTime. The client closes a connection that is silent for maxSilence.
 	pulseTime  = time.Second
 	maxSilence = 5 * time.Second
-	// The server detects a dead client by gRPC's pings, because clients send no pulses. pingTime is gRPC's minimum interval for clients.
+	// pingTime and pingTimeout configure gRPC's pings, which let the server detect a dead client.
+	// pingTime is the shortest interval that gRPC allows for clients.
 	pingTime    = 10 * time.Second
 	pingTimeout = 5 * time.Second
 )
@@ -127,7 +129,7 @@ func (s *server) Messages(stream messages) error {
 
 type messages = grpc.BidiStreamingServer[peerpb.Message, peerpb.Pulse]
 
-// pulse shows the caller that the connection is alive, even while Deliver blocks. Pulses are tiny, so Send does not block.
+// pulse sends keep-alive messages to the caller, even while Deliver blocks. The messages are tiny, so Send does not block.
 func pulse(stream messages, done <-chan struct{}) {
 	ticker := time.NewTicker(pulseTime)
 	defer ticker.Stop()

@@ -22,7 +22,7 @@ type Counter interface {
 	// SendFailed counts dropped outgoing Raft messages. ReceiveFailed counts a rejected incoming one.
 	SendFailed(messages int)
 	ReceiveFailed()
-	// Disconnected is called when the connection that Network.Conn returns breaks.
+	// Disconnected is called when the "calls" connection breaks (see Network.Conn).
 	Disconnected()
 	// RoundTrip records the duration of a probe.
 	RoundTrip(took time.Duration)
@@ -62,7 +62,7 @@ func counted(conn net.Conn, of Counter) net.Conn {
 	return c
 }
 
-// Credentials wraps a server's credentials to count each connection's bytes. A Guard attributes them to the calling member.
+// Credentials wraps a server's credentials to count each connection's bytes. A Guard assigns the counts to the calling member.
 func Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
 	return counting{c}
 }
@@ -119,7 +119,7 @@ const (
 	probeTimeout = 10 * time.Second
 )
 
-// probe measures round trips on the control connection until ctx ends. It sends an empty Hashes request, which needs no work.
+// probe measures round trips on the control connection until ctx ends. It uses an empty Hashes request, which is cheap to answer.
 func probe(ctx context.Context, conn *grpc.ClientConn, of Counter) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
