@@ -33,13 +33,16 @@ var ErrNotAlone = errors.New("the data directory belongs to one of several membe
 // ErrBehind means that etcd's database lacks entries of its write-ahead log, because etcd was killed or did not stop cleanly.
 var ErrBehind = errors.New("the etcd's write-ahead log has more than its database: start etcd on it again and stop it with SIGTERM")
 
-// Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from etcdutl snapshot
-// restore (of one or several members), or from a single etcd that was stopped. Adopt does nothing without such data, or with
-// --datastore. It works inside the data directory, which may be a mount, and never changes or removes etcd's files.
+// Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from a stopped single etcd,
+// or from "etcdutl snapshot restore" with any number of members. Adopt does nothing if there are no etcd data, or if --datastore is set.
+// It never changes or removes etcd's files. It stays inside the data directory, which may be a mount. The steps are:
 //
-// Adopt writes and verifies the new data in "adopting", renames etcd's directory to AdoptedFrom, and moves the new data into place.
-// After a kill before the first rename, the next call starts over. After that rename, the new data are complete and are never
-// removed. If only AdoptedFrom exists, Adopt fails, because the server would start with an empty store.
+//  1. Write and verify the new data in the subdirectory "adopting".
+//  2. Rename etcd's directory to AdoptedFrom.
+//  3. Move the new data into place.
+//
+// If the process is killed before step 2, the next call starts over. After step 2, the new data are complete and are never removed.
+// If only AdoptedFrom exists, Adopt fails, because the server would start with an empty store.
 func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error {
 	if opts.Datastore != "" {
 		return nil
@@ -88,7 +91,8 @@ func exist(paths ...string) ([]bool, error) {
 	return there, nil
 }
 
-// parts says which of these exist: Keelson's database, etcd's database, "member", AdoptedFrom, the converted data.
+// parts records which paths exist in the data directory. In field order: Keelson's database, etcd's database,
+// the directory "member", the directory AdoptedFrom, and the converted data in the work directory.
 type parts struct{ own, etcd, member, aside, made bool }
 
 func (a *adoption) look() (p parts, err error) {
@@ -110,7 +114,7 @@ func (a *adoption) run(ctx context.Context) error {
 		_ = removeHeld(a.work.DataDir)
 		return err
 	}
-	var from io.Closer // etcd's database, locked until it is renamed, so that no etcd starts on it
+	var from io.Closer // holds the lock on etcd's database until the rename, so that etcd cannot start meanwhile
 	switch {
 	case p.etcd && p.aside:
 		err = fmt.Errorf("%s exists from an earlier conversion: move it away", a.path(AdoptedFrom))
@@ -139,7 +143,7 @@ func (a *adoption) run(ctx context.Context) error {
 	return nil
 }
 
-// removeIf removes dir if it is empty, or with its contents if all is true. Pass true only while etcd's files are still in place.
+// removeIf removes dir if it is empty. With all=true it also removes the contents, which is safe only while etcd's files are in place.
 func removeIf(all bool, dir string) error {
 	if all {
 		if err := os.RemoveAll(dir); err != nil {

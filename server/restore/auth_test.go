@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// A snapshot has no key for auth tokens. Only the leader can create that key, so a member must be able to start without it.
+// A snapshot lacks the key that signs auth tokens, and only a leader can create that key. Restored members must start without the key.
 func TestClusterRestoredWithAuthentication(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)

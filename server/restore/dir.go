@@ -21,8 +21,8 @@ import (
 // name. The directories may exist if they are empty, and may be mounts or symlinks. The data move into place only when they are
 // synced and verified. Existing files are never touched.
 //
-// Dir works in a subdirectory "restoring" of each directory. If a killed restore leaves that subdirectory behind, no server starts
-// there until the next call of Dir removes it.
+// Dir works in a subdirectory "restoring" of each directory. A killed restore may leave that subdirectory behind, and a server then
+// refuses to start. The next call of Dir removes the subdirectory.
 func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Summary, error) {
 	if err := opts.VerifyBootstrap(ctx); err != nil {
 		return Summary{}, err
@@ -31,7 +31,7 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 	if err != nil {
 		return Summary{}, err
 	}
-	// Give a single server with default flags a random cluster ID, so that its backups are not confused with the original store's.
+	// With default flags, the restored server would get the original's cluster ID. Use a random ID, to keep their backups apart.
 	if len(founders.Members) == 1 && opts.HasDefaultClusterID() {
 		founders.ClusterID = rand.Uint64()
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// options returns the options of member name, in a cluster with others.
+// options returns the options of the named member. The remaining arguments name the other members of its cluster.
 func options(t *testing.T, dir, name string, others ...string) *config.Options {
 	t.Helper()
 	o := config.Default()
@@ -53,7 +53,7 @@ func TestDir(t *testing.T) {
 		}
 		ix := serve(t, log).Index()
 		if clustered, err := raft.Clustered(server.RaftDir(*o)); !clustered || err != nil || len(ix.Members()) != 3 || ix.Rev != f.Meta().Revision {
-			t.Errorf("of a cluster: %v, %v, %d members, revision %d", clustered, err, len(ix.Members()), ix.Rev)
+			t.Errorf("Clustered = %v, %v with %d members at revision %d; want true, 3 members and the file's revision", clustered, err, len(ix.Members()), ix.Rev)
 		}
 		t.Cleanup(func() { log.Close() })
 		if got := tree(t, base); bytes.Contains(got, []byte(server.Restoring)) {
@@ -93,12 +93,12 @@ func TestDirAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if clustered, err := raft.Clustered(server.RaftDir(*o)); clustered || err != nil {
-		t.Errorf("of a cluster: %v, %v", clustered, err)
+		t.Errorf("Clustered = %v, %v; want false, nil", clustered, err)
 	}
 }
 
 // Two restores of one snapshot with default flags get different cluster IDs.
-func TestDirIndistinct(t *testing.T) {
+func TestDirRandomizesDefaultClusterID(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	clusters := map[uint64]bool{}
 	for range 2 {
@@ -126,12 +126,12 @@ func TestDirIndistinct(t *testing.T) {
 		}
 	}
 	if len(clusters) != 2 {
-		t.Errorf("the clusters are %v", clusters)
+		t.Errorf("got cluster IDs %v, want two different IDs", clusters)
 	}
 }
 
 // A failed or killed restore leaves no store, and does not block the next restore.
-func TestDirBrokenOff(t *testing.T) {
+func TestDirInterrupted(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
 	o := options(t, filepath.Join(base, "data"), "a", "b")
@@ -171,8 +171,8 @@ func TestDirBrokenOff(t *testing.T) {
 	}
 }
 
-// A restore locks both directories. A refused restore removes nothing.
-func TestDirHeld(t *testing.T) {
+// A restore locks the data directory and the WAL directory. A second restore is refused and removes nothing.
+func TestDirRefusesConcurrentRestore(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
 	first, second, third := options(t, filepath.Join(base, "1"), "a", "b"), options(t, filepath.Join(base, "2"), "a", "b"), options(t, filepath.Join(base, "1"), "a", "b")
@@ -245,7 +245,7 @@ func TestDirPlaces(t *testing.T) {
 		}
 		for path, info := range there {
 			if now, err := os.Lstat(path); err != nil || !os.SameFile(info, now) {
-				t.Errorf("%s: %s is another one, %v", name, path, err)
+				t.Errorf("%s: %s was replaced (error %v)", name, path, err)
 			}
 		}
 		if got := tree(t, base); bytes.Contains(got, []byte(server.Restoring)) {
@@ -286,7 +286,8 @@ func TestDirRefused(t *testing.T) {
 	}
 }
 
-// A restore is killed between moving the Raft log and moving the data. The next restore removes that Raft log, but no other.
+// A restore is killed after moving the Raft log, but before moving the data. The next restore must remove that Raft log.
+// It must keep an unrelated directory at the same path.
 func TestDirKilledWhilePlaced(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
@@ -328,7 +329,7 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err == nil || !strings.Contains(err.Error(), "wal-dir") {
-		t.Errorf("a directory of somebody else's: %v", err)
+		t.Errorf("unrelated Raft directory: got %v, want an error about wal-dir", err)
 	}
 	if _, err := os.Stat(filepath.Join(placed, "other")); err != nil {
 		t.Error(err)

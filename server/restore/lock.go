@@ -14,9 +14,9 @@ import (
 // ErrBusy says that another process restores to the same place.
 var ErrBusy = errors.New("another restore to it is running")
 
-// lockSuffix is appended to a directory's name to get the name of its lock file. Locking the directory itself would not work on NFS:
-// Linux shares a lock between hosts only for a file open for writing (and never with the mount options nolock and local_lock). The
-// file is outside the directory, because NFS keeps a removed open file under another name. That would prevent removing the directory.
+// lockSuffix turns a directory's path into the path of its lock file. The lock is a file beside the directory because of NFS:
+//   - Other hosts see a lock only on a file that is open for writing. (With the mount options nolock or local_lock, they never do.)
+//   - NFS keeps a removed file under another name while it is open. A lock file inside would block removing the directory.
 const lockSuffix = ".lock"
 
 // hold creates dir if needed, and locks it until release is called or the process ends. The lock survives renaming the parent.
@@ -24,7 +24,7 @@ func hold(dir string) (release func(), err error) { return holdBy(dir, flock) }
 
 func flock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
-// holdBy is hold with a given lock function, which must return EWOULDBLOCK if the file is already locked.
+// holdBy implements hold, with a replaceable lock function. That function must return EWOULDBLOCK if the file is already locked.
 func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 	for {
 		if err := makeParent(dir); err != nil {

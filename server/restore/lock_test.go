@@ -32,7 +32,7 @@ func TestHoldOverNFS(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := holdBy(dir, nfs); !errors.Is(err, ErrBusy) {
-		t.Fatalf("a second one: %v", err)
+		t.Fatalf("second lock: got %v, want ErrBusy", err)
 	}
 	if in, err := os.ReadDir(dir); err != nil || len(in) != 0 {
 		t.Errorf("got %v, %v, want an empty directory", in, err)
@@ -44,7 +44,7 @@ func TestHoldOverNFS(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := holdBy(dir, nfs); !errors.Is(err, ErrBusy) {
-		t.Errorf("a second one after it was emptied: %v", err)
+		t.Errorf("second lock after emptying the directory: got %v, want ErrBusy", err)
 	}
 	if err := removeHeld(dir); err != nil {
 		t.Errorf("removeHeld: %v", err)
@@ -60,7 +60,7 @@ func TestHoldOverNFS(t *testing.T) {
 	again()
 }
 
-// hold retries if the previous holder removed the lock file meanwhile.
+// hold retries if the lock file is removed between opening and locking it.
 func TestHoldRemoved(t *testing.T) {
 	for _, gone := range []error{nil, syscall.ESTALE} { // nil: removed on this host; ESTALE: removed on another NFS host
 		dir := filepath.Join(t.TempDir(), "restoring")
@@ -80,7 +80,7 @@ func TestHoldRemoved(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := hold(dir); !errors.Is(err, ErrBusy) {
-			t.Errorf("%v: a second one: %v", gone, err)
+			t.Errorf("case %v: second lock: got %v, want ErrBusy", gone, err)
 		}
 		release()
 	}

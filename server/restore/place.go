@@ -44,8 +44,8 @@ func lockDestDir(dir string) (*destDir, error) {
 // leave removes the work directory if it is empty.
 func (p *destDir) leave() { _ = removeHeld(p.work("")) }
 
-// release unlocks, and then removes p.dir if the restore created it and it is empty. Unlocking must come first: NFS keeps the removed
-// lock file in the directory while that file is open.
+// release unlocks p.dir. If the restore created p.dir and left it empty, release also removes it.
+// Unlocking must come first, because NFS keeps the removed lock file in the directory while that file is open.
 func (p *destDir) release() {
 	p.free()
 	if p.made {
@@ -79,7 +79,7 @@ func newTarget(opts *config.Options) (t target, err error) {
 	return t, err
 }
 
-// Vacant returns an error unless the directories for Dir are empty. It ignores files left by a killed restore.
+// Vacant returns an error unless the data directory and the WAL directory are empty. It ignores files left by a killed restore.
 func Vacant(opts *config.Options) error {
 	t, err := newTarget(opts)
 	if err != nil {
@@ -195,7 +195,7 @@ const (
 	placedWAL = "placed-wal"
 )
 
-// hasOrphanedWAL reports whether the Raft log in wal comes from a restore that ended before it moved the data into place.
+// hasOrphanedWAL reports whether an interrupted restore moved its Raft log into the WAL directory, but did not move its data.
 func hasOrphanedWAL(data, wal string) bool {
 	note, err := os.ReadFile(filepath.Join(data, server.Restoring, placedWAL))
 	if err != nil {
@@ -282,7 +282,7 @@ func (s *destination) release() {
 	s.data.release()
 }
 
-// identify returns an ID that distinguishes a directory from others with its name, and survives a rename.
+// identify returns an ID for a directory. The ID survives a rename, but changes if another directory takes the same path.
 func identify(info fs.FileInfo) string {
 	s := info.Sys().(*syscall.Stat_t)
 	return fmt.Sprintf("%d %d %d", s.Dev, s.Ino, info.ModTime().UnixNano())

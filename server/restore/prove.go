@@ -66,7 +66,7 @@ type prover struct {
 
 	bump     []drivers.Entry // the entries for Options.Bump, which are not in the file
 	raised   int64           // the position of bump[0], once it is known
-	unbumped *mvcc.Index     // index of the log without bump
+	unbumped *mvcc.Index     // index of the log without the entries for Options.Bump
 	last     *mvcc.Index     // index of the whole log
 	summary  Summary
 }
@@ -84,7 +84,7 @@ func (p *prover) scan(values bool, fn func([]drivers.Entry) error) error {
 	return p.log.Scan(p.ctx, drivers.ScanOptions{Values: values}, fn)
 }
 
-// bumps reports whether e is one of p.bump. These entries are consecutive in the log.
+// bumps reports whether e was added for Options.Bump. Such entries are consecutive in the log.
 func (p *prover) bumps(e *drivers.Entry) bool {
 	if p.raised == 0 && len(p.bump) > 0 && same(e, &p.bump[0]) {
 		p.raised = e.Position

@@ -120,7 +120,7 @@ func TestProveDiffers(t *testing.T) {
 }
 
 // Prove refuses a log that was made from another file, has other members, or lacks a position.
-func TestProveOther(t *testing.T) {
+func TestProveRefusesMismatchedLog(t *testing.T) {
 	s := filled(t)
 	f := snapshotOf(t, s)
 	entries, id := entriesOf(t, f, Options{Members: members(1)})
@@ -134,7 +134,7 @@ func TestProveOther(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Prove(t.Context(), log, f, Options{Members: members(1)}); !errors.Is(err, ErrDiffers) {
-		t.Errorf("with a hole: %v", err)
+		t.Errorf("log with a missing position: got %v, want ErrDiffers", err)
 	}
 	do(t, s, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: 3, Alarm: pb.AlarmType_NOSPACE})
 	for _, r := range []any{
@@ -149,13 +149,13 @@ func TestProveOther(t *testing.T) {
 }
 
 // Prove detects a missing entry by comparing the log with the file, even if the batch IDs were computed without that entry.
-func TestProveMeaning(t *testing.T) {
+func TestProveDetectsMissingEntryWithValidBatchIDs(t *testing.T) {
 	s := filled(t)
 	f := snapshotOf(t, s)
 	entries, _ := entriesOf(t, f, Options{Bump: 10})
 	for i := range entries {
 		if entries[i].Kind == mvcc.KindBarrier {
-			continue // a barrier has no content, so only the batch IDs cover it
+			continue // skip barriers: they have no content, so only the batch IDs reveal a missing barrier
 		}
 		altered := slices.Delete(slices.Clone(entries), i, i+1)
 		log := memory.NewStore().Open()

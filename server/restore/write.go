@@ -69,7 +69,7 @@ func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (d
 // writer appends entries in batches.
 type writer struct {
 	ctx   context.Context
-	log   drivers.Log // if nil, nothing is written, and only the field end is computed
+	log   drivers.Log // nil for a dry run, which only computes writer.end
 	o     Options
 	end   drivers.End
 	batch []drivers.Entry
@@ -125,7 +125,7 @@ func (w *writer) id() (id drivers.BatchID) {
 	return id
 }
 
-// members records the founders of the new cluster.
+// members appends the entries for the initial members of the new cluster.
 func (w *writer) members() error {
 	if w.o.Members == nil {
 		return nil

@@ -114,7 +114,7 @@ func filled(t *testing.T) *sqllog.Store {
 	return s
 }
 
-// without returns m without the fields that a restore drops or replaces.
+// without returns a copy of m. It clears the fields that a restore drops or replaces.
 func without(m *etcdfile.Meta) etcdfile.Meta {
 	c := *m
 	c.Members, c.Removed, c.ConfState, c.Index, c.Term = nil, nil, nil, 0, 0
@@ -158,7 +158,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// Bump raises the revision and compacts there, without changing keys. A later snapshot keeps that revision.
+// Bump raises the revision and compacts at the new revision, without changing keys. A later snapshot keeps that revision.
 func TestBump(t *testing.T) {
 	first := snapshotOf(t, filled(t))
 	rev := first.Meta().Revision
