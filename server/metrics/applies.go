@@ -83,7 +83,7 @@ func newApplies() applies {
 	return a
 }
 
-// Applied records the time to evaluate and publish a batch. Each request counts with the full time, since it waits for the batch.
+// Applied records the time to evaluate and publish a batch. Every request waits for the whole batch, so each is recorded with that time.
 func (m *Metrics) Applied(requests []any, results []mvcc.Result, took time.Duration) {
 	for i, r := range requests {
 		o := m.applies[operation(r)]

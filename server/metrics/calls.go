@@ -70,7 +70,7 @@ func writes() []string {
 	}
 }
 
-// reads returns the read-only methods that ask the log for its last position, to be sure that their data are current.
+// reads returns the methods that do linearizable reads.
 func reads() []string {
 	return []string{
 		pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName,

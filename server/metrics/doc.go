@@ -1,8 +1,8 @@
 // Package metrics exports a server's metrics under etcd's names, so etcd's dashboards and alerts work.
 // testdata/etcd.txt lists every etcd metric, with a reason for each omitted one.
 //
-// A call is counted on the member that the client contacted. If the call is forwarded, the leader does not count it again.
-// The leader counts only its effects, such as a learner promotion.
+// A call is counted on the member that the client contacted. For a forwarded call, the leader counts only the effects,
+// such as a learner promotion.
 //
 // # Cost
 //

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// listed is a line of testdata/etcd.txt, which lists etcd's metrics.
+// listed is one etcd metric from testdata/etcd.txt.
 type listed struct{ name, kind, here string }
 
 func etcdsMetrics(t *testing.T) []listed {

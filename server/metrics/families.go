@@ -162,7 +162,7 @@ func (m *Metrics) storage(f *set, s Sources) {
 	f.counter("etcd_debugging_mvcc_events_total", "Total number of events sent by this member: put on streams, whether or not they were read.", func() float64 { return float64(s.Hub().Events) })
 }
 
-// succeeded counts the calls of methods that were answered without an error.
+// succeeded returns a function that counts the successful calls of the given methods.
 func (m *Metrics) succeeded(methods ...string) func() float64 {
 	return func() (n float64) {
 		for _, name := range methods {

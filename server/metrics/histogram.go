@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// histogram has buckets whose bounds double, like etcd's. An observation costs a bit count and two atomic additions.
+// histogram has exponential buckets, as in etcd: each bound is twice the previous one. Recording a value takes two atomic additions.
 type histogram struct {
 	first  int64   // the upper bound of the first bucket
-	unit   float64 // values are divided by it when shown
+	unit   float64 // divisor that converts a recorded value to the exported unit
 	counts []atomic.Uint64
 	sum    atomic.Int64
 }

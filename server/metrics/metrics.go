@@ -105,8 +105,8 @@ func (m *Metrics) Published(events []*mvcc.Event) {
 // Remaining returns the time that a lease had left before a commit, and whether the lease existed.
 type Remaining func(id int64) (time.Duration, bool)
 
-// LeasesChanged counts the leases that a commit granted or revoked. It skips leases in ids that were only checkpointed.
-// ix is the index after the commit. LeasesChanged must be called before the lessor, which tracks lease times, is updated.
+// LeasesChanged counts the leases that a commit granted or revoked. Lease checkpoints are not counted. ix is the index after the commit.
+// Call LeasesChanged before updating the lessor (the tracker of lease times), so that the Remaining function sees the old state.
 func (m *Metrics) LeasesChanged(ix *mvcc.Index, ids []int64, before Remaining) {
 	for _, id := range ids {
 		left, known := before(id)

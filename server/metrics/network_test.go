@@ -53,7 +53,7 @@ func TestPeers(t *testing.T) {
 	f.expect(1, "etcd_network_known_peers", "Local", "abc", "Remote", "abc")
 	f.expect(1, "etcd_network_known_peers", "Local", "abc", "Remote", "def")
 
-	f.members = []uint64{self} // the other one is removed
+	f.members = []uint64{self} // remove the other member
 	f.expect(0, "etcd_network_known_peers", "Local", "abc", "Remote", "def")
 	f.expect(10, "etcd_network_peer_sent_bytes_total", "To", "def")
 	if kinds := gathered(t, f.registry); kinds["etcd_network_active_peers"] != "" {

@@ -41,7 +41,7 @@ func (p *Peer) Disconnected() { p.disconnected.Add(1) }
 // RoundTrip records a round-trip time to the member.
 func (p *Peer) RoundTrip(took time.Duration) { p.trips.observe(int64(took)) }
 
-// Sending and Receiving record the start of a database transfer. The caller must call ended when the transfer is over.
+// Sending and Receiving record the start of a database transfer. Call the returned function when the transfer is over.
 func (p *Peer) Sending() (ended func(error))   { return p.out.begin() }
 func (p *Peer) Receiving() (ended func(error)) { return p.in.begin() }
 

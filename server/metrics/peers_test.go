@@ -89,8 +89,8 @@ func rare() map[string]bool {
 	return names
 }
 
-// TestEtcdSaysSo compares names, labels and buckets with a real etcd cluster that has lost one of three members.
-func TestEtcdSaysSo(t *testing.T) {
+// TestMetricsMatchEtcd compares names, labels and buckets with a real etcd cluster that has lost one of three members.
+func TestMetricsMatchEtcd(t *testing.T) {
 	urls := startEtcds(t)
 	has := map[string]*shape{}
 	deadline := time.Now().Add(time.Minute)
