@@ -46,7 +46,7 @@ func OpenDir(path string) (*Dir, error) {
 	return d, d.ready()
 }
 
-// ready creates the directory and checks that it is writable. It does nothing for a Dir from NewReadDir.
+// ready creates the directory and checks that it is writable. It does nothing if d was made by NewReadDir.
 func (d *Dir) ready() error {
 	if !d.puts {
 		return nil
@@ -84,7 +84,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
 		}
 	}()
-	// Ignore the error. On a file system without locks, Sweep cannot lock the file either, so it keeps the file and reports that.
+	// Ignore the error, because some file systems have no locks. The file is safe there too: Sweep removes only files that it can lock.
 	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
 	n, err := io.Copy(f, &contextReader{ctx, r})
 	if err != nil {
@@ -192,7 +192,7 @@ func removeProbe(path string) error {
 // tryLock locks a file. It fails with EWOULDBLOCK if another process holds the lock.
 func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
-// removeUnlocked removes a file unless it is locked. It opens the file for writing, which exclusive locks on NFS require.
+// removeUnlocked removes a file unless it is locked. It opens the file for writing, because NFS requires that for an exclusive lock.
 func removeUnlocked(path string, lock func(*os.File) error) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -204,8 +204,8 @@ func TestNewWriteDir(t *testing.T) {
 	}
 }
 
-// TestDirSweepUnlocked checks that a file stays if locking fails. The file must be open for writing, as NFS requires.
-func TestDirSweepUnlocked(t *testing.T) {
+// TestDirSweepLockFails checks that a file stays if locking fails. The file must be open for writing, as NFS requires.
+func TestDirSweepLockFails(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "other"+partSuffix)
 	write(t, path)
 	for _, c := range []struct{ lock, want error }{{syscall.ENOLCK, syscall.ENOLCK}, {syscall.EWOULDBLOCK, nil}} {

@@ -1,13 +1,13 @@
 // Package backup stores backups on a schedule or on demand. They go to a target: a directory or an S3-compatible bucket.
 // A backup is an etcd database file, as returned by Maintenance.Snapshot.
 //
-// The package sees a snapshot as bytes with a size and a revision. It must not know logs, etcd's API or members.
+// The package sees a snapshot as bytes with a size and a revision. It must not know about logs, etcd's API or members.
 // The caller provides the snapshots and decides which server is the leader. Only the leader makes backups.
 //
 // # Invariants
 //
 //  1. A backup gets its name only when it is complete and durable. Even kill -9 leaves no file that looks like a backup.
-//  2. A backup is valid only after it was read back and verified. If that is interrupted, the backup stays and is verified later.
+//  2. A backup is valid only after it was read back and verified. An interrupted verification is repeated later.
 //  3. Old backups are removed only after the new backup is verified.
 //     The new backup, other clusters' backups and files that are not backups are never removed.
 //  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
@@ -17,7 +17,7 @@
 // # Time
 //
 // Schedules follow the wall clock, which may jump. So a [Runner] sleeps in short intervals and reads the clock after each.
-// A backup dated more than an hour in the future is ignored for scheduling, and is retained.
+// A backup dated more than an hour in the future is not removed, and does not affect the schedule.
 //
 // # Concurrency
 //

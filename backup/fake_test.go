@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// fake is a Target in memory. Its optional hooks can fail or block the method of the same name.
+// fake is a Target in memory. A test can set the hooks put, open, list and remove to make the matching method fail or block.
 type fake struct {
 	mu    sync.Mutex
 	files map[string][]byte
@@ -104,7 +104,7 @@ func (f *fake) has() []string {
 	return slices.Sorted(maps.Keys(f.files))
 }
 
-// with adds one backup of the cluster for each timestamp in times.
+// The method with adds a backup of the cluster for each given time.
 func (f *fake) with(cluster uint64, times ...string) *fake {
 	if f.files == nil {
 		f.files = map[string][]byte{}

@@ -14,7 +14,7 @@ import (
 // Scheme is the prefix of an object's URL: s3://bucket/key.
 const Scheme = "s3://"
 
-// Fetch returns a local path for the backup that the argument from names. A file path is returned unchanged.
+// Fetch makes a backup available as a local file. The argument "from" is a file path or a URL. A path is returned unchanged.
 // An s3://bucket/key URL is downloaded into dir (default: TMPDIR), and cleanup removes the download.
 // o.Bucket and o.Prefix are ignored. Fetch fails if the S3 server hangs.
 // It checks only the size: the caller must verify the SHA-256 at the end of the snapshot.

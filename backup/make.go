@@ -20,11 +20,11 @@ type Snapshot struct {
 	Size, Revision int64
 }
 
-// Keep is the retention policy. A backup is retained if either rule selects it. The zero value retains all.
+// Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.
 type Keep struct {
 	// Count retains this many of the newest backups. 0 disables the rule.
 	Count int
-	// For retains backups up to this age. 0 disables the rule.
+	// For is an age limit: backups up to this age are retained. 0 disables the rule.
 	For time.Duration
 }
 
@@ -46,7 +46,7 @@ type Maker struct {
 	Keep    Keep
 	// Now returns the wall clock time.
 	Now func() time.Time
-	// Altered lists the names of corrupt backups. They do not count towards Keep, and are removed unless Keep is zero.
+	// Altered lists the names of corrupt backups. If Keep is set, Make removes them and does not count them towards Keep.Count.
 	Altered []string
 	// Progress, if set, is called after each read and each removal.
 	Progress func()
@@ -69,8 +69,9 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	return made, nil
 }
 
-// discard removes a corrupt or unreadable backup, so that it is not mistaken for the newest good one. If the verification was only
-// cancelled, the backup stays: it is complete, and another server may have verified it by now (invariant 2 in doc.go).
+// discard removes a corrupt or unreadable backup, so that it is not mistaken for the newest good one.
+// It keeps a backup whose verification was cancelled. That backup is complete, and another server may have verified it by now
+// (invariant 2 in doc.go).
 func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	if ctx.Err() != nil && !errors.Is(why, ErrAltered) {
 		return nil
@@ -150,9 +151,9 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	return nil
 }
 
-// surplus returns the backups to remove after the new backup b, including the corrupt ones named in altered.
-// own lists this cluster's backups, newest first. The result strange is the number of backups with a higher revision than b
-// or a time in the future. Such backups cannot be predecessors of b, so they stay and do not count towards k.Count.
+// surplus selects the old and corrupt backups to remove after the new backup b. "own" lists this cluster's backups, newest first.
+// A backup with a higher revision than b, or with a future time, cannot be a predecessor of b. Such backups stay, and do not count
+// towards k.Count. The second result is their number.
 func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, strange int) {
 	kept := 1 // b is always retained
 	for _, old := range own {
@@ -171,7 +172,7 @@ func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, s
 	return out, strange
 }
 
-// cause replaces a non-nil err by the cause of ctx, if ctx has ended.
+// cause makes a failure name the reason for a cancellation. If ctx has ended, it replaces a non-nil err by context.Cause(ctx).
 func cause(ctx context.Context, err error) error {
 	if ctx.Err() != nil && err != nil {
 		return context.Cause(ctx)

@@ -131,8 +131,8 @@ func TestKeep(t *testing.T) {
 	}
 }
 
-// TestKeepNotAltered checks that retention removes a corrupt backup and does not count it.
-func TestKeepNotAltered(t *testing.T) {
+// TestKeepRemovesCorrupt checks that retention removes a corrupt backup and does not count it.
+func TestKeepRemovesCorrupt(t *testing.T) {
 	olds := []string{"2026-11-23T02:00:00Z", "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z"}
 	for _, c := range []struct {
 		keep    Keep
@@ -163,9 +163,9 @@ func TestKeepNotAltered(t *testing.T) {
 	}
 }
 
-// TestOfAnotherStore checks that retention keeps backups with a higher revision than the new backup.
+// TestKeepsHigherRevisions checks that retention keeps backups with a higher revision than the new backup.
 // They may come from another cluster or from before a data loss.
-func TestOfAnotherStore(t *testing.T) {
+func TestKeepsHigherRevisions(t *testing.T) {
 	f := (&fake{}).with(7, "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z")
 	before := f.has()
 	m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1, For: time.Hour}, Now: fixed("2026-11-26T02:00:00Z")}

@@ -52,10 +52,10 @@ type Places struct {
 }
 
 // Room checks that there is free space for a snapshot of this size and for its backup.
-// If either is on a disk with live data, that disk also needs a margin for the server's own writes.
+// If one of these files goes to a disk with live data, that disk also needs a margin for the server's own writes.
 func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
 
-// marginAtLeast is the minimum margin. Even with little data, a busy server's write-ahead log and Raft log grow during a backup.
+// marginAtLeast is the margin for small stores. They need it because a busy server's write-ahead log and Raft log grow during a backup.
 const marginAtLeast = 256 << 20
 
 // margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size.

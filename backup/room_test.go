@@ -94,8 +94,8 @@ func TestPlaces(t *testing.T) {
 	}
 }
 
-// TestUnit checks that Frsize is used, with Bsize as the fallback.
-func TestUnit(t *testing.T) {
+// TestStatfsBlockSize checks that the block size is Statfs_t.Frsize, or Bsize if Frsize is 0.
+func TestStatfsBlockSize(t *testing.T) {
 	for _, c := range []struct{ fragment, block, want int64 }{{4096, 1 << 20, 4096}, {0, 512, 512}} {
 		if got := unit(&unix.Statfs_t{Frsize: c.fragment, Bsize: c.block}); got != c.want {
 			t.Errorf("%+v: got unit %d", c, got)

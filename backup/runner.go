@@ -24,11 +24,11 @@ type Options struct {
 	// Leads reports whether this server is the leader, which makes the backups.
 	Leads  func() bool
 	Logger *slog.Logger
-	// Ready, if set, returns an error if a backup cannot start. It may access the target.
+	// Ready, if set, is called before the snapshot is taken. An error makes the attempt fail. Ready may access the target.
 	Ready func(context.Context) error
 	// Revision, if set, returns the store's current revision. Backups with a higher revision are ignored.
 	Revision func() int64
-	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. If nil, all backups are trusted.
+	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. By default, backups are trusted.
 	Vouch func(io.Reader) error
 	// Now returns the wall clock time. The default is time.Now.
 	Now func() time.Time
@@ -40,13 +40,12 @@ type Options struct {
 type Runner struct {
 	o        Options
 	slot     chan struct{} // holds a token while an operation on the target runs
-	watchdog *watchdog     // watches that operation
+	watchdog *watchdog     // detects that the running operation hangs
 
-	// Only Run's goroutine uses these fields. The slice have lists this cluster's backups, newest first.
-	// known is true if that list was refreshed since this server became the leader. fails counts consecutive failures.
-	known bool
-	have  []Backup
-	fails int
+	// Only Run's goroutine uses the next four fields.
+	known bool     // the target was listed since this server became the leader
+	have  []Backup // this cluster's backups, newest first
+	fails int      // number of consecutive failures
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
 	verified map[string]bool
 
@@ -66,7 +65,7 @@ const (
 )
 
 var (
-	// errNotLeading cancels an operation when the leadership changes.
+	// errNotLeading means that an operation was cancelled because the leader changed.
 	errNotLeading = errors.New("another server makes the backups now")
 	// errBusy means that a cancelled operation is still running.
 	errBusy = fmt.Errorf("%w: the previous operation has not ended", ErrStalled)
@@ -98,7 +97,7 @@ func (r *Runner) Run(ctx context.Context) error {
 }
 
 // probe logs whether this server can use the target, so that a follower's problem shows before it becomes the leader.
-// On the leader probe does nothing, because r.step lists the target anyway.
+// It does nothing on the leader, because r.step lists the target anyway.
 func (r *Runner) probe(ctx context.Context) {
 	if r.o.Leads() {
 		return
@@ -304,8 +303,8 @@ func (r *Runner) callAsLeader(ctx context.Context, do func(context.Context) erro
 	return r.callWhile(ctx, r.o.Leads, do)
 }
 
-// callWhile runs do() in a goroutine and waits for it. It cancels do() if ctx ends, if holds() returns false or if the target hangs.
-// After cancelling, it waits only for the grace period. If do() is still running then, later calls return errBusy until it ends.
+// callWhile runs the operation do() in a goroutine and waits for it. It cancels the operation if ctx ends, holds() returns false
+// or the target hangs. It then waits at most for the grace period. While a cancelled operation still runs, new calls return errBusy.
 func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(context.Context) error) error {
 	select {
 	case r.slot <- struct{}{}:

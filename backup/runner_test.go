@@ -104,7 +104,7 @@ func TestMissedBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T01:00:00Z").with(8, "1999-12-31T23:00:00Z"), nil)
 		synctest.Wait()
-		b.expect(t, "31 01:00", "01 00:00", "31 23:00") // those of cluster 8 come last
+		b.expect(t, "31 01:00", "01 00:00", "31 23:00") // the last time is that of cluster 8's backup
 		b.stop()
 
 		b = run(t, (&fake{}).with(7, "1999-12-31T02:00:01Z"), nil)
@@ -119,8 +119,8 @@ func TestMissedBackup(t *testing.T) {
 	})
 }
 
-// TestAnotherHasMadeIt checks that a server skips a backup that another server has already made.
-func TestAnotherHasMadeIt(t *testing.T) {
+// TestSkipsBackupMadeByAnotherServer checks that a server skips a backup that another server has already made.
+func TestSkipsBackupMadeByAnotherServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), nil)
 		after(2*time.Hour - time.Second)
@@ -136,7 +136,7 @@ func TestAnotherHasMadeIt(t *testing.T) {
 	})
 }
 
-// TestInvalidBackupIsIgnored checks that a backup does not count if it is corrupt or has a higher revision than the store.
+// TestInvalidBackupIsIgnored checks that the schedule ignores a backup that is corrupt or ahead of the store's revision.
 func TestInvalidBackupIsIgnored(t *testing.T) {
 	for name, c := range map[string]struct {
 		set  func(*Options)
@@ -159,9 +159,9 @@ func TestInvalidBackupIsIgnored(t *testing.T) {
 	}
 }
 
-// TestVouchLater checks that the Runner retries the verification of a backup that it cannot read.
+// TestVerificationIsRetried checks that the Runner retries the verification of a backup that it cannot read.
 // Until the read succeeds, the Runner must not report that backup as good, and must not make a new one.
-func TestVouchLater(t *testing.T) {
+func TestVerificationIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var away atomic.Bool
 		away.Store(true)
@@ -233,7 +233,7 @@ func TestLeaderChangeDuringVerify(t *testing.T) {
 				return nil
 			}
 			<-ctx.Done()
-			<-counted // the old leader returns late
+			<-counted // block the old leader until the new leader has verified the backup
 			return ctx.Err()
 		}
 		trust := func(o *Options) {
@@ -262,8 +262,8 @@ func TestLeaderChangeDuringVerify(t *testing.T) {
 	})
 }
 
-// TestSweptFirst checks that incomplete files are removed before the free space is checked.
-func TestSweptFirst(t *testing.T) {
+// TestSweepBeforeSpaceCheck checks that incomplete files are removed before the free space is checked.
+func TestSweepBeforeSpaceCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := t.TempDir()
 		left := filepath.Join(path, Backup{Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 1}.Name()+".1"+partSuffix)
@@ -296,7 +296,7 @@ func TestOtherClusters(t *testing.T) {
 		}
 		after(time.Hour)
 		if got := collected(t, b.Runner); logged("") != 0 || got["keelson_backup_others"] != 0 {
-			t.Errorf("there are none, %v\n%s", got, log.String())
+			t.Errorf("want no backups of other clusters; got metrics %v, log:\n%s", got, log.String())
 		}
 		target.mu.Lock()
 		target.with(8, "1999-12-31T02:00:00Z", "1999-12-30T02:00:00Z").with(9, "1999-12-31T02:00:00Z")
@@ -435,8 +435,8 @@ func (s trickling) Put(ctx context.Context, b Backup, r io.Reader) error {
 
 func zeros(n int64) io.Reader { return bytes.NewReader(make([]byte, n)) }
 
-// TestTrickling checks that a slow transfer is aborted only below minRate.
-func TestTrickling(t *testing.T) {
+// TestSlowTransfer checks that a transfer slower than minRate is aborted, and that a transfer at minRate succeeds.
+func TestSlowTransfer(t *testing.T) {
 	for _, c := range []struct {
 		bytes     int64 // bytes that the target reads every ten seconds
 		successes uint64
@@ -568,7 +568,7 @@ func TestMissingDir(t *testing.T) {
 	})
 }
 
-// TestFollowerLogs checks that a follower logs once whether it could make backups, even if the target hangs.
+// TestFollowerLogs checks that a follower logs exactly one line about its access to the target. This holds even if the target hangs.
 func TestFollowerLogs(t *testing.T) {
 	for name, list := range map[string]func(context.Context) error{
 		"fails": func(context.Context) error { return errors.New("nothing is there") }, "hangs": hangs, "is well": nil,
@@ -634,7 +634,7 @@ func TestFollowerMetrics(t *testing.T) {
 		b.follows.Store(true)
 		got := collected(t, b.Runner)
 		if v, ok := got["keelson_backup_last_result"]; ok {
-			t.Errorf("the result is %v", v)
+			t.Errorf("a follower exports the last result %v, want no value", v)
 		}
 		if v := got["keelson_backup_attempts_total success"]; v != 1 {
 			t.Errorf("got %v successes, want 1", v)

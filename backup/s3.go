@@ -58,7 +58,8 @@ type S3 struct {
 
 // OpenS3 checks the options and reads the files that they name. It sends no request.
 //
-// S3 servers differ in the bucket names they allow, so only minio's basic rule applies: 3 to 63 letters, digits or ".-_:".
+// The bucket name must have 3 to 63 letters, digits or characters from ".-_:". This is minio's basic rule. OpenS3 is no stricter,
+// because S3 servers differ in the names that they allow.
 func OpenS3(o S3Options) (*S3, error) {
 	if o.Getenv == nil {
 		o.Getenv = os.Getenv
@@ -83,7 +84,7 @@ func OpenS3(o S3Options) (*S3, error) {
 // String implements Target.
 func (s *S3) String() string { return "s3://" + s.o.Bucket + "/" + s.o.Prefix }
 
-// with creates a client and passes it to the function do. It adds the target's name to errors.
+// The method with runs the callback on a new client. It adds the target's name to errors.
 func (s *S3) with(do func(*minio.Client) error) error {
 	c, err := s.client()
 	if err == nil {
@@ -113,7 +114,7 @@ func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 }
 
 // takesMD5 reports whether uploads carry Content-MD5. Object Lock requires a checksum, and older S3 servers accept only MD5.
-// There are two exceptions. Google needs no checksum, and for Google minio would buffer the whole backup to compute one.
+// There are two exceptions. For Google, minio would buffer the whole backup to compute a checksum that Google does not need.
 // Amazon's directory buckets support neither Object Lock nor this header.
 func (s *S3) takesMD5() bool {
 	return !s3utils.IsGoogleEndpoint(*s.endpoint) && !s3utils.IsS3ExpressBucket(s.o.Bucket)

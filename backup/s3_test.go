@@ -39,8 +39,8 @@ func bucketOf(t *testing.T, s *s3.Server, set func(*S3Options)) *S3 {
 	return b
 }
 
-// TestS3Silent checks that the Runner aborts an upload that is never answered.
-func TestS3Silent(t *testing.T) {
+// TestS3UnansweredUpload checks that the Runner aborts an upload that is never answered.
+func TestS3UnansweredUpload(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
 			io.WriteString(w, `<ListBucketResult></ListBucketResult>`)

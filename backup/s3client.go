@@ -19,10 +19,9 @@ import (
 	"github.com/keelson-io/keelson/internal/pemfile"
 )
 
-// amazon is the default endpoint.
 const amazon = "https://s3.amazonaws.com"
 
-// amazonDomains has one domain per AWS partition. They cover regional, dualstack, FIPS and VPC endpoints.
+// amazonDomains has one domain per AWS partition (group of regions). The domains cover regional, dualstack, FIPS and VPC endpoints.
 var amazonDomains = []string{"amazonaws.com", "amazonaws.com.cn", "amazonaws.eu", "c2s.ic.gov", "sc2s.sgov.gov"}
 
 // isAmazon reports whether an endpoint belongs to Amazon. The EC2 instance's IAM role is used only for such endpoints.
@@ -49,7 +48,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 	return &url.URL{Scheme: u.Scheme, Host: strings.ToLower(u.Host)}, nil
 }
 
-// trust caches a transport until the content of the CA file changes.
+// The type trust caches an HTTP transport. The transport is rebuilt when the content of the CA file changes.
 type trust struct {
 	file   string // the CA file; if empty, only the system's CAs are trusted
 	secure bool

@@ -23,7 +23,7 @@ func (a answers) RoundTrip(r *http.Request) (*http.Response, error) {
 	}, nil
 }
 
-// through routes all requests of s to the fake transport a.
+// through makes s send all requests to the given fake transport.
 func through(s *S3, a answers) *S3 {
 	s.transport = func() (http.RoundTripper, error) { return a, nil }
 	return s
@@ -65,7 +65,7 @@ func TestS3Role(t *testing.T) {
 		}
 	}
 	if _, err := OpenS3(S3Options{Bucket: "backups", Getenv: env("AWS_EC2_METADATA_DISABLED=true")}); !errors.Is(err, ErrNoCredentials) {
-		t.Errorf("where the metadata are not to be asked: %v", err)
+		t.Errorf("with AWS_EC2_METADATA_DISABLED: got %v, want ErrNoCredentials", err)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestS3MetadataEndpoint(t *testing.T) {
 	}
 }
 
-// TestS3Names checks that a bucket name goes into the path unchanged if it is not valid in a host name.
+// TestS3Names checks bucket names that are not valid in a host name. They must appear unchanged in the URL's path.
 func TestS3Names(t *testing.T) {
 	for _, c := range []struct{ endpoint, bucket, url string }{
 		{"https://storage.googleapis.com", "my_backups", "https://storage.googleapis.com/my_backups/"},
@@ -144,8 +144,8 @@ func TestS3MD5(t *testing.T) {
 	}
 }
 
-// TestS3Absent checks that Remove treats Google's NoSuchKey as success.
-func TestS3Absent(t *testing.T) {
+// TestS3RemoveMissing checks that Remove treats Google's NoSuchKey as success.
+func TestS3RemoveMissing(t *testing.T) {
 	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://storage.googleapis.com", Region: "us-east-1", Getenv: env(s3.Environ()...)})
 	if err != nil {
 		t.Fatal(err)
@@ -156,8 +156,8 @@ func TestS3Absent(t *testing.T) {
 	}
 }
 
-// TestS3SweepNothing checks that Sweep succeeds if the S3 server does not implement the listing of incomplete uploads.
-func TestS3SweepNothing(t *testing.T) {
+// TestS3SweepUnsupported checks that Sweep succeeds if the S3 server does not implement the listing of incomplete uploads.
+func TestS3SweepUnsupported(t *testing.T) {
 	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://store.example", Region: "here", Getenv: env(s3.Environ()...)})
 	if err != nil {
 		t.Fatal(err)

@@ -9,8 +9,8 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// TestMakeRefused checks that one failed removal does not prevent the others. A locked backup is not an error.
-func TestMakeRefused(t *testing.T) {
+// TestOneRemovalFails checks that one failed removal does not prevent the others. A locked backup is not an error.
+func TestOneRemovalFails(t *testing.T) {
 	denied := errors.New("denied")
 	for _, why := range []error{ErrLocked, denied} {
 		f := (&fake{}).with(7, "2026-11-23T02:00:00Z", "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z")

@@ -61,7 +61,7 @@ func ParseSchedule(text string) (Schedule, error) {
 
 var errNever = errors.New("no date matches it")
 
-// Next returns the next due time after t. If daylight saving skips that time, Next subtracts the skipped interval: 2:30 becomes 1:30.
+// Next returns the next due time after t. If daylight saving skips that time, the backup runs earlier: 2:30 becomes 1:30.
 // If daylight saving repeats an hour, a backup may run twice.
 func (s Schedule) Next(t time.Time) time.Time {
 	if s.zone == nil {
@@ -69,7 +69,7 @@ func (s Schedule) Next(t time.Time) time.Time {
 	}
 	t = t.Round(0).In(s.zone)
 	next := s.spec.Next(t)
-	// Package cron omits a run whose time daylight saving skips. To find such a run, evaluate the schedule again in UTC.
+	// If daylight saving skips the time of a run, package cron omits the run. To find such a run, evaluate the schedule again in UTC.
 	wall := wallClock(t)
 	for range 2 {
 		if wall = s.spec.Next(wall); wall.IsZero() {

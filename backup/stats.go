@@ -10,7 +10,7 @@ import (
 type Stats struct {
 	// Last is the latest good backup, made by this server or found in the target. Its Time is zero if there is none.
 	Last Backup
-	// Took is the duration of that backup, or 0 if another process made it.
+	// Took is how long the latest good backup took, or 0 if another process made it.
 	Took time.Duration
 	// Tried is the time of this server's last backup attempt, successful or not. It is zero before the first attempt.
 	Tried time.Time

@@ -29,7 +29,7 @@ import (
 // versity starts a real S3 server with a bucket.
 func versity(t *testing.T) *s3.Server { return versityWith(t, s3.Options{}) }
 
-// versityWith is versity with options. It overrides o.Binary and o.Dir.
+// versityWith starts an S3 server (versitygw) with a bucket. It overrides o.Binary and o.Dir.
 func versityWith(t *testing.T, o s3.Options) *s3.Server {
 	t.Helper()
 	binary, err := filepath.Abs("../.build/bin/versitygw")
@@ -330,11 +330,11 @@ func TestS3Authority(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := store(2); err == nil || !strings.Contains(err.Error(), "x509") {
-		t.Errorf("by an authority that it does not know: %v", err)
+		t.Errorf("unknown CA: got %v, want an x509 error", err)
 	}
 	write(trusted, second[:len(second)/2])
 	if err := store(2); err == nil || !strings.Contains(err.Error(), "cut off") {
-		t.Errorf("with half a file: %v", err)
+		t.Errorf("truncated CA file: got %v, want an error that says so", err)
 	}
 	write(trusted, second)
 	if err := store(2); err != nil {
@@ -349,7 +349,7 @@ func TestS3Authority(t *testing.T) {
 		t.Fatal(err)
 	}
 	if another, err := target.transport(); err != nil || one != another {
-		t.Errorf("a file that has not changed costs new connections: %v", err)
+		t.Errorf("want the cached transport for an unchanged CA file; error: %v", err)
 	}
 }
 

@@ -23,8 +23,8 @@ const (
 type watchdog struct {
 	stall time.Duration
 	began time.Time
-	at    atomic.Int64 // time of the last progress, relative to began
-	until atomic.Int64 // deadline, relative to began
+	at    atomic.Int64 // time of the last progress, in nanoseconds since the watchdog was created
+	until atomic.Int64 // deadline, in nanoseconds since the watchdog was created
 }
 
 func newWatchdog(stall time.Duration) *watchdog {
@@ -42,7 +42,7 @@ func (p *watchdog) start() {
 // beat records progress.
 func (p *watchdog) beat() { p.at.Store(int64(time.Since(p.began))) }
 
-// suspend turns off stall detection until the next beat, for work that does not involve the target.
+// suspend turns off stall detection until p.beat is called. Use it before work that does not involve the target.
 func (p *watchdog) suspend() { p.at.Store(math.MaxInt64) }
 
 // expect sets the deadline for a transfer of size bytes.
@@ -63,7 +63,7 @@ func (p *watchdog) err() error {
 	return nil
 }
 
-// watched runs the function do with a new watchdog. It cancels the function's context if the work hangs or is too slow.
+// watched runs the callback with a new watchdog. It cancels the callback's context if the work hangs or is too slow.
 func watched(ctx context.Context, stall time.Duration, do func(context.Context, *watchdog) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -85,8 +85,8 @@ func watched(ctx context.Context, stall time.Duration, do func(context.Context, 
 	return cause(ctx, do(ctx, p))
 }
 
-// MakeWatched calls Sweep and Make. It aborts them if they make no progress for the duration stall (0 means DefaultStall).
-// m.Progress is not called.
+// MakeWatched calls Sweep and Make, and aborts them if they hang. It does not call m.Progress.
+// The argument stall is the longest allowed time without progress. 0 means DefaultStall.
 func (m *Maker) MakeWatched(ctx context.Context, s *Snapshot, stall time.Duration) (made *Made, err error) {
 	err = watched(ctx, cmp.Or(stall, DefaultStall), func(ctx context.Context, p *watchdog) (err error) {
 		w := *m
