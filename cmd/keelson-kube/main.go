@@ -66,7 +66,7 @@ func read(in io.Reader) ([]byte, error) {
 	return value, nil
 }
 
-// decoder knows the types of client-go. Kubernetes stores other types, such as custom resources, as JSON.
+// decoder decodes the types of client-go. Other types, such as custom resources, need no decoder: Kubernetes stores them as JSON.
 type decoder struct {
 	scheme *runtime.Scheme
 	decode runtime.Decoder

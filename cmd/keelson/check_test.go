@@ -106,7 +106,7 @@ func TestCheckBounded(t *testing.T) {
 	o := run(t, nil, "check", "--data-dir", store(t, entries...))
 	lines := strings.Split(strings.TrimSpace(o.stdout), "\n")
 	if o.code != 1 || len(lines) != maxShown+2 || lines[maxShown] != "... and 5 more" {
-		t.Errorf("%d, %d lines, then %q", o.code, len(lines), lines[len(lines)-2:])
+		t.Errorf("got exit code %d and %d lines, ending in %q; want code 1 and 5 findings left out", o.code, len(lines), lines[len(lines)-2:])
 	}
 }
 

@@ -31,7 +31,7 @@ const (
 	// decodeTimeout limits the time for one value. The largest values take less than a second.
 	decodeTimeout = 30 * time.Second
 	exitTimeout   = 2 * time.Second
-	// maxCrashes is the number of crashes in a row that disables the helper. A single crash may be due to one bad value.
+	// After maxCrashes crashes in a row, the helper is disabled. One crash is not enough, because a single bad value may cause it.
 	maxCrashes = 3
 )
 
@@ -44,7 +44,7 @@ func newDecoder() *decoder {
 	}
 	path, err := exec.LookPath(decoderName)
 	if err != nil {
-		path = "" // err may also be exec.ErrDot: a program in the current directory is not trusted
+		path = "" // also for exec.ErrDot, because a program in the current directory is not trusted
 	}
 	return &decoder{path: path, timeout: decodeTimeout}
 }

@@ -38,7 +38,7 @@ func (p *program) flags(usage string) *flags {
 // own defines flags that have no environment variables. Its parameters are:
 //   - syntax: the flags' names, as in "-n, --name VALUE".
 //   - text: their description in the help. An empty text hides the flags.
-//   - to: one pointer per name, to a variable that holds the default. Any further names share the last pointer.
+//   - to: pointers to the flags' variables, which hold the defaults. If there are more names, the extra names share the last pointer.
 func (f *flags) own(syntax, text string, to ...any) { f.define(nil, syntax, text, to) }
 
 // client defines flags as f.own does, and also reads their values from etcdctl's environment variables.
@@ -105,7 +105,7 @@ func (f *flags) read(name string, variables []string) {
 	}
 }
 
-// environError reports invalid environment variables, except those that an argument overrides.
+// environError returns an error for invalid environment variables. It ignores a variable whose flag is on the command line.
 func (f *flags) environError() error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(f.environ)) {

@@ -257,7 +257,7 @@ func (c *historyCommand) print(text string) error {
 	return err
 }
 
-// buffer stores text until flush prints it. With --limit N it keeps only the last N texts. Without a limit it prints text at once.
+// buffer implements --limit N for --diff. It keeps the last N texts for c.flush to print. Without a limit it prints text at once.
 func (c *historyCommand) buffer(text string) error {
 	if c.limit == 0 {
 		return c.print(text)
@@ -284,7 +284,7 @@ type changeJSON struct {
 	CreateRevision int64           `json:"create_revision,omitempty"`
 	Lease          int64           `json:"lease,omitempty"`
 	Value          []byte          `json:"value_base64,omitempty"`
-	Object         json.RawMessage `json:"object,omitempty"` // replaces Value if the value is an object
+	Object         json.RawMessage `json:"object,omitempty"` // set instead of Value for a JSON or Kubernetes object
 	ValueGone      bool            `json:"value_gone,omitempty"`
 	User           string          `json:"user,omitempty"`
 }

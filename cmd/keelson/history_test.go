@@ -73,7 +73,7 @@ func lines(text string) []string {
 	return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 }
 
-// applyDiff applies a unified diff to before.
+// applyDiff applies a unified diff to a text and returns the result.
 func applyDiff(t *testing.T, before, difference string) string {
 	t.Helper()
 	var out []string
@@ -150,7 +150,7 @@ func TestInNamespace(t *testing.T) {
 	}
 }
 
-// TestShow checks that binary values are safe to print, and that protobuf objects show their names without keelson-kube.
+// TestShow checks that binary values are safe to print. A protobuf object's name must be shown even if keelson-kube is missing.
 func TestShow(t *testing.T) {
 	bytes := func(number protowire.Number, value []byte) []byte {
 		return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), value)
@@ -247,7 +247,7 @@ func TestControlsEscaped(t *testing.T) {
 	}
 	d := new(decoder)
 	object := `{"s":"` + bad + `"}`
-	for _, value := range []string{object, bad, "{\"s\":\"a\u202eb\"}"} { // YAML forbids DEL, so the first value is shown in hex
+	for _, value := range []string{object, bad, "{\"s\":\"a\u202eb\"}"} { // the first is shown in hex: YAML forbids U+007F
 		if got := d.show(t.Context(), []byte(value)); got == "" || strings.ContainsFunc(got, isControl) {
 			t.Errorf("%q is shown as %q", value, got)
 		}
@@ -284,12 +284,12 @@ func TestJSONObject(t *testing.T) {
 	for _, gone := range []bool{false, true} {
 		var out bytes.Buffer
 		if err := writeJSON(&out, c.asJSON(t.Context(), &historypb.Change{Key: []byte("k"), Version: 1, ValueGone: gone})); err != nil || strings.Contains(out.String(), `"value_gone":true`) != gone {
-			t.Errorf("gone %v: %s, %v", gone, out.String(), err)
+			t.Errorf("want value_gone %v; got output %s, error %v", gone, out.String(), err)
 		}
 	}
 }
 
-func TestUndoUsage(t *testing.T) {
+func TestHistoryAndRewindUsage(t *testing.T) {
 	for _, args := range []string{
 		"history", "history a b", "history a -w xml", "history a --limit=-1", "history a --diff -w json", "history a --since never", "history a --exclude=",
 		"rewind", "rewind --prefix a", "rewind --to 5", "rewind --prefix a --to 5 b", "rewind --prefix= --to 5 --exact", "rewind --prefix a --to 5 --force",

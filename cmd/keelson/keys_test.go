@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// serveKeys runs a server for a test, and returns its endpoint once it serves.
+// serveKeys starts a server for a test, waits until it is ready, and returns its endpoint.
 func serveKeys(t *testing.T) (endpoint string) {
 	t.Helper()
 	endpoint, stop := serveDir(t, t.TempDir())
@@ -19,7 +19,7 @@ func serveKeys(t *testing.T) (endpoint string) {
 	return endpoint
 }
 
-// serveDir runs a server on a data directory until end is called.
+// serveDir starts a server on a data directory. The returned function stops the server.
 func serveDir(t *testing.T, dir string) (endpoint string, end func()) {
 	t.Helper()
 	client, peer := "http://"+ports.Address(t), "http://"+ports.Address(t)

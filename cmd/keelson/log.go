@@ -107,7 +107,7 @@ func logFile(name string, opts config.Options) (io.WriteCloser, error) {
 	if err != nil || !opts.EnableLogRotation {
 		return f, err
 	}
-	// lumberjack opens the file itself, at the first write. The open above only detects errors early.
+	// The rotation library, lumberjack, opens the file itself at the first write. The file was opened above only to detect errors early.
 	if err := f.Close(); err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// logger returns a logger with the default options, modified by set. The caller must close it.
+// logger returns a logger and a close function, which the caller must call. The callback modifies the default options.
 func logger(t *testing.T, sinks logSinks, set func(*config.Options)) (*slog.Logger, func() error) {
 	t.Helper()
 	opts := config.Default()
@@ -71,7 +71,7 @@ func TestLogRotation(t *testing.T) {
 	}
 	files, err := filepath.Glob(filepath.Join(dir, "log*"))
 	if err != nil || len(files) != 2 {
-		t.Fatalf("%v, %v; want two", files, err)
+		t.Fatalf("got log files %v, error %v; want two files", files, err)
 	}
 	last, err := os.ReadFile(path)
 	if err != nil || !bytes.Contains(last, []byte("bbb")) || bytes.Contains(last, []byte("aaa")) {
@@ -85,7 +85,7 @@ func TestLogFileRefused(t *testing.T) {
 		opts := config.Default()
 		opts.LogOutputs, opts.EnableLogRotation = []string{path}, rotate
 		if _, _, err := newLogger(opts, logSinks{}); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("rotated %v: error %v", rotate, err)
+			t.Errorf("rotation %v: got %v, want fs.ErrNotExist", rotate, err)
 		}
 	}
 }
@@ -137,7 +137,7 @@ func TestJournalMissing(t *testing.T) {
 	opts.LogOutputs = []string{config.LogOutputJournal}
 	_, _, err := newLogger(opts, logSinks{journal: filepath.Join(t.TempDir(), "none")})
 	if err == nil || !strings.Contains(err.Error(), "there is no systemd journal") {
-		t.Errorf("error %v", err)
+		t.Errorf("got %v, want an error about the missing journal", err)
 	}
 }
 

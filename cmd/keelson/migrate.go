@@ -180,7 +180,7 @@ func (c *migrateCommand) resolveCredentials() (err error) {
 }
 
 // withPassword returns NAME:PASSWORD for user, which has the form NAME or NAME:PASSWORD.
-// A missing password is read from file. If no file is given, the parameter password is used.
+// If user has no password, it is read from file. If no file is given either, the last argument is used.
 func withPassword(user, file, password string) (string, error) {
 	name, inline, hasInline := strings.Cut(user, ":")
 	switch {

@@ -34,7 +34,7 @@ func TestMigrate(t *testing.T) {
 	}
 	o = run(t, nil, "migrate", "--from", snapshot, "--to", "kine+sqlite:"+state)
 	if o.code != 1 || !strings.Contains(o.stderr, "the table kine exists already") {
-		t.Errorf("over what is there: %+v", o)
+		t.Errorf("existing target: got %+v, want a refusal", o)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestMigrateUsers(t *testing.T) {
 		refused             string
 	}{
 		{environ: exported, args: both, from: "ann:secret"},
-		{environ: exported, args: in, from: "ann"}, // the user is not needed, because the source is a directory
+		{environ: exported, args: in, from: "ann"}, // no password is added, because the source is a directory
 		{environ: []string{"ETCDCTL_USER=ann:secret"}, args: both, from: "ann:secret"},
 		{environ: []string{"ETCDCTL_USER=ann"}, args: both, refused: "user ann has no password"},
 		{environ: []string{"ETCDCTL_USER=ann"}, args: both, more: []string{"--from-password-file", x}, from: "ann:x:1"},

@@ -14,8 +14,7 @@ func printableText(text string) bool {
 	return utf8.ValidString(text) && !strings.ContainsFunc(text, isControl)
 }
 
-// isControl reports whether r is a control character, a text direction mark or a Unicode line separator. Newline and tab do not
-// count.
+// isControl reports whether r is a text direction mark, a Unicode line separator, or a control character other than newline and tab.
 func isControl(r rune) bool {
 	switch {
 	case r < ' ':
@@ -50,7 +49,7 @@ func printable(name string) string {
 	return fmt.Sprintf("%q", name)
 }
 
-// binaryKey returns the value for the JSON field key_base64: key if it is not printable, and nil otherwise.
+// binaryKey returns the value for the JSON field key_base64. It returns nil for a printable key.
 // The field exists because a JSON string cannot hold arbitrary bytes.
 func binaryKey(key []byte) []byte {
 	if printableText(string(key)) {

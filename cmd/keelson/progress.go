@@ -14,7 +14,7 @@ type progressLine struct {
 	shown bool
 }
 
-// progressEvery is the time between updates. A shorter operation shows no progress.
+// progressEvery is the time between updates. An operation that ends before the first update shows no progress.
 const progressEvery = time.Second
 
 func newProgressLine(w io.Writer) *progressLine {
@@ -56,8 +56,8 @@ func (l *progressLine) clear() {
 	}
 }
 
-// meter returns a function that shows the progress, rate and remaining time of a step. unit formats an amount.
-// The clock restarts when the step's name changes. total is 0 if it is unknown.
+// meter returns a function that shows the progress, rate and remaining time of a step. Amounts are formatted by unit().
+// Pass that function a total of 0 if the total is unknown. A new step name restarts the time measurement.
 func (l *progressLine) meter(unit func(int64) string) func(step string, done, total int64) {
 	m := meter{unit: unit}
 	return func(step string, done, total int64) {

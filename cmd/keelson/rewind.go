@@ -253,7 +253,7 @@ func (c *rewindCommand) listLeases(ctx context.Context, conn *grpc.ClientConn) e
 	return nil
 }
 
-// findLeases looks up whether the leases of keys exist, unless listLeases has loaded all leases.
+// findLeases asks the server whether each key's earlier lease still exists. It does nothing if listLeases has loaded all leases.
 func (c *rewindCommand) findLeases(ctx context.Context, conn *grpc.ClientConn, keys []*historypb.Rewound) error {
 	if c.listed {
 		return nil
@@ -402,8 +402,8 @@ func (c *rewindCommand) chunk(from int) (n int) {
 	return n
 }
 
-// txn builds the transaction for steps. If a key has changed since the plan was made, the transaction only reads the keys. --force
-// skips that check.
+// txn builds the transaction for steps. If a key has changed since the plan was made, the transaction writes nothing.
+// It reads the keys instead, so that the conflict can be reported. With --force it always writes.
 func (c *rewindCommand) txn(steps []*rewindStep) *pb.TxnRequest {
 	txn := new(pb.TxnRequest)
 	for _, s := range steps {

@@ -129,12 +129,12 @@ func TestRewindNamesItsRevision(t *testing.T) {
 	s.txns = 0
 	s.mu.Unlock()
 	if got := run(t, nil, "rewind", "--prefix=/a/", "--to=5m", "--apply", endpoint); got.code != 2 || !strings.Contains(got.stderr, "its last line names the revision") || s.txns > 0 {
-		t.Errorf("how long ago with --apply: %+v, %d transactions", got, s.txns)
+		t.Errorf("--to=5m --apply: got %+v and %d transactions, want a usage error and no transaction", got, s.txns)
 	}
 }
 
-// TestRewindConflictOfBytes checks that a conflict reports the exact bytes of a binary key.
-func TestRewindConflictOfBytes(t *testing.T) {
+// TestRewindConflictOnBinaryKey checks that a conflict reports the exact bytes of a binary key.
+func TestRewindConflictOnBinaryKey(t *testing.T) {
 	s := &rewindServer{refused: 1, keys: []*historypb.Rewound{changedKey("/a/\xff\x01", 0)}}
 	got := run(t, nil, "rewind", "--prefix=/a/", "--to=309", "--apply", "--json", s.serve(t))
 	conflicts := 0
@@ -148,7 +148,7 @@ func TestRewindConflictOfBytes(t *testing.T) {
 		}
 		if j.What == "conflict" {
 			if conflicts++; string(j.Bytes) != "/a/\xff\x01" {
-				t.Errorf("the key is %q", j.Bytes)
+				t.Errorf("the conflict names the key %q, want the original bytes", j.Bytes)
 			}
 		}
 	}
@@ -171,7 +171,7 @@ func TestRewindLeases(t *testing.T) {
 	}
 }
 
-// TestRewindOfANamespace checks that the request filters by namespace, and that the command drops false matches.
+// TestRewindOfANamespace checks that the request has a namespace filter. If the server still sends other keys, they must be dropped.
 func TestRewindOfANamespace(t *testing.T) {
 	s := &rewindServer{}
 	inside := []string{"/registry/namespaces/shop", "/registry/pods/shop/a", "/registry/services/specs/shop/a"}

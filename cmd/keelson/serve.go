@@ -102,9 +102,9 @@ func (p *program) fail(err error) int {
 	return 1
 }
 
-// spareProcessor raises GOMAXPROCS by one, unless the environment sets it. A thread that waits for the disk keeps its processor (the
-// runtime's P) until the scheduler notices. With two processors, half of the capacity is then idle. The spare processor raises
-// throughput by 4 % when 100 clients create keys, and by 7 % for writes with 1,000 watchers.
+// spareProcessor raises GOMAXPROCS by one, unless the environment sets it. A thread that waits for the disk blocks its processor (the
+// runtime's P) until Go's scheduler takes the processor back. With two processors, this wastes half of the capacity.
+// The spare processor raises throughput by 4 % when 100 clients create keys, and by 7 % for writes with 1,000 watchers.
 func spareProcessor(environ []string) {
 	for _, e := range environ {
 		if strings.HasPrefix(e, "GOMAXPROCS=") {

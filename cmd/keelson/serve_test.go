@@ -23,8 +23,8 @@ func (w *stopAt) Write(p []byte) (int, error) {
 	return w.Buffer.Write(p)
 }
 
-// TestStoppedWhileItWaits checks that a signal stops a server that waits for its data directory, with exit code 0.
-func TestStoppedWhileItWaits(t *testing.T) {
+// TestStopWhileDataDirLocked stops a server that is waiting for a locked data directory. The exit code must be 0.
+func TestStopWhileDataDirLocked(t *testing.T) {
 	dir := t.TempDir()
 	log := openStore(t, dir)
 	defer log.Close()

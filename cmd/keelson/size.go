@@ -144,7 +144,6 @@ func (c *sizeCommand) readOld(ctx context.Context, conn *grpc.ClientConn, revisi
 	return nil
 }
 
-// count adds delta to the group of key.
 func (c *sizeCommand) count(key []byte, delta *groupSize) error {
 	name := c.group(string(key))
 	g := c.groups[name]

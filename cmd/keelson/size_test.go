@@ -70,7 +70,7 @@ func TestSizeGroups(t *testing.T) {
 		}
 	}
 	if len(c.groups) != 5 || *c.groups["/a/3/"] != (groupSize{keys: 20, size: 40}) {
-		t.Errorf("%d groups, %+v", len(c.groups), c.groups["/a/3/"])
+		t.Errorf("got %d groups, with /a/3/ = %+v; want 5 groups of 20 keys and 40 bytes", len(c.groups), c.groups["/a/3/"])
 	}
 	c = &sizeCommand{single: true, prefix: "/a", groups: map[string]*groupSize{}, maxGroups: 1}
 	if err := c.count([]byte("/a/1"), &groupSize{keys: 1}); err != nil {

@@ -52,7 +52,7 @@ func (p *program) snapshotSave(ctx context.Context, args []string) error {
 	}
 	s, err := c.run(ctx, p)
 	if err != nil {
-		// Detect the timeout by the clock. The server has the same deadline, and may end the stream before ctx.Err is set.
+		// Check the clock instead of ctx.Err. The server has the same deadline, and may end the stream before ctx.Err is set.
 		if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
 			err = fmt.Errorf("--command-timeout has passed: %w", err)
 		}

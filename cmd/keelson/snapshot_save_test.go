@@ -37,7 +37,7 @@ type source struct {
 	blob     []byte
 	err      error
 	hang     bool
-	half     chan struct{} // if set, Snapshot pauses halfway until the test has received from it twice
+	half     chan struct{} // if set, Snapshot pauses halfway and sends twice on this channel
 }
 
 func (s *source) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {

@@ -5,9 +5,10 @@ package main
 // Go's scheduler polls with sleeps of a few microseconds while a request waits for the disk. These wake-ups take about a fifth of
 // the processor time of a single write. More slack makes them rare. It does not delay a wake-up by the network or the disk.
 //
-// Larger machines keep the default. The scheduler starts no other thread during some of these sleeps, so processors could stay idle.
+// Larger machines keep the default. Longer sleeps could leave their processors idle, because the scheduler starts no other thread
+// during some of these sleeps.
 //
-// The code is a C constructor, because a thread inherits its slack and Go starts threads before main.
+// A thread inherits its slack, and Go starts threads before main. So the code is a C constructor, which runs before Go starts.
 
 /*
 #define _GNU_SOURCE

@@ -72,7 +72,7 @@ func envelope(value []byte) (string, bool) {
 	return fmt.Sprintf("%s# The rest is not shown: %d bytes of protobuf, which %s decodes if it is beside keelson or in PATH.\n", text, len(object), decoderName), err == nil
 }
 
-// field returns the last bytes field with this number in a protobuf message.
+// field returns the field of type bytes with this number in a protobuf message. If the field is repeated, the last value wins.
 func field(message []byte, number protowire.Number) (value []byte, ok bool) {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)
@@ -92,7 +92,7 @@ func field(message []byte, number protowire.Number) (value []byte, ok bool) {
 	return value, ok
 }
 
-// rawShown is the number of bytes shown of a binary value.
+// rawShown limits how many bytes of a binary value are printed.
 const rawShown = 64
 
 // raw formats a value that is not an object.
