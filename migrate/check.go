@@ -28,8 +28,8 @@ type Comparison struct {
 	// Renewed is true if the keys got new revisions, as in a migration to a running server. Only values are compared then.
 	Renewed bool `json:"renewed"`
 
-	// Equal counts the keys that arrived with the same value. Changed counts the keys that arrived, but whose value was since
-	// overwritten and compacted.
+	// Equal counts the keys that arrived with the same value. Changed counts the keys that arrived but can no longer be compared,
+	// because the copied value was overwritten and compacted.
 	Equal   int64 `json:"equal"`
 	Changed int64 `json:"changed"`
 	// Restored counts the keys that were created in the store later, with the same value.
@@ -40,7 +40,8 @@ type Comparison struct {
 	// Unknown lists the keys that are absent from the store, or were created later with another value. They either never arrived
 	// or were deleted since.
 	Unknown []string `json:"unknown"`
-	// Hidden is like Unknown, but lists keys that a damaged SQL index of the source lacks. Older Keelson versions did not copy them.
+	// Hidden lists the keys that would be Unknown, but are missing from a damaged SQL index of the source.
+	// Older Keelson versions did not copy such keys.
 	Hidden []string `json:"hidden"`
 	// Extra are the keys that the store had and the source did not.
 	Extra []string `json:"extra"`
@@ -49,8 +50,8 @@ type Comparison struct {
 }
 
 // Check compares o.From, the source of an earlier migration, with o.To, the resulting store. The store may have changed since.
-// Check writes to neither, and reads a damaged source as far as possible. It returns ErrDiffers or ErrInconclusive unless every key
-// provably arrived.
+// Check only reads, and it reads a damaged source as far as possible. If it cannot prove that every key arrived, it returns
+// ErrDiffers or ErrInconclusive.
 func Check(ctx context.Context, o Options) (c Comparison, err error) {
 	if o.Progress == nil {
 		o.Progress = func(string, int64, int64) {}
@@ -174,8 +175,9 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	})
 }
 
-// matchAt updates c.found from a row of a store that kept the source's revisions. last is the source's last revision. The key's
-// newest row up to that revision decides. If that row is compacted, a later row's create revision shows whether the key existed.
+// matchAt updates c.found from one row of the store. It is used if the migration kept the revisions.
+// The key's newest row up to the source's last revision decides the result. If that row is compacted, the create revision of a later
+// row shows whether the key existed.
 func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	same := c.value == shortHash(kv.Value)
 	switch {
@@ -198,7 +200,7 @@ func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) 
 	}
 }
 
-// matchValue updates c.found from a row of a store that assigned new revisions. Any put shows that the key was copied.
+// matchValue is like matchAt, for a migration that assigned new revisions. Any put shows that the key was copied.
 // The key counts as equal if at least one put has the source's value.
 func (c *sourceKey) matchValue(row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	switch {
@@ -211,7 +213,7 @@ func (c *sourceKey) matchValue(row *etcdfile.Row, kv *mvccpb.KeyValue) {
 }
 
 func (s *comparer) conclude(hidden map[int64]bool) {
-	// An absent key is certainly missing only if the store's history reaches back to the migration.
+	// An absent key may have been deleted later. Only a history that reaches back to the migration can rule that out.
 	hasHistory := s.Compact <= s.Revision && !s.Renewed || s.Compact <= 0
 	for key, c := range s.keys {
 		switch {

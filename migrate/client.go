@@ -67,7 +67,7 @@ func (c Client) explain(scheme string, err error) error {
 	return said
 }
 
-// handshake logs in. Without a user it only checks that the server answers.
+// handshake logs in as user. If user is empty, it only checks that the server answers.
 func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 	if user == "" {
 		_, err := pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{})

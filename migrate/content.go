@@ -41,7 +41,7 @@ func (c *Content) digest() Digest {
 	return Digest{Revision: c.Revision, Rows: c.Rows, Keys: c.Keys, Hash: c.hash}
 }
 
-// summarize scans f once, and keeps all live keys in memory. rows is the expected number of rows, or 0.
+// summarize scans f once, and keeps all live keys in memory. The argument rows is the total for progress reports, or 0 if unknown.
 func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File, rows int64) (*Content, error) {
 	meta := f.Meta()
 	c := &Content{

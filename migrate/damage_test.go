@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// run runs statements on an SQLite file. Each gets a new connection, because open connections miss direct edits of the schema.
+// run executes statements on an SQLite file. Each gets a new connection, because open connections miss edits of sqlite_schema.
 func run(t *testing.T, path string, statements ...string) {
 	t.Helper()
 	for _, s := range statements {
@@ -140,7 +140,7 @@ func TestDamagedLog(t *testing.T) {
 	}
 }
 
-// TestRepairedSource checks that REINDEX, which the error recommends, repairs the source.
+// TestRepairedSource checks the advice in the error for a damaged SQL index: REINDEX must repair the source.
 func TestRepairedSource(t *testing.T) {
 	path := unindexed(t)
 	run(t, path, `REINDEX`)
@@ -158,7 +158,7 @@ func TestNulls(t *testing.T) {
 	}
 }
 
-// TestLostRows checks that a row missing from both table and indexes is reported, if a later row refers to it.
+// TestLostRows deletes a row that a later row refers to. The migration must report the loss, although the SQL indexes are intact.
 func TestLostRows(t *testing.T) {
 	for lost, says := range map[int]string{
 		3: `1 existing changes follow a missing one, the first for "/a" before revision 5`,

@@ -39,7 +39,7 @@ var errUnprotected = errors.New("authentication is enabled in the source, but no
 type endpointTarget struct {
 	*migration
 	existingKeys int64           // number of keys before the migration
-	changedTTLs  map[int64]int64 // by lease ID: the target's TTL, if it differs from the source's. The user has been told.
+	changedTTLs  map[int64]int64 // by lease ID: the target's TTLs that differ from the source's and were reported as a loss
 	keeper       *leaseKeeper    // started by t.write, stopped at the end of t.prove
 }
 
@@ -137,7 +137,7 @@ func (t *endpointTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 		if row.Marker() || !t.History && c.live[string(kv.Key)] != row.Revision {
 			continue
 		}
-		// With History, each revision gets its own transaction.
+		// With Options.History, each revision gets its own transaction.
 		if t.History && row.Main != last {
 			if err := w.flush(); err != nil {
 				return err
@@ -179,7 +179,7 @@ func grantedTTL(ctx context.Context, c *etcdclient.Conn, id int64) (int64, error
 	return resp.GrantedTTL, nil
 }
 
-// differences describes the first few leases whose TTL differs from want.
+// differences describes the first few leases that have different TTLs in the two maps.
 func differences(want, got map[int64]int64) string {
 	const most = 5
 	var texts []string
@@ -198,7 +198,7 @@ func differences(want, got map[int64]int64) string {
 	return strings.Join(texts, ", ")
 }
 
-// grant creates the leases before any key is written. If the target grants another TTL, grant reports this loss and continues.
+// grant creates the leases before any key is written. If the target changes a TTL, grant reports this loss and continues.
 // The caller has already accepted losses: every migration to a running server loses some data, and so requires Options.Accept.
 func (t *endpointTarget) grant(ctx context.Context, conn *etcdclient.Conn, c *Content) error {
 	reported := t.changedTTLs
@@ -226,7 +226,7 @@ func (t *endpointTarget) grant(ctx context.Context, conn *etcdclient.Conn, c *Co
 	return nil
 }
 
-// grantOne grants a lease and returns its TTL. With Merge it accepts an existing lease.
+// grantOne grants a lease and returns its TTL. With Options.Merge, the lease may already exist.
 func (t *endpointTarget) grantOne(ctx context.Context, c *etcdclient.Conn, r *pb.LeaseGrantRequest) (int64, error) {
 	for {
 		resp, err := pb.NewLeaseClient(c).LeaseGrant(ctx, r)
@@ -404,7 +404,6 @@ func (s *liveSum) add(kv *mvccpb.KeyValue) {
 	s.n++
 }
 
-// leases adds the TTLs of leases.
 func (s *liveSum) leases(ttls map[int64]int64) {
 	for id, ttl := range ttls {
 		b := binary.BigEndian.AppendUint64(nil, math.MaxUint64) // an impossible key length, to tell leases from keys

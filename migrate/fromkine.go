@@ -36,7 +36,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	})
 }
 
-// checkKine refuses a damaged table. With allowDamage it instead records the damage, and the rows that the indexes lack.
+// checkKine returns an error for a damaged table. If m.allowDamage is set, it records the damage in m.damage and m.hidden instead.
 func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 	m.Progress("looking for damage", 0, 0)
 	err := v.Check(ctx)
@@ -68,7 +68,7 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writ
 	return meta, err
 }
 
-// witness reads the table again, backward, to get an independent checksum for the copy.
+// witness reads the table again, backward, and stores an independent checksum in m.seen. The converted file must match that checksum.
 func (m *migration) witness(ctx context.Context, v *kine.View) error {
 	m.seen = kineconv.NewWitness(v.State().Compact)
 	var n int64

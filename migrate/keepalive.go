@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// renewTick is how often to look for leases that need a renewal. It must be below a third of 1 s, the shortest possible TTL.
+	// renewTick is how often to look for leases that need a renewal. It must be less than a third of the shortest possible TTL (1 s).
 	renewTick = 100 * time.Millisecond
 	// renewBatch is the number of keep-alives sent before the answers are read. It is small, so that neither side blocks.
 	renewBatch = 100

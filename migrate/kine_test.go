@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// table returns random rows of kine: changes, gaps, compact_rev_key and deletes of missing keys. Most tables are compacted.
+// table returns a random kine table with changes, gaps, compact_rev_key and deletes of missing keys. It is usually compacted.
 func table(r *rand.Rand, n int) (rows []kine.Change, compact int64) {
 	keys, last := map[string]*kine.Change{}, map[string]int64{}
 	id := int64(1)
@@ -156,7 +156,7 @@ func mustRun(t *testing.T, o Options) Proof {
 }
 
 // TestFromKine checks that the converted file matches the table at every retained revision. A log restored from the file must be
-// valid. Converting back must yield the same views.
+// valid. After a conversion back to kine, clients must see the same keys at each revision.
 func TestFromKine(t *testing.T) {
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -181,7 +181,7 @@ func TestFromKine(t *testing.T) {
 		}
 		sum, err := verify.Walk(t.Context(), log, verify.Options{Report: func(f verify.Finding) { t.Errorf("seed %d: %v", seed, f) }})
 		if err != nil || sum.Revision != current {
-			t.Errorf("seed %d: %+v, %v", seed, sum, err)
+			t.Errorf("seed %d: verify.Walk = %+v, %v; want the table's current revision", seed, sum, err)
 		}
 		back := filepath.Join(t.TempDir(), "state.db")
 		mustRun(t, Options{From: Place{Kind: Snapshot, Where: path}, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: back}, Accept: true})
@@ -292,7 +292,7 @@ func TestSharedRevision(t *testing.T) {
 	var planned Plan
 	o.Plan = func(p Plan) { planned = p }
 	if _, err := Run(t.Context(), o); !errors.Is(err, ErrLoss) || len(planned.Kept) == 0 || len(planned.Lost) != 2 {
-		t.Errorf("%v; the plan is %+v", err, planned)
+		t.Errorf("got error %v and plan %+v, want ErrLoss and 2 losses", err, planned)
 	}
 	o.Renumber, o.Accept = true, false
 	if _, err := Run(t.Context(), o); !errors.Is(err, ErrLoss) {

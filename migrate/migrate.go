@@ -32,9 +32,9 @@ type Options struct {
 	Accept bool
 	// DryRun stops the migration before anything is written.
 	DryRun bool
-	// IgnoreWAL copies the source's database without its write-ahead log. A server that was not stopped cleanly needs it.
+	// IgnoreWAL copies the source's database without its write-ahead log. Set it if the server was not stopped cleanly.
 	IgnoreWAL bool
-	// LostQuorum copies a running server's local data, which may lack acknowledged writes. A server without a leader needs it.
+	// LostQuorum copies a running server's local data, which may lack acknowledged writes. Set it if the server has no leader.
 	LostQuorum bool
 	// Merge allows the target to be a running server that already has keys.
 	Merge bool
@@ -47,8 +47,8 @@ type Options struct {
 	TempDir string
 	// Plan is called with the plan before anything is written. Optional.
 	Plan func(Plan)
-	// Lost is called when a running target changes the TTLs of leases, before any key is written. Accept covers this loss too.
-	// Optional.
+	// Lost, if set, reports that a running target changed the TTLs of leases. It is called before any key is written.
+	// The migration then continues, because Options.Accept covers this loss too.
 	Lost func(text string)
 	// Progress is called repeatedly during each step. total is 0 if it is unknown. Optional.
 	Progress func(step string, done, total int64)
@@ -251,7 +251,7 @@ func (t *keelsonTarget) vacant(ctx context.Context) error {
 		log, err := server.OpenDatastore(ctx, t.member(t.To), t.Logger, true)
 		switch {
 		case errors.Is(err, drivers.ErrForeign):
-			return nil // no Keelson log exists; t.write reports any data of another program
+			return nil // there is no Keelson log. If another program's data are there, t.write reports that.
 		case err != nil:
 			return err
 		}

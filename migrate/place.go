@@ -133,7 +133,7 @@ func nonEmpty(path, text string) error {
 	return nil
 }
 
-// datastore parses a --datastore URL. The parameter datastore-name holds the name of the log.
+// datastore parses a --datastore URL. The URL's query parameter datastore-name holds the name of the log.
 func datastore(text string) (Place, error) {
 	u, err := url.Parse(text)
 	if err != nil {
@@ -163,7 +163,7 @@ func detect(path string) (Place, error) {
 			return Place{}, noPlace("%s has both Keelson's %s and etcd's %s: move one of them away", path, keelsonFile, etcdDatabase)
 		case err == nil:
 			p.Kind = kind
-		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR): // ENOTDIR: Keelson's member/snap is a file
+		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR): // ENOTDIR is normal: in Keelson, member/snap is a file
 			return Place{}, err
 		}
 	}

@@ -127,8 +127,8 @@ func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	return err
 }
 
-// refuseStale is called when other members or a separate Raft log may have newer data. It returns ErrBehind. With IgnoreWAL it
-// adds a note instead.
+// refuseStale handles a source that may be stale, because other members or a separate Raft log may have newer data.
+// It returns ErrBehind. With Options.IgnoreWAL, it adds a note to the plan instead.
 func (m *migration) refuseStale(p Place, several bool, log server.Datastore) error {
 	there := false
 	if l, ok := log.(*raft.Log); ok {

@@ -22,10 +22,10 @@ import (
 // kine has one row per revision. If changes share a revision, each gets a revision of its own, and all later revisions shift up. The
 // caller must allow this with Options.Renumber.
 //
-// etcd has no change at revision 1, so that id holds kine's compact_rev_key. etcd's empty rows (bump markers) above the compact
+// kine's row compact_rev_key gets id 1, because etcd has no change at revision 1. etcd's empty rows (bump markers) above the compact
 // revision become gap rows, which change no key. A gap row is also added if the current revision has no change.
 //
-// A key with a lease gets the lease's granted TTL.
+// kine stores a TTL instead of a lease ID. So a key with a lease gets the TTL that the lease was granted with.
 type toKine struct {
 	add    func(*kine.Change) error
 	leases map[int64]int64 // TTL by lease ID
@@ -46,7 +46,7 @@ func newToKine(c *Content, add func(*kine.Change) error) *toKine {
 	return &toKine{add: add, leases: c.leases, compact: c.Compact, last: 1, keys: map[string]kineRow{}}
 }
 
-// all converts every change in f and passes it to k.add. The caller must first add kine's compact_rev_key row; see targetCompact.
+// The method all converts every change in f and passes it to k.add. The caller must first add kine's compact_rev_key row.
 func (k *toKine) all(f *etcdfile.File, each func() error) error {
 	for row, err := range f.Rows() {
 		if err == nil {
@@ -110,7 +110,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	return k.add(&c)
 }
 
-// gap adds a row that changes no key, unless the table has already reached id.
+// gap raises the table's revision to id, by adding a row that changes no key. It does nothing if the table has already reached id.
 func (k *toKine) gap(id int64) error {
 	if id <= k.last {
 		return nil
@@ -212,7 +212,7 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 // prove compares the table's rows with the written rows, and the table's events with the source's events.
 func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error) {
 	proof := Proof{Of: "all rows: revisions, keys, values and seconds to live", Source: t.sum.digest()}
-	t.sum.keys = nil // proof.Source has the key count, so free this map before a second one is built
+	t.sum.keys = nil // free this large map before the read builds another one. Its keys are already counted.
 	at, err := t.To.source()
 	if err != nil {
 		return proof, err

@@ -42,7 +42,7 @@ type trace struct {
 	hash  hash.Hash
 	n     int64
 	lives map[string]struct{} // the live keys of the table
-	// renumbered leaves revisions out of the hash, because they differ from the source's.
+	// renumbered is true if the table's revisions differ from the source's. The hash then leaves revisions out.
 	renumbered bool
 }
 

@@ -24,7 +24,7 @@ func TestConversionProved(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	at := -1 // index of the last put, which clients can see
+	at := -1 // index of the row to alter: the last put, because clients can see it
 	for i, c := range rows {
 		if c.Key() && !c.Deleted {
 			at = i
@@ -46,11 +46,11 @@ func TestConversionProved(t *testing.T) {
 		}
 		proof, err := target.prove(t.Context(), f, &Content{})
 		if proof.Source != proof.Target || errors.Is(err, ErrDiffers) != (name != "nothing") || err != nil && !errors.Is(err, ErrDiffers) {
-			t.Errorf("with another %s: %+v, %v", name, proof, err)
+			t.Errorf("altered %s: prove = %+v, %v; want equal digests, and ErrDiffers if a row was altered", name, proof, err)
 		}
 		// The check for a conversion from kine must find the fault too.
 		if err := confirm(seen, f); errors.Is(err, ErrDiffers) != (name != "nothing") {
-			t.Errorf("from another %s: %v", name, err)
+			t.Errorf("altered %s: confirm = %v, want ErrDiffers if a row was altered", name, err)
 		}
 	}
 }

@@ -2,9 +2,9 @@ package kine
 
 import "context"
 
-// Read calls begin with the state, and then fn with the rows that survive compaction, in id order. It reads a consistent snapshot.
+// Read reads a consistent snapshot. It passes the state to begin(), and then the rows that survive compaction to fn(), in id order.
 //
-// Deprecated: use DB.View, which can also look for damage, and read the rows in a second way.
+// Deprecated: use DB.View, which can also look for damage, and read the rows backward.
 func (d *DB) Read(ctx context.Context, begin func(State) error, fn func(*Change) error) error {
 	return d.View(ctx, func(v *View) error {
 		if err := begin(v.State()); err != nil {

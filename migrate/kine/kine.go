@@ -1,7 +1,7 @@
 // Package kine reads and fills the table in which kine keeps its keys: in SQLite, Postgres, MySQL and MariaDB.
 //
-// Package internal/kinetable does the work, and describes the table. This package adds MySQL's driver, which an embedded server
-// does not need.
+// Package internal/kinetable does the work, and describes the table. This package adds MySQL's driver. The two are separate because
+// an embedded server does not need that driver.
 package kine
 
 import (
@@ -98,7 +98,7 @@ func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	return kinetable.Vacant(ctx, kinetable.Dialect(dialect), source)
 }
 
-// Fill creates the table from the changes that the callback adds, in the order of their ids. An error or a crash leaves no table.
+// Fill creates the table and inserts the rows that the callback adds. They must be in id order. An error or a crash leaves no table.
 func Fill(ctx context.Context, dialect Dialect, source string, fill func(add func(*Change) error) error) error {
 	source, err := complete(dialect, source)
 	if err != nil {
