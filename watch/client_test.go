@@ -21,7 +21,7 @@ type client struct {
 	answers []answer            // expected answers, in order
 	nextID  int64
 	lastRev int64 // the highest revision received
-	mayFail bool  // the log could not be read
+	mayFail bool  // the stream may fail, because a read of the log failed
 	reading bool
 
 	asked, answered int  // counts of progress requests and of their responses
@@ -32,7 +32,7 @@ type client struct {
 type answer struct {
 	refused  error
 	w        *watching // the created watcher
-	canceled int64     // otherwise, the id of the cancelled watcher
+	canceled int64     // for a cancel request: the watcher's id
 	least    int64     // the lowest valid revision
 }
 
@@ -84,8 +84,8 @@ func (c *client) step() {
 	}
 }
 
-// requestProgress sends a progress request. The client expects a response if it has watchers and none starts at a future revision.
-// The response is due when all watchers have caught up.
+// requestProgress sends a progress request. The response is due when all watchers have caught up.
+// No response is expected if the client has no watchers, or if a watcher starts at a future revision.
 func (c *client) requestProgress() {
 	c.stream.RequestProgress()
 	c.asked++
@@ -208,12 +208,12 @@ func (c *client) read() bool {
 	responses, err := c.stream.poll()
 	if err != nil {
 		if !c.mayFail || !errors.Is(err, errUnreadable) {
-			c.fail("%v", err)
+			c.fail("unexpected stream error: %v", err)
 		}
 		c.close()
 	}
 	// Stop expecting a progress response if one arrived, no watcher is left, or a watcher starts at a future revision.
-	// Such a watcher, if created after the progress request, may delay the response.
+	// A watcher with a future start may delay the response to an earlier progress request.
 	if progresses(responses) || !c.watching() || c.ahead() {
 		c.progressPending = false
 	}
@@ -283,7 +283,7 @@ func sameAnswer(a, b *Response) bool {
 	return a.ID == b.ID && a.Created == b.Created && a.Canceled == b.Canceled && a.Reason == b.Reason && len(a.Events)+len(b.Events) == 0
 }
 
-// receiveCompacted checks that a compaction cancelled only a watcher that was too far behind to resume.
+// receiveCompacted checks a cancellation by compaction. The watcher must have been too far behind to resume.
 func (c *client) receiveCompacted(r *Response) {
 	w := c.known[r.ID]
 	switch {
@@ -298,7 +298,7 @@ func (c *client) receiveCompacted(r *Response) {
 	c.sim.coverage["compacted"]++
 }
 
-// receiveEvents checks that r has the watcher's next events, including all events of the last revision in r.
+// receiveEvents checks that r has the watcher's next events, and that r does not end in the middle of a revision.
 func (c *client) receiveEvents(r *Response) bool {
 	s, w := c.sim, c.known[r.ID]
 	if w == nil || w.ended || w.refused || r.PrevKV != w.PrevKV || r.Fragment != w.Fragment {

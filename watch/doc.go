@@ -11,7 +11,7 @@
 //
 // # Invariants
 //
-//	W1  A watcher's pending and future events are in order, and begin at its next revision.
+//	W1  A watcher's pending and future events are in order, and begin at the next revision that it needs.
 //	W2  A synced watcher has all events up to Hub.rev: each is pending, or Stream.Next has returned it.
 //	W3  Hub.rev advances only after the events up to it are pending. So a goroutine that loads Hub.rev
 //	    and then drains a stream has all events up to that revision, for every synced watcher.

@@ -22,8 +22,8 @@ type denied struct {
 	why error
 }
 
-// Restrict marks the watchers whose clients have lost their permission. The next Publish or Reloaded ends them, after the events up
-// to the given revision. A lagging watcher ends without catching up.
+// Restrict marks the watchers whose clients have lost their permission. They get no events beyond the given revision.
+// The next call of Publish or Reloaded ends them. A lagging watcher ends without catching up.
 func (h *Hub) Restrict(ix *mvcc.Index, at int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

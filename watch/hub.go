@@ -30,10 +30,10 @@ import (
 // then absent from the tree, and only remembers the next revision that it needs. Draining a full stream wakes Hub.Run,
 // which catches up the watchers whose streams have room:
 //
-//  1. If the next revision is compacted, pick cancels the watcher.
-//  2. If that revision is older than the ring, catchUp reads the log, once for all such watchers and without Hub.mu.
-//  3. Once the ring has all missing events, sync queues them and puts the watcher into the tree. It holds Hub.mu for
-//     both, so the watcher cannot miss a commit.
+//  1. If the next revision is compacted, Hub.pick cancels the watcher.
+//  2. If that revision is older than the ring, Hub.catchUp reads the log without Hub.mu. One read serves all such watchers.
+//  3. Once the ring has all missing events, Hub.sync queues them and puts the watcher into the tree. It holds Hub.mu for
+//     both actions, so the watcher cannot miss a commit.
 //
 // A progress response promises that all events up to its revision were sent. So Stream.Next builds it after draining
 // the stream, under Hub.mu, and only for synced watchers.
@@ -52,7 +52,7 @@ type Store interface {
 type Options struct {
 	// Logger receives messages for operators. Default: slog.Default.
 	Logger *slog.Logger
-	// RecentBytes limits the ring of recent events, from which watchers catch up without reading the log. Default 4 MiB.
+	// RecentBytes limits the ring of recent events. The ring lets watchers catch up without reading the log. Default 4 MiB.
 	RecentBytes int
 	// StreamBytes limits the pending events of one stream. Beyond the limit, its watchers lag. Default 8 MiB.
 	StreamBytes int
@@ -87,15 +87,15 @@ type Hub struct {
 	recent         recent
 	touched        []*watcher // scratch space for Publish
 	awaitingCommit []*Stream  // streams whose progress responses wait for the next commit
-	denied         []denied   // watchers that the next commit ends
+	denied         []denied   // watchers that lost their permission; the next commit ends them
 	streams        map[*Stream]struct{}
 	broken         error // set by Break, never cleared
 	stats          Stats
-	// scanned counts the events checked for lagging watchers since the last pause. pauses counts the pauses.
+	// Counters of Hub.pause: the events scanned since it last released Hub.mu, and the number of releases.
 	scanned, pauses int
 }
 
-// scanBudget is how many events are checked for lagging watchers before Hub.mu is released.
+// scanBudget limits how long a catch-up blocks commits. After scanning this many events, the catch-up briefly releases Hub.mu.
 const scanBudget = 50_000
 
 // pause keeps a long catch-up from blocking commits. It counts n more scanned events, and briefly releases h.mu when the count
@@ -222,8 +222,8 @@ func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 	h.awaitingCommit = h.awaitingCommit[:0]
 }
 
-// Reloaded is called when the store has reloaded its index, and so may have skipped commits without publishing them. All watchers
-// then lag. They catch up from the log, or are cancelled if their events were compacted.
+// Reloaded is called when the store has reloaded its index. The new index may include commits that were never published.
+// So Reloaded marks all watchers as lagging. They catch up from the log, or are cancelled if their events were compacted.
 func (h *Hub) Reloaded(ix *mvcc.Index) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -288,8 +288,8 @@ func (h *Hub) Run(ctx context.Context) error {
 	}
 }
 
-// pick returns the lagging watchers that must catch up from the log and whose streams have room. If h.recent has all events that a
-// watcher is missing, pick syncs that watcher itself.
+// pick returns the lagging watchers that must catch up from the log. It skips watchers whose streams are full.
+// If a watcher can catch up from h.recent alone, pick syncs it at once.
 func (h *Hub) pick() (group []*watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -332,8 +332,8 @@ func (h *Hub) sync(w *watcher, compact int64) {
 	w.stream.markSynced(w)
 }
 
-// catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. Afterwards each watcher can
-// get its remaining events from h.recent, has a full stream, or is cancelled.
+// catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. A watcher leaves the group
+// if its stream fills up or if it is cancelled. The others get all events up to the revision that the store had at the call.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	ix := h.store.Index()
 	group = h.dropCompacted(group, ix.Compact)
@@ -349,7 +349,7 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 		for i, c := range changes {
 			events[i] = &Event{Event: c}
 		}
-		// Cancel the watchers that a compaction has overtaken during the read, because some of their events may be missing.
+		// A compaction during the read may have removed events. Cancel the watchers that still needed those revisions.
 		group = h.dropCompacted(group, h.store.Index().Compact)
 		group = h.deliver(group, events)
 		return len(group) > 0

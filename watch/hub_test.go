@@ -46,7 +46,7 @@ func (s *scriptedStore) Values(_ context.Context, positions []int64) ([][]byte, 
 	return slices.Repeat([][]byte{[]byte("v")}, len(positions)), nil
 }
 
-// do evaluates requests on the store's index, and publishes.
+// The method do applies requests to the store's index, and publishes their events.
 func (s *scriptedStore) do(t *testing.T, h *Hub, requests ...any) {
 	t.Helper()
 	b, results := mvcc.Evaluate(s.ix, mvcc.Env{}, requests)
@@ -108,8 +108,8 @@ func TestCompactedWhileReading(t *testing.T) {
 	}
 }
 
-// A client reads a commit that is not published yet, and then watches without a start revision. It must get neither that commit's
-// events nor a response with an earlier revision.
+// A client reads a commit that is not published yet, and then watches without a start revision. It must not get that commit's
+// events. Every response must have at least that commit's revision.
 func TestWatchAfterRead(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	b, _ := mvcc.Evaluate(store.ix, mvcc.Env{}, []any{put("a")})
@@ -167,7 +167,7 @@ func TestNoProgressPastUnsentEvents(t *testing.T) {
 	}
 }
 
-// Compacted must not end a new watcher that reuses the id of a cancelled one.
+// Stream.Compacted must not end a new watcher that reuses the id of a cancelled one.
 func TestCompactedAfterIDReuse(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s, got := scrubbedPrevKV(t, store, h)
@@ -185,7 +185,7 @@ func TestCompactedAfterIDReuse(t *testing.T) {
 
 // A response with past events, from memory or from the log, has the current revision in its header.
 // A response with new events has the revision of those events.
-func TestHeaderOfThePast(t *testing.T) {
+func TestHeaderRevisionOfPastEvents(t *testing.T) {
 	for _, recent := range []int{1, 1 << 20} {
 		store, h := newScriptedHub(Options{RecentBytes: recent})
 		store.do(t, h, put("a"), put("b"), put("b"))
@@ -256,7 +256,7 @@ func TestMixedPrevKV(t *testing.T) {
 }
 
 // As in etcd, a progress request is ignored if a watcher starts in the future.
-func TestNoProgressInTheFuture(t *testing.T) {
+func TestNoProgressBeforeStartRevision(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s := h.NewStream()
 	defer s.Close()

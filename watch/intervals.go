@@ -3,7 +3,7 @@ package watch
 import "github.com/keelson-io/keelson/sqllog/mvcc"
 
 // intervals finds the watchers whose range contains a key. It is a treap (a randomized search tree) ordered by range. Each node
-// stores the highest range end in its subtree. Watchers of the same range, which are common in Kubernetes, share a node. Finding m
+// stores the highest range end in its subtree. Watchers of the same range share a node; Kubernetes has many of those. Finding m
 // watchers among n ranges costs O(log n + m).
 type intervals struct {
 	root *interval
@@ -74,7 +74,7 @@ func (n *interval) remove(w *watcher) *interval {
 	return n
 }
 
-// merge joins two treaps. All ranges of a must sort before those of b.
+// merge joins two treaps. All ranges of the first must sort before those of the second.
 func merge(a, b *interval) *interval {
 	switch {
 	case a == nil:

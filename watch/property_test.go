@@ -89,7 +89,7 @@ func TestWatchersWithConcurrentWriters(t *testing.T) {
 	background.Wait()
 }
 
-// checkComplete checks that got has exactly the published events of rng in the revisions [from, rev].
+// checkComplete compares the received events with the published events of rng in the revisions [from, rev].
 func checkComplete(t *testing.T, mu *sync.Mutex, all *[]*mvcc.Event, got []*mvcc.Event, rng mvcc.Range, from, rev int64) {
 	mu.Lock()
 	defer mu.Unlock()

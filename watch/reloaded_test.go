@@ -94,7 +94,7 @@ func TestProgressAfterReload(t *testing.T) {
 	})
 }
 
-// Break fails blocked streams, streams with queued responses and future streams. Later calls to the hub do no harm.
+// Hub.Break fails blocked streams, streams with queued responses and future streams. They stay failed after later calls to the hub.
 func TestBreak(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := new(indexed)
@@ -141,13 +141,13 @@ func TestBreak(t *testing.T) {
 		cancel()
 		<-done
 		if left := h.Stats(); left.Streams != 0 || len(h.streams) != 0 {
-			t.Errorf("%+v are left", left)
+			t.Errorf("got stats %+v, want no streams after all were closed", left)
 		}
 	})
 }
 
-// A server must reload its index repeatedly, because a second server deletes log entries before the first has read them. Every watcher
-// gets its events once and in order, or learns that they were compacted. A progress response is never ahead of the events.
+// A second server deletes log entries before the first server has read them. So the first server must reload its index repeatedly.
+// Every watcher must get its events once and in order, or learn that they were compacted. Progress must never be ahead of the events.
 func TestWatchersAcrossReloads(t *testing.T) {
 	mem := memory.NewStore()
 	logger := slog.New(slog.NewTextHandler(io.Discard, nil))
@@ -206,10 +206,10 @@ func TestWatchersAcrossReloads(t *testing.T) {
 	}
 }
 
-// written is the key that is written at a revision.
+// written returns the key that the test writes at a revision.
 func written(rev int64) string { return fmt.Sprintf("%02d", rev*rev/7%6) }
 
-// watchSome watches key until revision last, or until a compaction cancels the watch. It returns the revision to resume at.
+// watchSome watches key in the revisions [from, last]. It stops early after a compaction, and returns the revision to resume at.
 func watchSome(t *testing.T, ctx context.Context, h *Hub, key string, from, last int64) int64 {
 	s := h.NewStream()
 	defer s.Close()

@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// simulation runs a store, a hub and its clients in one goroutine. Wherever real code could be interrupted, it calls step to run
-// another action. So each seed is one interleaving. A separate model records the events that etcd would send.
+// simulation runs a store, a hub and its clients in one goroutine. Wherever real goroutines could interleave, s.step may run
+// another random action. So each seed tests one interleaving. A separate model records the events that etcd would send.
 type simulation struct {
 	*rand.Rand
 	t     *testing.T
@@ -27,7 +27,7 @@ type simulation struct {
 
 	ix       *mvcc.Index
 	log      []drivers.Entry // position p is log[p-1]; scrubbed entries have Kind 0
-	publish  func()          // publishes the commit that readers already see
+	publish  func()          // if set, publishes the last commit, which readers already see
 	freed    []int64         // log positions to be scrubbed
 	failing  bool            // the log cannot be read
 	catching bool            // a catch-up is running; only one may run at a time

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// The errors of streams; their texts are etcd's, since clients see them as cancel reasons.
+// The errors of streams. Clients see them as cancel reasons, so the "mvcc:" texts must match etcd's.
 var (
 	ErrEmptyRange  = errors.New("mvcc: watcher range is empty")
 	ErrDuplicateID = errors.New("mvcc: duplicate watch ID provided on the WatchStream")
@@ -59,13 +59,13 @@ type watcher struct {
 	stream *Stream
 
 	// Guarded by Hub.mu.
-	next  int64    // earlier revisions are never sent (W1 in doc.go); while lagging, the first revision not yet queued
+	next  int64    // the lowest revision to queue (W1 in doc.go). A lagging watcher resumes here.
 	batch []*Event // matching events of the commit being published
 	until int64    // the last revision that the client may see; 0: no limit
 
 	// Guarded by Stream.mu.
 	pending       []*Event // events that wait for Next
-	header        int64    // the hub's revision when past events were last added to pending
+	header        int64    // the header revision for past events; see Stream.enqueue
 	queued        bool     // in the stream's queue
 	synced        bool     // false while lagging
 	ended         bool     // cancelled by a compaction or by its Guard
@@ -121,7 +121,7 @@ func (h *Hub) NewStream() *Stream {
 	return s
 }
 
-// Watch adds a watcher. It queues a response that confirms or refuses the watcher, ahead of any of its events.
+// Watch adds a watcher, and queues a response that confirms or refuses it. This response comes before the watcher's events.
 func (s *Stream) Watch(r Request) {
 	h := s.hub
 	h.mu.Lock()
@@ -202,7 +202,7 @@ func (s *Stream) Cancel(id int64) error {
 	return nil
 }
 
-// remove takes a watcher out of the hub. mu must be held.
+// remove takes a watcher out of the hub. h.mu must be held.
 func (h *Hub) remove(w *watcher) {
 	h.stats.Watchers--
 	h.synced.remove(w)
@@ -228,7 +228,7 @@ func (s *Stream) RequestProgress() {
 	}
 }
 
-// Notify schedules a progress notification for each watcher that asked for them and got no event since the last call.
+// Notify schedules a progress notification for each idle watcher with Request.Progress. Idle means no events since the last call.
 func (s *Stream) Notify() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -489,9 +489,9 @@ func (s *Stream) compacted(w *watcher, compact int64) {
 	s.signal()
 }
 
-// Compacted ends the watcher of r, after Encode found that a previous value was scrubbed. rest holds the responses after r.
-// Compacted returns rest without that watcher's events and without progress responses, because either would imply that r was sent.
-// New progress responses follow the watcher's cancellation.
+// Compacted ends the watcher of r. Call it if r cannot be encoded because a previous value was scrubbed. The second argument holds
+// the responses after r, and Compacted returns those that may still be sent. It drops the watcher's events and all progress responses,
+// because they would imply that r was sent. New progress responses follow the watcher's cancellation.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()
@@ -511,7 +511,7 @@ func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	return rest
 }
 
-// retryProgress reports whether r is a progress response, and if so schedules a new one. mu must be held.
+// retryProgress reports whether r is a progress response, and if so schedules a new one. s.mu must be held.
 func (s *Stream) retryProgress(r Response) bool {
 	if r.Created || r.Canceled || len(r.Events) > 0 {
 		return false
@@ -570,7 +570,7 @@ func (s *Stream) fail(err error) {
 	s.signal()
 }
 
-// drop discards a watcher's pending events. mu must be held.
+// drop discards a watcher's pending events. s.mu must be held.
 func (s *Stream) drop(w *watcher) {
 	for _, e := range w.pending {
 		s.bytes -= e.cost()
