@@ -76,16 +76,16 @@ func describe() descs {
 		return prometheus.NewDesc("keelson_backup_"+name, help, labels, nil)
 	}
 	return descs{
-		timestamp:  d("last_success_timestamp_seconds", "The unix time of the last good backup, as far as this server knows: it asks the target while it backs up for all."),
-		age:        d("last_success_age_seconds", "The age of that backup."),
-		size:       d("last_success_size_bytes", "The size of that backup."),
-		revision:   d("last_success_revision", "The revision of that backup."),
-		duration:   d("last_success_duration_seconds", "How long that backup took, from the snapshot to the last check, if this server made it since its start."),
-		success:    d("last_result", "The result of the last attempt of this server, while it is the one that backs up: 1 is success, 0 is failure."),
-		running:    d("in_progress", "Whether or not a backup is being made by this server. 1 means yes, 0 means not."),
-		total:      d("attempts_total", "The total number of attempts of this server to make a backup, by result.", "result"),
-		others:     d("others", "The backups of other clusters in the place, which are not removed, when this server last looked, while it is the one that backs up."),
-		othersSize: d("others_size_bytes", "The size of all of those."),
+		timestamp:  d("last_success_timestamp_seconds", "The Unix time of the last good backup that this server knows of. Only the leader updates it."),
+		age:        d("last_success_age_seconds", "The age of the last good backup that this server knows of."),
+		size:       d("last_success_size_bytes", "The size of the last good backup that this server knows of."),
+		revision:   d("last_success_revision", "The revision of the last good backup that this server knows of."),
+		duration:   d("last_success_duration_seconds", "How long the last good backup took, including its snapshot and verification. Exported only if this process made that backup."),
+		success:    d("last_result", "The result of this server's last backup attempt: 1 is success, 0 is failure. Only the leader exports it."),
+		running:    d("in_progress", "Whether this server is making a backup: 1 is yes, 0 is no."),
+		total:      d("attempts_total", "The total number of this server's backup attempts, by result.", "result"),
+		others:     d("others", "The number of other clusters' backups in the directory or bucket, at the last listing. This server never removes them. Only the leader exports this metric."),
+		othersSize: d("others_size_bytes", "The total size of other clusters' backups in the directory or bucket, at the last listing. Only the leader exports it."),
 	}
 }
 
