@@ -1,11 +1,11 @@
 // Package drivers is the contract between Keelson and the databases that store its log. A driver is a compare-and-append log.
 //
 // The log is a sequence of entries at positions 1, 2, 3, … An append names the end of the log that the writer has seen. It
-// succeeds only if the log still ends there, so a successful writer has seen every earlier entry. This alone keeps revisions
+// succeeds only if the log still ends there, so a successful writer has seen every earlier entry. This one check keeps revisions
 // free of gaps, lets several equal servers share one database, and rejects stale writers.
 //
-// Drivers know nothing of etcd: a kind is a number, a meta and a value are bytes. They must not import the packages that
-// interpret entries.
+// Drivers know nothing of etcd: to them, Entry.Kind is only a number, and Entry.Meta and Entry.Value are only bytes. They must not
+// import the packages that interpret entries.
 //
 // # Rules for every driver
 //

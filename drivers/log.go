@@ -79,14 +79,14 @@ type ScanOptions struct {
 
 // Log is a compare-and-append log in a database.
 type Log interface {
-	// Append durably adds the batch if the log still ends at after. The batch must not be empty. The new end is
+	// Append durably adds the batch if the log's end still equals the parameter "after". The batch must not be empty. The new end is
 	// (after.Position + len(Entries), ID).
 	//
 	// Errors: ErrConflict, ErrUncertain, ErrUnresolved, ErrNoSpace, ErrReadOnly, ErrCorrupt, ErrClosed, or the context's
 	// error if the append had not begun. Any other error is a storage error that left the log unchanged. See rule D4.
 	Append(ctx context.Context, after End, batch *Batch) error
 
-	// ReadIndex returns bounds that include every append that any server acknowledged before the call. Concurrent callers
+	// ReadIndex returns the log's bounds. They include every append that any server acknowledged before the call. Concurrent callers
 	// share one query. Success also resolves an earlier ErrUncertain: the uncertain write is now in the log permanently, or
 	// never will be.
 	ReadIndex(ctx context.Context) (Bounds, error)
@@ -102,7 +102,7 @@ type Log interface {
 	// batches until ctx ends. It uses the database's notifications if there are any.
 	//
 	// Errors:
-	//   - ErrScrubbed: after.Position is below the scrub mark, or is at the mark and its entry is gone. This can also happen
+	//   - ErrScrubbed: the scrub mark is above after.Position, or the entry at after.Position was scrubbed. This can also happen
 	//     later, when the mark reaches Follow's current position. The caller must reload the log.
 	//   - ErrDiverged: the log ends before after.Position, or the entry there is not the last one of after.Batch.
 	//   - fn's error, the context's error, ErrClosed, or a storage error.
@@ -130,7 +130,7 @@ type Sizer interface {
 
 // Estimator is a Sizer that cannot measure its free space. It usually reports its whole size as in use.
 type Estimator interface {
-	// Needs estimates the disk space that this many entries take after defragmentation. bytes is the total size of keys and values.
+	// Needs estimates the disk space for the given entries after defragmentation. "bytes" is the total size of their keys and values.
 	Needs(entries, bytes int64) int64
 }
 

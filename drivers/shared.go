@@ -8,8 +8,8 @@ import (
 // PresenceTTL is how long a server counts as alive after it has announced itself.
 const PresenceTTL = 15 * time.Second
 
-// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state. Correctness depends
-// only on Append's check of the log's end, and on Load, Epoch and ScrubIn.
+// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state. Correctness does not
+// depend on Moved, only on Load, Epoch, ScrubIn and Append's check of the log's end.
 type Followed interface {
 	Log
 
@@ -18,8 +18,8 @@ type Followed interface {
 	// to that epoch.
 	Load(ctx context.Context, values bool, fn func([]Entry) error) (Bounds, error)
 
-	// Epoch increases when the Log learns that the database may have lost commits, including scrubs, as in a failover. Epoch
-	// does not query the database, so it may be stale. Rely on ScrubIn for safety.
+	// Epoch returns a counter. It increases when the Log learns that a failover or a similar event may have lost appends or scrubs.
+	// Epoch does not query the database, so it may be stale. Rely on ScrubIn for safety.
 	Epoch() uint64
 
 	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, it removes
@@ -31,8 +31,8 @@ type Followed interface {
 	Moved(ctx context.Context, than End) error
 }
 
-// Replica is a Followed with a full local copy of the log. Every entry in that copy is committed: its append was acknowledged, or may be
-// acknowledged at any time.
+// Replica is a [Followed] with a full local copy of the log. Every entry in that copy is committed: its append was acknowledged, or
+// may be acknowledged at any time.
 type Replica interface {
 	Followed
 
@@ -40,8 +40,8 @@ type Replica interface {
 	Known() Bounds
 
 	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only if it
-	// lasts longer than the other servers wait for this one. Requests to this server then block, and another server may become leader.
-	// After the stall Halted returns a new channel. It returns nil before the log has started.
+	// exceeds the timeout of the other servers. Requests to this server then block, and another server may become leader. After the
+	// stall Halted returns a new channel. It returns nil before the log has started.
 	Halted() <-chan struct{}
 }
 
@@ -57,8 +57,8 @@ type Shared interface {
 	// ErrConflict and ErrUncertain.
 	Hold(ctx context.Context) (Turn, error)
 
-	// Announce records that this server is alive or leaving. It returns the live servers, oldest first, including this one
-	// unless it leaves. A server is alive for PresenceTTL after its last announcement, by the database's clock.
+	// Announce records that this server is alive or leaving. It returns the live servers, oldest first, including this server unless
+	// Leaving is set. A server is alive for PresenceTTL after its last announcement, by the database's clock.
 	Announce(ctx context.Context, self Server) ([]Server, error)
 }
 

@@ -200,8 +200,8 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a cancelled context that delays a ReadIndex call: its Done method runs a second ReadIndex before it returns. The delayed
-// call then has both an answer and a cancelled context, and must report the cancellation.
+// belated is a cancelled context that delays a ReadIndex call. Its Done method first runs a second ReadIndex to completion. By then
+// the delayed call has its answer too. It must still report the cancellation.
 type belated struct {
 	context.Context
 	f *fixture

@@ -257,7 +257,7 @@ func (w *childWriter) scrub(ctx context.Context) error {
 	return w.report("scrub "+line, func() error { return w.l.Scrub(ctx, positions) })
 }
 
-// report prints the operation's description, calls do, and prints "done".
+// report prints the operation's description, runs the operation, and prints "done".
 func (w *childWriter) report(what string, do func() error) error {
 	if _, err := fmt.Fprintln(w.out, linePrefix+what); err != nil {
 		return err

@@ -35,7 +35,7 @@ func testFollowCallback(f *fixture) {
 			return errEnough
 		}
 		f.grow(1, 3)
-		// Scrub the entry just before the current batch. Follow still needs the current batch's last entry to resume.
+		// Scrub the entry just before the current batch. Keep the batch itself, because Follow resumes from its last entry.
 		if p := b.Entries[0].Position - 1; p > 0 {
 			f.scrub(p)
 		}
@@ -174,7 +174,7 @@ func testFollowOvertaken(f *fixture) {
 		})
 	}()
 	<-entered
-	// Copy the model before scrubbing it. The goroutine above still reads the original entries, through the variable all.
+	// Copy the model before scrubbing it. The goroutine above still reads the original entries, through the variable "all".
 	f.want = model{firsts: all.firsts, scrubbed: all.scrubbed}
 	for _, b := range all.batches {
 		f.want.batches = append(f.want.batches, cloneBatch(b))

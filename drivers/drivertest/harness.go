@@ -22,8 +22,8 @@ type Harness struct {
 	// New creates a place for an empty log, such as a directory or a schema. It is removed when the test ends.
 	New func(t *testing.T) (place string)
 
-	// Open opens the log at a place and starts its background work, which Close stops. For a Durable driver, child processes
-	// call it too.
+	// Open opens the log at a place, and starts its background work. Close must stop that work. If Durable is set, the child processes
+	// of the crash test also call Open.
 	Open func(place string) (Log, error)
 
 	// Doubt makes the next Append or Scrub return ErrUncertain. The suite makes that call immediately afterwards.

@@ -13,7 +13,7 @@ import (
 // errRefused stands for any error without a special meaning in the contract.
 var errRefused = errors.New("refused")
 
-// asRefusal maps an ordinary error to errRefused, and nil to the error "accepted". It returns the errors listed below unchanged.
+// asRefusal replaces err with errRefused, except for the special errors listed below. If err is nil, it returns the error "accepted".
 func asRefusal(err error) error {
 	if err == nil {
 		return errors.New("accepted")

@@ -201,7 +201,7 @@ func (f *fixture) batchOf(id byte) *drivers.Batch {
 	return &drivers.Batch{ID: drivers.BatchID{id}, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}
 }
 
-// A turn from Hold may end by Release or by a conflict. Both leave the log unchanged, and block no later write.
+// A turn from Hold may end by Release or by a conflict. Either way, the log must stay unchanged and accept later writes.
 func testHoldReleased(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()

@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// testTogether runs a writer, a scrubber and all kinds of readers concurrently. Readers rely on the positions that are
-// multiples of four, which are never scrubbed.
+// testTogether runs a writer, a scrubber and all kinds of readers concurrently. The scrubber skips every fourth position, so that
+// readers can always expect an entry there.
 func testTogether(f *fixture) {
 	const batches, readers = 120, 6
 	var shared struct {
@@ -89,7 +89,7 @@ func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bound
 	return nil
 }
 
-// readOne calls one read method, chosen by the parameter how, and compares the result with the model.
+// readOne calls one read method, chosen by the parameter "how", and compares the result with the model.
 func readOne(ctx context.Context, l drivers.Log, want *model, r *rand.Rand, how int) error {
 	end := want.end().Position
 	if end == 0 {

@@ -28,8 +28,8 @@ type Fault struct {
 	// Apply lets the call do its work although it returns Err. With ErrUncertain, this simulates a lost response. Apply is
 	// ignored if Err is nil.
 	Apply bool
-	// Late delays an append until the next ReadIndex, like a COMMIT that arrives after the connection broke. The append may
-	// conflict then. Use it with ErrUncertain and without Apply.
+	// Late delays an append until the next ReadIndex, like a COMMIT that arrives after the connection broke. The delayed append may
+	// get a conflict. Set Err to ErrUncertain, and do not set Apply.
 	Late bool
 	// Err replaces the call's result. For Append it must be an error of package drivers.
 	Err error

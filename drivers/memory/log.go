@@ -22,7 +22,7 @@ type Log struct {
 
 	mu     sync.Mutex // guards the fields below
 	faults map[Op][]Fault
-	// uncertain is set by an ErrUncertain, and cleared by the next ReadIndex. late runs the append that Fault.Late delayed.
+	// uncertain is true from an ErrUncertain until the next ReadIndex. late() runs the append that Fault.Late has delayed.
 	uncertain bool
 	late      func()
 	// own is the end of this log's last acknowledged append. turn is its active turn from Hold, or nil.

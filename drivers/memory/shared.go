@@ -98,7 +98,7 @@ func (t *turn) Release() {
 	})
 }
 
-// takeTurn waits for the sole right to append, unless this log already has it from Hold. The returned function releases it.
+// takeTurn waits for the sole right to append, unless this log already has it from Hold. Call end() to give up that right.
 func (l *Log) takeTurn(ctx context.Context) (end func(), err error) {
 	l.mu.Lock()
 	t := l.turn
@@ -138,7 +138,7 @@ func (l *Log) Moved(ctx context.Context, than drivers.End) error {
 	}
 }
 
-// present is a server that has announced itself.
+// present is the record of a server that has called Announce.
 type present struct {
 	drivers.Server
 	since, seen time.Time

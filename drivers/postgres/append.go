@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// beginSQL forces READ COMMITTED, because each statement must see all earlier commits (rule P1). A role may have another default.
+	// beginSQL forces READ COMMITTED, even if the role has another default. Each statement must see all earlier commits (rule P1).
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
 	// insertSQL inserts entries if the log's last row has position $1 and batch ID $2. A large batch is inserted in parts, and $2 is
@@ -28,15 +28,15 @@ AND ($1 = 0 OR EXISTS (SELECT FROM {schema}.log WHERE position = $1 AND batch IS
 AND EXISTS (SELECT FROM {schema}.head WHERE id = 1 AND fence = $10)`
 )
 
-// These limits keep one INSERT small enough to reach the database within stoppedAfter, even on a slow network. A single entry may exceed
-// insertBytes.
+// These limits keep each INSERT small. Even on a slow network it must arrive within stoppedAfter, or the server counts as frozen. An
+// INSERT of a single entry may exceed insertBytes.
 const (
 	insertRows  = 8192
 	insertBytes = 1 << 20
 )
 
 // Append implements drivers.Log. A batch that fits into one statement takes one round trip, including COMMIT, because the database
-// itself checks the log's end. The same is true after Hold, which has already locked the head row.
+// itself checks the log's end. An append after Hold also takes one round trip.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if err := batch.Validate(); err != nil {
 		return fmt.Errorf("append: %w: %w", errRefused, err)
@@ -92,7 +92,6 @@ func parts(entries []drivers.Entry) (parts [][]drivers.Entry) {
 	return append(parts, entries[from:])
 }
 
-// appender appends one batch.
 type appender struct {
 	log   *Log
 	after drivers.End
@@ -130,7 +129,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		})
 		switch {
 		case errors.Is(err, drivers.ErrConflict) && found != fence:
-			l.fence.Store(found) // the cached fence (rule P3) was stale; retry, because the log's end may still match
+			l.fence.Store(found) // retry with the current fence (rule P3): the stale fence may have been the only mismatch
 			continue
 		case err == nil, errors.Is(err, drivers.ErrConflict), errors.Is(err, drivers.ErrUncertain), !retry.again(ctx, err):
 			return err

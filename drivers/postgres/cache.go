@@ -19,8 +19,8 @@ type tailCache struct {
 	// end is the newest known end. own is the end of this log's last append.
 	end, own drivers.End
 	scrubbed int64
-	// version counts this log's appends and other servers' notifications. If it changes while a query runs, the query's result is
-	// dropped, unless the query found a later end.
+	// version counts this log's appends and other servers' notifications. It detects stale query results. A result is stale if the
+	// version has changed during the query, and the query found no later end.
 	version uint64
 	// tail holds the consecutive whole batches from tailFrom to tailEnd.
 	tail              []*drivers.Batch
@@ -81,7 +81,7 @@ func (s *tailCache) wakeLocked() {
 	s.changed = make(chan struct{})
 }
 
-// update stores the result of q. batches are the whole batches after q.known.
+// update stores the result of q. The given batches must be complete, and must directly follow q.known.
 func (s *tailCache) update(q *headQuery, batches []*drivers.Batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,7 +113,7 @@ func (s *tailCache) signal(end drivers.End) {
 	}
 }
 
-// feed adds to the cache those batches that continue s.tail. known is the log's end before batches[0]. The caller must hold mu.
+// feed adds to the cache those batches that continue s.tail. "known" is the log's end before batches[0]. The caller must hold mu.
 func (s *tailCache) feed(known drivers.End, batches []*drivers.Batch) {
 	at := known
 	for _, b := range batches {

@@ -19,9 +19,9 @@ import (
 // tcpUserTimeout is how long sent data may stay unacknowledged before the connection counts as dead.
 const tcpUserTimeout = 10 * time.Second
 
-// connecting is the context key that marks the dial of a real connection. noCancels refuses all other dials, which are the cancel
-// requests that pgconn sends when it abandons a connection. A cancel request would end the wait for a synchronous standby, and make an
-// unconfirmed commit visible.
+// connecting is a context key. It marks the driver's own dials, so that noCancels can refuse all other dials. pgconn makes those other
+// dials to send a cancel request when it abandons a connection. A cancel request would end the wait for a synchronous standby, and
+// make an unconfirmed commit visible.
 type connecting struct{}
 
 func markConnecting(ctx context.Context) context.Context {
@@ -94,7 +94,7 @@ func (l *Log) configure(cc *pgconn.Config) {
 			l.logWarning(n)
 		}
 	}
-	// Close the connection after a FATAL error in any language. pgconn checks only the severity as translated by lc_messages.
+	// Close the connection after every FATAL error. pgconn misses such an error if lc_messages translates the word FATAL.
 	keepOpen := cc.OnPgError
 	cc.OnPgError = func(c *pgconn.PgConn, e *pgconn.PgError) bool {
 		return keepOpen(c, e) && e.SeverityUnlocalized != "FATAL"
@@ -183,7 +183,7 @@ func (t *retrier) again(ctx context.Context, err error) bool {
 	return false
 }
 
-// finalError returns err, unless the log was closed or ctx has ended. Then it returns that reason instead.
+// finalError returns ErrClosed if the log is closed, ctx.Err() if ctx has ended, and err otherwise.
 func (l *Log) finalError(ctx context.Context, err error) error {
 	if uerr := l.usable(ctx); uerr != nil {
 		return uerr
@@ -216,7 +216,7 @@ func (l *Log) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgC
 func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, *pgconn.PgConn) error) error {
 	defer c.Release()
 	pc := c.pg
-	// Ignore the caller's cancellation, which would close the connection. The caller waits only briefly, because fn is short.
+	// Ignore the caller's cancellation, because it would close the connection. fn is short, so the caller does not wait long.
 	fctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
 	l.setUpSession(fctx, pc)
@@ -261,7 +261,7 @@ func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 		// Stop using prepared statements. These errors mean that a pooler now shares the sessions.
 		l.privateSessions.Store(false)
 	case code(err) == codeReadOnlyTransaction:
-		// The server is no longer the primary, so drop all connections to it.
+		// The database server is no longer the primary, so drop all connections to it.
 		_ = c.Close(context.Background())
 		l.pool.Reset()
 	}

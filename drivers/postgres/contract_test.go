@@ -149,7 +149,7 @@ func runContract(t *testing.T, place func(*testing.T) Options, left string) {
 const (
 	// child is the application_name of the processes that the crash test kills.
 	child = "child"
-	// childrenThere counts the sessions of child processes. A session finishes its statements even after the child has died.
+	// childrenThere counts the sessions of child processes. Tests wait for 0, because a dead child's session may still write.
 	childrenThere = "SELECT count(*) FROM pg_stat_activity WHERE application_name = '" + child + "'"
 )
 
@@ -178,7 +178,7 @@ type faultyConn struct {
 	cut    atomic.Bool
 }
 
-// Read fails after the fault, so that pgconn cannot get the response. pgconn reads concurrently during a slow write.
+// Read fails after the fault. Otherwise pgconn could get the response, because it starts to read while a slow Write still runs.
 func (c *faultyConn) Read(b []byte) (int, error) {
 	if c.cut.Load() {
 		return 0, net.ErrClosed

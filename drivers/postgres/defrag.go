@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// usedSQL returns the table's size and the size that its rows need: data, row headers and 10% for unfilled pages. It reads
-// the table once, except TOAST values.
+// usedSQL returns the table's size and the size that its rows need. The second size covers data, row headers and 10% for unfilled
+// pages. The query reads the table once, except TOAST values.
 const usedSQL = `SELECT pg_table_size('{schema}.log'::regclass), (1.1 * (coalesce(sum(octet_length(meta) + octet_length(value)), 0) + 72 * count(*)))::bigint FROM {schema}.log`
 
 // The table is rewritten only if at least this percentage and this many bytes are free.
@@ -57,7 +57,7 @@ func (l *Log) Defragment(ctx context.Context) error {
 // shrinkWait is how long VACUUM FULL may wait for its lock. All reads and appends are blocked during that wait.
 const shrinkWait = "2s"
 
-// shrink runs VACUUM FULL. It fails if another session, such as pg_dump, reads the table for long. The caller must not reuse c.
+// shrink runs VACUUM FULL. It fails if another session, such as pg_dump, keeps reading the table. The caller must not reuse c.
 func (l *Log) shrink(ctx context.Context, c *pgconn.PgConn) error {
 	err := run(ctx, c, "SET lock_timeout = '"+shrinkWait+"'")
 	if err == nil {

@@ -4,11 +4,11 @@
 //
 // # Rules
 //
-// P1. A transaction appends only while it holds the head row's lock. A statement that starts after locking must verify that
-// the log ends where the append expects.
+// P1. A transaction appends only while it holds the head row's lock. After it has the lock, a separate statement must verify that the
+// log ends where the append expects.
 //
-// P2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Any rows after the last such
-// row are uncommitted, and invisible to other transactions.
+// P2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Rows of an incomplete batch are
+// uncommitted, so other transactions cannot see them.
 //
 // P3. Every write checks the fence, a counter in the head row. After an unknown outcome, the server durably increments the
 // fence. From then on the uncertain write is either in the log or never will be.
@@ -20,8 +20,8 @@
 // among these rows are at or below the mark.
 //
 // P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
-// applies its own settings. The driver uses LISTEN only if its own notification comes back. That proves that its sessions are private:
-// no pooler shares them. Only then does it prepare statements, under names derived from their text.
+// applies its own settings. To detect a pooler, the driver sends a notification to itself. If it arrives, the sessions are private: no
+// pooler shares them. Only then does the driver use LISTEN and prepared statements. Statement names are derived from the SQL text.
 //
 // # Concurrency
 //

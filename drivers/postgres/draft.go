@@ -19,8 +19,8 @@ var (
 	ErrBusy = errors.New("another process is creating a log with this name")
 )
 
-// Draft is a log that is built in a temporary schema, and then published atomically. Open cannot find it earlier, because
-// that schema's name is not a valid Options.Name. If the process is killed, the next NewDraft for the same name removes the
+// Draft is a log that is built in a temporary schema, and then published atomically. Until then the function Open cannot find the log,
+// because the temporary name is not a valid Options.Name. If the process is killed, the next NewDraft for the same name removes the
 // leftovers.
 //
 // A Draft is not safe for concurrent use.
@@ -34,8 +34,9 @@ type Draft struct {
 // draftSuffix ends the name of a draft's schema. No log can have such a name, because a log's name cannot contain a dot.
 const draftSuffix = ".restoring"
 
-// claimSQL begins the transaction that reserves a draft's name. It has no snapshot and no transaction ID, so it never delays vacuum. A
-// session lock would not work: a pooler in transaction mode keeps a client on one connection only during a transaction.
+// claimSQL begins the transaction that reserves a draft's name. That transaction has no snapshot and no transaction ID, so it never
+// delays vacuum. A session lock would not work: a pooler in transaction mode keeps a client on one connection only during a
+// transaction.
 var claimSQL = beginSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL + "; SELECT set_config('lock_timeout', '10s', true)"
 
 // NewDraft starts a log for Options.Name. No log with that name may exist yet. The caller must call Discard, even after Publish.
@@ -156,7 +157,8 @@ DROP SCHEMA {draft};
 COMMIT`
 
 // Publish moves the draft to its final name, in one transaction. If a server has created a log there meanwhile, Publish
-// leaves that log alone and returns ErrExists. Both Publish and migrate take migrationLock before they check for a log.
+// leaves that log alone and returns ErrExists. Publish cannot race with Log.migrate, because each takes migrationLock before it looks
+// for a log.
 func (d *Draft) Publish(ctx context.Context) error {
 	err := d.publish(ctx)
 	if err != nil && !errors.Is(err, ErrExists) && !aborted(err) {
@@ -220,8 +222,8 @@ func (d *Draft) readLastRow(ctx context.Context) error {
 	})
 }
 
-// published is called after the connection d.claim was lost. It reports whether the draft was published. It must handle two cases: the
-// target schema holds another process's log, or a server has already appended to the published draft.
+// published reports whether the draft was published. It is called after the connection d.claim was lost. By then another process may
+// have created a log with the same name, or a server may have appended to the published draft.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		// Wait for the transaction on d.claim to end. It holds the advisory lock for the target schema, so take the same lock.

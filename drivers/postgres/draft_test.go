@@ -82,7 +82,7 @@ func testDraft(t *testing.T, o Options) {
 		t.Fatal(err)
 	}
 	if got := end(t, inspected); got != at {
-		t.Errorf("inspected, it ends at %v, want %v", got, at)
+		t.Errorf("the read-only draft ends at %v, want %v", got, at)
 	}
 	if err := errors.Join(inspected.Close(), d.Publish(t.Context())); err != nil {
 		t.Fatal(err)
@@ -138,12 +138,12 @@ func TestDraftDiscarded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := end(t, open(t, o)); got.Position != 1 {
-		t.Errorf("the next one ends at %v", got)
+		t.Errorf("the second draft ends at %v, want position 1", got)
 	}
 }
 
 // Publish does not replace a log that a server has created meanwhile.
-func TestDraftOvertaken(t *testing.T) {
+func TestPublishKeepsLogCreatedMeanwhile(t *testing.T) {
 	o := place(t)
 	d := draft(t, o)
 	fill(t, d, 2)
@@ -156,7 +156,7 @@ func TestDraftOvertaken(t *testing.T) {
 		t.Error(err)
 	}
 	if got := end(t, l); got != at {
-		t.Errorf("its log ends at %v, want %v", got, at)
+		t.Errorf("the server's log ends at %v, want %v", got, at)
 	}
 	if got := schemas(t, o); got != "X|3" {
 		t.Errorf("schemas: got %s, want X|3", got)
@@ -195,7 +195,7 @@ func TestPublishRacesWithOpen(t *testing.T) {
 }
 
 // A draft can use a schema that the operator has created. It leaves a schema with another program's tables alone.
-func TestDraftPlaces(t *testing.T) {
+func TestDraftWithExistingSchemas(t *testing.T) {
 	query := func(sql string) {
 		t.Helper()
 		if _, err := sharedServer(t).Query(t.Context(), sql); err != nil {
@@ -210,7 +210,7 @@ func TestDraftPlaces(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := end(t, open(t, o)); got != at {
-		t.Errorf("it ends at %v, want %v", got, at)
+		t.Errorf("the published log ends at %v, want %v", got, at)
 	}
 	other := place(t)
 	query("CREATE SCHEMA " + other.Name + "; CREATE TABLE " + other.Name + ".log (n int)")
@@ -271,7 +271,7 @@ func TestDraftIsRecognized(t *testing.T) {
 	}
 }
 
-// Default timeouts do not apply to the long transactions: the one that reserves a draft's name, and the snapshot of Load.
+// The database's default timeouts must not end a long transaction: neither a draft's reservation of its name, nor Load's snapshot.
 func TestTimeouts(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	if err := s.CreateDatabase(t.Context(), "impatient"); err != nil {
@@ -313,7 +313,7 @@ func TestTimeouts(t *testing.T) {
 }
 
 // Publish fails if the draft's name is no longer reserved. If the response to COMMIT is lost, Publish looks up the outcome.
-func TestDraftLost(t *testing.T) {
+func TestPublishAfterLostConnection(t *testing.T) {
 	o := place(t)
 	d := draft(t, o)
 	fill(t, d, 2)
@@ -345,7 +345,7 @@ func TestDraftLost(t *testing.T) {
 		}
 		if done {
 			if got := end(t, open(t, o)); got != at {
-				t.Errorf("it ends at %v, want %v", got, at)
+				t.Errorf("the published log ends at %v, want %v", got, at)
 			}
 		}
 	}

@@ -55,8 +55,8 @@ func isTransient(err error) bool {
 // errRefused marks a request that the driver itself refuses.
 var errRefused = errors.New("refused")
 
-// isPermanent reports whether a new connection cannot fix err. That is true for a cancellation, for the driver's own errors, and for
-// invalid options.
+// isPermanent reports whether err would remain on a new connection. That is true for a cancellation, for the driver's own errors, and
+// for invalid options.
 func isPermanent(err error) bool {
 	for _, e := range [...]error{
 		context.Canceled, errRefused, errNoRow, errFence, errPassword,
@@ -71,9 +71,9 @@ func isPermanent(err error) bool {
 	return errors.As(err, &parse)
 }
 
-// aborted reports whether err proves that the transaction did not commit: the database said so on an intact connection. Do not use
-// pgconn.SafeToRetry for this. If err comes from closing the results of a pgconn.Batch, SafeToRetry can return true although everything
-// was sent before the connection broke.
+// aborted reports whether err proves that the transaction did not commit. Only an error from the database on an intact connection
+// proves that. Do not use pgconn.SafeToRetry here. For an error from closing a pgconn.Batch's results, it can return true even if the
+// whole batch was sent.
 func aborted(err error) bool {
 	var e *pgconn.PgError
 	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && e.Code != codeCompletionUnknown && e.Code != codeTransactionUnknown

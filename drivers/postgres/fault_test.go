@@ -38,7 +38,6 @@ func open(t *testing.T, o Options) *running {
 	return r
 }
 
-// batch makes a batch of one entry.
 func batch(id byte) *drivers.Batch {
 	return &drivers.Batch{ID: drivers.BatchID{id}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte{id}, Value: []byte("v")}}}
 }
@@ -362,7 +361,7 @@ func TestUnconfirmed(t *testing.T) {
 
 // An append that times out must not cancel the wait for a synchronous standby. Otherwise other servers would see the unconfirmed
 // commit.
-func TestNothingIsCancelled(t *testing.T) {
+func TestTimeoutDoesNotCancelStandbyWait(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	l := open(t, Options{URL: s.URL("postgres"), Patience: 100 * time.Millisecond, Answer: time.Second})
 	other := open(t, Options{URL: s.URL("postgres")})
@@ -455,7 +454,6 @@ func TestConnections(t *testing.T) {
 	}
 }
 
-// lockedBuffer is a buffer that is safe for concurrent use.
 type lockedBuffer struct {
 	mu      sync.Mutex
 	b       bytes.Buffer

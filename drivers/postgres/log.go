@@ -36,17 +36,17 @@ type Log struct {
 	pool        *pool
 	outage      outage
 	epochs      epochs
-	// frozen is the snapshot that serves all reads of a ReadOnly log. It is nil for other logs.
+	// frozen is set only with Options.ReadOnly. All reads then use this snapshot.
 	frozen *snapshotTx
 
 	// reading is a semaphore. It limits how many connections read values and history at once.
 	reading chan struct{}
 
-	// appending is a semaphore, held during an Append and from Hold until its turn ends.
+	// appending is a semaphore. It is held during each Append, and during each turn from Hold.
 	appending chan struct{}
 	turn      atomic.Pointer[turn]
-	// uncertainCount counts the writes with an unknown outcome. unresolved is the sequence number of the latest such write, or 0 after
-	// its outcome is known.
+	// uncertainCount counts the writes with an unknown outcome. The field "unresolved" has the number of the latest such write. It is
+	// reset to 0 when the outcome is known.
 	unresolved, uncertainCount atomic.Int64
 	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
 	// fence is the last known value of the head row's fence (rule P3).
@@ -54,7 +54,7 @@ type Log struct {
 
 	flights flights
 	cache   tailCache
-	// busy is set if the last headQuery found new entries. The next one then fetches entries in the same round trip.
+	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.
 	busy atomic.Bool
 	// privateSessions is set while notifications arrive. That proves that no pooler shares this log's sessions (rule P6).
 	privateSessions atomic.Bool
@@ -63,7 +63,7 @@ type Log struct {
 	opened     time.Time
 	// hasPeers is set while other servers are known. Only then does an append cause a notification.
 	hasPeers atomic.Bool
-	// appended asks Run to notify the other servers.
+	// A send on this channel asks Run to notify the other servers of an append.
 	appended chan struct{}
 
 	closed    chan struct{}

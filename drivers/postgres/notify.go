@@ -57,7 +57,7 @@ func (l *Log) Run(ctx context.Context) error {
 type background struct {
 	log       *Log
 	listening atomic.Bool
-	nudge     chan struct{} // tells poll that the field "listening" has changed
+	nudge     chan struct{} // tells poll() that the field "listening" has changed
 }
 
 // channel returns the channel name for LISTEN and NOTIFY.
@@ -214,7 +214,7 @@ func (l *Log) sinceAnswer() time.Duration {
 	return time.Since(l.opened) - time.Duration(l.answeredAt.Load())
 }
 
-// poll reads the log's end whenever no other caller has done so for a poll interval.
+// poll reads the log's end once per poll interval. A read by any other caller restarts the interval.
 func (b *background) poll(ctx context.Context) error {
 	l := b.log
 	for {

@@ -134,7 +134,6 @@ func (o Options) ConnConfig() (*pgconn.Config, error) {
 
 var errPassword = errors.New("read the database's password")
 
-// password reads PasswordFile.
 func (o Options) password() (string, error) {
 	b, err := os.ReadFile(o.PasswordFile)
 	if err != nil {

@@ -66,7 +66,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// after queries the next batches that follow the given end. It returns at least one whole batch, unless the log ends there.
+// after reads the batches that follow the given end from the database. If there are any, it returns at least one whole batch.
 func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, error) {
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
@@ -100,7 +100,7 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	}
 }
 
-// more reads the rows after a position. That position is q.known.Position, or is inside the next batch.
+// more reads the rows after the given position. The caller starts at q.known.Position, and calls again while a batch is incomplete.
 func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
 	l := q.log
 	q.follows = q.known.Position == 0
@@ -260,7 +260,7 @@ func (s *slice) add(row [][]byte) error {
 	return nil
 }
 
-// Load implements drivers.Shared. It reads from one snapshot, which keeps vacuum from removing dead rows meanwhile.
+// Load implements drivers.Shared. It reads from one snapshot, so vacuum cannot remove dead rows until Load returns.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	if err := l.begin(ctx); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("load: %w", err)
@@ -362,9 +362,9 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	return total, max(inUse, min(total, 8192)), nil
 }
 
-// Needs implements drivers.Estimator. It adds 20% for unfilled pages and dead rows. In measurements the estimate was a fifth too high
-// for values of 300 bytes, and a seventh too high for values of 1000 bytes. It was an eighth too low for values of 3000 bytes, because
-// only two of them fit into a page.
+// Needs implements drivers.Estimator. It adds 20% for unfilled pages and dead rows. The measured error was about +20% for values of
+// 300 bytes, and +14% for values of 1000 bytes. It was about -12% for values of 3000 bytes, because only two such values fit into a
+// page.
 func (l *Log) Needs(entries, bytes int64) int64 { return (bytes + rowBytes*entries) * 6 / 5 }
 
 // rowBytes is the overhead of a row: its header, the other columns and its index entry.

@@ -99,7 +99,7 @@ UPDATE {schema}.head SET scrubbed = 60000000`))
 		}
 		for _, bounds := range [][3]int64{{0, 0, rows + 3}, {0, last - 1, rows + 2}, {dense, dense + rows - 1, rows - 1}, {2, dense, 1}} {
 			if n := scan(bounds[0], bounds[1]); int64(n) != bounds[2] {
-				t.Errorf("times %v: %d entries in %d", times, n, bounds)
+				t.Errorf("times %v: got %d entries; [after, up to, want] = %d", times, n, bounds)
 			}
 		}
 		statements, far := 0, 0
@@ -111,7 +111,7 @@ UPDATE {schema}.head SET scrubbed = 60000000`))
 			statements++
 		}
 		if statements > 30 || far > 1 {
-			t.Errorf("times %v: %d statements, and %d that look far where every position has a row", times, statements, far)
+			t.Errorf("times %v: %d statements (want at most 30), %d with a wide range over dense rows (want at most 1)", times, statements, far)
 		}
 	}
 }

@@ -17,14 +17,14 @@ const (
 LEFT JOIN LATERAL (SELECT position, batch FROM {schema}.log ORDER BY position DESC LIMIT 1) l ON true WHERE h.id = 1`
 
 	// sliceSQL reads up to $2 rows after position $1. It stops after the row that brings the total to $3 bytes. It has no
-	// upper bound, so that the planner uses the primary key. octet_length does not read the value.
+	// upper bound, so that the planner uses the primary key. octet_length is cheap, because it does not read the value.
 	sliceSQL = `SELECT position, kind, batch, written, server, meta, value FROM (
 	SELECT *, sum(octet_length(meta) + octet_length(value)) OVER (ORDER BY position) - octet_length(meta) - octet_length(value) AS before
 	FROM (SELECT * FROM {schema}.log WHERE position > $1 ORDER BY position LIMIT $2) rows
 ) slice WHERE before < $3 ORDER BY position`
 )
 
-// Slices of the log that are read with values end after this many rows or bytes.
+// These limits bound one read of entries with their values.
 const (
 	sliceRows  = 2000
 	sliceBytes = 2 << 20
@@ -102,7 +102,7 @@ func (q *headQuery) publish() {
 	l.answeredAt.Store(int64(time.Since(l.opened)))
 	l.fence.Store(q.fence)
 	var batches []*drivers.Batch
-	// Cache the batches only if they continue q.known and are above the scrub mark, where there are no holes.
+	// Cache the batches only if they continue q.known. They must also be above the scrub mark, or they could have holes.
 	if q.entries && q.follows && q.bounds.Scrubbed <= q.known.Position {
 		batches = q.rows.batches
 	}

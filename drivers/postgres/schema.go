@@ -16,14 +16,14 @@ import (
 // migrations[n] upgrades version n to n+1. There are no downgrades, and a released migration must not change. {schema} stands
 // for the quoted name of the log's Postgres schema. The tables are:
 //
-// The table log has one row per entry, and no index except the primary key. Only a batch's last row sets the columns batch, written
-// and server (a NULL costs one bit). Values over 2 kB go to TOAST, so reads without values skip them. They are not compressed, because
-// that would take longer than the rest of an append. Metas of up to 64 kB must fit too. Rows are never updated but often deleted, so
-// autovacuum is tuned to start early and run fast.
+// The table "log" has one row per entry, and no index except the primary key. Only a batch's last row sets the columns "batch",
+// "written" and "server" (a NULL costs one bit). Values over 2 kB go to TOAST, so reads without values skip them. Values are not
+// compressed, because that would take longer than the rest of an append. The column "meta" must hold up to 64 kB. Rows are never
+// updated but often deleted, so autovacuum is tuned to start early and run fast.
 //
-// The table head has one row, with the scrub mark and the fence (rule P3). Appends only lock it, so they leave no dead row versions.
+// The table "head" has one row, with the scrub mark and the fence (rule P3). Appends only lock it, so they leave no dead row versions.
 //
-// The table servers lists the servers that have the log open. It needs neither durability nor replication.
+// The table "servers" lists the servers that have the log open. It needs neither durability nor replication.
 var migrations = [...]string{
 	`CREATE TABLE {schema}.log (
 	position bigint PRIMARY KEY,
@@ -189,5 +189,5 @@ func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 // q puts the schema's name into a statement.
 func (l *Log) q(sql string) string { return strings.ReplaceAll(sql, "{schema}", l.quoted) }
 
-// quoteLiteral quotes a text for a statement. Names have no backslashes (see Options.validate).
+// quoteLiteral quotes s as an SQL string. It does not escape backslashes, because Options.validate refuses them in names.
 func quoteLiteral(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }

@@ -13,7 +13,7 @@ import (
 // scrubSQL raises the scrub mark to $2 and deletes the positions $1, using primary keys. It does so only if:
 //   - the fence is $3, and the timeline is $6;
 //   - the log ends after $2;
-//   - batch $5 ends at position $4, or that position is scrubbed. If the log has diverged, the rows at $1 may still be needed.
+//   - batch $5 ends at position $4, or that position is scrubbed. This protects a diverged log, which may still need the rows.
 //
 // It returns whether it scrubbed, the number of deleted rows, the fence, the last position and the timeline.
 const scrubSQL = `WITH mark AS (
@@ -27,7 +27,7 @@ const scrubSQL = `WITH mark AS (
 SELECT (SELECT count(*) FROM mark), (SELECT count(*) FROM gone), (SELECT fence FROM {schema}.head WHERE id = 1),
 	(SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1), {timeline}`
 
-// Scrub implements drivers.Log. Appends wait for the head row's lock meanwhile.
+// Scrub implements drivers.Log. It locks the head row, so appends wait until it ends.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	return l.scrubWhere(ctx, positions, func() (string, error) { return "", nil })
 }
@@ -37,8 +37,8 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	return l.scrubWhere(ctx, positions, func() (string, error) { return l.epochs.timeline(epoch) })
 }
 
-// scrubWhere calls its callback before each attempt, and scrubs only if the database is on the returned timeline. "" matches any
-// timeline.
+// scrubWhere scrubs only if the database is on the expected timeline. The callback returns that timeline before each attempt. An empty
+// string matches any timeline.
 func (l *Log) scrubWhere(ctx context.Context, positions []int64, where func() (string, error)) error {
 	if len(positions) == 0 {
 		return l.usable(ctx)
@@ -131,7 +131,6 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 	return errFence
 }
 
-// scrubbedTo raises the cached scrub mark.
 func (s *tailCache) scrubbedTo(mark int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

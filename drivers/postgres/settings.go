@@ -3,8 +3,8 @@ package postgres
 import "strings"
 
 // settings lists the Postgres settings that the driver relies on. A role, a database, postgresql.conf or another client of a pooler
-// may have changed them. So every transaction sets them for itself (rule P6). Only reads in an unshared session rely on the session's
-// settings, because a read cannot lose data.
+// may have changed them. So every transaction sets them for itself (rule P6). There is one exception: in a session that no pooler
+// shares, reads use the session's settings. That is safe, because a read cannot lose data.
 //
 // These settings are omitted on purpose:
 //   - client_encoding, DateStyle, IntervalStyle, TimeZone, bytea_output, standard_conforming_strings: all data is binary or
@@ -40,8 +40,9 @@ var settings = [...]struct{ name, value string }{
 	{"jit", "'off'"},
 }
 
-// conditions tests in SQL whether the server supports a setting. idle_session_timeout needs Postgres 14, and transaction_timeout needs
-// Postgres 17. tcp_user_timeout needs Linux; elsewhere the server would log a complaint in every transaction.
+// conditions maps a setting to an SQL test of whether the server supports it. idle_session_timeout needs Postgres 14, and
+// transaction_timeout needs Postgres 17. tcp_user_timeout needs Linux; elsewhere the server would log a complaint in every
+// transaction.
 var conditions = map[string]string{
 	"idle_session_timeout": "pg_catalog.current_setting('idle_session_timeout', true) IS NOT NULL",
 	"transaction_timeout":  "pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL",
@@ -59,8 +60,8 @@ var (
 // noIdleTimeoutSQL turns off the idle timeout, for a transaction that may pause between statements. Run it after tuneSQL.
 const noIdleTimeoutSQL = "SELECT set_config('idle_in_transaction_session_timeout', '0', true)"
 
-// setSQL returns the statement that applies the settings. local is set_config's last argument. Function names are qualified,
-// because search_path is not set yet.
+// setSQL returns the statement that applies the settings. The parameter is passed to set_config as is_local. Function names are
+// qualified, because search_path is not set yet.
 func setSQL(local string) string {
 	var calls []string
 	for _, s := range settings {

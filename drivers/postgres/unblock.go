@@ -8,9 +8,8 @@ import (
 )
 
 const (
-	// stoppedAfter is how long the holder of the head row's lock may take to send a message or read a response. After that it
-	// counts as stopped. The time must suffice for insertBytes on a slow network, and must be below the writers'
-	// lock_timeout.
+	// stoppedAfter detects a frozen server that holds the head row's lock. A server counts as frozen if one message or response takes
+	// this long. The time must be enough to send insertBytes on a slow network. It must be below the writers' lock_timeout.
 	stoppedAfter = 3 * time.Second
 	// probeInterval is the time between probes (runs of unblockSQL). A connection is terminated only if two probes see no progress.
 	probeInterval = 300 * time.Millisecond
@@ -33,9 +32,9 @@ AND a.state_change < clock_timestamp() - $1 * interval '1 millisecond'
 AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.transactionid = h.xmax AND NOT w.granted)`
 )
 
-// watchLockHolder is called before a database call that waits for the head row's lock. After a long wait, it terminates the connection
-// of a server that froze while holding the lock. This is needed because no database timeout applies in the middle of a pipeline. The
-// frozen server's append is rolled back. That server learns this when it resumes (rule P3).
+// watchLockHolder frees the head row's lock if its holder has frozen. Call it before any database call that waits for this lock. After
+// a long wait, it terminates the frozen server's connection. This is needed because no database timeout applies in the middle of a
+// pipeline. The frozen server's append is rolled back. That server learns this when it resumes (rule P3).
 //
 // The caller must call stop, and cancel ctx soon afterwards. Once probing has started, it continues until ctx ends.
 func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {

@@ -154,7 +154,7 @@ func TestStoppedHolder(t *testing.T) {
 			wrote := make(chan error, 1)
 			go func() { wrote <- write(l, after) }()
 			<-s.stopped
-			// This append waits for the lock. It would fail after 5 s, unless the stopped server's connection is terminated.
+			// This append waits for the lock. It must terminate the stopped server's connection before the lock timeout of 5 s.
 			if err := other.Append(t.Context(), after, batch(2)); err != nil {
 				t.Errorf("append beside a server that has stopped: %v", err)
 			}
@@ -164,7 +164,7 @@ func TestStoppedHolder(t *testing.T) {
 			}
 			got, err := l.ReadIndex(t.Context())
 			if want := (drivers.End{Position: after.Position + 1, Batch: drivers.BatchID{2}}); err != nil || got.End != want {
-				t.Errorf("the log ends at %v, want %v, %v", got.End, want, err)
+				t.Errorf("the log ends at %v, want %v (error %v)", got.End, want, err)
 			}
 			if err := l.Append(t.Context(), after, batch(3)); !errors.Is(err, drivers.ErrConflict) {
 				t.Errorf("append where the log ended before: got %v, want ErrConflict", err)
@@ -191,7 +191,7 @@ func TestStoppedDuringMigration(t *testing.T) {
 	put(t, open(t, place(t)), 1)
 	close(s.resume)
 	if err := <-opened; err != nil { // Open may have timed out
-		t.Logf("the one that was stopped: %v", err)
+		t.Logf("Open on the stopped server: %v", err)
 	}
 	o.dial = nil
 	put(t, open(t, o), 1)

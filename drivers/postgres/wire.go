@@ -125,7 +125,7 @@ type prepared struct {
 	tuned bool              // the session is not shared, and tuneSessionSQL has run in it
 }
 
-// preparedKey is the CustomData key for a *prepared. A connection without one prepares nothing.
+// preparedKey is the CustomData key for a *prepared. Without this key, a connection prepares no statements.
 const preparedKey = "keelson.prepared"
 
 // prepare prepares s if needed, and returns its name. It returns "" if s should run unprepared.
@@ -159,8 +159,8 @@ func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]b
 }
 
 // pipeline sends statements in one round trip, and returns the number of rows that each one affected. Without a BEGIN they form one
-// transaction. fn receives the rows of statement i. A new transaction applies the driver's settings first, unless it only reads and
-// the session already has them.
+// transaction. fn receives the rows of statement i. A new transaction first applies the driver's settings. A read skips this step if
+// its session already has the settings.
 func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn func(i int, row [][]byte) error) ([]int64, error) {
 	tune := -1 // the index of the statement that applies the settings
 	p, _ := c.CustomData()[preparedKey].(*prepared)
@@ -232,7 +232,7 @@ func queryRow(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, erro
 	return row, nil
 }
 
-// columns decodes the columns of a row in order. A missing or malformed column sets the field "bad".
+// columns is a decoder that reads a row from left to right. A missing or malformed column sets the field "bad".
 type columns struct {
 	row [][]byte
 	bad bool

@@ -24,6 +24,6 @@ func TestSignal(t *testing.T) {
 		t.Error("not woken by a change")
 	}
 	if closed(s.Next()) {
-		t.Error("woken by a change of before")
+		t.Error("woken by an earlier change")
 	}
 }
