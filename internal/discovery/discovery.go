@@ -86,7 +86,7 @@ func advice(err error, token string) string {
 	return ""
 }
 
-// check returns an error if the registered members do not form a valid cluster. The discovery token cannot be reused then.
+// check returns an error if the registered members do not form a valid cluster. The user then needs a new discovery token.
 func check(o *config.Options, list string) error {
 	found := *o
 	found.InitialCluster = list

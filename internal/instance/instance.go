@@ -25,7 +25,7 @@ const (
 	closeTimeout = 1900 * time.Millisecond
 )
 
-// ErrS3 refuses backups to S3. Callers return it early, because the server's own check runs only after kine's data are taken over.
+// ErrS3 refuses backups to S3. Callers must return it before they take over kine's data. The server's own check would come too late.
 var ErrS3 = errors.New("an embedded server cannot make backups to S3: use --backup-dir")
 
 // Instance is a running server. Its methods are safe for concurrent use.
@@ -39,7 +39,7 @@ type Instance struct {
 	cleanups []func()
 }
 
-// Configure makes a server listen only on address: host:port, or unix://path. Then it completes and checks the options.
+// Configure makes a server listen only on the given address (host:port or unix://path). It also completes and checks the options.
 func Configure(o *config.Options, address string) error {
 	scheme, rest, ok := strings.Cut(address, "://")
 	if !ok {

@@ -19,9 +19,9 @@ const APIRow = "compact_rev_key_apiserver"
 
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //
-// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. For each range of such ids above the
-// compact revision, the converter emits an empty row at the last id, so that no revision is missing. etcdutl raises the revision
-// in the same way.
+// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. To keep these revisions, the converter
+// emits an empty row at the end of each run of such ids. It does so only above the compact revision. etcdutl raises the revision in the
+// same way.
 //
 // kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, it counts from 2.
 //
@@ -35,7 +35,7 @@ type Converter struct {
 	guessed int64              // number of keys whose version was not known
 	broken  int64              // number of changes whose predecessor is missing from the table
 	first   string             // describes the first broken change
-	leases  map[int64]struct{} // lease IDs, also those of old key versions, so that a conversion back to kine loses nothing
+	leases  map[int64]struct{} // all lease IDs; a conversion back to kine also needs those of old key versions
 	buf     []byte
 }
 
@@ -100,8 +100,8 @@ func (k *Converter) Add(c *kinetable.Change) error {
 }
 
 // checkPredecessor counts c as broken if the key's previous change is missing from the table. A change of a live key must point to
-// the previous change, and must not be a create. The prev_revision of a create is ignored: in older kine versions it is not a
-// change of the same key.
+// the previous change, and must not be a create. The prev_revision of a create is ignored, because in older kine versions it points to
+// an unrelated row.
 func (k *Converter) checkPredecessor(c *kinetable.Change, before kineKey, lives bool) {
 	if c.ID <= k.compact || !lives && (c.Created || c.PrevRevision == 0) || lives && !c.Created && c.PrevRevision == before.last {
 		return
@@ -137,7 +137,7 @@ func (k *Converter) row(revision int64, tombstone bool) error {
 	return k.emit(etcdfile.Row{Revision: etcdfile.Revision{Main: revision}, Tombstone: tombstone, KeyValue: k.buf})
 }
 
-// advanceTo emits an empty row to raise k.last to revision. No row is needed at or below the compact revision.
+// advanceTo emits an empty row to raise k.last to the given revision. No row is needed at or below the compact revision.
 func (k *Converter) advanceTo(revision int64) error {
 	if revision <= max(k.last, k.compact) {
 		return nil

@@ -51,13 +51,13 @@ func EventOf(c *kinetable.Change) Event {
 }
 
 // Witness computes a checksum of the events in kine's table, to verify a copy. It receives all rows, newest first, and works out
-// which rows survive compaction. It shares neither the query nor the rules with Converter. So the checksums differ if either side
-// misses a row.
+// which rows survive compaction. On purpose, it shares no query and no logic with Converter. So if either of them misses a row, the
+// checksums differ.
 type Witness struct {
 	compact int64
 	sum     Sum
-	// deletes holds each delete until Add sees the key's previous row. That row shows whether the key existed. Clients see no event for
-	// the delete of a missing key.
+	// deletes holds the deletes that are not in the checksum yet. A delete is an event only if the key existed. Add learns that later,
+	// from the key's previous row.
 	deletes map[string]Event
 	// kept holds the keys for which Add has seen a row at or below the compact revision. Their older rows count as compacted.
 	kept map[string]struct{}

@@ -30,7 +30,7 @@ import (
 // DefaultSocket is where the server listens if Config.Listener is empty.
 const DefaultSocket = "unix://kine.sock"
 
-// Config has the fields of kine's endpoint.Config. Other programs use it under that name, so no field may be removed.
+// Config has the fields of kine's endpoint.Config. Do not remove a field: package endpoint exports this type to other programs.
 type Config struct {
 	// Endpoint names the database. Default: SQLite in ./db/state.db.
 	Endpoint string

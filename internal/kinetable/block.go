@@ -8,7 +8,7 @@ import (
 )
 
 // A "block" makes the database refuse all writes to kine's table. It consists of triggers and the table keelson_takeover.
-// Both are created and removed in one transaction. kine's rows do not change.
+// One transaction creates or removes all of them. kine's rows do not change.
 
 // Phase is the progress of a takeover.
 type Phase int
@@ -34,7 +34,7 @@ type Status struct {
 	Searched []string
 	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
 	PublicBlocked bool
-	// Shadowed reports whether Schema has the name of the Postgres role, and hides a table "kine" later in the search path.
+	// Shadowed reports whether the role's own schema comes first in the search path, while a later schema has a table "kine".
 	Shadowed bool
 }
 

@@ -14,8 +14,8 @@ import (
 var ErrDamaged = errors.New("the database is damaged")
 
 // Check returns ErrDamaged for damage that a normal read would not notice. In SQLite it scans the whole file and compares each
-// index with its table. That needs PRAGMA integrity_check; quick_check skips the comparison. Other databases have no such check
-// that is safe on a server in use.
+// index with its table. That needs PRAGMA integrity_check; quick_check skips the comparison. For other databases Check does nothing,
+// because their checks are unsafe on a server in use.
 func (v *View) Check(ctx context.Context) error {
 	if v.dialect != SQLite {
 		return nil

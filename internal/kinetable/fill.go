@@ -106,7 +106,7 @@ func (d *DB) vacant(ctx context.Context) error {
 	return nil
 }
 
-// Fill creates the table from the changes that the callback adds, in the order of their ids. An error or a crash leaves no table.
+// Fill creates and fills the table. The callback must add the changes in id order. After an error or a crash there is no table.
 func Fill(ctx context.Context, dialect Dialect, source string, fill func(add func(*Change) error) error) error {
 	if err := Vacant(ctx, dialect, source); err != nil {
 		return err

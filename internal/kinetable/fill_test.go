@@ -21,7 +21,7 @@ func TestFillFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := Fill(t.Context(), SQLite, path, oneRow); !errors.Is(err, ErrExists) {
-			t.Errorf("with state.db%s: %v", suffix, err)
+			t.Errorf("with state.db%s: got %v, want ErrExists", suffix, err)
 		}
 		if err := os.Remove(path + suffix); err != nil {
 			t.Fatal(err)
@@ -55,8 +55,8 @@ func TestFailedFillLeavesNoFiles(t *testing.T) {
 	}
 }
 
-// TestReadLeavesDatabaseUsable checks the files that a read leaves in WAL mode. The WAL must be empty. The files must belong to
-// the database's owner, or kine could not open them.
+// TestReadLeavesDatabaseUsable checks the files that remain after a database in WAL mode was read. The WAL must be empty. The files
+// must belong to the database's owner, or kine could not open them.
 func TestReadLeavesDatabaseUsable(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	if err := Fill(t.Context(), SQLite, path, oneRow); err != nil {

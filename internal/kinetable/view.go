@@ -11,8 +11,8 @@ import (
 
 // View is a consistent snapshot of the table. It is valid only inside the callback of DB.View.
 //
-// Kept and Backward read the rows in two ways, so that a caller can detect a missed row. Kept never uses an index, because an
-// index may lack rows after a crash or a collation update. Kept also compares names bytewise in Go, because a collation may treat
+// The methods Kept and Backward read the rows in two ways, so that a caller can detect a missed row. Kept never uses an index, because
+// an index may lack rows after a crash or a collation update. Kept also compares names bytewise in Go, because a collation may treat
 // two names as equal.
 type View struct {
 	tx      *sql.Tx
@@ -23,9 +23,9 @@ type View struct {
 
 // statements holds the SQL fragments of a dialect. Each dialect has its own way to disable indexes.
 type statements struct {
-	// table and reverse are the FROM clauses for reading forward and backward.
+	// These are the FROM clauses for reading forward and for reading backward.
 	table, reverse string
-	// forward and backward are run before a read in that direction.
+	// These statements run before a read in each direction.
 	forward, backward []string
 	// invalid is a condition that matches rows which kine would never write.
 	invalid string
@@ -43,7 +43,7 @@ var dialects = map[Dialect]statements{
 	},
 	Postgres: {
 		table: "kine", reverse: "kine", id: "$1", invalid: `COALESCE(name, '') = ''`,
-		// Force a table scan forward and an index scan backward. This overrides any defaults of the server, the database or the user.
+		// Read forward by a table scan, and backward by an index scan. Override any defaults of the server, the database or the user.
 		forward:  []string{disableTimeouts, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},

@@ -3,7 +3,7 @@
 // Both services are clients of the API: a lock or a candidate is a key with a lease.
 // So they only need a connection to their own server. Locks are valid on every server and survive leader changes.
 //
-// A client may wait for a lock forever. Before a server stops serving, it cancels the wait and deletes the client's key.
+// A client may wait for a lock forever. When a server stops, it cancels each such wait and deletes the waiting client's key.
 // Otherwise the next client would have to wait until that key's lease expires.
 package locks
 
@@ -42,9 +42,8 @@ type Services struct {
 	calls sync.WaitGroup
 }
 
-// Register adds the services to g. They dial the server on the first request. With the given token.Passes, they call the server
-// with the permissions of the client that sent the request.
-// The caller must call Stop before the server stops.
+// Register adds the services to g. They connect to their own server at the first request. They use the given token.Passes to act with
+// the permissions of the requesting client. The caller must call Stop before the server stops.
 func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), passes *token.Passes) (*Services, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:          []string{"locks"}, // appears only in error messages
@@ -78,7 +77,7 @@ func (s *Services) Stop() {
 	_ = s.client.Close() // aborts the remaining calls; the error only reports the cancellation
 }
 
-// begin returns the context for a call, which also ends when the server stops. The caller must call end.
+// begin returns the context for a call. That context also ends when the server stops. The caller must call end.
 func (s *Services) begin(ctx context.Context) (_ context.Context, end func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

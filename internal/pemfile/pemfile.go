@@ -35,7 +35,7 @@ type File struct {
 // derSequence is the first byte of every certificate, key and revocation list in DER.
 const derSequence = 0x30
 
-// Read reads a file. Unusable content is reported later, by the method that needs it.
+// Read reads a file. It does not check the content: the methods of File do that.
 func Read(path string) (*File, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -131,7 +131,7 @@ func TestAuthorities(t *testing.T) {
 	}
 	cut := read(t, both[:len(both)-40])
 	if err := cut.Damage(); !errors.Is(err, ErrDamaged) {
-		t.Errorf("cut off: %v", err)
+		t.Errorf("truncated file: got %v, want ErrDamaged", err)
 	}
 	if err := read(t, both).Damage(); err != nil {
 		t.Error(err)
@@ -274,7 +274,7 @@ func TestRevoked(t *testing.T) {
 		}
 	}
 	if r, err := read(t, list(1)).Revoked(); err != nil || !r.Has(big.NewInt(1)) {
-		t.Errorf("in DER: %v, %v", r, err)
+		t.Errorf("in DER: Revoked() = %v, %v; want serial number 1", r, err)
 	}
 	for _, data := range [][]byte{nil, block("CERTIFICATE", cert.Raw), block("X509 CRL", []byte("x")), cert.Raw} {
 		if r, err := read(t, data).Revoked(); err == nil {

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Parse reads a URL, or libpq's key=value pairs. It moves pgx's client-side parameters, such as pool_max_conns, to the returned map,
-// because Postgres would refuse them. An error may show the password.
+// Parse reads a URL, or libpq's key=value pairs. It moves pgx's own parameters, such as pool_max_conns, to the returned map. Postgres
+// would refuse those parameters. An error may show the password.
 func Parse(source string) (_ *pgconn.Config, client map[string]string, err error) {
 	config, err := pgconn.ParseConfig(source)
 	if err != nil {

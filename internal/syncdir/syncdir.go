@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// Strict syncs a directory or a file, and fails if the file system cannot sync. Stores use it, as they must not run without syncs.
+// Strict syncs a directory or a file. It fails if the file system cannot sync. Use it for stores, which must be durable.
 func Strict(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -17,7 +17,7 @@ func Strict(path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// Sync is like Strict, but accepts file systems that cannot sync a directory. People keep backups on them.
+// Sync is like Strict, but accepts file systems that cannot sync a directory. Backups are often kept on such file systems.
 // Examples are SMB shares on older kernels, and the shared folders of VirtualBox.
 func Sync(dir string) error {
 	if err := Strict(dir); !errors.Is(err, syscall.EINVAL) {

@@ -16,7 +16,7 @@ func TestSync(t *testing.T) {
 	}
 	defer proc.Close()
 	if err := proc.Sync(); !errors.Is(err, syscall.EINVAL) {
-		t.Fatalf("/proc is no such file system any more: %v", err)
+		t.Fatalf("sync of /proc: got %v, but this test needs EINVAL", err)
 	}
 	for _, dir := range []string{t.TempDir(), "/proc"} {
 		if err := Sync(dir); err != nil {
@@ -24,6 +24,6 @@ func TestSync(t *testing.T) {
 		}
 	}
 	if err := Sync("/proc/none"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a directory that is not there: %v", err)
+		t.Errorf("Sync of a missing directory: got %v, want ErrNotExist", err)
 	}
 }

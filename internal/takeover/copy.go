@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A batch ends at this many entries or bytes. At most three batches are in memory. Other memory use grows with the number of keys.
+// A batch ends at this many entries or bytes. At most three batches are in memory. The copy also needs memory for each key.
 const (
 	batchEntries = 5_000
 	batchBytes   = 4 << 20
@@ -43,7 +43,7 @@ func (s *site) copy(ctx context.Context, open opener) error {
 	} else {
 		s.Logger.Info("kine has no data here: creating an empty store", "store", s.store.name())
 	}
-	var failed error // the callback's own error; View would label it as a read error
+	var failed error // keeps the callback's error, because View wraps every error as a read error
 	err := s.table.View(ctx, func(v *kinetable.View) error {
 		c.state = v.State()
 		if failed = c.write(ctx, v, open); failed == nil {

@@ -87,8 +87,8 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	}
 	own := newSchema(s.Options, s.status.Schema)
 	if slices.Contains(s.status.Searched, own.name()) {
-		// Use the hashed name, unless the store already exists. The normal name is in the search path (for example, if the role is named
-		// keelson), so a new schema with that name would hide kine's table.
+		// The store's normal name is in the search path, for example because the role is named keelson. A new schema with that name
+		// would hide kine's table. So a new store gets the hashed name.
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err
 		}

@@ -1,4 +1,4 @@
-// Package takeover moves kine's data into a store of Keelson's, at the first start. The store lies beside kine's table.
+// Package takeover moves kine's data into a Keelson store at the first start. The store lies beside kine's table.
 //
 // # Steps
 //

@@ -138,8 +138,8 @@ func (d directory) setAside(ctx context.Context) (string, error) {
 	return aside, rename(d.path, aside)
 }
 
-// openLog opens the log, and retries for about two seconds if the log is locked. Even a closed log can be locked, because a forked
-// child of this process holds the inherited lock until it calls exec.
+// openLog opens the log, and retries for about two seconds if the log is locked. The lock may outlive Close: a forked child of this
+// process inherits the lock, and holds it until exec.
 func openLog(ctx context.Context, o sqlite.Options) (draft, error) {
 	for pause := time.Millisecond; ; pause *= 2 {
 		log, err := sqlite.Open(ctx, o)

@@ -35,7 +35,7 @@ func at(t *testing.T, d kt.Database, fn func(*site) error) {
 	kt.OK(t, options(d).locked(kt.Context(t), fn))
 }
 
-// block blocks writes to the table, which sets the phase Copying. Run then skips its slow check for a running kine.
+// block puts the table into the phase Copying, so that Run skips its slow check for a running kine.
 func block(t *testing.T, d kt.Database) {
 	at(t, d, func(s *site) error { return s.table.Block(t.Context()) })
 }
@@ -61,7 +61,7 @@ func stateOf(t *testing.T, d kt.Database) (got state) {
 	return got
 }
 
-func TestWhatAStartFinds(t *testing.T) {
+func TestStartupStates(t *testing.T) {
 	const free, copying, owned = kinetable.Free, kinetable.Copying, kinetable.Owned
 	for _, c := range []struct {
 		name string
@@ -191,7 +191,7 @@ func (f faultyDraft) Append(ctx context.Context, end drivers.End, b *drivers.Bat
 	return f.draft.Append(ctx, end, b)
 }
 
-func TestFailureGivesTheTableBack(t *testing.T) {
+func TestFailedTakeoverUnblocksTable(t *testing.T) {
 	kt.Each(t, func(t *testing.T, d kt.Database) {
 		d.Fill(t, 3)
 		ctx, cancel := context.WithCancel(kt.Context(t))
@@ -226,7 +226,7 @@ func TestFailureGivesTheTableBack(t *testing.T) {
 }
 
 // The verification must fail if the copy is intact but differs from kine's table, as it would after a conversion bug.
-func TestProofReadsTheTable(t *testing.T) {
+func TestVerificationComparesCopyWithTable(t *testing.T) {
 	for change, equal := range map[string]bool{
 		"SELECT 1": true, insert: false, "DELETE FROM kine WHERE id = 3": false, "UPDATE kine SET value = 'w' WHERE id = 3": false,
 		"UPDATE kine SET name = '/x' WHERE id = 3": false, "UPDATE kine SET lease = 9 WHERE id = 3": false,
@@ -280,7 +280,7 @@ func TestFileLinkedOrRemoved(t *testing.T) {
 }
 
 // A takeover must succeed while the program starts child processes. Between fork and exec, each child holds the program's file locks.
-func TestBesideForks(t *testing.T) {
+func TestTakeoverWhileProcessForks(t *testing.T) {
 	var g errgroup.Group
 	for range 4 {
 		g.Go(func() (err error) {

@@ -19,9 +19,10 @@ import (
 //	 8 bytes   random, so that each login gets a different token
 //	           the name of the user
 //
-// So deleting the user or changing the password invalidates a token. Disabling authentication does too, as it deletes the signing key.
+// So deleting the user or changing the password invalidates a token. Disabling authentication deletes the signing key, and so
+// invalidates all tokens.
 //
-// A token expires ttl after the login. As in etcd, each use restarts that time, but only on the server that saw the use.
+// A token's TTL starts at the login. As in etcd, each use restarts the TTL, but only on the server that got the request.
 type simple struct {
 	ttl time.Duration
 	now func() time.Time
@@ -31,7 +32,7 @@ type simple struct {
 	sweep int // expired tokens are removed when len(known) reaches this number
 }
 
-// known is a token with a verified signature.
+// known is the cache entry for a token whose signature was verified.
 type known struct {
 	caller *mvcc.Caller
 	key    string

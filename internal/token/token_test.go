@@ -97,8 +97,8 @@ func TestSimpleToken(t *testing.T) {
 	}
 }
 
-// TestSimpleTokenEnds checks that using a token extends its lifetime, but only on the server that saw the use.
-func TestSimpleTokenEnds(t *testing.T) {
+// TestSimpleTokenExpiry checks that using a token extends its lifetime, but only on the server that saw the use.
+func TestSimpleTokenExpiry(t *testing.T) {
 	l := enabled(t)
 	now := time.Now()
 	used, unused := Simple(time.Minute).(*simple), Simple(time.Minute).(*simple)
@@ -116,7 +116,7 @@ func TestSimpleTokenEnds(t *testing.T) {
 	}
 	now = now.Add(61 * time.Second)
 	if l.good(used, token) {
-		t.Error("the token is valid without being used")
+		t.Error("an unused token is still valid after its TTL")
 	}
 	for range 3 * sweepLeast {
 		now = now.Add(time.Second)
@@ -139,7 +139,7 @@ func TestForgedToken(t *testing.T) {
 		forged := append([]byte(nil), raw...)
 		forged[i] ^= 1
 		if l.good(p, base64.RawURLEncoding.EncodeToString(forged)) {
-			t.Errorf("the token is valid with another byte %d", i)
+			t.Errorf("the token is still valid after byte %d was changed", i)
 		}
 	}
 	for _, bad := range []string{"", "x", "abcdefghijklmnop.12", strings.Repeat("A", 10_000), base64.RawURLEncoding.EncodeToString(raw[:headBytes])} {
