@@ -127,5 +127,5 @@ func (s *Server) ClientConfig() clientv3.Config {
 func (s *Server) Done() <-chan struct{} { return s.instance.Done() }
 
 // Close stops the server within two seconds. It is safe to call Close more than once.
-// If the disk or the database hangs, the error wraps context.DeadlineExceeded, and Done signals when the store has finally closed.
+// If the disk or the database hangs, the error wraps context.DeadlineExceeded. Use Done to wait until the store has closed.
 func (s *Server) Close() error { return s.instance.Close() }

@@ -66,7 +66,7 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 	if c.Listen != "" {
 		return c.Listen, func() {}, nil
 	}
-	// Put the socket in Dir, unless the path is too long or has special characters. Clients parse it as a URL in a comma-separated list.
+	// Put the socket in Dir if the path is short enough and has no special characters. Such characters would break a client's URL list.
 	if path := filepath.Join(c.Dir, socketName); c.Dir != "" && len(path) <= instance.MaxSocketPath && !strings.ContainsAny(path, "%?#, ") {
 		return "unix://" + path, func() {}, nil
 	}

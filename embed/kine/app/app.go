@@ -1,4 +1,4 @@
-// Package app replaces kine's package of the same name: kine's command line.
+// Package app replaces kine's package of the same name. It provides kine's command line.
 package app
 
 import (

@@ -24,17 +24,17 @@ var ErrNotFound = errors.New("etcdwrapper: key not found")
 
 // Client reads and writes keys.
 type Client interface {
-	// List returns the keys that begin with key, at a revision. Revision 0 is the current one.
+	// List returns the keys that have the given prefix, at revision rev. Revision 0 is the current one.
 	List(ctx context.Context, key string, rev int) ([]Value, error)
 	Get(ctx context.Context, key string) (Value, error)
 	// Put changes an existing key. As in kine, it returns ErrNotFound for a missing one.
 	Put(ctx context.Context, key string, value []byte) error
 	// Create fails if the key exists.
 	Create(ctx context.Context, key string, value []byte) error
-	// Update and Delete fail unless the key was last changed at revision.
+	// Update and Delete succeed only if the key was last changed at the given revision.
 	Update(ctx context.Context, key string, revision int64, value []byte) error
 	Delete(ctx context.Context, key string, revision int64) error
-	// Compact removes the history before revision, and returns the current revision.
+	// Compact removes the history before the given revision, and returns the current revision.
 	Compact(ctx context.Context, revision int64) (int64, error)
 	Close() error
 }
@@ -97,7 +97,7 @@ func (c client) Delete(ctx context.Context, key string, revision int64) error {
 	return c.change(ctx, revision, clientv3.OpDelete(key))
 }
 
-// change runs op if the key was last changed at revision. The Else branch exists only because a real kine server requires it.
+// change runs op if the key was last changed at the given revision. The Else branch is there only because kine's server needs it.
 func (c client) change(ctx context.Context, revision int64, op clientv3.Op) error {
 	key := string(op.KeyBytes())
 	return commit(c.ifAt(ctx, key, revision).Then(op).Else(clientv3.OpGet(key)), fmt.Errorf("revision %d doesnt match", revision))
