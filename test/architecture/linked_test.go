@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestEmbedLeavesOut checks that package embed does not link packages that only the command needs.
-func TestEmbedLeavesOut(t *testing.T) {
+// TestEmbedDependencies checks that package embed does not link packages that only the command needs.
+func TestEmbedDependencies(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", module+"embed/...").Output()
 	packages := strings.Fields(string(out))
 	if err != nil || !slices.Contains(packages, module+"server") {

@@ -41,8 +41,8 @@ func inMountNamespace(t *testing.T) bool {
 	return false
 }
 
-// TestFullDisk checks that a full backup disk affects only new backups. The last good backup stays, and no partial one is left.
-// Backups resume when there is space again.
+// TestFullDisk checks that a full backup disk affects only new backups. The last good backup must stay, with no partial backup
+// next to it. Backups must resume when there is space again.
 func TestFullDisk(t *testing.T) {
 	if !inMountNamespace(t) {
 		return
@@ -76,8 +76,8 @@ func TestFullDisk(t *testing.T) {
 	p.validBackups(t)
 }
 
-// TestNoSpaceForSnapshot checks that a snapshot starts only if the disk has room for it, because the store may use the same disk.
-// Backups resume when there is space again.
+// TestNoSpaceForSnapshot checks that the server refuses a snapshot that would fill the disk. The store may need the same disk.
+// Backups must resume when there is space again.
 func TestNoSpaceForSnapshot(t *testing.T) {
 	if !inMountNamespace(t) {
 		return

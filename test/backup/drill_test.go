@@ -322,7 +322,7 @@ func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
 	}
 }
 
-// TestDrill kills a server under load during scheduled backups. Old backups must be removed, and the others must be restorable.
+// TestDrill kills a busy server during scheduled backups. The server must remove old backups, and each kept backup must be restorable.
 func TestDrill(t *testing.T) {
 	for _, name := range []string{"dir", "s3"} {
 		t.Run(name, func(t *testing.T) {
@@ -516,7 +516,7 @@ func (n node) checkNoSecretsLogged(t *testing.T) {
 func TestWrongCredentials(t *testing.T) {
 	p := bucket(t)
 	file := filepath.Join(t.TempDir(), "credentials")
-	// The wrong credentials contain both real keys as substrings. So searching the log for the real keys also finds the wrong ones.
+	// The file has the real access key, and the real secret with a prefix. So checkNoSecretsLogged also detects a leak of this file.
 	text := "[default]\naws_access_key_id = " + s3.AccessKey + "\naws_secret_access_key = not-" + s3.SecretKey + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

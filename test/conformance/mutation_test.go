@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// faults simulates slightly wrong servers. Each option alters real etcd's answers on their way to the client.
+// faults returns dial options that simulate server bugs. Each option alters real etcd's answers on their way to the client.
 func faults() map[string]grpc.DialOption {
 	return map[string]grpc.DialOption{
 		"count is one too high": unary(func(m any, err error) error {

@@ -44,7 +44,7 @@ type rightsOfUser struct {
 }
 
 // wrong returns the first request that the server wrongly permitted or denied, or nil.
-// The second result counts the checked requests for which the user's permission is known for certain.
+// A request can be judged only if the user's permission at that time is certain. The second result counts the judged requests.
 func (r *rightsOfUser) wrong() (wrong *use, decided int) {
 	for i := range r.uses {
 		u := &r.uses[i]
@@ -70,9 +70,9 @@ func (r *rightsOfUser) wrong() (wrong *use, decided int) {
 	return nil, decided
 }
 
-// TestRightsKilled revokes and grants permissions under load, and kills the server.
-// Every answer, and every write in the log, must agree with the permissions at its time.
-func TestRightsKilled(t *testing.T) {
+// TestPermissionsAcrossKills revokes and grants permissions under load, and kills the server.
+// Each answer and each write in the log must agree with the permissions that the user had at that time.
+func TestPermissionsAcrossKills(t *testing.T) {
 	const users, keysOf = 3, "k/"
 	flags := []string{"--bcrypt-cost=4"}
 	if *server == "keelson" {
@@ -248,6 +248,6 @@ func checkWriters(t *testing.T, path string) {
 		return nil
 	})
 	if err != nil || changes == 0 {
-		t.Errorf("%d changes in the log, %v", changes, err)
+		t.Errorf("found %d changes in the log, error %v; want at least one and no error", changes, err)
 	}
 }

@@ -51,7 +51,7 @@ func (s *tlsServer) file(name string, parts ...[]byte) string {
 	return path
 }
 
-// restart starts the server with these flags, over https unless they say otherwise.
+// restart restarts the server with these flags. It serves https by default.
 func (s *tlsServer) restart(flags ...string) error {
 	s.t.Helper()
 	if err := s.Stop(); err != nil {
@@ -80,7 +80,7 @@ func (s *tlsServer) getHealth(pair listen.KeyPair) error {
 	return err
 }
 
-// TestTLSFiles tries common formats of certificate files. Keelson must accept all that etcd accepts, and a few more.
+// TestTLSFiles tries common formats of certificate files. Keelson must accept every format that etcd accepts, and a few more.
 func TestTLSFiles(t *testing.T) {
 	s := newTLSServer(t)
 	cert, key := read(t, s.pair.CertFile), read(t, s.pair.KeyFile)

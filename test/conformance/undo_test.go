@@ -335,7 +335,7 @@ func (u *undo) same(what string, got, want []*mvccpb.KeyValue) {
 	}
 }
 
-// mistake deletes the keys under a prefix, compacts, and rewinds the prefix. It rewinds once to a revision and once to a time.
+// mistake tests undoing an accidental deletion after a compaction. It rewinds once to a revision and once to a time.
 func (u *undo) mistake() {
 	u.deleteAll("/a/")
 	lease, err := pb.NewLeaseClient(u.conn).LeaseGrant(u.t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
@@ -396,8 +396,8 @@ func (u *undo) nextMillisecond() time.Time {
 	return now
 }
 
-// changed checks that rewind refuses to overwrite a concurrent change without --force.
-// It also checks that rewind skips excluded keys and keys whose lease has ended.
+// changed checks that "keelson rewind" needs --force to overwrite a concurrent change.
+// The command must also skip excluded keys, and keys whose lease has ended.
 func (u *undo) changed() {
 	u.deleteAll("/c/")
 	lease, err := pb.NewLeaseClient(u.conn).LeaseGrant(u.t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
@@ -434,7 +434,7 @@ func (u *undo) changed() {
 	after, _ := u.all("/c/")
 	u.same("without those with leases", after, before[:20])
 
-	// Another client writes after rewind has listed the keys and before it changes them.
+	// Provoke a conflict: another client writes a key that "keelson rewind" has listed but not yet changed.
 	if u.conflicting(rev, before[:20]) == 0 {
 		u.t.Error("no rewind conflicted with the other client")
 	}
@@ -445,8 +445,7 @@ func (u *undo) changed() {
 	u.same("by force", after, before[:20])
 }
 
-// conflicting rewinds repeatedly while another client writes the same keys, and returns the number of refused rewinds.
-// A rewind must not overwrite a change made after it listed the keys.
+// conflicting runs "keelson rewind" repeatedly while another client writes the same keys. It returns how many runs were refused.
 func (u *undo) conflicting(rev int64, before []*mvccpb.KeyValue) (refused int) {
 	for range 20 {
 		stop := make(chan struct{})

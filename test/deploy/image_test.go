@@ -72,8 +72,8 @@ func TestImageRoot(t *testing.T) {
 	if out, err := anybody.CombinedOutput(); err != nil {
 		t.Errorf("as nobody: %v: %s", err, out)
 	}
-	// A Postgres client must be able to look up host names and user names. So the command must get as far as connecting.
-	// The connection then fails, because nothing listens on port 9 (discard).
+	// Check that the Postgres client can look up host names and user names in the chroot. Nothing listens on port 9 (discard),
+	// so the command fails. An error that names the IP address shows that the lookups worked.
 	out, err := chrootCommand(root, "keelson", "check", "--datastore", "postgres://keelson.test:9/kubernetes?sslmode=disable").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "127.0.0.1:9") {
 		t.Errorf("keelson check: %v: %s; want a failure to connect to 127.0.0.1:9", err, out)

@@ -170,7 +170,7 @@ func public() map[string][]string {
 }
 
 // TestMetrics checks that a cluster member serves every metric and label that alerts and dashboards use.
-// It covers the files in deploy/ and the published ones for etcd.
+// It covers the files in deploy/, and the published alerts and dashboards for etcd.
 func TestMetrics(t *testing.T) {
 	var all []launch.Options
 	for _, name := range []string{"s1", "s2"} {

@@ -43,8 +43,8 @@ func TestManifest(t *testing.T) {
 	}
 }
 
-// TestUnit checks that the server accepts the variables in keelson.service and keelson.env.
-func TestUnit(t *testing.T) {
+// TestSystemdUnit checks that the server accepts the variables in keelson.service and keelson.env.
+func TestSystemdUnit(t *testing.T) {
 	var environ []string
 	for _, m := range regexp.MustCompile(`(?m)^Environment=(.*)$`).FindAllStringSubmatch(read(t, "systemd/keelson.service"), -1) {
 		environ = append(environ, m[1])
@@ -66,7 +66,7 @@ func TestUnit(t *testing.T) {
 	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+opts.BackupDir+"\n") {
 		t.Errorf("%q is read as %+v", backups, opts)
 	}
-	// A missing directory must not keep the unit from starting. So each ReadWritePaths needs the prefix "-", also in the docs.
+	// Each ReadWritePaths needs the prefix "-", also in the docs. Without it, systemd fails the unit if the directory is missing.
 	guide, err := os.ReadFile("../../docs/install.md")
 	if err != nil {
 		t.Fatal(err)
@@ -129,8 +129,8 @@ func TestNotify(t *testing.T) {
 	}
 }
 
-// TestVerify checks the unit with systemd-analyze, if it is installed.
-func TestVerify(t *testing.T) {
+// TestSystemdAnalyze checks the unit with systemd-analyze, if it is installed.
+func TestSystemdAnalyze(t *testing.T) {
 	unit := read(t, "systemd/keelson.service")
 	const start = "\nExecStart=/usr/local/bin/keelson\n"
 	if strings.Count(unit, start) != 1 {

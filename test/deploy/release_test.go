@@ -36,7 +36,7 @@ func TestReleaseEnvironment(t *testing.T) {
 		}
 		got, err := os.ReadFile(seen)
 		if want := "https://proxy.example\nexample.com\n\noff\n-trimpath\n" + cflags + "\n"; err != nil || string(got) != want {
-			t.Errorf("by %s: %q, %v; want %q", name, got, err, want)
+			t.Errorf("settings from %s: the build saw %q, error %v; want %q", name, got, err, want)
 		}
 	}
 }

@@ -118,7 +118,7 @@ func (d Database) Fill(t testing.TB, n int) {
 	}
 }
 
-// Try runs a statement and returns its rows as text. It closes its connection, because an open one would look like a running kine.
+// Try runs a statement and returns its rows as text. It then disconnects, or Keelson would mistake the connection for a running kine.
 func (d Database) Try(t testing.TB, query string) (string, error) {
 	var db *sql.DB
 	if d.File == "" {
@@ -190,7 +190,7 @@ func Get(t testing.TB, c *clientv3.Client, key string) string {
 	return string(r.Kvs[0].Value)
 }
 
-// Certificate writes a self-signed certificate and its key, and returns their paths. It can serve as server, client and CA certificate.
+// Certificate writes a self-signed certificate for use as server, client and CA. It returns the paths of the certificate and the key.
 func Certificate(t testing.TB) (cert, key string) {
 	public, private, err := ed25519.GenerateKey(nil)
 	OK(t, err)

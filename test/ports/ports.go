@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Free picks ports from this range, which is below the kernel's ephemeral ports. Otherwise an outgoing connection or a listener on
+// Free picks ports below the kernel's ephemeral range. Within that range, an outgoing connection or a listener on
 // port 0 could take the port of a stopped server. A client that dials an ephemeral port can even connect to itself.
 const (
 	first = 20000

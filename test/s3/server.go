@@ -159,7 +159,7 @@ func (s *Server) MakeBucket(ctx context.Context, name string) error {
 	return c.MakeBucket(ctx, name, minio.MakeBucketOptions{Region: Region})
 }
 
-// MakeLockedBucket makes a bucket with Object Lock, which keeps every object for a day.
+// MakeLockedBucket makes a bucket in which Object Lock protects every object for a day.
 func (s *Server) MakeLockedBucket(ctx context.Context, name string) error {
 	c, err := s.Client()
 	if err != nil {
@@ -205,7 +205,7 @@ func (s *Server) stopped() (bool, error) {
 		if err != nil {
 			return false, fmt.Errorf("s3: %w", err)
 		}
-		// Read the state after the last ")", because the thread's name before it may contain any character. State T means stopped.
+		// The state follows the thread's name, which is in parentheses and may itself contain ")". State T means stopped.
 		if state := text[bytes.LastIndexByte(text, ')')+1:]; !bytes.HasPrefix(state, []byte(" T")) {
 			return false, nil
 		}

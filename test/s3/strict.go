@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Strict returns a proxy that refuses uploads and upload parts without Content-MD5 or a checksum. The caller closes it.
-// Amazon S3 refuses these in a bucket with Object Lock, but versitygw accepts them.
+// Strict returns a proxy that requires Content-MD5 or a checksum on each upload and upload part. Amazon S3 requires this
+// in a bucket with Object Lock, but versitygw does not. The caller closes the proxy.
 func (s *Server) Strict() (*httptest.Server, error) {
 	behind, err := url.Parse(s.URL())
 	if err != nil {

@@ -68,8 +68,8 @@ func TestOneConnection(t *testing.T) {
 	})
 }
 
-// TestManyPings sends HTTP/2 pings without a pause, with and without an open call. Without TLS the server must close the connection,
-// as gRPC's own server does. With TLS it must keep the connection open, because etcd serves TLS through net/http.
+// TestManyPings floods the server with HTTP/2 pings, with and without an open call. Without TLS the server must close the connection,
+// as grpc-go does. With TLS the connection must stay open: etcd serves TLS through net/http, which does not limit pings.
 func TestManyPings(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		for _, secure := range []bool{true, false} {
@@ -132,7 +132,7 @@ func TestCompression(t *testing.T) {
 			defer conn.Close()
 			kv := pb.NewKVClient(conn)
 			if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("k")}, grpc.UseCompressor("snappy")); status.Code(err) != codes.Unimplemented {
-				t.Errorf("an unknown encoding: %v", err)
+				t.Errorf("put with an unknown encoding: %v, want code Unimplemented", err)
 			}
 			for size, want := range map[int]codes.Code{0: codes.OK, 1: codes.OK, 1_000_000: codes.OK, 50_000_000: codes.ResourceExhausted} {
 				request := &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)}

@@ -72,7 +72,7 @@ func TestLockWaits(t *testing.T) {
 		awaitKeys(t, conn, "l/", 3)
 		cancel()
 		if err := <-gone; status.Code(err) != codes.Canceled {
-			t.Errorf("the third client: %v", err)
+			t.Errorf("the canceled Lock returned %v, want code Canceled", err)
 		}
 		awaitKeys(t, conn, "l/", 2) // the canceled client has left the queue
 		select {

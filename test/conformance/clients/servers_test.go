@@ -78,7 +78,7 @@ func (s *server) dial(t *testing.T, secure bool) net.Conn {
 func (s *server) client(t *testing.T, secure bool) *http.ClientConn {
 	t.Helper()
 	protocols := new(http.Protocols)
-	protocols.SetUnencryptedHTTP2(true) // s.dial adds TLS if needed, so the transport must not
+	protocols.SetUnencryptedHTTP2(true) // the transport must not add TLS, because s.dial does that
 	transport := &http.Transport{
 		Protocols:   protocols,
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return s.dial(t, secure), nil },

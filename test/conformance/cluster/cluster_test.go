@@ -199,8 +199,8 @@ func (c *cluster) awaitLeader() (leader, follower *node) {
 	return leader, follower
 }
 
-// awaitAllConnected waits until every node has been connected to the others for five seconds, as membership changes require.
-// It polls by adding a member with a peer URL that is in use. The server reports the duplicate only after those five seconds.
+// awaitAllConnected waits until every node accepts membership changes. A node must first be connected to its peers for five seconds.
+// To find out, try to add a member with a duplicate peer URL. Only a node that is ready reports the duplicate.
 func (c *cluster) awaitAllConnected() {
 	c.t.Helper()
 	for _, n := range c.nodes {

@@ -8,8 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestAliveWithoutQuorum checks that /livez succeeds without a quorum. A failure would get the member restarted for nothing:
-// writes block without a quorum, but a restart cannot fix that.
+// TestAliveWithoutQuorum checks that /livez succeeds without a quorum, although writes block.
+// A failed liveness probe gets the member restarted, and a restart cannot bring the quorum back.
 func TestAliveWithoutQuorum(t *testing.T) {
 	c := newCluster(t)
 	leader, _ := c.awaitLeader()

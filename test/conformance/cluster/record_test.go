@@ -26,7 +26,7 @@ type call struct {
 	name string
 	node *node
 	do   func(ctx context.Context) (proto.Message, error)
-	// deadline replaces callTimeout, for calls that the server does not time out.
+	// deadline, if set, replaces callTimeout. It is for calls that have no timeout on the server.
 	deadline time.Duration
 }
 
@@ -59,7 +59,7 @@ func (c *cluster) answer(call call) (proto.Message, string) {
 	if err != nil {
 		s, by := status.Convert(err), ""
 		if s.Code() == codes.DeadlineExceeded && strings.Contains(s.Message(), "RST_STREAM") {
-			<-ctx.Done() // the server hit the client's deadline first; record this as a timeout of the client
+			<-ctx.Done() // the server noticed the client's deadline before the client did: record a client timeout
 			s = status.FromContextError(ctx.Err())
 		}
 		if ctx.Err() != nil {

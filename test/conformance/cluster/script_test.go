@@ -88,8 +88,8 @@ func (c *cluster) addLearner() *pb.Member {
 	learner := added.Member
 	c.record(list("list with it", leader, true))
 	c.record(addLearner("add a second learner", leader, c.freeURL()))
-	// These two calls must fail because url is in use. Give each a second URL, or it could fail with a duplicate member ID instead:
-	// the ID is derived from the URLs and the time in seconds.
+	// These two calls must fail because of a duplicate peer URL, not because of a duplicate member ID.
+	// The ID is derived from the URLs and the time in seconds, so a second URL makes the ID unique.
 	c.record(addLearner("add a second learner of its URL", leader, url, c.freeURL()))
 	c.record(add("add a voter of its URL", follower, url, c.freeURL()))
 	c.record(promote("promote what has not started", leader, learner.ID))
@@ -100,7 +100,7 @@ func (c *cluster) addLearner() *pb.Member {
 }
 
 // awaitConnected waits until n has been connected long enough to accept membership changes.
-// It polls by adding a member with a URL that is in use. That call always fails, but with ErrUnhealthy only while n is not ready.
+// To find out, it tries to add a member with a duplicate URL. The error is ErrUnhealthy until n is ready.
 func (c *cluster) awaitConnected(n *node) {
 	c.until("the members to be connected for long enough", func(ctx context.Context) bool {
 		_, err := n.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{n.peerURL}})
@@ -164,8 +164,8 @@ func (c *cluster) learner(m *pb.Member) {
 	c.record(promote("promote it again", leader, n.id))
 }
 
-// removeLeader asks a follower to remove the leader. It does not ask the leader, because etcd's answer would then vary
-// between success and "server stopped".
+// removeLeader asks a follower to remove the leader.
+// If etcd's leader is asked to remove itself, its answer varies between success and "server stopped".
 func (c *cluster) removeLeader() {
 	c.awaitAllConnected()
 	leader, follower := c.awaitLeader()

@@ -134,7 +134,7 @@ func (c *cluster) allExcept(some ...*member) []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return slices.Contains(some, m) })
 }
 
-// put sends a write to the member in the first argument. It then checks that each member listed after value can read the key.
+// put writes a key through one member. It then checks that each of the listed members returns the new value.
 func (c *cluster) put(by *member, key, value string, all ...*member) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)

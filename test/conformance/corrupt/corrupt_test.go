@@ -138,9 +138,9 @@ func TestAlarm(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.alarm(others[0], pb.AlarmRequest_ACTIVATE, leader.id)
-	c.put(others[0], "k", "w") // works even if this member does not know the new leader yet
+	c.put(others[0], "k", "w") // must succeed even before this member knows the new leader
 	if r, err := watching.Recv(); !errors.Is(err, rpctypes.ErrGRPCCorrupt) {
-		t.Errorf("the leader's watch: %v, %v", r, err)
+		t.Errorf("the leader's watch returned %v, error %v; want ErrGRPCCorrupt", r, err)
 	}
 	next, _ := c.leader(others...)
 	c.checkRefuses(leader)

@@ -97,13 +97,13 @@ func masks() []rule {
 		{status, regexp.MustCompile(`"(DBSize|DBSizeInUse|RaftIndex|RaftAppliedIndex)" : \d+`), `"$1" : <n>`},
 		{status, regexp.MustCompile(`, [0-9.]+ [kM]B, [0-9.]+ [kM]B, \d+%, (.*, \d+), \d+, \d+, `), `, <size>, <size>, <percent>, $1, <n>, <n>, `},
 		{status, regexp.MustCompile(`│ +[0-9.]+ [kM]B │ +[0-9.]+ [kM]B │ +\d+% │(.*│ +\d+) │ +\d+ │ +\d+ │`), `│ <size> │ <size> │ <percent> │$1 │ <n> │ <n> │`},
-		// Mask the lease ID in lock and election keys by a pattern. The lease is gone before the session can look up its ID.
+		// Mask lease IDs in lock and election keys by a pattern. These leases end before Session.learnLeases can see their IDs.
 		{[]string{"lock", "elect"}, regexp.MustCompile(`the(lock|election)/[0-9a-f]{8,16}\b`), `the$1/<lease>`},
 		{[]string{"elect"}, regexp.MustCompile(`"Lease" : [1-9]\d*`), `"Lease" : <lease>`},
 	}
 }
 
-// lines matches table borders. They need masking, because their width depends on the values before masking.
+// lines matches table borders. Their width differs between servers, because it depends on the unmasked values.
 var lines = regexp.MustCompile(`─+`)
 
 var blanks = regexp.MustCompile(` +`)

@@ -10,7 +10,7 @@ import (
 
 // output collects a command's output and signals each write.
 type output struct {
-	changed chan struct{} // holds an element after a write, until a reader receives it
+	changed chan struct{} // signaled after each write; unread signals merge into one
 
 	mu  sync.Mutex
 	buf []byte

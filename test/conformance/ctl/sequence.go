@@ -42,7 +42,7 @@ func each(commands ...string) []Step {
 	return steps
 }
 
-// invalid returns steps for commands that fail. One format is enough: the error text is the same in all.
+// invalid returns steps for commands that fail. They run in only one output format, because the format does not affect errors.
 func invalid(commands ...string) []Step {
 	steps := each(commands...)
 	for i := range steps {
@@ -142,7 +142,7 @@ func txns() []Step {
 // watches returns the steps for "etcdctl watch", with past and future events.
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
-	// The script ends with "echo PUT", which counts as another event. Otherwise Step.cut would remove the script's last output.
+	// Step.cut removes the last event from the output. "echo PUT" prints a fake last event, so that the real output is kept.
 	script := `echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; echo PUT`
 	return []Step{
 		run("watch a --rev=1").until(6).only(watched...),
@@ -196,13 +196,13 @@ func alarms() []Step {
 		[]Step{raise(pb.AlarmType_CORRUPT)}, each(seen...), each(gone...))
 }
 
-// auth runs the auth commands while authentication is off and no user exists.
+// auth returns steps that run the auth commands before any user exists. Authentication is off.
 func auth() []Step {
 	return append(each("auth status", "user list", "role list", "auth enable", "auth disable", "get a --user=x:y", "get a --user=x --password=y", "auth status --hex"), invalid("user get x", "role get x", "user delete x", "role delete x",
 		"user grant-role x y", "user revoke-role x y", "user passwd x --interactive=false", "role grant-permission x read a", "role revoke-permission x a")...)
 }
 
-// users manages users and roles while authentication is off.
+// users returns steps that manage users and roles. Authentication is off.
 func users() []Step {
 	steps := each("user add u:secret", "user add u:secret", "user add plain --no-password", "user list", "role add r", "role add r", "role add s", "role list",
 		"role grant-permission r read a", "role grant-permission r write b c", "role grant-permission r readwrite d/ --prefix", "role grant-permission s read e --from-key", "role grant-permission x read a",
@@ -224,7 +224,7 @@ func compactions() []Step {
 		run("endpoint hashkv"), run("endpoint hashkv --rev=12").only("simple", "json", "fields").differsShared(hashCompacted), run("endpoint hashkv --rev=20"), run("endpoint hashkv --rev=9999"), run("endpoint hashkv --rev=11"), run("endpoint hashkv --cluster"))
 }
 
-// locks covers locks and elections, which the client builds from leases, transactions and watches.
+// locks returns the steps for locks and elections. etcdctl builds these features from leases, transactions and watches.
 func locks() []Step {
 	text := []string{"simple", "fields"} // the key contains a lease ID, which can be masked only in plain text
 	elected := run("elect theelection me").until(1).only(text...).during(
@@ -240,7 +240,7 @@ func locks() []Step {
 	}
 }
 
-// mirror copies existing keys and later changes from one prefix to another on the same server.
+// mirror returns the steps for "etcdctl make-mirror". They copy keys and later changes to another prefix on the same server.
 func mirror() []Step {
 	return []Step{
 		run("put m/1 1"), run("put m/2 2"),

@@ -169,7 +169,7 @@ func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
 	if err := s.awaitWatchers(ctx, step); err != nil {
 		return err
 	}
-	if !step.is("watch") { // wait for the output first, except for a watch, whose events may come from step.During
+	if !step.is("watch") { // a watch cannot wait here, because its events may come from step.During
 		if err := s.awaitShown(ctx, step, stdout); err != nil {
 			return err
 		}
@@ -194,8 +194,8 @@ func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) err
 
 var watcherTotal = regexp.MustCompile(`(?m)^etcd_debugging_mvcc_watcher_total (\d+)`)
 
-// awaitWatchers waits until the server has s.watches watchers. It does nothing unless the step watches from the current revision.
-// Call it before the command starts, so that old watchers are gone. Call it again to wait for the command's own watcher.
+// awaitWatchers waits until the server's watcher count equals s.watches. It waits only for steps that watch from the current revision.
+// Call it before the command starts, to let old watchers end. Call it again afterwards, to wait for the command's own watcher.
 func (s *Session) awaitWatchers(ctx context.Context, step Step) error {
 	if !step.watchesFromNow() {
 		return nil

@@ -18,7 +18,7 @@ type Step struct {
 	// Formats lists the formats in which the step runs; nil means all.
 	Formats []string
 	// Until is the number of events or election keys after which a long-running command is interrupted.
-	// The last event may be incomplete then, so it is cut from a watch's text output.
+	// The interrupt may truncate the last event, so that event is removed from a watch's text output.
 	Until int
 	// Stays marks a command that runs until it is interrupted and prints nothing.
 	Stays bool
@@ -26,9 +26,9 @@ type Step struct {
 	During []Step
 	// Alarm, if set, makes the step raise this alarm through gRPC instead of running a command. etcdctl cannot raise alarms.
 	Alarm pb.AlarmType
-	// Takes extends the timeout for a slow command.
+	// Takes is extra time for a slow command. It is added to waitTimeout.
 	Takes time.Duration
-	// Differs is the reason for a known difference. If it is set, the two results must differ.
+	// Differs explains a known difference from etcd. If it is set, the results of the two servers must differ.
 	Differs string
 	// DiffersShared is like Differs, for servers that share a database.
 	DiffersShared string

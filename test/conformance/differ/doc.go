@@ -5,7 +5,7 @@
 // to the newest one, so a step keeps its meaning when earlier steps are removed.
 //
 // Requests are sequential, so each has only one correct answer. No lease expires while a script runs.
-// No transaction deletes an open-ended range and puts a key in that range, because that crashes etcd.
+// Transactions avoid one case that crashes etcd: deleting an open-ended range and putting a key into that range.
 //
 // Some scripts enable authentication and have several users. They avoid two cases from docs/differences.md:
 // a watch whose user loses the permission for its range, and requests that are both invalid and not permitted.

@@ -14,7 +14,7 @@ func GenerateWithJWT(seed uint64, n int) []Step { return generateWithAuth(seed, 
 // generateWithAuth returns a script with authentication on. It appends afterChange to each step that calls the Auth service.
 func generateWithAuth(seed uint64, n int, afterChange Step) []Step {
 	g := newGenerator(seed)
-	g.forward = true // avoid empty ranges: whether etcd permits one depends on the order in which permissions were granted
+	g.forward = true // avoid empty ranges: etcd's permission check for them depends on the order of the grants
 	steps := make([]Step, 0, n+10)
 	steps = append(steps, Step{"grant 10000 id=1"}, Step{"grant 20000 id=2"})
 	for _, key := range []string{"a", "aa", "b", "b/1", "c"} {
@@ -32,8 +32,8 @@ func generateWithAuth(seed uint64, n int, afterChange Step) []Step {
 }
 
 // enableAuth creates users and roles, enables authentication and logs everyone in.
-// Only the users "reader" and "auditor" keep watches open, because their permissions never change.
-// For other users the answers could differ: unlike etcd, Keelson ends a watch whose user loses the permission.
+// Only the users "reader" and "auditor" keep watches open, because their permissions never change. This avoids a known difference:
+// when a user loses a permission, Keelson ends the affected watches and etcd does not.
 func enableAuth() Step {
 	s := Step{
 		"call Auth.RoleAdd name=readers",
@@ -85,8 +85,8 @@ func (g *generator) stepOfSomebody() Step {
 	case "cancel", "cancelid", "closestream", "progress":
 		return asUser(pick(g, "auditor", "reader"), s)
 	case "call":
-		// Send half of these calls as "auditor", who has the role root. Also use that user if the password is too long (p*73 is
-		// 73 bytes). For a user without permission the answers would differ, because etcd reports the invalid password first.
+		// Send half of these calls as "auditor", who has the role root. Always use "auditor" for a password that is too long (p*73).
+		// This avoids a known difference: unlike Keelson, etcd checks the password before the caller's permission.
 		if g.oneIn(2) || strings.Contains(s[0], "p*73") {
 			return asUser("auditor", s)
 		}

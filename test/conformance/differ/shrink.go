@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// Shrink looks for a shorter script whose answers still differ at the same kind of command. It returns the shortest one's result.
-// It removes steps, then lines of transactions, then reduces relative revisions, then removes steps again.
-// The parameter tries is the maximum number of scripts to play. Each script runs on new servers.
+// Shrink shortens a script on which the servers differ, and returns the result of the shortest version.
+// A version counts only if the difference stays at the same kind of command. Shrink removes steps and lines of transactions,
+// and reduces relative revisions. The last argument limits how many versions are played, each on new servers.
 func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int) (*Result, error) {
 	s := &shrinker{
 		pair: p, steps: slices.Clone(steps[:found.Step+1]), best: found, left: tries,
@@ -32,7 +32,7 @@ func kind(command string) string {
 	return name
 }
 
-// whole tries to remove groups of consecutive steps. It tries the largest groups first, starting at the end of the script.
+// whole tries to remove runs of consecutive steps. It starts with the longest runs, at the end of the script.
 func (s *shrinker) whole(ctx context.Context) error {
 	for size := len(s.steps) / 2; size > 0; size /= 2 {
 		for from := len(s.steps) - size; from > -size; {

@@ -165,8 +165,8 @@ func (n *node) restore(script string) {
 	if got := n.sh(n.members[0], all); got != want {
 		n.t.Errorf("restored: %s, want %s", got, want)
 	}
-	// Check that the revision was raised and that a watch from an old revision fails. This forces clients to list the keys again,
-	// which they must do because they may have cached data newer than the snapshot.
+	// Clients may have cached data that is newer than the snapshot, so they must be forced to list the keys again.
+	// Check that the revision was raised, and that a watch from an old revision fails.
 	if out := n.sh(n.members[0], "etcdctl get none --write-out=json\n"); !regexp.MustCompile(`"revision":1\d{9}\b`).MatchString(out) {
 		n.t.Errorf("the revision was not raised: %s", out)
 	}
@@ -234,7 +234,7 @@ func TestGuide(t *testing.T) {
 	})
 }
 
-// TestOldTools runs the guide with older versions of etcdctl and etcdutl, which operators keep when they replace the server.
+// TestOldTools runs the guide with older versions of etcdctl and etcdutl. Operators keep their tools when they replace the server.
 // If a version has no etcdutl, the test uses a newer etcdutl.
 func TestOldTools(t *testing.T) {
 	for _, tools := range []string{"etcd36", "etcd35", "distribution"} {

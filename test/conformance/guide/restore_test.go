@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// present lists the documentation sections that may restore without --bump-revision. They restore the current state,
-// or start a separate server. So no client has seen a revision newer than the restored one.
+// present lists the documentation sections that may restore without --bump-revision. Each restores the current state
+// or starts a separate server. In both cases, no client sees the revision go back.
 var present = map[string]bool{
 	"restore.md: Move a store between etcd and Keelson": true, // the snapshot is saved with every kube-apiserver stopped
 	"undo.md: If the history is gone":                   true, // starts a separate server
@@ -18,9 +18,9 @@ var present = map[string]bool{
 	"kubernetes.md: Move back to etcd":                  true,
 }
 
-// TestRestores checks each documented command that restores older data. The command must raise the revision,
+// TestDocumentedRestores checks each documented command that restores older data. The command must raise the revision,
 // and its section must tell the reader to stop kube-apiserver.
-func TestRestores(t *testing.T) {
+func TestDocumentedRestores(t *testing.T) {
 	pages, err := filepath.Glob("../../../docs/*.md")
 	if err != nil {
 		t.Fatal(err)

@@ -51,7 +51,7 @@ func Check(ops []*Op, views []*View) error {
 	return errors.Join(c.found...)
 }
 
-// Changed reports whether a response shows that keys changed. It returns false for LeaseRevoke, whose response does not tell.
+// Changed reports whether a response shows that keys changed. A LeaseRevoke response never shows this, even if keys were deleted.
 func Changed(response proto.Message) bool {
 	switch r := response.(type) {
 	case *pb.PutResponse:
@@ -139,12 +139,12 @@ func WithoutHeaders(response proto.Message) proto.Message {
 	return m
 }
 
-// SameEvents reports whether events are equal. It ignores previous values, which are checked when events are replayed.
+// SameEvents reports whether two lists of events are equal, ignoring PrevKv. NewModel checks PrevKv separately.
 func SameEvents(a, b []*mvccpb.Event) bool {
 	return slices.EqualFunc(a, b, func(a, b *mvccpb.Event) bool { return a.Type == b.Type && proto.Equal(a.Kv, b.Kv) })
 }
 
-// realTime checks that revisions agree with real time: a request that begins after another has ended must not get an older revision.
+// realTime checks that revisions agree with real time. If request B begins after request A ends, B's revision must be at least A's.
 func (c *checker) realTime() {
 	made := map[*Op]int64{}
 	for rev, op := range c.by {

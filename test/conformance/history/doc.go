@@ -4,12 +4,12 @@
 // The server supplies that order: a watch from revision 1 shows it. So the check needs no search. The rules are:
 //
 //   - Revisions rise by one. A key's create_revision and version follow from its earlier values.
-//   - The events of a revision are exactly those of the answered request that created it. No two changes share a revision.
+//   - An answered write produces exactly the events of its revision. No two writes share a revision.
 //   - Every answer follows from the state at its header's revision. For a write, the state is one revision earlier.
 //   - If request B began after A ended, B's revision is at least A's, and higher if B changed something.
 //     Only serializable reads may return older data.
-//   - Every revision without an answered write comes from an unanswered request or a lease revocation.
-//     Each such request creates at most one revision.
+//   - Every revision comes from an answered write, an unanswered request, or a lease revocation.
+//     Each request creates at most one revision.
 //   - A revoked lease has no keys.
 //   - All watchers see the same events in the same order, once each, with correct previous values.
 //     A revision is never split, and a progress notification is never ahead of an event.

@@ -32,9 +32,9 @@ type Load struct {
 	Persistent bool
 	// Pinned keeps each non-roaming client on its connection, even after errors.
 	Pinned bool
-	// Pause bounds the random time before each request. Zero means none.
+	// Pause is the maximum of the random delay before each request. Zero means no delay.
 	Pause time.Duration
-	// Patience bounds the wait for one answer. Zero means 10 s.
+	// Patience is the timeout of each request. Zero means 10 s.
 	Patience time.Duration
 	// Keys is the number of distinct keys, nine at most.
 	Keys int
@@ -48,8 +48,8 @@ type Load struct {
 	leases   []int64
 }
 
-// Run sends the requests. Each client uses one connection at a time, and stops at a missing answer unless Persistent is set.
-// When the clients together have got the given number of answers, Run calls its callback once, while other requests are in flight.
+// Run sends the requests. Each client uses one connection at a time, and stops at a missing answer unless l.Persistent is set.
+// Run calls the callback once, after the given total number of answers. Other requests may be in flight at that time.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {

@@ -8,15 +8,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// makers finds the request that created a revision, for the revisions without an answered write. A revision may fit several
-// requests, and a request may fit several revisions. So makers computes a bipartite matching, using augmenting paths.
+// makers assigns a request to each revision that no answered write explains. A revision may fit several requests,
+// and a request may fit several revisions. This is a bipartite matching problem, solved with augmenting paths.
 type makers struct {
 	candidates []*Op
 	could      map[int64][]int // for each revision, the indexes of the candidates that fit
 	made       map[int]int64   // for each candidate, its assigned revision
 }
 
-// unanswered checks the revisions without an answered write. Each must come from an unanswered request or a lease revocation.
+// unanswered checks the revisions that no answered write explains. Each must come from an unanswered request or a lease revocation.
 func (c *checker) unanswered() {
 	m := &makers{could: map[int64][]int{}, made: map[int]int64{}}
 	for _, op := range c.ops {
@@ -72,8 +72,8 @@ func (c *checker) couldMake(op *Op, rev int64) bool {
 // known holds lower and upper bounds for the store's revision over time. The bounds come from the answered requests.
 type known struct{ begins, ends []moment }
 
-// knownRevisions computes the bounds, sorted by time. An entry of known.ends is a lower bound: the highest revision answered
-// up to its time. An entry of known.begins is an upper bound: the lowest revision of the requests that began then or later.
+// knownRevisions computes the bounds, sorted by time. At time T, the lower bound (k.ends) is the highest revision answered by T.
+// The upper bound (k.begins) is the lowest revision answered to a request that began at T or later.
 func (c *checker) knownRevisions() *known {
 	k := &known{}
 	for _, op := range c.ops {

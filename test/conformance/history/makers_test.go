@@ -51,8 +51,8 @@ func put(key, value string) *pb.PutRequest {
 	return &pb.PutRequest{Key: []byte(key), Value: []byte(value)}
 }
 
-// TestMakers checks that unanswered deletions are matched to the right revisions, even if a deletion fits several.
-func TestMakers(t *testing.T) {
+// TestMatchUnanswered checks that unanswered deletions are matched to the right revisions, even if a deletion fits several.
+func TestMatchUnanswered(t *testing.T) {
 	s := newStory()
 	s.do(put("k1", "a"))
 	wide := &pb.DeleteRangeRequest{Key: []byte("k1"), RangeEnd: []byte("k3")}

@@ -153,7 +153,7 @@ func (s State) held(lease int64) []*mvccpb.KeyValue {
 func (s State) Holds(lease int64) bool { return len(s.held(lease)) > 0 }
 
 // execute runs a request on m.states[before]. It returns the response, without headers, and the events.
-// For a read, the index into m.states is the revision of the response header. For a write, it is that revision minus one.
+// To check a read, run it at the revision in its response header. To check a write, run it one revision earlier.
 func (m *Model) execute(r proto.Message, before, rev int64) (proto.Message, []*mvccpb.Event) {
 	o := Execute(m.states[before], r, rev, m.State)
 	return o.Response, o.Events
@@ -233,7 +233,7 @@ func (s State) Branch(r *pb.TxnRequest) ([]*pb.RequestOp, bool) {
 	return r.Success, true
 }
 
-// holds reports whether a compare succeeds. All numeric fields of a missing key count as 0. A compare of its value always fails.
+// holds reports whether a compare succeeds. For a missing key, numeric fields count as 0 and a value compare always fails.
 func (s State) holds(c *pb.Compare) bool {
 	kv := s[string(c.Key)]
 	if kv == nil && c.Target == pb.Compare_VALUE {

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// next generates the next request. After a lease grant, that request often uses the new lease, on another connection.
+// next generates the next request. A lease grant is often followed by a put with that lease, on another connection.
 func (c *client) next() proto.Message {
 	if c.n < c.Roaming {
 		c.at = c.rng.IntN(len(c.conns))
@@ -157,7 +157,7 @@ func (c *client) branch() []*pb.RequestOp {
 			ops = append(ops, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: c.get(key, false)}})
 		default:
 			put := c.put(key)
-			put.Lease = 0 // use no lease: a revoked one would fail the whole transaction, which would then test nothing
+			put.Lease = 0 // a revoked lease would fail the whole transaction, and its operations would go untested
 			put.Value = append(put.Value, key...)
 			ops = append(ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
 		}

@@ -40,7 +40,7 @@ type process struct {
 	done   chan struct{}
 }
 
-// spawn starts a program. It sets environment variables to override kine's default addresses, which are not on loopback.
+// spawn starts a program. It overrides kine's default addresses through the environment, so that the program listens only locally.
 func spawn(t *testing.T, path string, args ...string) *process {
 	dir := kt.Dir(t)
 	p := &process{t: t, cmd: exec.CommandContext(kt.Context(t), path, args...), socket: "unix://" + dir + "/s", done: make(chan struct{})}

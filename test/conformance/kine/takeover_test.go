@@ -65,7 +65,7 @@ func observe(t *testing.T, c *clientv3.Client, compacted, current int64) (text s
 	return ""
 }
 
-func TestThereAndBack(t *testing.T) {
+func TestTakeoverAndRelease(t *testing.T) {
 	kt.Each(t, func(t *testing.T, d kt.Database) { thereAndBack(t, d, d.Endpoint()) })
 	t.Run("without WAL", func(t *testing.T) {
 		d := kt.File(t)
@@ -111,7 +111,7 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 }
 
 // TestKilledDuringTakeover kills Keelson twice: while it copies kine's rows, and while it puts the finished copy in place.
-// The timing is not exact, and the data must be correct whenever the kills happen.
+// The kills may miss these moments. The data must be correct in any case.
 func TestKilledDuringTakeover(t *testing.T) {
 	kt.Each(t, func(t *testing.T, d kt.Database) {
 		const keys = 30_000

@@ -38,7 +38,7 @@ type Options struct {
 	Dir string
 	// Name is the server's name. Empty means "default".
 	Name string
-	// Flags come after the flags for addresses, name and data directory, and so override them.
+	// Flags are extra command-line flags. They override the generated flags for addresses, name and data directory.
 	Flags []string
 	// Discovers, if set, leaves out the flag --initial-cluster. Flags must then configure discovery.
 	Discovers bool
@@ -203,7 +203,7 @@ func (p *Process) wait(in *io.PipeWriter) {
 	close(p.exited)
 }
 
-// scanLog copies the server's output to logFile until the pipe closes. If a line contains a key of texts, it calls that function.
+// scanLog copies the server's output to logFile until the pipe closes. When a line contains the string s, it calls texts[s].
 func scanLog(out io.Reader, logFile *os.File, texts map[string]func()) {
 	defer logFile.Close()
 	r := bufio.NewReader(out)

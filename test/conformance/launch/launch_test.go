@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// TestAddressInUse checks that Start retries with another address if the server waits for one that is in use.
+// TestAddressInUse simulates a server that keeps waiting for a busy address. Start must retry with another address.
 func TestAddressInUse(t *testing.T) {
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "server")

@@ -82,7 +82,7 @@ type extent struct{ from, to int64 }
 // compare checks that two servers have the same history, lease and user.
 func (s *server) compare(want *server, e extent) {
 	s.t.Helper()
-	// Skip the hash at the compact revision. Until etcd restarts, it answers there with the hash from before the compaction.
+	// Skip the compact revision. For that revision, etcd returns the hash from before the compaction until it restarts.
 	checkSame(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
 	checkSame(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
 	if w, g := want.events("/", "0", e.from+1, e.to, true), s.events("/", "0", e.from+1, e.to, true); w != g {
@@ -138,8 +138,8 @@ func TestEtcd(t *testing.T) {
 	run(t, "keelson", "check", "--data-dir", data)
 }
 
-// TestEtcdDir checks that etcd's data directory is accepted after a clean stop.
-// It is refused while etcd runs, and after a kill that left the WAL ahead of the database.
+// TestEtcdDir migrates from etcd's data directory after a clean stop. The migration must refuse the directory while etcd runs,
+// and after a kill that left the WAL ahead of the database.
 func TestEtcdDir(t *testing.T) {
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
@@ -233,8 +233,8 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Slow the migration down: wait until a short lease has expired. Do this between the writes, and again between
-				// reading back the keys and reading back the leases.
+				// Stall the migration long enough for a short lease to expire. Stall it between writes, and again during
+				// the verification, after it has read the keys and before it reads the leases.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
 						steps[step] = true
@@ -245,7 +245,7 @@ func TestShortLeases(t *testing.T) {
 			for _, o.Merge = range []bool{false, true} {
 				proof, err := mover.Run(t.Context(), o)
 				if err != nil || proof.Source != proof.Target || proof.Target.Keys != 300 || len(steps) != 2 {
-					t.Fatalf("merge %v: %+v, %v, slowed in %v", o.Merge, proof, err, steps)
+					t.Fatalf("merge %v: proof %+v, error %v, stalled in %v; want 300 equal keys and two stalled steps", o.Merge, proof, err, steps)
 				}
 				if raised := "lease 4e has 2 s instead of 1 s"; !strings.Contains(planned+lost, raised) {
 					t.Errorf("merge %v: the raised TTL is missing from the plan\n%s\nand from the report %q", o.Merge, planned, lost)

@@ -134,7 +134,7 @@ func TestKine(t *testing.T) {
 	}
 }
 
-// drillKine runs TestKine on one database. The function skip uses up a row ID, as a rollback does, so that kine records a gap.
+// drillKine runs TestKine on one database. Calling skip() wastes a row ID, as a rollback does. This leaves a gap in kine's revisions.
 func drillKine(t *testing.T, source, back string, skip func()) {
 	first := startKine(t, source)
 	k := &kube{server: first, rand: rand.New(rand.NewPCG(4, 0)), mod: map[string]int64{}, skip: skip}

@@ -163,7 +163,7 @@ func startKine(t *testing.T, endpoint string) *server {
 	return s
 }
 
-// must ends the test on an error.
+// must returns a function that unwraps a (value, error) result and ends the test on an error.
 func must[T any](t *testing.T) func(T, error) T {
 	return func(v T, err error) T {
 		t.Helper()

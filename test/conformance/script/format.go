@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// ttlTolerance is in seconds. A remaining TTL this close to the granted TTL is printed as "~granted".
+// A remaining TTL within ttlTolerance seconds of the granted TTL is printed as "~granted".
 const ttlTolerance = 10
 
 // printer formats messages as text. It uses reflection, so that no field is overlooked.

@@ -198,7 +198,7 @@ func send[Req any, Resp proto.Message](p *Player, w *words, r Req,
 	return p.answer(resp, err), nil
 }
 
-// compact plays a compaction after the watches have caught up. Otherwise timing would decide whether the compaction cancels them.
+// compact lets all watches catch up, then compacts. Without the wait, timing would decide which watches the compaction cancels.
 func (p *Player) compact(ctx context.Context, w *words) (string, error) {
 	r := &pb.CompactionRequest{Revision: w.nextNumber("revision"), Physical: w.flag("physical")}
 	if err := w.done(); err != nil {

@@ -20,7 +20,7 @@ const progressRetry = 50 * time.Millisecond
 
 // watchState holds a player's watches. mu guards the received data. Only the player's goroutine uses the rest.
 type watchState struct {
-	// auditor watches all keys from the start, on its own stream. Its events determine which events the other watches must get.
+	// auditor is the reference watch of all keys, on its own stream. The events expected of other watches are derived from it.
 	auditor *watch
 	streams map[string]*stream
 	watches []*watch
@@ -110,7 +110,7 @@ func (ws *watchState) create(w *watch) error {
 	return nil
 }
 
-// settle waits until every watch has its expected events. It returns a BREACH line for a watch that times out, once per watch.
+// settle waits until every watch has its expected events. It returns a BREACH line for each watch that times out for the first time.
 func (ws *watchState) settle(_ context.Context, p *Player) string {
 	var late strings.Builder
 	timeout := settleTimeout
@@ -131,9 +131,9 @@ func (ws *watchState) settle(_ context.Context, p *Player) string {
 	return late.String()
 }
 
-// catchUp waits until the watches that start at past revisions have caught up, so that a compaction will not cancel them.
+// catchUp waits for watches that are still reading past revisions, so that a compaction will not cancel them.
 // A watch may have no events to wait for, so catchUp waits for a progress response on the watch's stream.
-// If etcd would not send that response, catchUp creates an extra watch and waits for its first event.
+// Some streams get no such response (see progressIsDue). For these, catchUp creates an extra watch and waits for its first event.
 // etcd sends that event only after the earlier watches have caught up.
 func (ws *watchState) catchUp(ctx context.Context, p *Player) string {
 	late := ws.settle(ctx, p)
@@ -210,7 +210,7 @@ type stream struct {
 	byID     map[int64]*watch
 	creating []*watch
 	// progress is the highest revision in a progress response for the whole stream.
-	// progressDue is set by askProgress. Before that, a progress response counts as a violation.
+	// progressDue reports whether askProgress was called. A progress response before that call is a violation.
 	progress    int64
 	progressDue bool
 	breaches    []string
@@ -319,7 +319,7 @@ type watch struct {
 	// dropped means that the client has cancelled the watch.
 	compacted, dropped bool
 	gaveUp, caughtUp   bool
-	due, audited       int // due counts the expected events; audited counts the events of watchState.auditor examined so far
+	due, audited       int // due: number of expected events; audited: number of watchState.auditor's events counted so far
 
 	created    *pb.WatchResponse
 	canceled   bool

@@ -85,7 +85,7 @@ func (p *Player) cancelWatch(ctx context.Context, target *watch) string {
 	target.dropped = true
 	p.watch.mu.Lock()
 	before := len(target.log)
-	target.canceled = false // reset it to wait for the answer below; a compaction may have set it already
+	target.canceled = false // a compaction may have set the flag, which would end the wait below too early
 	p.watch.mu.Unlock()
 	if err := sendCancel(target.stream, target.created.WatchId); err != nil {
 		return late + errorText(err)
@@ -188,8 +188,8 @@ func (p *Player) entry(e entry) string {
 	return e.breach
 }
 
-// progressIsDue reports whether etcd answers a progress request on s. etcd answers if the stream has watches and none of them
-// starts at a future revision. If a compaction cancelled one of them, etcd's behavior is unknown, and the second result is false.
+// progressIsDue reports whether etcd would answer a progress request on s. The stream needs at least one watch, and no watch that
+// starts at a future revision. The second result is false if a compaction cancelled a watch, because etcd's behavior is then unknown.
 func (p *Player) progressIsDue(s *stream) (due, defined bool) {
 	due, defined = false, true
 	for _, w := range p.watch.watches {

@@ -52,7 +52,7 @@ func contents(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// TestAdopt starts Keelson in the directory of a single etcd. Keelson must serve the same data and keep etcd's files unchanged.
+// TestAdopt starts Keelson in a single etcd's data directory. Keelson must adopt it: serve the data and keep etcd's files unchanged.
 // Afterwards etcd must fail to start there.
 func TestAdopt(t *testing.T) {
 	dir, from := stoppedEtcd(t, 71)
@@ -94,7 +94,7 @@ func TestAdopt(t *testing.T) {
 		t.Fatal("etcd started in the adopted directory, want an error")
 	}
 	if log, _ := os.ReadFile(filepath.Join(dir, "server.log")); !bytes.Contains(log, []byte("failed to create snapshot directory")) {
-		t.Errorf("the etcd says %s", log)
+		t.Errorf("etcd's log lacks the error about its snapshot directory: %s", log)
 	}
 
 }
@@ -227,7 +227,7 @@ func TestAdoptRefused(t *testing.T) {
 	}
 	checkRefused(t, dir, "there is no write-ahead log")
 
-	// Keelson must refuse if etcd's files were moved aside but the converted data is missing. It would serve an empty store.
+	// Move etcd's files aside without converting them. Keelson must refuse to start, rather than serve an empty store.
 	if err := os.Rename(filepath.Join(dir, "data", "member"), aside); err != nil {
 		t.Fatal(err)
 	}

@@ -46,7 +46,7 @@ func TestRestoreKeepsAuth(t *testing.T) {
 			run(t, "etcdctl", "--endpoints", from.Endpoint(), "--user", "root:root", "snapshot", "save", path)
 			to := startBinary(t, names[1], restoreBy(t, tools[names[1]], path))
 			if r, err := to.as(t, "u").Get(ctx, "a"); err != nil || len(r.Kvs) != 1 {
-				t.Errorf("the own key: %v, %v", r, err)
+				t.Errorf("get a permitted key: %v, error %v; want one key", r, err)
 			}
 			if _, err := to.as(t, "u").Get(ctx, "secret"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 				t.Errorf("get a forbidden key: %v, want ErrPermissionDenied", err)

@@ -131,15 +131,15 @@ func TestDrillBumped(t *testing.T) {
 				s.change(rand.New(rand.NewPCG(22, 22)), 30)
 			}
 			checkSame(t, x, y, bumped+1)
-			// Bump the revision again. Data that etcdutl bumped first is now bumped by keelson, and the reverse.
+			// Bump the revision again with the other tool: keelson after etcdutl, and etcdutl after keelson.
 			p, q := restored(t, x.save(), bump...), start(t, restore(t, y.save(), bump...))
 			checkSame(t, p, q, p.revision())
 		})
 	}
 }
 
-// TestDrillBare restores the database file of a stopped etcd instead of a snapshot.
-func TestDrillBare(t *testing.T) {
+// TestRestoreDatabaseFile restores the database file of a stopped etcd instead of a snapshot.
+func TestRestoreDatabaseFile(t *testing.T) {
 	dir := t.TempDir()
 	s := start(t, dir)
 	s.grant()

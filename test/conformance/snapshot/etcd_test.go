@@ -96,7 +96,7 @@ func connect(t *testing.T, p *launch.Process) *server {
 	return &server{t, p, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn), pb.NewAuthClient(conn), pb.NewClusterClient(conn)}
 }
 
-// restore restores a snapshot with etcdutl and returns the dir argument for start().
+// restore restores a snapshot with etcdutl. Pass the returned directory to start().
 func restore(t *testing.T, path string, flags ...string) (dir string) {
 	t.Helper()
 	return restoreBy(t, "etcdutl", path, flags...)

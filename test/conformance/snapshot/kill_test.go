@@ -148,7 +148,7 @@ func TestKilledPostgres(t *testing.T) {
 			ended++
 			whole()
 		case done || got != "" && got != "keelson.restoring":
-			t.Fatalf("ended %v: there is %q", done, got)
+			t.Fatalf("restore finished: %v; found the unexpected schemas %q", done, got)
 		}
 	}
 	run(t, "keelson", args...)

@@ -68,8 +68,8 @@ func startTogether(t *testing.T, some ...*memberConfig) (members []*server) {
 	return members
 }
 
-// checkRejected starts a member that must not serve. It waits until this member and the others have logged the given text,
-// then kills the member.
+// checkRejected starts a member that the cluster must reject. It waits for the given text in the logs of this member
+// and of the listed servers, then kills the member.
 func (o *memberConfig) checkRejected(what string, others ...*server) {
 	o.t.Helper()
 	c := exec.CommandContext(o.t.Context(), tool(o.t, "keelson"), append([]string{

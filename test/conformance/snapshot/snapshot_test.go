@@ -48,7 +48,7 @@ func rewrite(t *testing.T, f *etcdfile.File) (path string) {
 	})
 }
 
-// write makes a snapshot of the rows that fill adds.
+// write creates a snapshot file. The callback supplies the rows.
 func write(t *testing.T, m *etcdfile.Meta, fill func(add func(etcdfile.Row))) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "snapshot")
@@ -107,9 +107,9 @@ func checkSame(t *testing.T, a, b *server, from int64) {
 	}
 }
 
-// TestRewritten reads and rewrites a snapshot of real etcd. An etcd restored from it must equal the original.
+// TestRewriteEtcdSnapshot reads and rewrites a snapshot of real etcd. An etcd restored from it must equal the original.
 // The data includes history, tombstones, leases, users, roles, an alarm and a compaction.
-func TestRewritten(t *testing.T) {
+func TestRewriteEtcdSnapshot(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	original := start(t, t.TempDir())
 	sameStatus(t, original.save())
@@ -177,8 +177,8 @@ func (s *server) learner(urls ...string) (id uint64) {
 	return r.Member.ID
 }
 
-// TestWritten checks that etcd serves the rows of a file written from scratch.
-func TestWritten(t *testing.T) {
+// TestEtcdServesWrittenFile checks that etcd serves the rows of a file written from scratch.
+func TestEtcdServesWrittenFile(t *testing.T) {
 	const compact, last = 50, 400
 	rng := rand.New(rand.NewPCG(2, 2))
 	type version struct {
@@ -215,7 +215,7 @@ func TestWritten(t *testing.T) {
 			history[main] = append(history[main], kv.String())
 		}
 	}
-	// Write only the rows that a compaction would keep: the live keys and the tombstones of the compact revision, and all later rows.
+	// Write only the rows that a compaction would keep: keys live at the compact revision, its tombstones, and all later rows.
 	newest := map[string]int{}
 	for i, v := range versions {
 		if v.row.Main <= compact {
@@ -308,8 +308,8 @@ func copyFile(t *testing.T, path string) string {
 	return to
 }
 
-// TestBumped checks that etcdfile and etcd agree on a file after etcdutl has bumped its revision, once and twice.
-func TestBumped(t *testing.T) {
+// TestBumpedRevision bumps a snapshot's revision twice with etcdutl. After each bump, etcdfile and etcd must agree.
+func TestBumpedRevision(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 3))
 	s := start(t, t.TempDir())
 	s.grant()
