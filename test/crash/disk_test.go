@@ -23,8 +23,8 @@ import (
 // namespaceEnv holds the name of the test that runs in a private mount namespace.
 const namespaceEnv = "KEELSON_CRASH_NAMESPACE"
 
-// ownMounts reruns the calling test in a child process with a private mount namespace, and returns true only in the child.
-// It needs root or user namespaces.
+// ownMounts reruns the calling test in a child process with a private mount namespace. It needs root or user namespaces.
+// It returns true in the child. In the parent it returns false, and the caller must skip the rest of the test.
 func ownMounts(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(namespaceEnv) == t.Name() {
@@ -196,7 +196,8 @@ func awaitPut(ctx context.Context, client *clientv3.Client, key string) (int64, 
 	}
 }
 
-// TestFullDisk fills the disk, writes until puts fail, and frees the disk, twice. Then it kills the server while the disk is full.
+// TestFullDisk fills the disk and writes until puts fail. The server must recover when space is freed.
+// After two such rounds, the test kills the server while the disk is full.
 func TestFullDisk(t *testing.T) {
 	if !ownMounts(t) {
 		return

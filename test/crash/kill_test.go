@@ -103,7 +103,7 @@ func TestTerminate(t *testing.T) {
 	}
 }
 
-// crash runs one round. It starts the server, verifies the previous round and starts the load. Then it calls end to stop the server.
+// crash runs one round. It starts the server, verifies the previous round and starts the load. The callback then stops the server.
 func (c *crasher) crash(ctx context.Context, end func() error) error {
 	if err := c.startAndVerify(ctx); err != nil {
 		return err
@@ -301,7 +301,7 @@ func (c *crasher) verifyReplay(ctx context.Context, end int64) error {
 	return nil
 }
 
-// verifyState compares all keys at revision end with the ledger.
+// verifyState reads all keys at the given revision, and compares them with the ledger.
 func (c *crasher) verifyState(ctx context.Context, end int64) error {
 	resp, err := c.client.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithRev(end))
 	if err != nil {
@@ -325,7 +325,7 @@ func (c *crasher) verifyCompaction(ctx context.Context) error {
 	return nil
 }
 
-// prune drops the history that is older than keptRevisions.
+// prune drops the checked revisions from the history, except the last keptRevisions.
 func (c *crasher) prune() error {
 	for rev := range c.history {
 		if rev <= c.ledger.settled-keptRevisions {

@@ -102,7 +102,7 @@ func (l *load) renew(ctx context.Context, le *leaseState) error {
 	sent := time.Now()
 	resp, err := l.client.KeepAliveOnce(ctx, clientv3.LeaseID(le.id))
 	l.mu.Lock()
-	// Update the upper bound even after an error, because an unanswered renewal may have taken effect.
+	// Reset le.left even after an error, because an unanswered renewal may have taken effect.
 	le.left, le.at = le.ttl, time.Now()
 	if err == nil {
 		le.renewed = sent
@@ -188,7 +188,7 @@ func (l *ledger) checkLease(ctx context.Context, client *clientv3.Client, le *le
 		if early := le.renewed.Add(le.ttl).Sub(now); early > 0 {
 			return fmt.Errorf("lease %x is gone, %v too early", le.id, early)
 		}
-		return nil // a later round checks the deletion of its keys
+		return nil // the lease has expired; a later round checks that its keys were deleted
 	}
 	if got, want := len(resp.Keys), len(l.leaseKeys(le.id)); got != want {
 		return fmt.Errorf("lease %x has %d keys, want %d", le.id, got, want)

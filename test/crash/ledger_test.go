@@ -44,7 +44,7 @@ type op struct {
 	prev map[string]*kv
 }
 
-// observation is the result of a read. keys are the keys that the read covers, and kvs are those that existed at rev.
+// observation is the result of a read. The read asked for the listed keys, and returned kvs at revision rev.
 type observation struct {
 	keys []string
 	kvs  []kv
@@ -57,7 +57,7 @@ type leaseState struct {
 	ttl time.Duration
 	// renewed is the send time of the last renewal that got an answer. The lease must not expire before renewed+ttl.
 	renewed time.Time
-	// left is an upper bound for the lease's remaining time. The field "at" says when that was true.
+	// left is the most time that the lease could have left at the moment leaseState.at.
 	left time.Duration
 	at   time.Time
 	// unsure is set if a grant or revocation had no answer, so the lease may or may not exist.
@@ -66,7 +66,7 @@ type leaseState struct {
 	gone bool
 }
 
-// ledger holds the state of all keys at the last call of settle, and the requests and responses since then.
+// ledger holds the state of all keys at the last checked revision, and the requests and responses since then.
 // It is not safe for concurrent use.
 type ledger struct {
 	settled  int64 // everything up to this revision is checked

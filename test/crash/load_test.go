@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Sizes of the load.
 const (
 	writers       = 16
 	keysPerWriter = 6
@@ -85,7 +84,8 @@ func (l *load) failed(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// saw checks an answer's revision and raises l.floor to it. rev must be at least before, l.floor's value when the request was sent.
+// saw checks that revisions do not go back, and raises l.floor to an answer's revision rev.
+// The second argument is the value that l.floor had when the request was sent.
 func (l *load) saw(rev, before int64) error {
 	if rev < before {
 		return fmt.Errorf("header revision %d, but %d was answered before it was asked", rev, before)
@@ -136,9 +136,9 @@ func writerKeys(writer int) []string {
 	return keys
 }
 
-// writer returns a worker that is the only writer of its keys, so it knows their revisions.
+// writer returns a worker that changes its own set of keys. No other worker writes them, so it knows their revisions.
 func (l *load) writer(id int, rng *rand.Rand) func(context.Context) error {
-	known := map[string]int64{} // mod revisions
+	known := map[string]int64{} // the mod revision of each key
 	for _, v := range l.ledger.values(writerKeys(id)) {
 		known[v.key] = v.mod
 	}

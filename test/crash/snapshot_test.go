@@ -60,8 +60,8 @@ func files(t *testing.T, dir string) (all []string) {
 	return all
 }
 
-// TestFullDiskSnapshot saves and restores snapshots on a full disk. Both must fail with a clear error and leave no files, and the
-// server must keep serving. With free space both must succeed, even if the data directory is a mount point.
+// TestFullDiskSnapshot saves and restores snapshots on a full disk. Each attempt must fail with a clear error and leave no files.
+// The server must keep serving. With free space, saving and restoring must succeed, even if the data directory is a mount point.
 func TestFullDiskSnapshot(t *testing.T) {
 	if !ownMounts(t) {
 		return

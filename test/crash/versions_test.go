@@ -85,7 +85,7 @@ func TestVersionsInCluster(t *testing.T) {
 	}
 }
 
-// addKeys checks that the server has exactly the keys that earlier calls added, and adds more. calls is the number of earlier calls.
+// addKeys checks that the server has exactly the keys from the given number of earlier calls. Then it adds more keys.
 func addKeys(t *testing.T, s *server, calls int) {
 	t.Helper()
 	const each = 50

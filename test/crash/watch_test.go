@@ -120,7 +120,7 @@ func (w *watcher) collect(history map[int64]*revision) error {
 	return w.err
 }
 
-// compare removes the buffered events up to revision end and compares them with want.
+// compare removes the buffered events up to the given revision, and checks that they equal the wanted events.
 func (w *watcher) compare(want []event, end int64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

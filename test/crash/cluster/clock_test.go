@@ -58,7 +58,7 @@ func TestClocks(t *testing.T) {
 	}
 	d.step("the leader hands over, and all clocks differ", func() error {
 		for n := range d.members {
-			// No shift is 0. A member whose clock was never set would see no change, and log nothing.
+			// The shift must not be 0: setClock waits for a log line, and a member logs only when its shift changes.
 			if err := d.setClock(n, (2*n-1)*24*hour); err != nil {
 				return err
 			}

@@ -53,7 +53,7 @@ func (d *drill) serve(members ...int) error {
 	})
 }
 
-// settle reads all keys from each running member, and waits until the watchers have reached the highest revision read.
+// settle reads all keys from each running member. Then it waits until the watchers have caught up with those reads.
 func (d *drill) settle() error {
 	var mu sync.Mutex
 	var rev int64
@@ -131,7 +131,7 @@ func (d *drill) status(ctx context.Context, n int) (*pb.StatusResponse, error) {
 	return s, nil
 }
 
-// leader waits until the members agree that one of them is the leader, and returns its index.
+// leader waits until the given members agree that one of them is the leader, and returns the leader's index.
 func (d *drill) leader(among ...int) (int, error) {
 	leader := -1
 	err := d.until(fmt.Sprintf("a leader of %v", among), func(ctx context.Context) error {
@@ -160,7 +160,7 @@ func (d *drill) leader(among ...int) (int, error) {
 	return leader, err
 }
 
-// awaitProgressWithout waits until the running members, except the excluded ones, have their own leader and accept further writes.
+// awaitProgressWithout waits until the running members have a leader and accept writes. It ignores the excluded members.
 func (d *drill) awaitProgressWithout(excluded ...int) error {
 	rest := d.others(excluded...)
 	if _, err := d.leader(rest...); err != nil {

@@ -1,10 +1,10 @@
 // Package cluster injects faults into a cluster under load, and checks all responses.
 //
-// The servers are processes of any program with etcd's flags and API. Running etcd (-server etcd) validates the tests.
+// A server can be any program with etcd's flags and API. A run against etcd (-server etcd) validates the tests themselves.
 // Each member has its own network namespace on a shared bridge, so a test can drop its packets in either direction.
 // The test process also runs in its own namespaces. So it leaves no server, network or mount behind, even if it is killed.
 //
-// A drill is one such test. Its clients send each request to exactly one member. Meanwhile the drill
+// Each test run is called a drill. Its clients (the load) send each request to exactly one member. Meanwhile the drill
 //
 //   - injects faults: kill -9, paused processes, one-way and two-way partitions, flapping or slow links, restarts,
 //     leadership transfers, a full disk, clock jumps and membership changes;
@@ -12,8 +12,8 @@
 //   - renews leases, which must not expire;
 //   - watches all keys on every member.
 //
-// A fault lasts until its effect is seen, such as a new leader or a write by the majority. At the end, package history checks
-// the history in revision order, and package linear checks linearizability. The members' hashes and member lists must agree.
+// A fault lasts until its effect is seen, such as a new leader or a write by the majority. At the end, history.Check checks
+// the responses in revision order, and linear.Check checks linearizability. The members' hashes and member lists must agree.
 // [goesBack] checks that a running member's revision never decreases.
 //
 // [TestClocks] needs servers built with the patched package time of cmd/clock. Go reads the time without the C library,

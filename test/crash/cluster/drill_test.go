@@ -27,7 +27,7 @@ const (
 	perMember = 2
 	// roaming is the number of clients that switch between members with every request.
 	roaming = 2
-	// clients is the first client ID for the requests that the drill sends itself. The clients of the load have lower IDs.
+	// The load's clients have IDs below this number. The drill's own requests use the IDs from this number on.
 	clients = 100
 	keys    = 6
 	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
@@ -54,7 +54,7 @@ type drill struct {
 	asked    atomic.Int64
 	began    [][]time.Duration // when each member's processes were started
 	rounds   int
-	stale    bool // make the probe clients' reads serializable, so they can be stale
+	stale    bool // make the reads of drill.probe serializable, so they can be stale
 	full     bool // "no space" errors are expected
 	views    []*history.View
 	watching sync.WaitGroup
@@ -68,7 +68,7 @@ type drill struct {
 	keepers   []*keeper
 }
 
-// link is a connection for the load's clients. While closed is set, their requests fail without being sent.
+// link is a connection for the load's clients. While link.closed is set, their requests fail without being sent.
 type link struct {
 	*grpc.ClientConn
 	closed atomic.Bool
@@ -135,7 +135,7 @@ func (d *drill) dial(n int) *link {
 	return &link{ClientConn: conn}
 }
 
-// conn returns a connection to member n that ignores link.closed. The drill uses it for its own requests.
+// conn returns the connection to member n for the drill's own requests. It works even while link.closed is set.
 func (d *drill) conn(n int) *grpc.ClientConn { return d.links[n].ClientConn }
 
 // admit sets whether the load's clients may send requests to the given members.
@@ -147,13 +147,13 @@ func (d *drill) admit(open bool, members ...int) {
 	}
 }
 
-// begin starts a member's process.
+// begin starts member n, and records the start time for goesBack.
 func (d *drill) begin(n int, flags ...string) error {
 	d.began[n] = append(d.began[n], d.recorder.Now())
 	return d.members[n].start(flags...)
 }
 
-// form configures the first n members as a new cluster and calls startCluster.
+// form starts the first n members as a new cluster.
 func (d *drill) form(n int) {
 	d.t.Helper()
 	for _, m := range d.members[:n] {

@@ -22,7 +22,6 @@ func TestFaults(t *testing.T) {
 	run(t, 3, append(processFaults(), networkFaults()...))
 }
 
-// TestFaultsFive injects faults into a cluster of five.
 func TestFaultsFive(t *testing.T) {
 	run(t, 5, faultsOfFive())
 }
@@ -261,7 +260,7 @@ func (d *drill) flapping() error {
 // handOver makes another member the leader.
 func (d *drill) handOver() error { return d.handOverAmong(d.up()) }
 
-// handOverAmong transfers leadership within the given members, one of which must be the leader.
+// handOverAmong moves the leadership to another of the given members. They must include the current leader.
 func (d *drill) handOverAmong(members []int) error {
 	leader, err := d.leader(members...)
 	if err != nil {

@@ -19,7 +19,6 @@ import (
 // checkTimeout limits the linearizability check.
 const checkTimeout = 2 * time.Minute
 
-// finish fails the test if verify finds an error.
 func (d *drill) finish() {
 	d.t.Helper()
 	if err := d.verify(); err != nil {
@@ -40,7 +39,7 @@ func (d *drill) verify() error {
 	}
 	ops := d.recorder.Ops()
 	if d.full {
-		// Treat requests that failed with "no space" as never sent. If one took effect, the checks report an unexplained change.
+		// Treat requests that failed with "no space" as never sent. If such a request did take effect, the checks fail.
 		ops = withoutError(ops, rpctypes.ErrGRPCNoSpace)
 	}
 	errs = append(errs, d.checkCounts(), goesBack(ops, len(d.members), d.began))
@@ -51,7 +50,7 @@ func (d *drill) verify() error {
 	// Skip the watchers of removed members: they saw only the start of the history.
 	errs = append(errs, history.Check(ops, slices.DeleteFunc(views, func(v *history.View) bool { return v.Reached() < views[0].Reached() && d.memberRemoved(v) })))
 	// For linear.Check, treat requests that failed with "no leader" as never sent.
-	// history.Check above needs them, because a lease grant that failed in this way explains later errors.
+	// history.Check above needs those requests: a lease grant that failed with "no leader" explains later errors.
 	v, err := linear.Check(withoutError(ops, rpctypes.ErrGRPCNoLeader), views[0].Events(), checkTimeout)
 	if v != nil {
 		d.t.Logf("settled in %v; judged, with %d of %d requests perhaps done, in %v", settled.Round(time.Millisecond), v.Open, v.Calls, (time.Since(began) - settled).Round(time.Millisecond))
@@ -62,7 +61,7 @@ func (d *drill) verify() error {
 	return errors.Join(append(errs, err)...)
 }
 
-// withoutError returns the requests that did not fail with the given error.
+// withoutError returns a copy of ops, without the requests that failed with the given error.
 func withoutError(ops []*history.Op, with error) []*history.Op {
 	return slices.DeleteFunc(slices.Clone(ops), func(op *history.Op) bool { return history.Is(op.Err, with) })
 }
@@ -168,7 +167,7 @@ func (d *drill) checkCounts() error {
 }
 
 // goesBack returns an error if a server process answered with a lower revision than in one of its earlier answers.
-// It skips requests that overlap a restart. history.Check verifies the content of the answers, including serializable reads.
+// It skips requests that overlap a restart. It looks only at revisions: history.Check verifies the content of all answers.
 func goesBack(ops []*history.Op, members int, began [][]time.Duration) error {
 	type life struct{ n, of int }
 	lives := map[life][]*history.Op{}

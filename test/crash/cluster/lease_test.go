@@ -24,7 +24,7 @@ const (
 	keepEvery = 500 * time.Millisecond
 )
 
-// keeper renews one lease that has a key. If the lease expired, the history would show an unrequested deletion.
+// keeper keeps one lease alive. A key is attached to the lease, so an expiry appears in the history as a deletion.
 type keeper struct {
 	lease   int64
 	key     string
@@ -33,7 +33,7 @@ type keeper struct {
 	over    error     // why the lease ended; nil while it is alive
 }
 
-// keepLease grants a lease and keeps renewing it through the member with index home. After an error it tries the other members.
+// keepLease grants a lease and keeps renewing it through members[home]. After an error it tries the other members.
 func (d *drill) keepLease(home int, members []int) {
 	d.t.Helper()
 	k := &keeper{lease: int64(home+1) << 56, key: fmt.Sprintf("kz%d", home)}
@@ -52,7 +52,7 @@ func (d *drill) keepLease(home int, members []int) {
 	d.watching.Go(func() {
 		for n := 0; d.ctx.Err() == nil && k.ended() == nil; n++ {
 			if d.renew(k, members[(home+n)%len(members)]) == nil {
-				n = -1 // start again at member home
+				n = -1 // send the next renewal to members[home] again
 			}
 			select {
 			case <-time.After(keepEvery):
@@ -68,8 +68,8 @@ func (k *keeper) ended() error {
 	return k.over
 }
 
-// renew renews a lease once. If the lease has expired after its full TTL, renew adds an unanswered revocation to the history.
-// The checks then accept the deletion of the lease's key.
+// renew sends one renewal. The lease may have expired correctly, because no renewal succeeded for a whole TTL.
+// In that case renew records an unanswered revocation, so that the checks accept the deletion of the lease's key.
 func (d *drill) renew(k *keeper, n int) error {
 	ctx, cancel := context.WithTimeout(d.ctx, 2*time.Second)
 	defer cancel()

@@ -19,7 +19,7 @@ type member struct {
 	name        string
 	host        *host
 	binary      string
-	dir         string // holds the log and, by default, the data
+	dir         string // holds server.log and, by default, the data directory
 	disk        string // mount point of the member's small disk, if any
 	separateWAL bool   // the small disk holds only the Raft log
 	clock       string // the file with the wall clock's offset (CLOCK_FILE, see cmd/clock)
@@ -42,7 +42,6 @@ func (m *member) data() string {
 	return filepath.Join(m.dir, "data")
 }
 
-// tail returns the end of the log.
 func (m *member) tail() string {
 	b, err := os.ReadFile(m.logPath())
 	if err != nil {
@@ -199,5 +198,5 @@ func (m *member) fill() error {
 	return f.Close()
 }
 
-// free deletes the file with which fill has filled the disk.
+// free frees the disk space that m.fill used up.
 func (m *member) free() error { return os.Remove(m.ballast()) }

@@ -39,7 +39,8 @@ func TestMembership(t *testing.T) {
 	d.finish()
 }
 
-// TestLeaderLeaves removes the leader of four members while a follower is down. The other two are a majority of the remaining three.
+// TestLeaderLeaves removes the leader of four members while a follower is down.
+// Three members remain. Two of them run, so the cluster must keep serving.
 func TestLeaderLeaves(t *testing.T) {
 	d := newDrill(t, 4)
 	d.form(4)
@@ -80,8 +81,8 @@ func (d *drill) id(n int) (id uint64, err error) {
 	})
 }
 
-// join adds member n to the cluster, starts it, and promotes it if it is a learner. Then it lets the load's clients use it.
-// The parameter by is the index of the member that receives the membership requests.
+// join adds member n to the cluster and starts it. A learner is also promoted. Then the load's clients may use the member.
+// The membership requests go to d.members[by].
 func (d *drill) join(n, by int, learner bool) error {
 	m := d.members[n]
 	cluster := append(d.running(), m)
@@ -140,7 +141,7 @@ func (d *drill) running() []*member {
 	return all
 }
 
-// leave removes a running member, waits for the others to make progress, and then kills its process.
+// leave removes the running member n from the cluster. When the others have made progress, it kills member n.
 func (d *drill) leave(n int) error {
 	id, err := d.id(n)
 	if err != nil {
@@ -151,7 +152,7 @@ func (d *drill) leave(n int) error {
 	return err
 }
 
-// remove removes the member with the given ID. The parameter by is the index of the member that receives the request.
+// remove asks d.members[by] to remove the member with the given ID.
 func (d *drill) remove(id uint64, by int) error {
 	return d.until("a member removed", func(ctx context.Context) error {
 		l, err := pb.NewClusterClient(d.conn(by)).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})

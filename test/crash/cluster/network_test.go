@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// networks counts the networks. Each needs a new ID, because the kernel may take a while to remove the previous network.
+// networks is the last network ID in use. IDs are not reused, because the kernel may take a while to remove an old network.
 var networks int
 
 // network is a bridge that connects the hosts and the test process.
@@ -28,7 +28,6 @@ type host struct {
 	namespace *os.File
 }
 
-// newNetwork makes a network without hosts.
 func newNetwork(t *testing.T) *network {
 	t.Helper()
 	networks++
@@ -43,7 +42,7 @@ func newNetwork(t *testing.T) *network {
 	}
 	t.Cleanup(func() {
 		for _, h := range n.hosts {
-			_ = h.namespace.Close() // the last reference to the namespace
+			_ = h.namespace.Close() // the kernel removes the namespace when this last reference is closed
 		}
 		if err := ip(nil, "link del %s", n.bridge()); err != nil {
 			t.Error(err)
@@ -91,7 +90,7 @@ func (n *network) add() (*host, error) {
 	return h, err
 }
 
-// reach allows or drops the packets from h to other. To drop them, it maps other's IP to an unused MAC address.
+// reach allows or drops the packets from h to another host. To drop them, it maps that host's IP to an unused MAC address.
 func (h *host) reach(other *host, ok bool) error {
 	return ip(h, "neigh replace %s lladdr %s nud permanent dev eth0", other.address(), other.hardware(!ok))
 }
@@ -105,7 +104,7 @@ func (n *network) heal() error {
 				errs = append(errs, h.reach(other, true))
 			}
 		}
-		_ = tc(h, "qdisc del dev eth0 root") // fails harmlessly unless the link was slowed
+		_ = tc(h, "qdisc del dev eth0 root") // an error only means that the link had no delay
 	}
 	return errors.Join(errs...)
 }

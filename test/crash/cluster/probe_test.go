@@ -17,11 +17,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// probeTimeout limits a probe client's linearizable read. It is short, so that the client sends many reads.
+// probeTimeout limits each linearizable read of drill.probe. It is short, so that many reads are sent during a partition.
 const probeTimeout = 300 * time.Millisecond
 
-// probe starts clients that keep sending requests to member n. The returned function heals the network and stops them.
-// That function returns an error unless the member answered every serializable read.
+// probe starts clients that keep sending requests to member n. The returned function heals the network and stops the clients.
+// It reports an error if the member failed to answer a serializable read.
 func (d *drill) probe(n int) (over func() error) {
 	ctx, cancel := context.WithCancel(d.t.Context())
 	var all sync.WaitGroup
@@ -90,7 +90,6 @@ func (c stale) Invoke(ctx context.Context, method string, request, response any,
 	return c.ClientConnInterface.Invoke(ctx, method, request, response, opts...)
 }
 
-// wrap returns c, or a connection that makes all reads serializable if d.stale is set.
 func (d *drill) wrap(c grpc.ClientConnInterface) grpc.ClientConnInterface {
 	if d.stale {
 		return stale{c}

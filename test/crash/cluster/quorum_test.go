@@ -95,7 +95,7 @@ func isUnavailable(err error) bool {
 	}, func(known error) bool { return history.Is(err, known) })
 }
 
-// checkWatchEnds checks that a watch that requires a leader ends with the "no leader" error.
+// checkWatchEnds opens a watch with etcd's "require leader" option. The watch must end with the "no leader" error.
 func (d *drill) checkWatchEnds(n int) error {
 	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(d.t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader), requestTimeout)
 	defer cancel()

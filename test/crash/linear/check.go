@@ -37,7 +37,7 @@ type Verdict struct {
 	Page []byte
 }
 
-// Check returns nil if the history is linearizable. events must hold all changes to all keys, from the first revision until after
+// Check checks that the history is linearizable. The events must include every change, from the first revision until after
 // the last request. The error is ErrIllegal, ErrUndecided, or a report that the events are inconsistent.
 func Check(ops []*history.Op, events []*mvccpb.Event, timeout time.Duration) (*Verdict, error) {
 	shown, err := history.NewModel(events)
@@ -80,7 +80,7 @@ func (j *judge) model(from *state) porcupine.Model {
 	}
 }
 
-// prepare converts the recorded requests to porcupine operations.
+// prepare converts the recorded requests to porcupine operations. One request can become two operations, or none.
 func (j *judge) prepare(ops []*history.Op) []porcupine.Operation {
 	var end time.Duration
 	claimed := map[int64]bool{}
@@ -128,7 +128,7 @@ func (j *judge) prepare(ops []*history.Op) []porcupine.Operation {
 }
 
 // couldMake returns the revisions that the unanswered request op may have created.
-// The candidates are in unclaimed: the revisions that no answered request is known to have created.
+// It considers only the unclaimed revisions, which belong to no answered request.
 func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 	var makes []int64
 	for _, rev := range unclaimed {

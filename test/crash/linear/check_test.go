@@ -65,7 +65,7 @@ func TestDetectsEachFault(t *testing.T) {
 			}
 			v, err := Check(ops, fake.events, time.Minute)
 			if f == revisionSkipped && err != nil {
-				return // the gap in the events is reported before the search
+				return // Check found the gap in the events before its search, so the error is not ErrIllegal
 			}
 			if !errors.Is(err, ErrIllegal) {
 				t.Fatalf("after %d faults Check returned %v, want ErrIllegal", fake.faults, err)

@@ -3,12 +3,12 @@
 //
 // The model is etcd's whole state: the revision, the keys with their metadata, the leases and the compact revision.
 // Each change gets the next revision, and each response header carries the current one. So the search has few choices,
-// and checks tens of thousands of requests without partitioning them.
+// and can check tens of thousands of requests without splitting the history by key.
 //
 // An unanswered request may have taken effect at any time after its call, or never:
 //
-//   - A write may have created any revision that matches its effect and belongs to no answered request. If there is no such
-//     revision, the write had no effect, because the watched events cover the whole history.
+//   - A write may have created any revision that has matching events and belongs to no answered request. If there is no such
+//     revision, the write had no effect. This is certain, because a watcher has recorded every event.
 //   - A lease grant, revocation or compaction may cause no event. The model marks it as possibly done until a later answer
 //     shows whether it took effect. The check loses no precision, because nothing else depends on these requests.
 //   - A read is ignored.

@@ -181,8 +181,8 @@ func (f *fake) staleRead(request proto.Message) proto.Message {
 	return nil
 }
 
-// staleTxn evaluates the compares at an old revision. With staleCompare it executes the resulting branch; with staleRefusal it
-// changes nothing. It returns nil if the fault does not occur now.
+// staleTxn evaluates the compares at an old revision. It returns nil if the fault does not occur now.
+// The fault staleCompare executes the wrongly chosen branch. The fault staleRefusal answers without changing anything.
 func (f *fake) staleTxn(txn *pb.TxnRequest) (proto.Message, error) {
 	_, is := f.states[f.rev].Branch(txn)
 	switch f.fault {

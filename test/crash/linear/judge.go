@@ -34,7 +34,7 @@ const (
 	shownLater
 )
 
-// judge implements the model of etcd for porcupine. The field shown holds the events that a watcher received.
+// judge implements the model of etcd for porcupine. judge.shown holds the events that a watcher received.
 type judge struct {
 	shown *history.Model
 	seed  maphash.Seed
@@ -52,7 +52,7 @@ func (j *judge) step(s *state, c *call) *state {
 		return j.announce(s, c.op.Request)
 	case shownLater:
 		if s.rev == j.shown.Last() {
-			return s // the request had no effect
+			return s // other requests explain all revisions, so this request had no effect
 		}
 		if !slices.Contains(c.makes, s.rev+1) {
 			return nil
@@ -115,7 +115,8 @@ func (j *judge) answer(s *state, c *call) *state {
 	return s
 }
 
-// asShown executes a request on the model. It returns the new state, or nil unless it produces the events that the watch received.
+// asShown executes a request on the model and returns the new state.
+// It returns nil if the resulting events differ from the events that the watcher received.
 func (j *judge) asShown(s *state, request proto.Message) *state {
 	leases, revs := s.requirements(request)
 	if s = s.assumeLeases(j.seed, leases); s == nil || !s.canRead(revs) {

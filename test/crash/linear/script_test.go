@@ -160,7 +160,7 @@ func TestCompactions(t *testing.T) {
 	})
 }
 
-// TestDeletions covers several unanswered deletions that could each have created the same revision.
+// TestDeletions covers a revision that any of several unanswered deletions could have created.
 func TestDeletions(t *testing.T) {
 	t.Parallel()
 	done := &pb.PutResponse{}
@@ -182,7 +182,7 @@ func TestDeletions(t *testing.T) {
 	})
 }
 
-// verify checks that Check accepts every history in the map right, and rejects every history in the map wrong.
+// verify runs Check on each history. Check must accept those in the first map, and reject those in the second.
 func verify(t *testing.T, right, wrong map[string]script) {
 	t.Helper()
 	for name, s := range right {

@@ -102,7 +102,7 @@ func (s *state) perhapsCompacted(seed maphash.Seed, rev int64) *state {
 	return &next
 }
 
-// assumeLeases returns s updated with the knowledge that all the given leases exist. It returns nil if that is impossible in s.
+// assumeLeases returns a state like s, in which all the given leases certainly exist. It returns nil if s rules that out.
 func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if id == 0 {
@@ -120,7 +120,7 @@ func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	return s
 }
 
-// assumeLeaseMissing returns s updated with the knowledge that one of the leases is missing. It returns nil if that is impossible.
+// assumeLeaseMissing returns a state like s that explains a "lease not found" error for one of the leases, or nil if none does.
 func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if l, ok := s.leases[id]; id != 0 && (!ok || l.unsure) {
@@ -128,7 +128,7 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 		}
 	}
 	for _, id := range leases {
-		// An unanswered revocation can explain it, but only for a lease without keys. Deleting keys would have created a revision.
+		// An unanswered revocation may have removed the lease. The lease must have no keys: deleting them would create a revision.
 		if l := s.leases[id]; l.revoking && !s.keys.Holds(id) {
 			return s.withLease(seed, id, nil)
 		}
@@ -136,8 +136,8 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	return nil
 }
 
-// assumeCompacted returns s updated with the knowledge that the compact revision is above rev, or nil if that is impossible.
-// If the parameter including is true, the compact revision may also equal rev.
+// assumeCompacted returns a state like s, in which the compact revision is above rev. It returns nil if s rules that out.
+// If the last argument is true, the compact revision may also equal rev.
 func (s *state) assumeCompacted(rev int64, including bool) *state {
 	gone := func(compacted int64) bool { return rev < compacted || including && rev == compacted }
 	if gone(s.compacted) {

@@ -10,7 +10,7 @@
 //   - Every watcher sees all its events. Each server has three watchers: one resumes broken streams, one also reconnects at random,
 //     and one watches a subset of the keys. Another watcher switches between servers.
 //
-// After the last round, package history checks the history in revision order, and package linear checks linearizability.
+// After the last round, history.Check checks the responses in revision order, and linear.Check checks linearizability.
 // The servers' hashes must be equal, and the log in Postgres must satisfy its invariants.
 // A request may fail, but its error must not mislead the client about whether the request took effect.
 package shared

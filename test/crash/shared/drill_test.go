@@ -195,7 +195,7 @@ func (d *drill) ask(ctx context.Context, server int, request func(try int) proto
 	}
 }
 
-// settle reads all keys from each server, and waits until the watchers have reached the highest revision read.
+// settle reads all keys from each server. Then it waits until the watchers have caught up with those reads.
 func (d *drill) settle() error {
 	ctx, cancel := context.WithTimeout(d.t.Context(), catchUpTimeout)
 	defer cancel()

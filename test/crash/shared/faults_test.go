@@ -95,7 +95,6 @@ func databaseFaults() []fault {
 	}
 }
 
-// pick returns the index of a random server.
 func (d *drill) pick() int { return d.rng.IntN(len(d.servers)) }
 
 func (d *drill) randomMillis(least, most int) time.Duration {

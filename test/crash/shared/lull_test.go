@@ -12,8 +12,8 @@ import (
 const changesAlone = 40
 
 // lull checks that a server does not answer from stale state. A single client sends many writes to server A, and one to server B.
-// Then it sends A a request whose answer depends on the write to B.
-// The full load would hide a stale answer, because frequent write conflicts keep every server up to date.
+// Then the client sends a request to server A. The correct answer depends on the write to server B.
+// The other clients must be stopped, because their write conflicts would keep every server up to date.
 func (d *drill) lull() {
 	if len(d.servers) < 2 {
 		return

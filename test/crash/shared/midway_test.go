@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestStoppedMidway pauses a server while it sends Postgres a write that exceeds the socket buffers.
+// TestStoppedMidway pauses a server in the middle of sending a write to Postgres. The write is too large for the socket buffers.
 // The write's transaction holds a lock at that time, but the other server must still be able to write.
 // The paused server must report success only if its write was committed.
 func TestStoppedMidway(t *testing.T) {
@@ -69,7 +69,7 @@ func TestStoppedMidway(t *testing.T) {
 		if rerr != nil {
 			t.Fatal(rerr)
 		}
-		// If the large write was retried, it comes after the other server's write.
+		// The large write can succeed only by a retry, after the other server's write. So it must be the last value if it succeeded.
 		if kv := resp.Kvs[0]; (len(kv.Value) == len(large)) != (err == nil) || kv.Version != int64(2+len(kv.Value)/len(large)) {
 			t.Errorf("server %d has a value of %d bytes, version %d", i, len(kv.Value), kv.Version)
 		}
@@ -77,7 +77,7 @@ func TestStoppedMidway(t *testing.T) {
 }
 
 // valve is a TCP proxy that stalls a connection after valveLimit bytes.
-// It then closes the channel full, and continues when the test closes the channel open.
+// It closes valve.full to report the stall, and continues when the test closes valve.open.
 type valve struct {
 	net.Listener
 	full, open chan struct{}

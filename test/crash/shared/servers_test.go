@@ -40,7 +40,6 @@ func binary(t *testing.T, name string) string {
 	return path
 }
 
-// killOnCleanup kills the servers when the test ends.
 func (d *deployment) killOnCleanup(t *testing.T) *deployment {
 	t.Cleanup(func() {
 		for i, p := range d.servers {

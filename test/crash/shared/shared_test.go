@@ -44,8 +44,8 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// TestEtcdCluster validates the checks on etcd. make test-shared skips it because etcd sometimes fails it.
-// In such a failure, a watcher switched servers, and etcd then sent it a progress notification ahead of a pending event.
+// TestEtcdCluster validates the checks on etcd. `make test-shared` skips this test, because it sometimes fails:
+// after a watcher switches servers, etcd can send a progress notification ahead of a pending event.
 func TestEtcdCluster(t *testing.T) {
 	faults := serverFaults()
 	run(t, cluster(t, 3), theSeed(), next(&faults, (*rounds+1)/2))
@@ -85,8 +85,8 @@ func (c stale) Invoke(ctx context.Context, method string, request, response any,
 	return c.ClientConnInterface.Invoke(ctx, method, request, response, opts...)
 }
 
-// TestAlone validates the checks on a single server.
-func TestAlone(t *testing.T) {
+// TestSingleServer validates the checks on a single server.
+func TestSingleServer(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) { run(t, alone(t, name), theSeed(), serverFaults()) })
 	}
@@ -148,10 +148,10 @@ func (d *drill) checkCounts(rounds int) error {
 	return errors.Join(late...)
 }
 
-// judge checks the history twice. inOrder is the result of the check in revision order, and inAny that of the linearizability check.
+// judge checks the history twice: in revision order (inOrder), and for linearizability (inAny).
 func (d *drill) judge() (inOrder, inAny error) {
 	began := time.Now()
-	// The checks use the first watcher as the reference, so it must be the one with the most complete history.
+	// Put the watcher with the most complete history first, because the checks use the first watcher as the reference.
 	views := slices.Clone(d.views)
 	slices.SortStableFunc(views, func(a, b *history.View) int {
 		return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(b.Reached(), a.Reached()))
