@@ -31,8 +31,8 @@ const (
 	// nodeGrace is how long a node may be silent before it counts as lost. It is long because nodes are not under test.
 	// kwok sends a heartbeat only every 20 to 25 seconds, resets that timer when it restarts, and does not retry failures.
 	nodeGrace = 10 * time.Minute
-	// advertised is the address that kube-apiserver advertises. It is reserved for documentation (RFC 5737), and nothing connects to it.
-	// A loopback address is not allowed as the endpoint of the service "kubernetes".
+	// advertised is kube-apiserver's --advertise-address. Loopback is not allowed as the endpoint of the service "kubernetes".
+	// This address is reserved for documentation (RFC 5737), and nothing connects to it.
 	advertised = "192.0.2.1"
 )
 
@@ -294,7 +294,7 @@ func (c *Cluster) Stop() {
 	defer cancel()
 	for len(c.processes) > 0 {
 		last := len(c.processes) - 1
-		_ = c.processes[last].Stop(ctx) // Stop kills a slow component; its shutdown is not under test
+		_ = c.processes[last].Stop(ctx) // ignore the error: these tests do not check how a component stops
 		c.processes = c.processes[:last]
 	}
 }

@@ -16,13 +16,13 @@ import (
 const application = "shop"
 
 // TestControlPlane runs typical cluster operations on one control plane, each in its own namespace.
-// The storage server is killed last, when it holds the most data.
+// The subtest that kills the storage server runs last, when the server holds the most data.
 func TestControlPlane(t *testing.T) {
 	runScenarios(t, newHarness(t, "default"))
 }
 
 // TestSharedControlPlane is like TestControlPlane, but with two storage servers on one Postgres.
-// The servers are killed in turn, and the control plane must keep working through the other one.
+// One server at a time is killed, and the control plane must keep working through the other server.
 func TestSharedControlPlane(t *testing.T) {
 	runScenarios(t, newHarness(t, "one", "two"))
 }

@@ -32,7 +32,7 @@ const (
 	nodeCount          = 3
 )
 
-// server is one storage server.
+// server is a storage server: Keelson, etcd or kine.
 type server interface {
 	Endpoint() string
 	Kill()
@@ -51,7 +51,7 @@ type harness struct {
 	dynamic    *dynamic.DynamicClient
 	extensions *apiextensions.Clientset
 	binDir     string
-	// leader returns the index of the storage cluster's leader. It is nil if the servers have no leader.
+	// leader returns the leader's index in harness.storage. The field is nil unless the servers form a Raft cluster.
 	leader func(t *testing.T) int
 }
 
@@ -165,7 +165,7 @@ func (h *harness) connect(t *testing.T) {
 	}
 }
 
-// await polls check until it returns nil. It fails the test on a timeout, or if a component exits.
+// await calls the check function until it returns nil. The test fails on a timeout, or if a component exits.
 func (h *harness) await(t *testing.T, what string, check func(context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)

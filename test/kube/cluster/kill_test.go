@@ -67,8 +67,8 @@ func testStorageKilled(t *testing.T, h *harness) {
 	}
 }
 
-// killUnderLoad scales the deployment and kills victim while clients write.
-// It restarts victim if there is no other server, and returns when writes succeed again.
+// killUnderLoad scales the deployment and kills a storage server while clients write.
+// If the victim is the only server, it is restarted. killUnderLoad returns when writes succeed again.
 func killUnderLoad(t *testing.T, h *harness, w *load, victim server, replicas int) {
 	t.Helper()
 	defer w.start(t)()
@@ -203,7 +203,7 @@ func (w *load) written() map[string]int64 {
 	return maps.Clone(w.acknowledged)
 }
 
-// check verifies that a list contains every acknowledged write.
+// check lists the config maps, and verifies that every acknowledged write is among them.
 func (w *load) check(ctx context.Context) error {
 	written := w.written()
 	list, err := w.client.CoreV1().ConfigMaps(w.namespace).List(ctx, metav1.ListOptions{})
@@ -238,7 +238,6 @@ func compare(written map[string]int64, get func(name string) (*corev1.ConfigMap,
 	return firstErrors(errs)
 }
 
-// firstErrors joins the first ten errors.
 func firstErrors(errs []error) error {
 	const most = 10
 	if len(errs) <= most {

@@ -179,7 +179,7 @@ func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	return []mapChange{{watch.Modified, updated}, {watch.Added, kept}, {watch.Added, gone}, {watch.Deleted, gone}}
 }
 
-// watchAcross checks a watch across a change of servers. The slice earlier holds changes that a previous server wrote.
+// watchAcross checks a watch after the storage server was replaced. The given changes were written by a previous server.
 // A watch that starts after earlier[0] must report earlier[1:], and then new changes.
 func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 	t.Helper()

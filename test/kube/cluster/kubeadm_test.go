@@ -266,7 +266,7 @@ func get(ctx context.Context, url string) error {
 // Lose deletes the stopped server's data directory.
 func (h *host) Lose(storage.Datastore) error { return os.RemoveAll(h.config.Etcd.Local.DataDir) }
 
-// Place returns the manifest's flags that `keelson snapshot restore` needs to write to this server's storage.
+// Place returns the flags that make `keelson snapshot restore` write to this server's storage.
 func (h *host) Place() []string {
 	return storage.Place(h.pod.Spec.Containers[0].Command[1:])
 }

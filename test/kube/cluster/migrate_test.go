@@ -17,7 +17,7 @@ import (
 
 // TestMigrated migrates a control plane from kine's SQLite, as k3s uses it, to Keelson and back.
 // The objects must stay the same, and the controllers must keep working. Only the first migration keeps the revisions.
-// The second must renumber them, because several Kubernetes events expired in one revision. kine allows only one change per revision.
+// The migration back must renumber them: kine allows one change per revision, but several Kubernetes events expire in one.
 func TestMigrated(t *testing.T) {
 	h := emptyHarness(t)
 	first := filepath.Join(h.dir, "state.db")
@@ -98,7 +98,7 @@ func (h *harness) dumpAndStop(t *testing.T, namespace string) string {
 	defer cancel()
 	for c := h.cluster; len(c.processes) > 1; {
 		last := len(c.processes) - 1
-		_ = c.processes[last].Stop(ctx) // Stop kills a slow component
+		_ = c.processes[last].Stop(ctx) // ignore the error: this test does not check how a component stops
 		c.processes = c.processes[:last]
 	}
 	objects := h.objects(t, namespace)
@@ -112,7 +112,7 @@ func (h *harness) objects(t *testing.T, namespace string) string {
 	return h.kubectl(t, "", "--namespace="+namespace, "get", "deployments,replicasets,pods,configmaps,secrets,serviceaccounts", "--output=yaml")
 }
 
-// resume starts the control plane on the migrated data, and checks that the namespace matches the YAML in objects.
+// resume starts the control plane on the migrated data, and checks that the namespace matches the given YAML.
 // It compares resource versions only if that YAML has any. Then it scales the deployment.
 func (h *harness) resume(t *testing.T, namespace, objects string, replicas int) {
 	t.Helper()

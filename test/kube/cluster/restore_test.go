@@ -149,7 +149,7 @@ func testRestored(t *testing.T, h *harness) {
 		}
 		return nil
 	})
-	// Restart kwok only now. Earlier, it could list stale objects from kube-apiserver's cache.
+	// kube-apiserver's cache is now up to date, so the restarted kwok cannot list stale objects.
 	if err := h.cluster.RestartKwok(); err != nil {
 		t.Fatal(err)
 	}

@@ -23,13 +23,13 @@ import (
 
 const (
 	tenantQuota = 48 << 20
-	// tenantRetention is how much history the server keeps, and also its compaction interval.
+	// tenantRetention is how long the server keeps history. It is also the time between two compactions.
 	tenantRetention = 5 * time.Second
 	tenantObjects   = 20
 	tenantValue     = 48 << 10
-	// tenantWrites is how many values each tenant writes. Both together write twice the quota.
+	// tenantWrites is how many values each tenant writes. Together, the two tenants write twice the quota.
 	tenantWrites = tenantQuota / tenantValue
-	// tenantPause is the time between a tenant's writes. At one MB a second, the quota does not fill up between two compactions.
+	// tenantPause slows each tenant's writes to one MB a second, so that the quota does not fill up between two compactions.
 	tenantPause = 50 * time.Millisecond
 )
 
@@ -148,7 +148,7 @@ func enableAuth(t *testing.T, c *clientv3.Client, tenants ...string) {
 }
 
 // testTenantObjects checks that a tenant sees only its own objects, although all tenants use the same names.
-// It also checks that an event expires.
+// It also checks that a Kubernetes event expires.
 func testTenantObjects(t *testing.T, h *harness) {
 	ctx, own := t.Context(), filepath.Base(h.dir)
 	maps := h.kube.CoreV1().ConfigMaps(metav1.NamespaceDefault)

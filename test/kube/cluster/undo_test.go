@@ -150,7 +150,7 @@ func testUndo(t *testing.T, h *harness) {
 	if now := stored(); !maps.Equal(keys, now) {
 		t.Errorf("the keys are %q, want %q", now, keys)
 	}
-	// Poll, because kube-apiserver can answer when it has applied only some of a revision's events.
+	// Poll, because kube-apiserver may answer before it has applied all events of the rewind's revision.
 	h.await(t, "what was there", func(ctx context.Context) error {
 		_, after, err := list(ctx)
 		if err == nil && !maps.Equal(before, after) {

@@ -27,7 +27,7 @@ const (
 	writers  = 15
 	putPause = 10 * time.Millisecond
 	keysEach = 100
-	warmPuts = 6000 // enough for the Raft log to be truncated twice
+	warmPuts = 6000 // puts before a test begins: enough for two truncations of the Raft log
 )
 
 // busy is a server under constant write load.
@@ -121,7 +121,7 @@ func keelson(t *testing.T, args ...string) {
 }
 
 // verify starts the stopped server and checks that it has every put up to its current revision.
-// The parameter least is the lowest acceptable revision.
+// The server must have reached at least the given revision.
 func (b *busy) verify(t *testing.T, least int64) {
 	keelson(t, "check", "--data-dir", b.DataDir())
 	must(t, b.Restart(t.Context()))

@@ -80,7 +80,7 @@ func stopAtEnd(t *testing.T, stop func() error) {
 	})
 }
 
-// logFile returns a file whose end is printed if the test fails.
+// logFile creates a log file. If the test fails, the file's last lines are printed.
 func logFile(t *testing.T, name string) *os.File {
 	t.Helper()
 	f, err := os.Create(filepath.Join(t.TempDir(), name))

@@ -117,7 +117,7 @@ func (p *Process) AwaitLog(ctx context.Context, text string) error {
 	})
 }
 
-// Await polls check until it returns nil. It returns an error if the process or ctx ends first.
+// Await calls the check function until it returns nil. Await fails if the process exits or ctx ends first.
 func (p *Process) Await(ctx context.Context, what string, check func(context.Context) error) error {
 	return Await(ctx, fmt.Sprintf("%s of %s", what, p.Name()), func(ctx context.Context) error {
 		err := check(ctx)
@@ -157,7 +157,7 @@ type fatal struct{ error }
 
 func (f fatal) Unwrap() error { return f.error }
 
-// Await polls check until it returns nil or a GiveUp error. If ctx ends first, the result includes check's last error.
+// Await calls the check function until it returns nil or a GiveUp error. If ctx ends first, the result wraps the last error.
 func Await(ctx context.Context, what string, check func(context.Context) error) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -168,7 +168,7 @@ func Await(ctx context.Context, what string, check func(context.Context) error) 
 			return nil
 		}
 		if last == nil || ctx.Err() == nil {
-			last = err // prefer an error from before ctx ended
+			last = err // an error from before ctx ended is more useful than the cancellation
 		}
 		if f := (fatal{}); errors.As(err, &f) {
 			return fmt.Errorf("awaiting %s: %w", what, f.error)

@@ -145,7 +145,7 @@ func (s *Server) DataDir() string { return filepath.Join(s.options.Dir, s.name+"
 // Place returns the flags that make `keelson snapshot restore` write to this server's storage.
 func (s *Server) Place() []string { return Place(s.arguments()) }
 
-// Place filters a server's command line. It keeps only the flags that locate the data and identify the member.
+// Place returns the flags of a server's command line that `keelson snapshot restore` needs: data location and member identity.
 func Place(arguments []string) []string {
 	names := []string{"--data-dir=", "--name=", "--initial-cluster=", "--initial-advertise-peer-urls="}
 	if slices.ContainsFunc(arguments, func(a string) bool { return strings.HasPrefix(a, "--datastore=") }) {

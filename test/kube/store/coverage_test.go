@@ -89,7 +89,7 @@ func importedAs(file *ast.File, importPath string) string {
 	return ""
 }
 
-// inspect visits every syntax node of the Go files in dir. It skips a file if want returns false.
+// inspect visits every syntax node of the Go files in dir. It skips a file if want(name) is false.
 func inspect(t *testing.T, dir string, want func(name string) bool, visit func(*ast.File, ast.Node)) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)

@@ -14,7 +14,7 @@ import (
 
 var errInjected = errors.New("injected")
 
-// faultyCodec fails to decode while failing is set.
+// faultyCodec is a codec whose Decode fails after setFailing(true).
 type faultyCodec struct {
 	runtime.Codec
 	failing atomic.Bool
@@ -29,7 +29,7 @@ func (c *faultyCodec) Decode(data []byte, defaults *schema.GroupVersionKind, int
 
 func (c *faultyCodec) setFailing(on bool) { c.failing.Store(on) }
 
-// replaceableTransformer delegates to a transformer that can be replaced at any time. Reads fail while failing is set.
+// replaceableTransformer delegates to a transformer that can be replaced at any time. Reads fail after setFailing(true).
 type replaceableTransformer struct {
 	current atomic.Pointer[value.Transformer]
 	failing atomic.Bool

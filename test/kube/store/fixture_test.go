@@ -39,7 +39,7 @@ const (
 	compactionTimeout = 30 * time.Second
 )
 
-// setup says how a fixture differs from the usual one.
+// setup holds a test's changes to the default fixture.
 type setup struct {
 	// gates are feature gates that are set while the test runs.
 	gates map[featuregate.Feature]bool
@@ -131,7 +131,7 @@ func (f *fixture) open(t *testing.T) {
 	compactor := etcd3.NewCompactor(f.client.Client, 0, clock.RealClock{}, nil)
 	t.Cleanup(compactor.Stop)
 	leases := etcd3.NewDefaultLeaseManagerConfig()
-	leases.ReuseDurationSeconds = 1 // tests wait for leases to expire
+	leases.ReuseDurationSeconds = 1 // keep leases short, because tests wait for them to expire
 	versioner := storage.APIObjectVersioner{}
 	s, err := etcd3.New(f.client, compactor, f.codec, newPod, newPodList, "", "/pods/",
 		schema.GroupResource{Resource: "pods"}, f.transformer, leases,
@@ -150,7 +150,7 @@ func (f *fixture) withUnsafeDeletion() *fixture {
 	return &wrapped
 }
 
-// UpdatePrefixTransformer replaces the transformer until the function that it returns is called.
+// UpdatePrefixTransformer replaces the transformer. The returned function restores the previous transformer.
 func (f *fixture) UpdatePrefixTransformer(modify storagetesting.PrefixTransformerModifier) func() {
 	before := f.transformer.get()
 	changed := *before.(*storagetesting.PrefixTransformer)
@@ -158,14 +158,14 @@ func (f *fixture) UpdatePrefixTransformer(modify storagetesting.PrefixTransforme
 	return func() { f.transformer.set(before) }
 }
 
-// UpdateTransformer replaces the transformer until the function that it returns is called.
+// UpdateTransformer replaces the transformer. The returned function restores the previous transformer.
 func (f *fixture) UpdateTransformer(modify storagetesting.TransformerModifier) func() {
 	before := f.transformer.get()
 	f.transformer.set(modify(before))
 	return func() { f.transformer.set(before) }
 }
 
-// compact compacts to a revision as kube-apiserver's compactor does, and returns when the store has seen it.
+// compact compacts to a revision as kube-apiserver's compactor does, and waits until the store has noticed the compaction.
 func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
@@ -173,7 +173,7 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 		t.Fatal(err)
 	}
 	revision := int64(rv)
-	// Compact needs the version of the compaction key. After an earlier compaction, the attempt with 0 fails and returns that version.
+	// Compact needs the current version of the compaction key. Try 0 first. If that is wrong, Compact returns the right version.
 	version, _, compacted, err := etcd3.Compact(ctx, f.client.Client, 0, revision)
 	if err == nil && compacted != revision {
 		_, _, compacted, err = etcd3.Compact(ctx, f.client.Client, version, revision)

@@ -26,7 +26,7 @@ var (
 	noUnsafeDeletion = map[featuregate.Feature]bool{features.AllowUnsafeMalformedObjectDeletion: false}
 	paged            = map[featuregate.Feature]bool{features.EtcdRangeStream: false}
 	streamed         = map[featuregate.Feature]bool{features.EtcdRangeStream: true}
-	// The store watches kube-apiserver's compaction key only with ListFromCacheSnapshot, which lets the cache list at old revisions.
+	// ListFromCacheSnapshot lets the cache list at old revisions. The store watches the compaction key only if this gate is on.
 	compactionWatched   = map[featuregate.Feature]bool{features.ListFromCacheSnapshot: true}
 	compactionUnwatched = map[featuregate.Feature]bool{features.ListFromCacheSnapshot: false}
 )

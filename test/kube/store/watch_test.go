@@ -78,7 +78,7 @@ func TestWatches(t *testing.T) {
 	})
 }
 
-// TestInitialEvents tests a watch's events for existing objects, with paged and with streamed reads.
+// TestInitialEvents tests the first events of a watch, which report the existing objects. It uses paged and streamed reads.
 func TestInitialEvents(t *testing.T) {
 	for name, gates := range map[string]map[featuregate.Feature]bool{"paged": paged, "streamed": streamed} {
 		t.Run(name, func(t *testing.T) {

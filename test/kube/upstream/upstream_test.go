@@ -19,7 +19,7 @@ import (
 
 const apiserver = "k8s.io/apiserver"
 
-// packages maps each upstream package that needs a server to its minimum number of tests.
+// packages lists the upstream packages that need a server. The value is the minimum number of tests that must run.
 var packages = map[string]int{
 	apiserver + "/pkg/storage/etcd3":                  70,
 	apiserver + "/pkg/storage/cacher":                 130,
@@ -52,7 +52,7 @@ func replaceTestServer(t *testing.T) (modfile string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A fixed path lets go reuse its build cache.
+	// A fixed path lets the go command reuse its build cache.
 	dir := filepath.Join(filepath.Dir(bin), "upstream")
 	module := filepath.Join(dir, "apiserver")
 	if err := os.RemoveAll(dir); err != nil {

@@ -1,5 +1,5 @@
 // Command envtest-bench starts one control plane with envtest, tests a controller on it, and stops it. It prints the
-// seconds that this took as JSON, for test/bench. TEST_ASSET_ETCD and TEST_ASSET_KUBE_APISERVER name the programs.
+// durations in seconds, as JSON for test/bench. TEST_ASSET_ETCD and TEST_ASSET_KUBE_APISERVER name the programs.
 package main
 
 import (
@@ -30,7 +30,7 @@ func run() error {
 	defer cancel()
 	ctrl.SetLogger(zap.New())
 	figures := os.Stdout
-	os.Stdout = os.Stderr // keep the servers' output, which envtest also sends to stdout, out of the JSON
+	os.Stdout = os.Stderr // envtest prints the servers' output to os.Stdout, where it would corrupt the JSON
 	e := envtest.NewEnvironment()
 	e.AttachControlPlaneOutput = true
 

@@ -117,7 +117,7 @@ func firstWrite(ctx context.Context, server *storage.Server) (time.Duration, err
 	return took, <-started
 }
 
-// write reports whether a put was answered.
+// write sends one put, and reports whether it succeeded.
 func write(ctx context.Context, endpoint string) bool {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
