@@ -68,7 +68,7 @@ func TestStandby(t *testing.T) {
 	check(t, primary.Await(t.Context(), "SELECT sync_state FROM pg_stat_replication", "sync"))
 	query(t, primary, "SET synchronous_commit = remote_apply; INSERT INTO t VALUES (1)")
 	if got := query(t, standby, "SELECT n FROM t"); got != "1" {
-		t.Errorf("the standby has %q", got)
+		t.Errorf("the standby has the rows %q, want 1", got)
 	}
 
 	check(t, standby.Pause())
@@ -86,7 +86,7 @@ func TestStandby(t *testing.T) {
 	check(t, standby.Promote(t.Context()))
 	query(t, standby, "INSERT INTO t VALUES (3)")
 	if got := query(t, standby, "SELECT count(*) FROM t WHERE n IN (1, 3)"); got != "2" {
-		t.Errorf("the new primary has %q rows", got)
+		t.Errorf("the new primary has %q rows, want 2", got)
 	}
 	if _, err := standby.queryURL(t.Context(), standby.TLSURL("postgres"), "SELECT 1"); err != nil {
 		t.Errorf("TLS with the new primary: %v", err)
@@ -203,7 +203,7 @@ func TestNothingOutlivesAKilledProcess(t *testing.T) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%d processes are left, and of the directory: %v", left, err)
+			t.Fatalf("%d processes are left, want 0; stat of the directory: %v, want ErrNotExist", left, err)
 		}
 		time.Sleep(pollInterval)
 	}

@@ -20,7 +20,7 @@ var ErrNotInstalled = errors.New("not installed; make postgres installs it, or s
 // minVersion is the oldest major version of PostgreSQL that is accepted.
 const minVersion = 15
 
-// binEnv is the environment variable that names the directory of PostgreSQL's programs. If it is set, no other one is searched.
+// binEnv is the environment variable that names the directory of PostgreSQL's programs. If set, it replaces the search.
 const binEnv = "KEELSON_PG_BINDIR"
 
 // installation holds the location of the PostgreSQL programs and the user that runs them.
@@ -75,7 +75,7 @@ func versionOf(dir string) (int, error) {
 			return 0, err
 		}
 	}
-	out, err := exec.Command(filepath.Join(dir, "postgres"), "--version").Output() // postgres (PostgreSQL) 15.18 (Debian …)
+	out, err := exec.Command(filepath.Join(dir, "postgres"), "--version").Output() // prints "postgres (PostgreSQL) 15.18 (Debian …)"
 	if err != nil {
 		return 0, err
 	}

@@ -44,7 +44,7 @@ type proxied struct {
 
 	mu      sync.Mutex
 	asked   int      // number of answers that the client has requested, including the answer to its startup message
-	cutting *trigger // the scheduled cut; it happens at answer number dropAt, which is not forwarded
+	cutting *trigger // the scheduled cut, or nil; the connection is cut instead of forwarding answer number dropAt
 	dropAt  int
 }
 
@@ -68,10 +68,10 @@ func newProxied(p *Proxy, client net.Conn) *proxied {
 	return &proxied{proxy: p, client: client, ctx: ctx, cancel: cancel, statements: map[string][]byte{}, asked: 1}
 }
 
-// cut resets the connections to the client and the server. If the server is not connected yet, c.serve sees the canceled ctx.
+// cut resets the connections to the client and the server. It also cancels a dial that is in progress.
 func (c *proxied) cut() { c.end(true) }
 
-// end closes both sides once, with a TCP reset or gracefully.
+// end closes the connections to the client and the server, with a TCP reset or gracefully. Only the first call has an effect.
 func (c *proxied) end(reset bool) {
 	c.abort.Do(func() {
 		c.cancel()
@@ -89,7 +89,7 @@ func (c *proxied) end(reset bool) {
 	})
 }
 
-// serve forwards until one side ends, then ends the other.
+// serve connects to the server and forwards messages. When the client or the server disconnects, it closes both connections.
 func (c *proxied) serve() {
 	defer c.proxy.removeConn(c)
 	defer c.end(false)
@@ -111,7 +111,7 @@ func (c *proxied) serve() {
 	work.Wait()
 }
 
-// forward writes the messages that the callback queues, each at its due time. It stops when reading or writing fails.
+// forward copies one direction of the connection, until reading or writing fails. The callback reads and queues the messages.
 // While Proxy.BlackHole is in effect, forward delays closing the connection, just as it delays data.
 func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	queue := make(chan message, queueLength)
@@ -129,7 +129,7 @@ func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	reading.Wait()
 }
 
-// write sends the queued messages. It combines those that are already due into one write.
+// write sends each queued message when it is due. Messages that are already due go out in one write.
 func (c *proxied) write(to net.Conn, queue <-chan message) error {
 	w := bufio.NewWriter(to)
 	for m := range queue {
@@ -274,7 +274,7 @@ func readMessage(r *bufio.Reader) (message, error) {
 	return m, err
 }
 
-// readBody reads a message's length and body. It appends both to letter, the type byte that the caller has already read.
+// readBody reads a message's length and body. The caller passes the type byte that it has already read, if there is one.
 func readBody(r *bufio.Reader, letter []byte) (message, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {

@@ -39,7 +39,7 @@ type Proxy struct {
 	target   Target
 	listener net.Listener // nil while connections are refused
 	conns    map[*proxied]struct{}
-	gate     chan struct{} // a closed channel lets data pass; BlackHole replaces it with an open one
+	gate     chan struct{} // data waits until this channel is closed; BlackHole replaces it with a new channel
 	delay    time.Duration
 	trigger  *trigger // the pending cut, or nil
 
@@ -135,7 +135,7 @@ func (p *Proxy) Delay(d time.Duration) {
 // Statements that were prepared earlier also match. The returned channel is closed after the cut.
 // Only one cut can be pending: a second call replaces it.
 //
-// BeforeAnswer drops the server's output until the end of the answer, which the client requests with Sync.
+// BeforeAnswer drops the server's output, and cuts when the answer is complete. So the client must end its request with Sync.
 // A client that sends Flush instead, and waits for a partial answer, blocks forever.
 func (p *Proxy) CutAt(pattern string, when Moment) <-chan struct{} {
 	fired := make(chan struct{})
@@ -185,7 +185,7 @@ func (p *Proxy) listen() error {
 	return nil
 }
 
-// accept serves connections until the listener is closed. It cuts a connection that arrives during the close.
+// accept serves connections until the listener is closed. A connection that races with Refuse is cut.
 func (p *Proxy) accept(l net.Listener) {
 	for {
 		client, err := l.Accept()
@@ -240,7 +240,7 @@ func (p *Proxy) due() time.Time {
 	return time.Now().Add(p.delay)
 }
 
-// claimTrigger removes and returns the pending trigger if it matches. So only one connection gets it.
+// claimTrigger returns the pending trigger if it matches. It also removes the trigger, so that only one connection is cut.
 func (p *Proxy) claimTrigger(matches func(*trigger) bool) *trigger {
 	p.mu.Lock()
 	defer p.mu.Unlock()

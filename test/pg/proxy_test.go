@@ -53,7 +53,7 @@ func TestProxyRefusesAndCuts(t *testing.T) {
 	sleepers := "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	check(t, s.Await(t.Context(), sleepers, "1"))
 	p.Refuse()
-	// Try a query instead of a dial. A process that another test has just forked can keep the port open for a moment.
+	// Test with a query, because a dial could still succeed: a process that another test has just forked may hold the port.
 	if _, err := queryThrough(t.Context(), s, p, "SELECT 1"); err == nil {
 		t.Error("a new connection worked after Refuse")
 	}
@@ -82,7 +82,7 @@ func TestProxyBlackHole(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
 	if _, err := queryThrough(ctx, s, p, "SELECT 1"); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("through a black hole: %v", err)
+		t.Errorf("query during BlackHole: %v, want DeadlineExceeded", err)
 	}
 	check(t, p.Heal())
 
@@ -112,14 +112,14 @@ func TestProxyBlackHole(t *testing.T) {
 	check(t, s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%idle'', pg_sleep(60)%' AND wait_event = 'PgSleep'", "1"))
 	p.BlackHole()
 	if err := <-answered; !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("through a black hole: %v", err)
+		t.Errorf("query during BlackHole: %v, want DeadlineExceeded", err)
 	}
 	time.Sleep(shortTimeout / 5)
 	p.mu.Lock()
 	open := len(p.conns)
 	p.mu.Unlock()
 	if open != 1 {
-		t.Errorf("%d connections are open", open)
+		t.Errorf("%d connections are open, want 1", open)
 	}
 }
 
@@ -164,7 +164,7 @@ func TestProxyCutAt(t *testing.T) {
 		}
 	}
 	if got, err := queryThrough(t.Context(), s, p, "BEGIN; SELECT 1; COMMIT"); err != nil || got != "1" {
-		t.Errorf("after the cut: %q, %v", got, err)
+		t.Errorf("query after the cut returned %q, %v; want 1", got, err)
 	}
 	fired := p.CutAt("COMMIT", BeforeRequest)
 	check(t, p.Heal())

@@ -21,8 +21,8 @@ import (
 type Options struct {
 	// Settings go into postgresql.conf, and override this package's defaults.
 	Settings map[string]string
-	// Durable keeps fsync on, the Postgres default. Without it, a commit survives Kill but not a crash of the machine.
-	// Only benchmarks and tests of disk failures need it.
+	// Durable keeps fsync on, as Postgres does by default. Without fsync, a commit survives Kill but not a crash of the machine.
+	// Only benchmarks and tests of disk failures need this option.
 	Durable bool
 	// TLS makes the server also accept TLS connections. Clients use the password, or TLSUser's certificate. See TLSURL.
 	TLS bool
@@ -262,7 +262,7 @@ func (s *Server) Kill() error {
 		if time.Now().After(deadline) {
 			return errors.New("pg: killed processes do not end")
 		}
-		time.Sleep(pollInterval / 10) // poll, because only init, the new parent, is notified of the exits
+		time.Sleep(pollInterval / 10) // poll, because only the parent can wait for a process, and these are now children of init
 	}
 	return nil
 }

@@ -58,7 +58,7 @@ func TestPasswordIsChecked(t *testing.T) {
 		t.Errorf("query with a wrong password: %v, want an authentication failure", err)
 	}
 	if got, err := s.queryURL(t.Context(), s.SocketURL("postgres"), "SELECT inet_client_addr() IS NULL"); err != nil || got != "t" {
-		t.Errorf("by the socket: %q, %v", got, err)
+		t.Errorf("query over the Unix socket returned %q, %v; want t", got, err)
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-// TLSUser is the superuser who has a client certificate and no password, in a server with Options.TLS.
+// TLSUser is a superuser who logs in with a client certificate instead of a password. The user exists only with Options.TLS.
 const TLSUser = "keelson_tls"
 
 // TLSFiles are the paths of PEM files. A client verifies the server with CA, and authenticates with Cert and Key.
@@ -47,7 +47,7 @@ func (s *Server) TLSPasswordURL(database string) string {
 	})
 }
 
-// RenewTLS switches new connections to certificates from a new CA. It returns the new client files and keeps the old ones.
+// RenewTLS switches new connections to certificates from a new CA. It returns the new client files. The old files stay on disk.
 func (s *Server) RenewTLS(ctx context.Context) (TLSFiles, error) {
 	files, err := s.workspace.makeTLS(s.Name() + "-tls-" + rand.Text())
 	if err != nil {

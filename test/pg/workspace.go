@@ -15,7 +15,7 @@ import (
 // Superuser is the name of the superuser of every server.
 const Superuser = "postgres"
 
-// guardScript waits until this process exits for any reason. It then kills the processes whose working directory is under $1,
+// guardScript waits until this Go process exits for any reason. It then kills the processes whose working directory is under $1,
 // and removes $1. The kill is needed because paused processes do not notice that their postmaster is gone.
 const guardScript = `cat >/dev/null
 for try in 1 2 3; do
@@ -32,7 +32,7 @@ type workspace struct {
 	// dir holds the template data directory and the servers' directories. guardScript removes it.
 	dir      string
 	password string
-	// guard is the pipe to the guard script's stdin. Only the kernel closes it, when this process exits.
+	// guard is the pipe to guardScript's stdin. It stays open until this process exits, which starts the script's cleanup.
 	guard io.Closer
 
 	mu   sync.Mutex
