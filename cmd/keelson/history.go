@@ -183,7 +183,7 @@ func (c *historyCommand) sinceRevision(ctx context.Context, conn *grpc.ClientCon
 	}
 	// Ask for the first change after that time. Only its revision is needed.
 	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
-		Keys: &historypb.Range{Key: []byte(c.key), RangeEnd: prefixRange(c.key).RangeEnd}, Since: c.since, Limit: 1, KeysOnly: true,
+		Keys: prefixRange(c.key), Since: c.since, Limit: 1, KeysOnly: true,
 	})
 	if err != nil {
 		return 0, err

@@ -545,6 +545,9 @@ func (u *undo) history() {
 			u.t.Errorf("%q is not in\n%s", text, out)
 		}
 	}
+	if out, code = u.keelson("history", "--diff", "--since=1h", ""); code != 0 || !strings.Contains(out, "+  b: 3\n") {
+		u.t.Errorf("the diff of all keys: exit code %d, output\n%s", code, out)
+	}
 	out, code = u.keelson("history", "/h/", "-w", "json", "--limit=2")
 	if n := strings.Count(out, "\n"); code != 0 || n != 2 || !strings.Contains(out, `"op":"deleted"`) {
 		u.t.Errorf("the last two are\n%s", out)
