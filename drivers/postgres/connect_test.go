@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -138,6 +139,23 @@ func TestInspection(t *testing.T) {
 	if err := r.Check(t.Context(), func(f string) { t.Error(f) }); err != nil {
 		t.Error(err)
 	}
+}
+
+// A read-only log has one connection. Concurrent loads must take turns on it.
+func TestConcurrentInspection(t *testing.T) {
+	o := place(t)
+	put(t, open(t, o), 1)
+	o.ReadOnly = true
+	r := open(t, o)
+	var loads sync.WaitGroup
+	for range 20 {
+		loads.Go(func() {
+			if _, err := r.Load(t.Context(), true, func([]drivers.Entry) error { return nil }); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	loads.Wait()
 }
 
 func TestCheck(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 // snapshotTx is a read-only transaction that sees one state of the log.
 type snapshotTx struct {
 	log  *Log
-	mu   sync.Mutex
+	mu   *sync.Mutex // guards conn; shared by all transactions that borrow it
 	conn *pooled
 }
 
@@ -20,13 +20,13 @@ var snapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; " + tuneSQL 
 // snapshot begins a read-only transaction. The caller must close it.
 func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {
 	if l.frozen != nil {
-		return &snapshotTx{log: l, conn: l.frozen.conn}, nil
+		return &snapshotTx{log: l, mu: l.frozen.mu, conn: l.frozen.conn}, nil
 	}
 	c, err := l.acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
-	f := &snapshotTx{log: l, conn: c}
+	f := &snapshotTx{log: l, mu: new(sync.Mutex), conn: c}
 	err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, snapshotSQL) })
 	if err != nil {
 		f.close()
