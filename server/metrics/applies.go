@@ -100,7 +100,7 @@ func (m *Metrics) Applied(requests []any, results []mvcc.Result, took time.Durat
 
 // addTo adds the apply histograms to f. As in etcd, empty histograms are omitted.
 func (a applies) addTo(f *set) {
-	f.add("etcd_server_apply_duration_seconds", "The latency distributions of v3 apply called by backend: of evaluating and publishing the batch that a request is in, without the log. In a cluster the leader's.", []string{"version", "op", "success"}, func(e emitter) {
+	f.add("etcd_server_apply_duration_seconds", "The time to evaluate and publish a request's batch, without the write to the log. In a cluster only the leader records it.", []string{"version", "op", "success"}, func(e emitter) {
 		for name, o := range a {
 			e.observed(o.succeeded, "v3", name, "true")
 			e.observed(o.failed, "v3", name, "false")

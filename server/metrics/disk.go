@@ -35,15 +35,15 @@ func (m *Metrics) Copied(took time.Duration) { m.disk.copies.observe(int64(took)
 
 func (d *disk) addTo(f *set, s Sources) {
 	if s.Journaled != nil {
-		f.gauge("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL: in the Raft log.", func() float64 {
+		f.gauge("etcd_disk_wal_write_bytes_total", "Total number of bytes written to the Raft log.", func() float64 {
 			return float64(s.Journaled() + d.bytes.Load())
 		})
 	}
-	f.add("etcd_disk_wal_write_duration_seconds", "The latency distributions of write called by WAL: of writes to the Raft log.", nil, func(e emitter) {
+	f.add("etcd_disk_wal_write_duration_seconds", "The latency distribution of writes to the Raft log.", nil, func(e emitter) {
 		e.observed(d.writes)
 	})
-	f.histogram("etcd_debugging_snap_save_total_duration_seconds", "The total latency distributions of save called by snapshot: of recording in the Raft log that the database has everything up to a point.", d.marks)
-	f.histogram("etcd_snap_db_save_total_duration_seconds", "The total latency distributions of v3 snapshot save: of fetching a copy of another member's database, until it is on disk.", d.copies)
+	f.histogram("etcd_debugging_snap_save_total_duration_seconds", "The time to record in the Raft log which entries the database has saved.", d.marks)
+	f.histogram("etcd_snap_db_save_total_duration_seconds", "The time to fetch a copy of another member's database and write it to disk.", d.copies)
 	if s.Reading != nil {
 		f.gauge("etcd_mvcc_db_open_read_transactions", "The number of currently open read transactions", func() float64 { return float64(s.Reading()) })
 	}
@@ -56,7 +56,7 @@ type Feature struct {
 }
 
 func addFeatures(f *set, features []Feature) {
-	f.add("etcd_server_feature_enabled", "Whether or not a feature is enabled. 1 is enabled, 0 is not. Of the features that this server has.", []string{"name", "stage"}, func(e emitter) {
+	f.add("etcd_server_feature_enabled", "Whether a feature of this server is enabled. 1 is enabled, 0 is not.", []string{"name", "stage"}, func(e emitter) {
 		for _, feature := range features {
 			e.value(prometheus.GaugeValue, boolValue(func() bool { return feature.Enabled })(), feature.Name, feature.Stage)
 		}

@@ -98,14 +98,14 @@ func (m *Metrics) server(f *set, s Sources) {
 	f.label("etcd_server_go_version", "Which Go version server is running with. 1 for 'server_go_version' label with current version.", "server_go_version", runtime.Version())
 	f.label("etcd_server_id", "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.", "server_id", fmt.Sprintf("%x", s.Member))
 
-	f.gauge("etcd_server_proposals_committed_total", "The total number of consensus proposals committed: the index of the last entry of the Raft log that is committed, or, if there is none, the log's last position.", func() float64 { return float64(s.Consensus().Committed) })
-	f.gauge("etcd_server_proposals_applied_total", "The total number of consensus proposals applied: the index of the last entry of the Raft log that is applied, or, if there is none, the log's last position.", func() float64 { return float64(s.Consensus().Applied) })
-	f.gauge("etcd_server_proposals_pending", "The current number of pending proposals to commit: of this member's clients.", func() float64 { return m.calls.pending(writes()...) })
-	f.counter("etcd_server_proposals_failed_total", "The total number of failed proposals seen: of this member's clients.", func() float64 { return float64(m.calls.failures(writes())) })
+	f.gauge("etcd_server_proposals_committed_total", "The index of the last committed Raft entry. Without Raft, the log's last position.", func() float64 { return float64(s.Consensus().Committed) })
+	f.gauge("etcd_server_proposals_applied_total", "The index of the last applied Raft entry. Without Raft, the log's last position.", func() float64 { return float64(s.Consensus().Applied) })
+	f.gauge("etcd_server_proposals_pending", "The current number of pending writes from this member's clients.", func() float64 { return m.calls.pending(writes()...) })
+	f.counter("etcd_server_proposals_failed_total", "The total number of failed writes from this member's clients.", func() float64 { return float64(m.calls.failures(writes())) })
 	f.counter("etcd_server_read_indexes_failed_total", "The total number of failed read indexes seen.", func() float64 { return float64(m.calls.failures(reads())) })
-	f.counter("etcd_server_slow_read_indexes_total", "The total number of pending read indexes not in sync with leader's or timed out read index requests: of those that had to be repeated.", func() float64 { return float64(s.Consensus().SlowReads) })
-	f.counter("etcd_server_slow_apply_total", "The total number of slow apply requests (likely overloaded from slow disk): appends to the log that took longer than --warning-apply-duration. In a cluster the leader's, until they are committed.", count(&m.slow))
-	f.counter("etcd_server_heartbeat_send_failures_total", "The total number of leader heartbeat send failures (likely overloaded from slow disk): of those that were sent more than an interval late.", func() float64 { return float64(s.Consensus().LateHeartbeats) })
+	f.counter("etcd_server_slow_read_indexes_total", "The total number of read index requests that had to be repeated.", func() float64 { return float64(s.Consensus().SlowReads) })
+	f.counter("etcd_server_slow_apply_total", "The total number of appends to the log that took longer than --warning-apply-duration to commit. In a cluster only the leader counts them.", count(&m.slow))
+	f.counter("etcd_server_heartbeat_send_failures_total", "The total number of leader heartbeats that were sent more than an interval late. A slow disk is a likely cause.", func() float64 { return float64(s.Consensus().LateHeartbeats) })
 	f.gauge("etcd_server_snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.", boolValue(func() bool { return s.Consensus().Installing }))
 	f.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", func() float64 { return float64(s.Quota) })
 	f.add("etcd_debugging_server_alarms", "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for 'alarm_type' label with type of this alarm", []string{"server_id", "alarm_type"}, func(e emitter) {
@@ -118,8 +118,8 @@ func (m *Metrics) server(f *set, s Sources) {
 }
 
 func (m *Metrics) storage(f *set, s Sources) {
-	f.histogram("etcd_disk_wal_fsync_duration_seconds", "The latency distribution of fsyncs of the Raft log, or, if there is none, of durable appends to the log. Each carries all requests that waited.", m.syncs)
-	f.histogram("etcd_disk_backend_commit_duration_seconds", "The latency distribution of commits to the database: in a cluster of those in the background, or else of durable appends to the log.", m.commits)
+	f.histogram("etcd_disk_wal_fsync_duration_seconds", "The latency distribution of fsyncs of the Raft log. Without Raft, it measures durable appends to the log. One fsync covers all waiting requests.", m.syncs)
+	f.histogram("etcd_disk_backend_commit_duration_seconds", "The latency distribution of background saves of the database. Without Raft, it measures durable appends to the log.", m.commits)
 	f.histogram("etcd_disk_backend_defrag_duration_seconds", "The latency distribution of backend defragmentation.", m.calls[pb.Maintenance_Defragment_FullMethodName].duration)
 	f.histogram("etcd_disk_backend_snapshot_duration_seconds", "The latency distribution of backend snapshots.", m.calls[pb.Maintenance_Snapshot_FullMethodName].duration)
 	f.gauge("etcd_disk_defrag_inflight", "Whether or not defrag is active on the member. 1 means active, 0 means not.", func() float64 {
@@ -142,24 +142,24 @@ func (m *Metrics) storage(f *set, s Sources) {
 	f.gauge("keelson_history_kept_bytes", "The size in bytes of the keys and values that are kept only for --history-retention.", func() float64 { return float64(s.Kept().Bytes) })
 	f.gauge("keelson_history_kept_other_entries", "The number of entries in keelson_history_kept_entries that do not change a key, such as leases, lease renewals and compactions.", func() float64 { return float64(s.Kept().Others) })
 	f.counter("etcd_mvcc_put_total", "Total number of puts seen by this member.", count(&m.puts))
-	f.counter("etcd_mvcc_delete_total", "Total number of deletes seen by this member: keys deleted.", count(&m.deletes))
-	f.counter("etcd_mvcc_txn_total", "Total number of txns seen by this member: those of its clients.", m.succeeded(pb.KV_Txn_FullMethodName))
-	f.counter("etcd_mvcc_range_total", "Total number of ranges seen by this member: those of its clients, but for those in transactions.", m.succeeded(pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName))
+	f.counter("etcd_mvcc_delete_total", "Total number of deleted keys seen by this member.", count(&m.deletes))
+	f.counter("etcd_mvcc_txn_total", "Total number of txns from this member's clients.", m.succeeded(pb.KV_Txn_FullMethodName))
+	f.counter("etcd_mvcc_range_total", "Total number of ranges from this member's clients. Ranges in transactions do not count.", m.succeeded(pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName))
 	f.gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "The total size of put kv pairs seen by this member.", func() float64 { return float64(m.putBytes.Load()) })
 	f.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", func() float64 { return float64(s.Index().Keys()) })
 	f.gauge("etcd_debugging_mvcc_current_revision", "The current revision of store.", func() float64 { return float64(s.Index().Rev) })
 	f.gauge("etcd_debugging_auth_revision", "The current revision of auth store.", func() float64 { return float64(s.Index().AuthRev) })
 	f.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction in store.", func() float64 { return float64(s.Index().Compact) })
-	f.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted: entries removed from the log.", count(&m.scrubbed))
+	f.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of entries that compactions have removed from the log.", count(&m.scrubbed))
 	f.gauge("etcd_debugging_mvcc_db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.", func() float64 { return float64(m.lastScrub.Load()) })
-	f.histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Bucketed histogram of db compaction pause duration: of one slice, between which there are rests.", m.slices)
+	f.histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Bucketed histogram of the duration of one step of a db compaction.", m.slices)
 	f.histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Bucketed histogram of db compaction total duration.", m.scrubs)
-	f.histogram("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Bucketed histogram of index compaction pause duration: of the slices for which commits wait.", m.pruned)
+	f.histogram("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Bucketed histogram of how long commits wait for one step of an index compaction.", m.pruned)
 	f.gauge("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.", func() float64 { return float64(s.Pending()) })
 	f.gauge("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.", func() float64 { return float64(s.Hub().Streams) })
 	f.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", func() float64 { return float64(s.Hub().Watchers) })
 	f.gauge("etcd_debugging_mvcc_slow_watcher_total", "Total number of unsynced slow watchers.", func() float64 { return float64(s.Hub().Lagging) })
-	f.counter("etcd_debugging_mvcc_events_total", "Total number of events sent by this member: put on streams, whether or not they were read.", func() float64 { return float64(s.Hub().Events) })
+	f.counter("etcd_debugging_mvcc_events_total", "Total number of events sent by this member, including events that clients have not read yet.", func() float64 { return float64(s.Hub().Events) })
 }
 
 // succeeded returns a function that counts the successful calls of the given methods.
@@ -175,8 +175,8 @@ func (m *Metrics) succeeded(methods ...string) func() float64 {
 func (m *Metrics) leases(f *set) {
 	f.counter("etcd_debugging_lease_granted_total", "The total number of granted leases.", count(&m.granted))
 	f.counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases.", count(&m.revoked))
-	f.counter("etcd_debugging_lease_renewed_total", "The number of renewed leases seen by the leader: of those, the ones that this member's clients have renewed.", count(&m.renewed))
-	f.counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases: of those that ended while this member was counting them, in a cluster as the leader.", count(&m.expired))
+	f.counter("etcd_debugging_lease_renewed_total", "The number of lease renewals by this member's clients.", count(&m.renewed))
+	f.counter("etcd_debugging_server_lease_expired_total", "The total number of leases that this member has expired. In a cluster only the leader expires leases.", count(&m.expired))
 	f.histogram("etcd_debugging_lease_ttl_total", "Bucketed histogram of lease TTLs.", m.ttls)
 }
 

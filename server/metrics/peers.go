@@ -135,13 +135,13 @@ func (m *Metrics) network(f *set, s Sources) {
 			}
 		})
 	}
-	f.add("etcd_network_disconnected_peers_total", "The total number of disconnected peers: how often the connection to each broke.", local,
+	f.add("etcd_network_disconnected_peers_total", "The total number of broken connections to each peer.", local,
 		each(prometheus.CounterValue, func(p *Peer) float64 { return float64(p.disconnected.Load()) }, hex(s.Member)))
 	counter("etcd_network_peer_sent_bytes_total", "To", "The total number of bytes sent to peers.", func(p *Peer) *atomic.Uint64 { return &p.sent })
 	counter("etcd_network_peer_received_bytes_total", "From", "The total number of bytes received from peers.", func(p *Peer) *atomic.Uint64 { return &p.received })
 	counter("etcd_network_peer_sent_failures_total", "To", "The total number of send failures to peers: Raft messages that were dropped.", func(p *Peer) *atomic.Uint64 { return &p.sendFailed })
-	counter("etcd_network_peer_received_failures_total", "From", "The total number of receive failures from peers: Raft messages that have come and were not taken in.", func(p *Peer) *atomic.Uint64 { return &p.receiveFails })
-	distribution("etcd_network_peer_round_trip_time_seconds", "To", "Round-Trip-Time histogram between peers: of a call that costs nothing, every few seconds.", func(p *Peer) *histogram { return p.trips })
+	counter("etcd_network_peer_received_failures_total", "From", "The total number of Raft messages from peers that this member dropped.", func(p *Peer) *atomic.Uint64 { return &p.receiveFails })
+	distribution("etcd_network_peer_round_trip_time_seconds", "To", "Round-Trip-Time histogram between peers, measured every few seconds.", func(p *Peer) *histogram { return p.trips })
 	for _, way := range []struct {
 		name, label, noun string
 		of                func(*Peer) *copies
