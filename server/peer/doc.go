@@ -30,5 +30,5 @@
 //  1. Send holds locks only briefly, and never waits for the network.
 //  2. The messages of one connection arrive in order, without gaps until the stream ends.
 //  3. Send, SetPeers and Conn never run a reporting callback. One goroutine of the Network runs them, one at a time.
-//  4. No goroutine of the Network remains after Close returns.
+//  4. Close stops all goroutines of the Network. It waits for them, except for those that forward calls.
 package peer
