@@ -131,8 +131,8 @@ func TestRoomOfOneDisk(t *testing.T) {
 	if err := os.Mkdir(below, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	// Ask for far more than is free, because other processes may change the free space during the test.
-	part := int64(d.free/2) + 1<<40
+	// Each part fits, but their sum does not. The margins are wide, because other processes also use the disk.
+	part := int64(d.free * 3 / 4)
 	if err := Room(Need{dir, part}, Need{below, part}); !errors.Is(err, ErrNoRoom) {
 		t.Errorf("Room returned %v, want ErrNoRoom", err)
 	}

@@ -202,9 +202,9 @@ func (p place) hang(t *testing.T, n node) {
 
 func until(t *testing.T, what string, is func() bool) {
 	t.Helper()
-	for !is() {
+	for timeout := time.After(5 * time.Minute); !is(); {
 		select {
-		case <-t.Context().Done():
+		case <-timeout:
 			t.Fatalf("gave up waiting until %s", what)
 		case <-time.After(5 * time.Millisecond):
 		}

@@ -138,11 +138,10 @@ func TestMetrics(t *testing.T) {
 			theirs, ours := metricsOf(t, binary(t, "etcd"), members), metricsOf(t, binary(t, "keelson"), members)
 			for _, name := range slices.Sorted(maps.Keys(theirs)) {
 				want, got, row := theirs[name], ours[name], table[name]
-				alone := members == 1 && name == "etcd_disk_wal_write_duration_seconds" // may be missing: SQLite does not report this duration
 				switch {
 				case row[0] != want.kind:
 					t.Errorf("etcd has %s, a %s, and the table says %q: say there what this server does with it", name, want.kind, row[0])
-				case strings.HasPrefix(row[1], "absent") || alone && got == nil:
+				case strings.HasPrefix(row[1], "absent"):
 				case got == nil:
 					t.Errorf("%s is missing", name)
 				case got.kind != want.kind || !maps.Equal(got.labels, want.labels) || !maps.Equal(got.bounds, want.bounds):

@@ -316,7 +316,7 @@ func (p *Player) restart(ctx context.Context, w *words, kill bool) (string, erro
 		return "", err
 	}
 	late := p.watch.settle(ctx, p)
-	seen := p.watch.auditor.lastRevision()
+	seen := p.watch.lastRevision()
 	p.watch.closeAll()
 	// Drop the request's deadline, because starting a server may take longer.
 	if err := p.server.Restart(context.WithoutCancel(ctx), kill); err != nil {

@@ -119,7 +119,7 @@ func (ws *watchState) settle(_ context.Context, p *Player) string {
 	}) {
 		ws.auditor.gaveUp = true
 		fmt.Fprintf(&late, "BREACH: no event of revision %d came to a watch of everything, the last was %d\n",
-			p.revision, ws.auditor.lastRevision())
+			p.revision, ws.lastRevision())
 	}
 	for _, w := range ws.watches {
 		if w.gaveUp || ws.await(timeout, func() bool { return w.settled(ws.auditor) }) {
@@ -332,8 +332,12 @@ type watch struct {
 	largest    int
 }
 
-// lastRevision returns the revision of the last event. It takes no lock: the player's goroutine may call it between requests.
-func (w *watch) lastRevision() int64 { return w.last }
+// lastRevision returns the revision of the last event of any key.
+func (ws *watchState) lastRevision() int64 {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	return ws.auditor.last
+}
 
 // from returns the first revision whose events the watch must get.
 func (w *watch) from() int64 {

@@ -248,6 +248,8 @@ func (p *Player) notified(ctx context.Context, w *words, _ []string) (string, er
 	if !p.watch.await(settleTimeout, func() bool { return target.progress >= p.revision }) {
 		return late + "BREACH: no notification\n", nil
 	}
+	p.watch.mu.Lock()
+	defer p.watch.mu.Unlock()
 	return late + fmt.Sprintf("progress rev=%d\n", target.progress), nil
 }
 
@@ -273,5 +275,5 @@ func (p *Player) awaitRevision(_ context.Context, w *words, _ []string) (string,
 		return fmt.Sprintf("BREACH: the store did not get to revision %d\n", revision), nil
 	}
 	p.revision = max(p.revision, revision)
-	return fmt.Sprintf("rev=%d\n", p.watch.auditor.lastRevision()), nil
+	return fmt.Sprintf("rev=%d\n", p.watch.lastRevision()), nil
 }

@@ -74,11 +74,12 @@ func (d *drill) step(name string, inject func() error) {
 
 // id returns the member ID of a running member.
 func (d *drill) id(n int) (id uint64, err error) {
-	return id, d.until(fmt.Sprintf("the id of member %d", n), func(ctx context.Context) error {
+	err = d.until(fmt.Sprintf("the id of member %d", n), func(ctx context.Context) error {
 		s, err := d.status(ctx, n)
 		id = s.GetHeader().GetMemberId()
 		return err
 	})
+	return id, err
 }
 
 // join adds member n to the cluster and starts it. A learner is also promoted. Then the load's clients may use the member.

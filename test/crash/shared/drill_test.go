@@ -10,13 +10,14 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/sqllog/verify"
 	"github.com/keelson-io/keelson/test/conformance/history"
 	"github.com/keelson-io/keelson/test/crash/linear"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -163,10 +164,10 @@ func (d *drill) awaitRecovery() error {
 	errs := make([]error, len(d.servers))
 	for i, p := range d.servers {
 		d.asked++
-		value := fmt.Appendf(nil, "goes on %d", d.asked)
+		value := fmt.Sprintf("goes on %d", d.asked)
 		all.Go(func() {
 			_, errs[i] = d.ask(ctx, i, func(try int) proto.Message {
-				return &pb.PutRequest{Key: []byte("k0"), Value: fmt.Appendf(value, ".%d", try)}
+				return &pb.PutRequest{Key: []byte("k0"), Value: fmt.Appendf(nil, "%s.%d", value, try)}
 			})
 			select {
 			case <-p.Exited():
