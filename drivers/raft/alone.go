@@ -25,7 +25,7 @@ func (l *Log) Alone() bool {
 	return id != nil && onlyVoter(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
 }
 
-// updateLocalReads decides whether reads may skip Raft (n.localReads). They may if this member is the only voter and has applied every
+// updateLocalReads sets n.localReads, which lets reads skip Raft. This member must be the only voter, and must have applied every
 // acknowledged write. If it has been the only voter since it started, Open has applied those writes. Otherwise it must first apply an
 // entry of its own term, because the writes of all earlier leaders come before that entry.
 func (n *node) updateLocalReads() {
@@ -49,8 +49,8 @@ func (n *node) updateTicker(tick *time.Ticker) {
 	tick.Reset(n.log.opts.HeartbeatInterval)
 }
 
-// refuse removes the data from entries that could not be persisted, so that a retry writes them as no-ops. It fails their appends with
-// the given error. It does nothing unless this member is alone, because other members may have received the entries.
+// refuse fails the appends whose entries could not be persisted. It empties those entries, so that a retry writes them as no-ops. This
+// is safe only on a single server. In a cluster refuse does nothing, because other members may have received the entries.
 func (n *node) refuse(entries []*raftpb.Entry, why error) {
 	if !n.alone() {
 		return

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Every member gets every batch, including a leader that stops and returns.
+// Every member gets every batch. That includes a leader that was stopped and restarted.
 func TestReplicationAfterLeaderRestart(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -423,7 +423,7 @@ func (c *cluster) shrink(id uint64, rest []Member) (next uint64) {
 }
 
 // A member remembers its removal after a stop, a kill, or a cut of its Raft log.
-func TestRemovedStays(t *testing.T) {
+func TestRemovalSurvivesRestart(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	id, l := c.leader(0)
@@ -479,7 +479,7 @@ func TestLeaderLeaves(t *testing.T) {
 }
 
 // ConfigureIn refuses a member list from an earlier term, because a member may have been removed since.
-func TestConfigureLate(t *testing.T) {
+func TestConfigureInRejectsOldTerm(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	_, old := c.leader(0)
@@ -496,8 +496,8 @@ func TestConfigureLate(t *testing.T) {
 	}
 }
 
-// A batch is appended only in the term that it names.
-func TestAppendOfATerm(t *testing.T) {
+// A batch with Batch.Term set is appended only in that Raft term.
+func TestAppendRejectsOtherTerm(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	end := c.put(10)
@@ -517,7 +517,7 @@ func TestAppendOfATerm(t *testing.T) {
 }
 
 // One of two members is removed. The other is killed before its next write. After a restart it must become the leader on its own.
-func TestKilledAfterTheOtherLeft(t *testing.T) {
+func TestLastMemberLeadsAfterKill(t *testing.T) {
 	c := newCluster(t)
 	c.found(2)
 	id, l := c.leader(0)

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// command is the payload of a Raft entry. It asks to append the batch, but only if the end of the log still equals "after".
+// command is the payload of a Raft entry. Its batch is appended only if the log still ends at command.after.
 type command struct {
 	after drivers.End
 	batch *drivers.Batch

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// node.append reuses its buffer after Propose. Raft does not promise a copy, so check it here.
+// node.append reuses its buffer after Propose. That is safe only if Raft copies the proposal, which the library does not promise.
 func TestRaftCopiesProposals(t *testing.T) {
 	disk := raft.NewMemoryStorage()
 	if err := disk.ApplySnapshot(marker(entryID{1, 1}, &raftpb.ConfState{Voters: []uint64{1}}, drivers.End{}, 0)); err != nil {

@@ -46,7 +46,7 @@ func (r *running) Scrub(ctx context.Context, positions []int64) error {
 	return r.uncertain(func() error { return r.Log.Scrub(ctx, positions) })
 }
 
-// uncertain normally just calls do(). If r.doubt is set, it returns ErrUncertain, and calls do() first only if Doubt.Done is true.
+// uncertain runs a write. If r.doubt is set, it simulates ErrUncertain instead. Doubt.Done then decides whether the write happens.
 func (r *running) uncertain(do func() error) error {
 	d := r.doubt.Swap(nil)
 	if d == nil {

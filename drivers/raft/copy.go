@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Part is one message of a database copy. The first part sets only Stand (the header), the next ones Rows, and the last one Last.
+// Part is one message of a database copy. Each part sets one field. The header (Stand) comes first, then any Rows, and then Last.
 type Part struct {
 	Stand *CopyHeader
 	Rows  []sqlite.Row
@@ -79,8 +79,8 @@ func (c *copies) resetBegun() {
 
 var errCopyTimeout = errors.New("no data arrived for too long")
 
-// ServeCopy streams a copy of the current database to fn, for the member id. Scrubs wait until it returns, but other work continues.
-// If a call of fn takes longer than Options.CopyTimeout, ServeCopy returns an error, and that call may still be running.
+// ServeCopy streams a copy of the database to fn, for the member with the given ID. It blocks scrubs, but no other work. If a call of
+// fn takes longer than Options.CopyTimeout, ServeCopy returns an error without waiting for that call.
 func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) error {
 	release, err := l.lockForCopy(ctx)
 	if err != nil {
@@ -158,11 +158,11 @@ const copySuffix = ".copy"
 type fetched struct {
 	// header is nil until the copy is complete.
 	header *CopyHeader
-	// snap is the marker to install with the copy: the one that caused the fetch, or a later one that the copy covers.
+	// snap is the marker to install with the copy. A newer marker replaces it if the copy covers the newer one too.
 	snap *raftpb.Snapshot
 	// later is the newest marker that a leader offered during the fetch.
 	later *raftpb.Snapshot
-	// given is set once Raft has received snap or no longer needs it. installed is set once the copy has replaced the database.
+	// The flag "given" is set once giveCopy is done with the copy. The flag "installed" is set once the copy has replaced the database.
 	given, installed bool
 	// dropped is set while the copy is being deleted.
 	dropped bool
@@ -297,8 +297,8 @@ func (l *Log) removeCopy() {
 	}
 }
 
-// checkNotBehind rejects a copy that has fewer batches than this member. A crash during install can cause that: it leaves this member's
-// database ahead of its Raft log. The sender's database lags behind the sender's commit index, so it may be the older one.
+// checkNotBehind rejects a copy that has fewer batches than this member. That can happen after a crash in node.install, which leaves
+// this member's database ahead of its Raft log. The leader then offers a copy, although its own database may be older.
 func (l *Log) checkNotBehind(header *CopyHeader) error {
 	if end, _ := l.tail.ends(); header.End.Position < end.Position {
 		return fmt.Errorf("the copy ends at %d, but this member has the log up to %d", header.End.Position, end.Position)
@@ -366,7 +366,7 @@ func (n *node) install(snap *raftpb.Snapshot) error {
 			n.fetched.installed = true
 		}
 	}
-	// Persist a commit index no higher than snap's index, because the entries after snap are not in the Raft log yet.
+	// Limit the persisted commit index to the marker's index, because later entries are not in the Raft log yet.
 	hard := n.hard
 	if hard.GetCommit() > m.GetIndex() {
 		hard = &raftpb.HardState{Term: new(hard.GetTerm()), Vote: new(hard.GetVote()), Commit: new(m.GetIndex())}
@@ -429,8 +429,8 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 // stuckTicks is how long the leader waits for a member to start fetching a copy.
 const stuckTicks = 50
 
-// retrySnapshots makes Raft probe each member that has needed a database copy for stuckTicks. The member's answer to MsgSnap may have
-// been lost. Members that are fetching from this leader are skipped.
+// retrySnapshots recovers from a lost MsgSnap, or a lost answer to it. It makes Raft contact each member again that has needed a
+// database copy for stuckTicks. It skips members that are fetching from this leader.
 func (n *node) retrySnapshots() {
 	if n.state != raft.StateLeader {
 		clear(n.stuck)

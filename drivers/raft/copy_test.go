@@ -41,7 +41,7 @@ func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 }
 
 // install can be retried after it has replaced the database but failed to write the Raft log.
-func TestInstallAgain(t *testing.T) {
+func TestInstallCanBeRetried(t *testing.T) {
 	c, n, snap := joining(t)
 	dir := c.options(2).Dir
 	try := func() (err error) {
@@ -102,7 +102,7 @@ func TestInstallWithEntries(t *testing.T) {
 	}
 }
 
-// A copy that covers the marker but ends before the member's log is neither fetched nor installed.
+// A member rejects a database copy that is older than its own log, even if the copy covers the marker.
 func TestCopyOfAnEarlierState(t *testing.T) {
 	c, n, snap := joining(t)
 	end := c.log(1).Known().End
@@ -194,7 +194,7 @@ func TestFollowEndsWhenReplaced(t *testing.T) {
 }
 
 // Load fails if the database is replaced meanwhile, because the result would be inconsistent.
-func TestLoadOfTwoEpochs(t *testing.T) {
+func TestLoadFailsIfDatabaseIsReplaced(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	c.put(10)
@@ -348,7 +348,7 @@ func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 }
 
 // After a slow copy the member catches up from the Raft log, without a second copy.
-func TestCopyTakesLong(t *testing.T) {
+func TestCatchUpAfterSlowCopy(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
 	c.found(3)
@@ -407,7 +407,7 @@ func TestSnapshotLostWhileFetched(t *testing.T) {
 }
 
 // If the acknowledgement of an installed copy is lost, the member repeats it and fetches no second copy.
-func TestAnswerLost(t *testing.T) {
+func TestLostSnapshotAckIsRepeated(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
 	var who, lost atomic.Uint64
@@ -422,11 +422,11 @@ func TestAnswerLost(t *testing.T) {
 	close(hold)
 	c.same(id, behind, end)
 	if n := copies.Load(); n != 1 || lost.Load() == 0 {
-		t.Errorf("%d copies were made, and the answer %d was lost", n, lost.Load())
+		t.Errorf("got %d copies and a lost acknowledgement of index %d, want 1 copy and an index above 0", n, lost.Load())
 	}
 }
 
-// A copy that completes without a leader is installed once there is a leader.
+// A copy that completes while no leader is known is kept. The member installs it once it knows a leader.
 func TestCopyWithoutLeader(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
@@ -492,7 +492,7 @@ func TestCopyFromAHungSource(t *testing.T) {
 	}
 }
 
-// A copy whose receiver hangs is aborted. A scrub that waits for it blocks no other copy or load.
+// A copy is aborted if its receiver hangs. A scrub that waits for this copy does not block other calls of ServeCopy or Load.
 func TestCopyToAHungMember(t *testing.T) {
 	c := newCluster(t)
 	c.copyTimeout = time.Second

@@ -114,7 +114,7 @@ func TestLateHeartbeats(t *testing.T) {
 }
 
 // Each sync of the Raft log and each save of the database is reported.
-func TestDisksCounted(t *testing.T) {
+func TestSyncsAndSavesAreReported(t *testing.T) {
 	c := newCluster(t)
 	var synced, flushed atomic.Int64
 	o := c.options(1)

@@ -51,9 +51,9 @@ func (n *node) cut() {
 }
 
 // moveMarker advances the marker to the end of the saved database, and returns the new index. It returns 0 if the marker cannot move.
-// A marker records the configuration and the end of the log at its index, so both must be known. The configuration is unknown before
-// confIndex. The end is unknown while the database is ahead of the applied index, which can happen after a start or after a copy was
-// installed.
+//
+// A marker needs the configuration and the end of the log at its index. The configuration is known only from n.confIndex on. The end
+// is unknown while the database is ahead of the applied index. That can happen after a start, or after installing a copy.
 func (n *node) moveMarker() (uint64, error) {
 	end, mark := n.log.saved()
 	entry, hash := decodeMark(mark)
@@ -98,7 +98,7 @@ func (n *node) keepFrom(marked uint64) uint64 {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {
 			case !n.active(id) && !n.log.copies.fetches(id):
-				// The member is down, so retain nothing for it. A member that fetches is up, even if no tick has marked it active yet.
+				// The member is down, so retain nothing for it. A running fetch shows that a member is up, even before n.active does.
 			case pr.State == tracker.StateSnapshot && !n.log.copies.begun(id):
 				// Retain all entries. The member may be fetching a copy from the previous leader, and that copy may be older.
 				index = 0

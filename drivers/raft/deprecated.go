@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// unnamed is the identity of a server that startAlone has started.
+// unnamed is the placeholder identity that startAlone gives to a server.
 var unnamed = Identity{Member: 1}
 
 // whileStarted calls fn, and blocks Grow until fn returns. If the program has not called Start, it first calls startAlone.

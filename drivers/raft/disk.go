@@ -14,8 +14,8 @@ type disk struct {
 	reminder reminder.Reminder
 }
 
-// setDiskError records the result of a write to d. When a failure begins or ends, it closes the channel that Leader returned. A
-// leader that cannot write refuses appends, so the server should then transfer the leadership.
+// setDiskError records the result of a write to d. When a failure begins or ends, it closes the channel from Log.Leader. This wakes
+// the server, so that a leader that cannot write can transfer the leadership.
 func (l *Log) setDiskError(d *disk, err error) {
 	old := d.failure.Load()
 	switch {

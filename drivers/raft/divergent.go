@@ -8,8 +8,8 @@ import (
 )
 
 // Members that lost their data can bootstrap the cluster again while a member with data is down. That member returns with a different
-// log. Raft does not notice, because it assumes that committed entries are equal everywhere. Two checks detect it: the member has more
-// committed entries than the leader (isDivergent), or a command expects an end that the member's log never had (applyToTail).
+// log. Raft does not notice, because it assumes that committed entries are equal everywhere. The leader notices if the member
+// acknowledges entries that the leader lacks (isDivergent). The member notices if a command does not fit its log (applyToTail).
 
 // isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.
 func (n *node) isDivergent(m *raftpb.Message) bool {

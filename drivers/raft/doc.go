@@ -35,8 +35,8 @@
 // R2. There is no gap between the saved database and the Raft log. The Raft log is cut only up to a marker, and a marker covers only
 // saved batches. A mark is saved before the first write is acknowledged, so a missing Raft log is detected.
 //
-// R3. Applying a command a second time changes nothing. A command can only expect an end that the log has already reached. Once the
-// command was applied, the log is past that end. So a replay of the command is skipped.
+// R3. Applying a command a second time changes nothing. A command always expects an end that the log has already reached. After the
+// first time, the log is past that end, so a replay skips the command.
 //
 // R4. The tail continues the database without a gap, and has only committed batches.
 //
@@ -49,7 +49,7 @@
 // R7. A scrub changes only this member's database. It never runs during ServeCopy or Load. It is refused if the database was
 // replaced after the caller read it (Epoch).
 //
-// R8. All members of a cluster start from the same log, and so have the same Identity.Origin. A founding member that has received no
-// entry (AwaitsFirstEntry) has never published client URLs. If the cluster knows such URLs, that member has lost its data and must
-// not take part. This package only reports Origin and AwaitsFirstEntry. The network (server/peer) must enforce both rules.
+// R8. All members of a cluster start from the same log, and so have the same Identity.Origin. A founding member publishes its client
+// URLs only after its first entry. So a member that has published URLs but still awaits that entry has lost its data, and must not
+// take part. This package only reports Origin and AwaitsFirstEntry. The network (server/peer) must enforce both rules.
 package raft

@@ -67,7 +67,7 @@ type flushReason int
 
 const (
 	full   flushReason = iota // flushBytes are pending
-	late                      // the delay has passed
+	late                      // flushDelay or burstDelay has passed
 	urgent                    // the database must be saved now
 )
 

@@ -17,7 +17,7 @@ import (
 )
 
 // Batches stay in the tail while the database is being replaced.
-func TestNoFile(t *testing.T) {
+func TestTailKeepsBatchesWithoutDatabase(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	end := c.put(10) // the first batch is saved at once
@@ -67,7 +67,7 @@ func TestSaveDelays(t *testing.T) {
 }
 
 // The marker does not move while the database is ahead of the applied index.
-func TestNoMarkerOfAFileAhead(t *testing.T) {
+func TestMarkerStaysWhileDatabaseIsAhead(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	c.put(10)
@@ -82,7 +82,7 @@ func TestNoMarkerOfAFileAhead(t *testing.T) {
 		for _, test := range []struct{ applied, marked uint64 }{{at - 1, 0}, {at, at}} {
 			n.applied.Store(test.applied)
 			if marked, err := n.moveMarker(); err != nil || marked != test.marked {
-				t.Errorf("the file is at %d and the state machine at %d: a marker at %d, %v", at, test.applied, marked, err)
+				t.Errorf("database at index %d, applied index %d: unexpected moveMarker result %d, %v", at, test.applied, marked, err)
 			}
 		}
 	}); err != nil {
@@ -91,7 +91,7 @@ func TestNoMarkerOfAFileAhead(t *testing.T) {
 }
 
 // The leader retains entries for a slow, active member, even just after Raft has cleared RecentActive.
-func TestKeptForActive(t *testing.T) {
+func TestEntriesRetainedForActiveMember(t *testing.T) {
 	c := newCluster(t)
 	var behind atomic.Uint64
 	c.fabric.loses = func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgApp && m.GetTo() == behind.Load() }
@@ -217,19 +217,18 @@ func testTwoDisks(t *testing.T, failure error) {
 	}
 	room.Store(true)
 	if err := <-appended; !errors.Is(err, failure) {
-		t.Errorf("without room: %v", err)
+		t.Errorf("Append on a failing disk = %v, want the disk's error", err)
 	}
 	awaitFailure(t, l, false)
 	if err := l.Append(t.Context(), end, newBatch(1, 10)); err != nil {
-		t.Errorf("there is room again: %v", err)
+		t.Errorf("Append after the disk recovered = %v, want nil", err)
 	}
 }
 
-// errFull is a failure of the database.
 var errFull = errors.New("full")
 
 // Writes are refused while the database cannot be saved. The server recovers without needing a new write.
-func TestDatabaseAway(t *testing.T) {
+func TestWritesRefusedWhileSaveFails(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	end := c.put(10)
@@ -246,18 +245,18 @@ func TestDatabaseAway(t *testing.T) {
 	awaitFailure(t, l, true)
 	end = drivers.End{Position: end.Position + 1, Batch: last.ID}
 	if err := l.Append(t.Context(), end, newBatch(1, 10)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("while the database is away: %v", err)
+		t.Errorf("Append while the directory is missing = %v, want ErrNotExist", err)
 	}
 	if err := os.Rename(away, c.dirs[1]); err != nil {
 		t.Fatal(err)
 	}
 	awaitFailure(t, l, false)
 	if err := l.Append(t.Context(), end, newBatch(1, 10)); err != nil {
-		t.Errorf("when it is back: %v", err)
+		t.Errorf("Append after the directory is back = %v, want nil", err)
 	}
 }
 
-// awaitFailure waits until l has a failure, or until it has none if fails is false.
+// awaitFailure waits until l.Failure returns an error (fails is true) or nil (fails is false).
 func awaitFailure(t *testing.T, l *Log, fails bool) {
 	t.Helper()
 	for _, _, _, changed := l.Leader(); (l.Failure() != nil) != fails; _, _, _, changed = l.Leader() {

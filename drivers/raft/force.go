@@ -19,8 +19,8 @@ import (
 // committed, because the entry may have been acknowledged. Call it before Start. It changes nothing if the callback "may" returns an
 // error, or if the Raft log shows that the member was removed (ErrRemoved).
 //
-// Until EndForcing, Start fails in any process that has not called ForceNew. The reason is that the log still lists the other members,
-// but the database may have batches that they never committed.
+// If the process ends before EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe: the log still
+// lists the other members, but the database may have batches that they never committed.
 func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	id := l.wal.Identity()
 	if l.known.removed {
@@ -88,7 +88,7 @@ func (l *Log) ForceNewFromDatabase(id Identity) error {
 	return l.Found(l.ctx, id, "")
 }
 
-// forcing returns the path of the file that exists from ForceNew or ForceNewFromDatabase until EndForcing.
+// forcing returns the path of the file that marks an unfinished ForceNew or ForceNewFromDatabase. EndForcing deletes the file.
 func (l *Log) forcing() string { return l.opts.Dir + ".forcing" }
 
 func (l *Log) createForcingFile() error {

@@ -31,7 +31,7 @@ func TestGrowFails(t *testing.T) {
 	c.put(10)
 }
 
-// The channel that Leader returns is closed even if the call races with Start.
+// A caller of Log.Leader is notified of the start, even if the call races with Start.
 func TestLeaderWhileStarting(t *testing.T) {
 	for range 5000 {
 		l, started := new(Log), make(chan struct{})

@@ -9,8 +9,8 @@ type Hash struct {
 	Sum uint64
 }
 
-// Hashes returns evenly spaced hashes of the batches in memory, ordered by position. The parameter "most" limits their number. The last
-// hash is that of the log's end.
+// Hashes returns up to the given number of hashes, ordered by position. They are spread evenly over the batches in memory. The last
+// hash is at the end of the log.
 func (l *Log) Hashes(most int) []Hash {
 	return l.tail.hashes(most)
 }

@@ -54,7 +54,7 @@ func alter(l *Log) {
 }
 
 // The hash survives a restart.
-func TestHashesKept(t *testing.T) {
+func TestHashSurvivesRestart(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
 	var end drivers.End

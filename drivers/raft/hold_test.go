@@ -65,7 +65,7 @@ func TestKillAfterForceNew(t *testing.T) {
 	c.opensAt(1, end)
 }
 
-// A single server refuses a Raft log that is older than its database. After ForceNew it loses no new write.
+// A single server refuses a Raft log that is older than its database. ForceNew repairs that, and later writes survive a kill.
 func TestOldRaftLog(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -113,7 +113,7 @@ func TestHold(t *testing.T) {
 	}
 	defer f.Close()
 	before, _ := l.saved()
-	c.put(10) // returns only after a running node.cut has finished
+	c.put(10) // wait for any running node.cut: the Raft loop handles this write afterwards
 	names, err := filepath.Glob(filepath.Join(c.options(1).Dir, "*"))
 	if err != nil || len(names) == 0 {
 		t.Fatal(names, err)
@@ -134,7 +134,7 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// A program that copies a segment reads past the last frame, pauses during many writes, and reads the rest. Its copy must be valid.
+// A copy of a Raft log file stays valid if the copying program pauses in the file's unused space while the server writes.
 func TestReaderPauses(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -163,7 +163,7 @@ func TestReaderPauses(t *testing.T) {
 	c.opensAt(1, end)
 }
 
-// The flusher finds out that a save in the background has failed.
+// After a failed save, the next flush tries to save again and reports the error.
 func TestFailedSaveIsRepeated(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)

@@ -87,9 +87,9 @@ func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	return l.Transfer(ctx, to)
 }
 
-// RotateLeadership transfers the leadership to the next voter, in cyclic order of IDs, for which fit returns true. If the transfer
-// times out, it tries the following voter. Use it for a problem that other members may share: every such voter gets a turn, whereas
-// Resign could pass the leadership back and forth between two. On a follower it does nothing.
+// RotateLeadership transfers the leadership to the next voter by ID for which fit returns true. If the transfer times out, it tries
+// the following voter. On a follower it does nothing. Use it for a problem that other members may share, such as a full disk. It gives
+// every voter a turn, whereas Resign could alternate between two voters.
 func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {

@@ -32,7 +32,7 @@ type Log struct {
 	logger *slog.Logger
 	nonce  uint64 // random; distinguishes this process's read requests from those of earlier processes
 
-	// wal is the Raft log, or nil if there is none yet. known is the state that was recovered from it.
+	// wal is the Raft log, or nil if there is none yet. Log.known is the state that Open recovered from it.
 	wal   *wal.WAL
 	known recovered
 	tail  *tail
@@ -42,16 +42,16 @@ type Log struct {
 	growing  sync.RWMutex             // only for deprecated.go
 	// node is nil before Start.
 	node    atomic.Pointer[node]
-	started wake.Signal // signaled when the field node is set
+	started wake.Signal // signaled when Start has set Log.node
 
-	// fileMu guards the field file. Users of the database take the read lock. Log.replace cancels fileCtx, then takes the write lock.
+	// fileMu guards Log.file. Users of the database take the read lock. Log.replace cancels fileCtx, then takes the write lock.
 	fileMu        sync.RWMutex
 	file          *sqlite.Log
 	fileCtx       context.Context
 	cancelFileCtx context.CancelFunc
 	swapped       bool // a copy was renamed into place, but is not open yet
 	replaced      wake.Signal
-	epoch         atomic.Uint64 // counts the replacements of file
+	epoch         atomic.Uint64 // counts how often a fetched copy has replaced the database
 
 	flushing          sync.Mutex          // held during a flush
 	copying           *semaphore.Weighted // see lockForCopy and lockForScrub
@@ -64,7 +64,7 @@ type Log struct {
 	forced     bool        // ForceNew or ForceNewFromDatabase was called; not used after Start
 	unbegun    atomic.Bool // see AwaitsFirstEntry; set by Start before it creates the network
 
-	// outsiders detects other programs that copy the data directory. holding is the last result of Log.held.
+	// outsiders detects other programs that copy the data directory. Log.holding is its last result, so that each copy is logged once.
 	outsiders copywatch.Watcher
 	holding   atomic.Bool
 
@@ -120,8 +120,8 @@ func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	return func() { l.release(1) }, nil
 }
 
-// lockForScrub waits for running copies and loads, and blocks them until release is called. Copies can be slow, so a scrub that is
-// still waiting does not block new copies.
+// lockForScrub waits until no ServeCopy or Load is running, and then blocks new ones until release is called. New copies may still
+// start during the wait. Otherwise one slow copy would delay all others.
 func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()

@@ -143,7 +143,7 @@ func (l *Log) Failed() <-chan struct{} {
 	return nil
 }
 
-// Configured reports whether member id is in Raft's applied configuration. Raft may need such a member's vote, even to remove it.
+// Configured reports whether a member is in Raft's applied configuration. If so, Raft may need its vote, even to commit its removal.
 func (l *Log) Configured(id uint64) bool {
 	n := l.node.Load()
 	return n != nil && isMember(n.conf.Load(), id)
@@ -155,8 +155,8 @@ func (l *Log) ConfigMatches(want []Member) bool {
 	return n != nil && nextChange(n.conf.Load(), n.id, want) == nil
 }
 
-// Failure returns the error that currently prevents writes, or nil. The error is permanent if it has ended the Raft loop, which also
-// closes the channel of Failed. Otherwise it is a disk error, such as a full disk, and is cleared when a retry succeeds.
+// Failure returns the error that currently prevents writes, or nil. A disk error, such as a full disk, is cleared when a retry
+// succeeds. An error that has ended the Raft loop is permanent; see Failed.
 func (l *Log) Failure() error {
 	if n := l.node.Load(); n != nil {
 		if p := n.failure.Load(); p != nil {
@@ -166,8 +166,8 @@ func (l *Log) Failure() error {
 	return l.unwritable()
 }
 
-// Configure makes Raft's configuration match the list want, one member at a time, and waits until this member has applied it. On a
-// follower it returns drivers.ErrNotLeader.
+// Configure changes Raft's configuration to the given members, one member at a time. It waits until this member has applied the
+// changes. On a follower it returns drivers.ErrNotLeader.
 //
 // A leader does not remove itself. It makes the other changes, and then transfers the leadership. If it left before all members had
 // learned that its removal is committed, the rest might lack a majority.
@@ -176,7 +176,7 @@ func (l *Log) Configure(ctx context.Context, want []Member) error {
 	return l.ConfigureIn(ctx, term, want)
 }
 
-// ConfigureIn is like Configure, but proposes changes only in the given term. In a later term, want may be out of date.
+// ConfigureIn is like Configure, but proposes changes only in the given term. In a later term, the member list may be out of date.
 func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error {
 	n := l.node.Load()
 	if n == nil {
@@ -237,7 +237,7 @@ func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	return false, err
 }
 
-// nextChange returns the next change from conf towards want, or nil if they match. It removes self last.
+// nextChange returns the next change that brings conf closer to the wanted members, or nil if they match. It removes this member last.
 func nextChange(conf *raftpb.ConfState, self uint64, want []Member) *raftpb.ConfChange {
 	have := members(conf)
 	for _, m := range want {
@@ -284,7 +284,7 @@ func (l *Log) Unreachable(id uint64) {
 }
 
 // SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching a copy from this
-// leader. A report would then make the leader stop retaining the entries that follow the copy.
+// leader, because the leader must go on retaining the entries that follow the copy.
 func (l *Log) SnapshotLost(id uint64) {
 	n := l.node.Load()
 	if n == nil {

@@ -78,15 +78,15 @@ type node struct {
 	failure   atomic.Pointer[error]
 	failed    chan struct{} // closed when failure is set
 	fetched   *fetched
-	// placed is the marker's index while install is half done: the database is replaced, but the Raft log is not reset.
+	// placed lets a retry of node.install skip the replacement of the database. It is the marker's index until the Raft log is reset.
 	placed uint64
-	// unackedMarker is the marker's index after Open or install. The leader may not know that this member has that marker.
-	// resendSnapshotAck sets it to 0.
+	// unackedMarker is the index of this member's marker, if the leader may have missed its acknowledgement. It is set at the start and by
+	// node.install. resendSnapshotAck sets it to 0.
 	unackedMarker uint64
 	counts        counts
 }
 
-// maxMessage limits the bytes in one message; a larger entry is sent alone. The other two limit each recipient's unacknowledged messages.
+// Limits on messages to one member: the size of a message, and the number and size of unacknowledged ones. A larger entry is sent alone.
 const (
 	maxMessage       = 1 << 20
 	maxInflight      = 512
@@ -153,7 +153,7 @@ func (n *node) run(ctx context.Context) error {
 		}
 		n.dropCopy()
 		n.updateTicker(tick)
-		// Wait only at the end of an iteration. A sole voter starts its election before run, and must finish it without a tick.
+		// Wait last, not first. A single server starts its election before this loop, and must finish it without waiting for a tick.
 		select {
 		case <-ctx.Done():
 			return n.persistCommitIndex()
@@ -303,7 +303,7 @@ func (n *node) append(after drivers.End, batch *drivers.Batch) error {
 	term := batch.Term
 	propose := func() {
 		defer commandBuffers.Put(data)
-		// Check the term here, because only the Raft loop can do so without a race. The member may have lost and regained the leadership.
+		// The member may have lost and regained the leadership. Only the Raft loop can check the term without a race.
 		if term != 0 && term != n.rn.BasicStatus().GetTerm() {
 			answer <- n.notLeading()
 			return

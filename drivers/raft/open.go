@@ -31,7 +31,7 @@ func Clustered(dir string) (bool, error) {
 
 // create creates a Raft log. The directory must be missing or empty.
 func create(o Options, id Identity, snap *raftpb.Snapshot) error {
-	_ = os.Remove(o.Dir) // fails if the directory is not empty, which Create reports
+	_ = os.Remove(o.Dir) // remove an empty directory; wal.Create reports a directory that is not empty
 	return wal.Create(o.wal(), id, snap)
 }
 
@@ -111,8 +111,8 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	return err
 }
 
-// Found founds a cluster with this server as the only member: it creates a Raft log for the open database. Call it before Start. If
-// dir is not "", it overrides Options.Dir.
+// Found creates a new cluster with this server as the only member. It creates a Raft log for the open database. Call it before Start.
+// If dir is not "", it overrides Options.Dir.
 func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	l.opts.Dir = cmp.Or(dir, l.opts.Dir)
 	end, mark := l.fileEnd()
@@ -157,8 +157,8 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 // from the moment when Start creates the network. Once the result is false, it stays false across restarts.
 func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
-// awaitsFirstEntry reports whether the Raft log w belongs to one of several founders and is still empty, as Bootstrap created it. A
-// stored vote is ignored. For the only voter of a cluster, as after Log.Found, the result is always false.
+// awaitsFirstEntry reports whether w is still as empty as Bootstrap created it, apart from a vote. It always returns false for the
+// only voter of a cluster.
 func awaitsFirstEntry(w *wal.WAL) (bool, error) {
 	snap, err := w.Snapshot()
 	if err != nil {

@@ -122,7 +122,7 @@ func TestOrigin(t *testing.T) {
 	end := c.restored(3)
 	want := origin(end)
 	if want == 0 || want == origin(drivers.End{Position: 3, Batch: newBatch(3, 10).ID}) || origin(drivers.End{}) != 0 || origin(drivers.End{Position: 1}) == 0 {
-		t.Fatalf("the origin is %x", want)
+		t.Fatalf("origin = %x; origins must differ between logs, and be 0 only for an empty log", want)
 	}
 	is := func(what string, l *Log) {
 		t.Helper()

@@ -25,15 +25,15 @@ import (
 //  2. The loop starts a round: one request to the leader for all queued readers (send). One round runs at a time. A later reader
 //     waits for the next round, because the running one may miss a write that this reader must see.
 //  3. The leader notes its commit index. It confirms by heartbeats that a majority still follows it, and returns the index.
-//  4. The loop records the index (confirmed) and starts the next round, under load after a short pause (scheduleNext).
+//  4. The loop records the index (confirmed) and starts the next round. Under load it first pauses briefly (scheduleNext).
 //  5. Once this member has applied that index, the round's readers get the bounds of the log (applied).
 //
 // A round is repeated if it gets no answer or the leader changes (retry). No step trusts a clock, so reads stay correct after a
 // process was suspended.
 //
-// There are two shortcuts. A member that is the only voter skips all steps (updateLocalReads). And the leader skips the heartbeats if
-// it forms a majority with the asking follower, and both are in the same term (answerDirectly). Neither had voted in a later term when
-// the follower asked, so no newer leader existed. CLUSTER.md has the proof.
+// There are two shortcuts. The only voter of a cluster skips all steps (updateLocalReads). And a leader skips the heartbeats if it and
+// the asking follower are a majority in the same term (answerDirectly). A newer leader would have needed one of their two votes.
+// CLUSTER.md has the proof.
 
 // reads is the state of the ReadIndex rounds. The mutex guards the field "next". Only the Raft loop uses the other fields.
 type reads struct {
@@ -48,7 +48,7 @@ type reads struct {
 	began   time.Time
 	// paused is set during the pause between two rounds.
 	paused bool
-	// answered lists, in order, the rounds that have their read index and wait until this member has applied it.
+	// answered lists the rounds that have received their read index, oldest first. They wait until this member has applied that index.
 	answered []answeredRound
 }
 
@@ -161,7 +161,7 @@ func (r *reads) tick(n *node) {
 		r.resume(n) // end the pause here too: node.post drops the timer's call if the work queue is full
 	}
 	if len(r.current) == 0 {
-		r.begin(n) // serve the queued readers: the first one may have given up before it woke the loop
+		r.begin(n) // readers may still be queued, if the first reader gave up before it woke the loop
 		return
 	}
 	if r.ticks++; r.ticks >= retryTicks {

@@ -126,8 +126,8 @@ func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 	}
 }
 
-// retryable reports whether a failed write may be retried. A full disk always allows that. A member that is alone also retries any
-// write that certainly changed nothing, because no other member can take over.
+// retryable reports whether a failed write may be retried. Every member retries on a full disk. A single server also retries other
+// errors if the write certainly changed nothing, because no other member can take over.
 func (n *node) retryable(err error) bool {
 	certain := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
 	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
@@ -155,7 +155,7 @@ func (n *node) apply(ctx context.Context, e *raftpb.Entry) error {
 	case cc != nil:
 		return n.applyConf(cc, e.GetIndex())
 	case len(e.Data) == 0:
-		return nil // the first entry of a new leader
+		return nil // a no-op: the first entry of a new leader, or an entry that node.refuse has emptied
 	}
 	return n.applyCommand(ctx, e)
 }

@@ -22,7 +22,7 @@ type recovered struct {
 	confIndex uint64
 	// removed is set if this member has left the configuration.
 	removed bool
-	// diverged is set if the rest of the Raft log does not match the database.
+	// diverged is set if the Raft log does not match the database. Start then fails with this error.
 	diverged error
 }
 
@@ -53,8 +53,8 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 
 var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To go on with the data of the database, start the server once with --force-new-cluster", drivers.ErrCorrupt)
 
-// aheadOf reports whether the database has a batch that is newer than the last Raft entry. Such a batch is legitimate only if it came
-// from another member.
+// aheadOf reports whether the database has a batch that is newer than the last Raft entry. That is valid only after this member has
+// fetched a copy of another member's database.
 func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	end, mark := l.file.LastMark()
 	entry, _ := decodeMark(mark)

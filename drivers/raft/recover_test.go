@@ -9,7 +9,7 @@ import (
 )
 
 // After a kill, a read-only Open finds every acknowledged write and changes no file.
-func TestInspect(t *testing.T) {
+func TestReadOnlyOpenAfterKill(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	c.put(10)

@@ -16,7 +16,7 @@ type watchdog struct {
 	// limit is the number of ticks without progress after which the loop is stalled.
 	limit int
 
-	mu      sync.Mutex // serializes changes of stalled and closed
+	mu      sync.Mutex // serializes changes of the next two fields
 	stalled atomic.Bool
 	closed  atomic.Pointer[chan struct{}] // the channel that Halted returns; closed during a stall
 
@@ -83,11 +83,11 @@ func (p *stallDetector) tick(n *node) {
 	}
 }
 
-// replaceable reports whether the other members can elect a leader without this one. Only then is a stall reported. Otherwise it is
-// better to let requests wait.
+// replaceable reports whether the other members can elect a leader without this member. If they cannot, the watchdog reports no stall,
+// because it is better to let requests wait.
 func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
 
-// markStalled marks the Raft loop as stalled. It ends the stall at once if the progress count no longer equals the argument.
+// markStalled marks the Raft loop as stalled. The argument is the last observed watchdog.count. If that has changed, the stall ends.
 func (n *node) markStalled(seen uint64) {
 	if n.watchdog.reminder.Due("") {
 		n.logger.Error("this member's Raft loop is blocked, perhaps by a disk that hangs or is full; until it runs again, the member has no leader")

@@ -19,7 +19,7 @@ func TestStalledLeader(t *testing.T) {
 	end := c.put(10)
 	id, l := c.leader(0)
 	n, hang := l.node.Load(), make(chan struct{})
-	l.opts.Timeout = time.Hour // so a read must end by refusal, not by timeout
+	l.opts.Timeout = time.Hour // a read must fail because of the stall, not because of the timeout
 	if err := n.do(t.Context(), func() {
 		n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 			<-hang
@@ -78,7 +78,7 @@ func TestStalledLeader(t *testing.T) {
 	}
 }
 
-// A blocked loop counts as stalled only if the other members can continue without it. A slow loop never does.
+// A blocked Raft loop counts as stalled only if the other members can continue without this one. A slow loop never counts as stalled.
 func TestStallTicks(t *testing.T) {
 	for name, test := range map[string]struct {
 		voters        int

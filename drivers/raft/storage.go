@@ -14,7 +14,7 @@ type storage struct {
 	node  *node
 }
 
-// InitialState returns the state at the last replayed entry. That entry is committed even if the persisted commit index is lower.
+// InitialState returns the state after the replay in Open. It raises the commit index to the last replayed entry, which is committed.
 func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	hs, _, err := s.WAL.InitialState()
 	if hs != nil && hs.GetCommit() < s.known.last.index {

@@ -8,7 +8,7 @@ import (
 )
 
 // If the disk fails when a member needs a copy, Snapshot returns an error that Raft tolerates.
-func TestNoMarker(t *testing.T) {
+func TestSnapshotUnavailableAfterDiskError(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	c.put(10)

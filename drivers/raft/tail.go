@@ -98,7 +98,7 @@ func (t *tail) ends() (drivers.End, uint64) {
 	return t.end, t.chain
 }
 
-// unflushed returns the oldest pending batches, up to "most" bytes but at least one. It also returns the size of all pending batches.
+// unflushed returns the oldest pending batches that fit in the byte limit, but at least one. pendingBytes counts all pending batches.
 func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -156,7 +156,7 @@ func (t *tail) since(after drivers.End) (batches []*applied, ok bool, err error)
 	return t.batches[i:len(t.batches):len(t.batches)], true, nil
 }
 
-// movedByOthers reports whether the given end is out of date: a batch with applied.foreign comes after it, or the log is shorter.
+// movedByOthers reports whether the log has a foreign batch (see applied.foreign) after the given end, or ends before that end.
 func (t *tail) movedByOthers(than drivers.End) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -8,7 +8,7 @@ import (
 const (
 	// Pause is the longest time that a copying program may take between closing one file and opening the next.
 	Pause = 10 * time.Second
-	// Longest is the longest time that copying one file may take. A program that keeps a file open for longer is not copying it.
+	// Longest is the longest time that copying one file may take. The Watcher ignores a file that stays open for longer.
 	Longest = time.Hour
 )
 

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is an inotify instance. It uses no library, because libraries deliver events through a goroutine, too late for Watcher.Active.
+// kernel is an inotify instance. Watcher.Active needs each event at once, but inotify libraries deliver events later, from a goroutine.
 type kernel struct {
 	fd  int
 	buf [4096]byte
@@ -31,7 +31,7 @@ func (k *kernel) drain(fn func(event)) {
 	for {
 		n, err := unix.Read(k.fd, k.buf[:])
 		if err != nil || n == 0 {
-			return // EAGAIN: none is left
+			return // EAGAIN: the queue is empty
 		}
 		// An event has four numbers (directory, mask, cookie, length of the name), and the name.
 		for b := k.buf[:n]; len(b) > 0; {

@@ -125,7 +125,7 @@ func moveDir(fsys fsys, from, to string) error {
 	return fsys.syncDir(filepath.Dir(to))
 }
 
-// undo reverts a rename, if it happened. A revert that does not reach the disk is safe: the log is intact, and Open syncs the directory.
+// undo reverts a rename, if it happened. The log stays intact even if the revert is not synced. The next Open syncs the directory.
 func undo(fsys fsys, from, to string) error {
 	renamed, err := fsys.exists(from)
 	if err != nil || !renamed {

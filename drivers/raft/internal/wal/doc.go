@@ -33,11 +33,12 @@
 // header, a frame with the current state (identity, hard state, snapshot, mark), and the caller's frame. The segment counts once the
 // directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
-// W7. All segments from the mark's segment on exist. All their frames are valid, except for torn frames at the end. An invalid frame
-// counts as torn if it lies after the last segment's initial content, and no later frame records it as proven. Any other defect is an
-// error, and never shortens the log. Two defects go unnoticed: a damaged unproven frame, and a deleted last segment.
+// W7. The mark names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
+// (partly written) frames at the end. An invalid frame counts as torn if it lies after the last segment's initial content, and no
+// later frame records it as proven. Any other defect is an error, and never shortens the log. Two defects go unnoticed: a damaged
+// unproven frame, and a deleted last segment.
 //
-// W8. A segment is deleted only after a mark that excludes it is on disk. Segments before the mark's segment are garbage.
+// W8. A segment is deleted only after a mark on disk names a later segment as the first needed one. Unneeded segments are garbage.
 //
 // W9. After every frame, compacted ≤ snapshot ≤ commit ≤ last. So Raft can start from any frame.
 //

@@ -16,7 +16,7 @@ import (
 
 // script returns steps that use every operation and span several segments.
 func script(l *simulation, r *rand.Rand) []func() error {
-	// A separate generator keeps the actions independent of the faults.
+	// Use a separate random generator, so that injected faults do not change the actions.
 	l.a.r = r
 	var steps []func() error
 	add := func(kind func(m model) action) {
@@ -214,7 +214,7 @@ func TestCreate(t *testing.T) {
 						t.Fatalf("op %d: observe = %v, %v, want snapshot, last index and commit at 5", at, m, err)
 					}
 				} else if err := Create(o, Identity{1, 2, 3}, nil); err != nil {
-					t.Fatalf("op %d: again: %v", at, err)
+					t.Fatalf("op %d: second Create: %v", at, err)
 				}
 			}
 		}

@@ -45,7 +45,7 @@ func (h header) append(buf []byte) []byte {
 	return buf
 }
 
-// decodeHeader decodes the header of a segment. It can check the CRC before the version, because every version has it at the same offset.
+// decodeHeader decodes the header of a segment. It checks the CRC first, because the CRC has the same offset in every format version.
 func decodeHeader(path string, b []byte) (header, error) {
 	if len(b) < fileHeader {
 		return header{}, corrupt(path, 0, "the segment has no header")
@@ -148,7 +148,7 @@ func (h header) scan(segment []byte, until uint64) []frame {
 	return frames
 }
 
-// proof searches from offset off for a later frame which records that the frame with number seq was on disk.
+// proof looks for evidence that frame number seq was synced. It returns the first frame from the given offset on that records this.
 func (h header) proof(segment []byte, off int64, seq uint64) (frame, bool) {
 	for ; off+frameHeader <= int64(len(segment)); off += frameAlign {
 		if binary.LittleEndian.Uint32(segment[off:]) != h.seal.magic {

@@ -19,7 +19,7 @@ const (
 	recIdentity  = 5
 )
 
-// mark has the last compacted entry, and the first segment that is still needed.
+// mark records where the log begins: the last compacted entry, and the first segment that is still needed.
 type mark struct {
 	index, term uint64
 	segment     uint64
@@ -128,7 +128,7 @@ func appendMessage(buf []byte, kind byte, m proto.Message) ([]byte, error) {
 // errRecord means that a frame has a valid CRC but a malformed record.
 var errRecord = errors.New("a record has impossible values")
 
-// eachRecord calls do for each record. at is the offset of the record's body.
+// eachRecord calls the callback with each record's kind, the offset of its body, and the body.
 func eachRecord(records []byte, do func(kind byte, at int, body []byte) error) error {
 	for at := 0; at < len(records); {
 		kind := records[at]

@@ -173,7 +173,7 @@ func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 		from = f.off
 	}
 	t.unproven = slices.Clone(data[from:t.end])
-	// Report an unfinished write only if the rest begins with this segment's magic. Other bytes may be old data of a reused file (W11).
+	// An unfinished write begins with this segment's magic. Do not report other trailing bytes: they may be left from a reused file (W11).
 	if rest := data[t.end:]; len(rest) >= frameHeader && binary.LittleEndian.Uint32(rest) == s.seal.magic {
 		t.garbage = len(rest)
 	}

@@ -88,7 +88,7 @@ func (s *state) checkHardState(hard *raftpb.HardState) error {
 // SetSnapshot durably records that the state machine has saved everything up to the snapshot's index. It raises the commit index to
 // that index if needed, and removes no entries.
 //
-// It returns Save's errors, raft.ErrSnapOutOfDate unless the index increases, and raft.ErrUnavailable if the index exceeds LastIndex.
+// It returns Save's errors, raft.ErrSnapOutOfDate if the snapshot is not newer, and raft.ErrUnavailable if its index exceeds LastIndex.
 func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -140,8 +140,8 @@ func (w *WAL) Compact(index uint64) error {
 	if err := w.inPlace(); err != nil {
 		return err
 	}
-	// Keep the segments from the one that has entry index+1. Earlier segments cannot have a later entry, because overwriting an entry drops
-	// all entries after it.
+	// The first needed segment is the one that has entry index+1. All later entries were written after that entry, because overwriting an
+	// entry drops its successors.
 	m := mark{index: index, term: s.termOf(index), segment: w.current.number}
 	if index < s.last() {
 		m.segment = uint64(s.metas[index-s.mark.index].segment)

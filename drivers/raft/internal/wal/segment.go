@@ -16,7 +16,7 @@ const (
 	spareName     = "spare" + segmentSuffix + tempSuffix
 )
 
-// withReserve returns SegmentBytes plus space that only Compact and SetSnapshot may use. So they almost always work on a full disk.
+// withReserve returns SegmentBytes plus a reserve. The reserve almost always lets Compact and SetSnapshot succeed on a full disk.
 func (o Options) withReserve() int64 { return o.SegmentBytes + min(64<<10, o.SegmentBytes/4) }
 
 // segment is an open segment. Readers hold it open while they read.
@@ -133,7 +133,7 @@ func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.Uncache() // drop the large page cache units (folios) of earlier writes: a small write would dirty a whole unit
+	f.Uncache() // the kernel may cache the file in large units (folios), and a small write would make a whole unit dirty
 	if _, err = f.WriteAt(im.bytes, 0); err == nil {
 		err = f.Sync()
 	}

@@ -33,7 +33,7 @@ type state struct {
 	bodyBytes int64
 	maxBytes  int64
 
-	// gap is set if entries are missing before the last replayed entry. Open then fails, unless a later frame overwrites that entry.
+	// gap is set if Open has replayed an entry whose predecessor is missing. Overwriting that entry clears it. If it stays set, Open fails.
 	gap bool
 }
 
@@ -119,7 +119,7 @@ func (s *state) head() *batch {
 	return &batch{id: &id, hard: s.hard, snap: s.snap, mark: &m}
 }
 
-// withCommit returns hard with its commit index and term raised to the snapshot's. Raft refuses to start otherwise (W9).
+// withCommit raises a hard state's commit index and term to at least the snapshot's. Raft refuses to start with lower ones (W9).
 func withCommit(hard *raftpb.HardState, snap *raftpb.Snapshot) *raftpb.HardState {
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if index == 0 || hard.GetCommit() >= index && hard.GetTerm() >= term {

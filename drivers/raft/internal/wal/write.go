@@ -67,8 +67,8 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 // blockBytes is the smallest unit that a file system writes.
 const blockBytes = 4096
 
-// wholeBlocks appends zeros up to the end of the disk block, if the frame is the first to reach that block. For a partial write, the
-// kernel would first read the block's old content from the disk.
+// wholeBlocks fills a newly reached disk block with zeros after the frame. This avoids a read: before a partial write, the kernel
+// would fetch the block's old content from the disk.
 func (w *WAL) wholeBlocks(frame []byte) []byte {
 	end := w.end + int64(len(frame))
 	rest := -end & (blockBytes - 1)
@@ -78,8 +78,8 @@ func (w *WAL) wholeBlocks(frame []byte) []byte {
 	return append(frame, make([]byte, rest)...)
 }
 
-// pad extends a frame to the end of its block if another frame of the same size would not fit in the rest of the block. This avoids
-// writing the block twice. The padding is an identity record with trailing zeros, which every Keelson version ignores.
+// pad extends a frame to the end of its disk block, so that the next frame need not write this block again. It pads only if the rest
+// of the block is smaller than this frame. The padding is an identity record with trailing zeros. Every Keelson version ignores it.
 func (w *WAL) pad(buf []byte, start int) []byte {
 	size := frameSize(uint64(len(buf) - start - frameHeader))
 	end := w.end + size
@@ -184,7 +184,7 @@ func (w *WAL) rotate(im image) error {
 	return nil
 }
 
-// inPlace returns an error if the log's files were deleted or moved. This protects a backup that someone may have put in their place.
+// inPlace returns an error if the log's files were deleted or moved. A restored backup may now be at their path, and must not be changed.
 func (w *WAL) inPlace() error {
 	if !w.current.f.IsAt(w.current.path) {
 		return fmt.Errorf("%s was deleted, moved or replaced while the server runs", w.current.path)
@@ -192,7 +192,7 @@ func (w *WAL) inPlace() error {
 	return nil
 }
 
-// dropBefore deletes the segments before number. The mark that excludes them must be on disk (W8).
+// dropBefore deletes the segments before the given one. A mark that declares them unneeded must already be on disk (W8).
 func (w *WAL) dropBefore(number uint64) {
 	w.mu.Lock()
 	n := 0
