@@ -17,9 +17,10 @@ type writer struct {
 	inserter      inserter
 
 	deleteOne, deleteRange, mark *stmt
-	// Defragment uses these statements: "rows" reads a range of rows, and "pages" counts the pages in use.
+	// Defragment runs these two queries. The first reads a range of rows, and the second counts the pages in use.
 	rows, pages *stmt
-	// "frames" returns the size of the WAL. "checkpoint" and "truncate" run a checkpoint, and "truncate" also frees the WAL's memory.
+	// These are wal_checkpoint pragmas. The first only returns the WAL's size. The second runs a checkpoint. The third runs a
+	// checkpoint and frees the WAL's memory.
 	frames, checkpoint, truncate *stmt
 
 	cache int64 // the present limit of the page cache, in bytes
@@ -44,7 +45,7 @@ func (w *writer) prepare() error {
 	}{
 		{&w.begin, "BEGIN IMMEDIATE"},
 		{&w.commit, "COMMIT"},
-		// Both deletes and w.rows use the primary key.
+		// The two DELETE statements and the query w.rows below use the primary key.
 		{&w.deleteOne, "DELETE FROM log WHERE position = ?1"},
 		{&w.deleteRange, "DELETE FROM log WHERE position BETWEEN ?1 AND ?2"},
 		{&w.mark, "UPDATE head SET scrubbed = max(scrubbed, ?1), changes = changes + 1 WHERE id = 1"},
@@ -146,7 +147,7 @@ func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
 	return nil
 }
 
-// undoAppend deletes the rows after a position, because their save failed. The deletion needs no disk write. After a crash, the
+// undoAppend deletes the rows after a position, because their save failed. It deletes them only in memory. If the process crashes, the
 // journal undoes the partial save on disk.
 func (l *Log) undoAppend(after int64, why error) error {
 	if errors.Is(why, errUndecided) {
@@ -207,7 +208,6 @@ func (w *writer) beginClean() error {
 	return w.begin.run()
 }
 
-// abandon rolls back the writer's transaction.
 func (l *Log) abandon() error {
 	return l.writer.conn.rollback()
 }

@@ -45,7 +45,7 @@ func benchLog(b *testing.B, opts Options) *Log {
 	return l
 }
 
-// load appends batches of random rows. Each meta is about as large as that of a Kubernetes key.
+// load appends batches of random rows. Entry.Meta has a size that is typical for a Kubernetes key.
 type load struct {
 	log   *Log
 	end   drivers.End

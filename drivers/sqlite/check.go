@@ -15,8 +15,8 @@ import (
 var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
 // Check implements drivers.Checker. It checks the rows in slices, and then runs SQLite's page check. The page check reads one
-// snapshot, so it delays saves. If too many changes accumulate or Save is called, the page check is interrupted. Check returns that as
-// an error, and does not report it as a finding.
+// snapshot, so it delays saves. If too many changes accumulate or Save is called, the page check is interrupted. An interruption is
+// returned as an error, not reported as a finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	c := rowCheck{report: report, after: math.MinInt64}
 	for !c.done {
@@ -38,7 +38,8 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 // rowCheck holds the state of a check of all rows, in position order.
 type rowCheck struct {
 	report func(string)
-	// "after" is the last position checked, initially math.MinInt64. "open" is set if that row does not end a batch.
+	// The field "after" is the position of the last row checked, initially math.MinInt64. The field "open" is set if the batch
+	// continues after this row.
 	after int64
 	open  bool
 	last  drivers.BatchID
@@ -132,7 +133,7 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	// Cancel the check on Close, or when a save asks for it. Both have to wait until the check ends.
+	// Close and saves have to wait until the check ends, so let them cancel it.
 	done := make(chan struct{})
 	defer close(done)
 	go func() {

@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Mark is opaque data that the writer stores in a batch's last row. The zero Mark means none. It is unrelated to the scrub
-// mark.
+// Mark is opaque data that the writer stores in a batch's last row. The zero value means that the batch has no Mark. A Mark is
+// unrelated to the scrub mark.
 type Mark [24]byte
 
 // Marked is a batch with its mark.
@@ -26,7 +26,7 @@ type closing struct {
 	mark   Mark
 }
 
-// These are the encoded sizes of the struct closing, without and with a Mark.
+// These are the encoded sizes of a batch's metadata, without and with a Mark.
 const (
 	closingSize = 32
 	markedSize  = closingSize + len(Mark{})

@@ -20,7 +20,8 @@ func (l *Log) commit() error {
 	return nil
 }
 
-// markUncertain records that a write is in memory, but may or may not be on disk. Further writes fail until resolve has saved it.
+// markUncertain records that a write is in memory, but may or may not be on disk. Further writes fail until Log.resolve has saved
+// this write.
 func (l *Log) markUncertain(why error) error {
 	l.unresolved.Store(true)
 	return fmt.Errorf("%w: %w", drivers.ErrUncertain, why)

@@ -16,7 +16,7 @@ import (
 // conn is a database connection that bypasses database/sql. Running a prepared statement takes one cgo call.
 //
 // SQLite's mutex is off (_mutex=no), so two threads must never use a conn at once. Log.token guards the writer, and the pool guards
-// the readers. A finalizer would close a statement from another thread. So every statement must stay reachable until it is closed.
+// the readers. Every statement must stay reachable until it is closed. Otherwise its finalizer would close it from another thread.
 type conn struct {
 	c     *sqlite3.SQLiteConn
 	stmts []*stmt
@@ -128,7 +128,6 @@ func (c *conn) runAll(sql string) error {
 	}
 }
 
-// rollback rolls back the open transaction, if there is one.
 func (c *conn) rollback() error {
 	if c.c.AutoCommit() {
 		return nil
@@ -220,7 +219,7 @@ func (s *stmt) query(fn func(row []driver.Value) error, args ...driver.Value) er
 	}
 }
 
-// queryRow reads the first row into s.row; ok is false if there is none.
+// queryRow reads the first row into s.row, and reports whether there was a row.
 func (s *stmt) queryRow(args ...driver.Value) (ok bool, err error) {
 	for i, a := range args {
 		s.args[i].Value = a

@@ -67,7 +67,8 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// doubts returns the possible unknown outcomes. A Lazy log has none. In other logs an uncertain write always takes effect.
+// doubts lists the kinds of write with an unknown outcome that drivertest should test. A Lazy log has no such writes. In any other
+// log, such a write always takes effect.
 func doubts(o Options) []drivertest.Doubt {
 	if o.Lazy {
 		return []drivertest.Doubt{}

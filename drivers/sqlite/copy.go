@@ -25,12 +25,12 @@ const (
 type Copy struct {
 	path     string
 	file     *os.File                  // holds the flock
-	direct   interface{ Sync() error } // syncs the file above; tests replace it
+	direct   interface{ Sync() error } // the same file, used for syncs; tests replace it to inject faults
 	conn     *conn
 	inserter inserter
 
 	last     int64   // the position of the last row written
-	hole     int64   // the highest position that the written rows have skipped
+	hole     int64   // the highest position that is missing before the last row
 	batch    closing // the batch metadata in the last row; zero if that row does not end a batch
 	pending  int     // bytes in the open transaction
 	unsynced int     // bytes since the last sync
@@ -207,9 +207,9 @@ func (c *Copy) commit() error {
 	return c.direct.Sync()
 }
 
-// Finish turns the copy into a log: a single file, closed and durable. end must match the last row written. scrubbed is the
-// source's scrub mark, read after the rows. Finish fails if there is a hole above that mark, or if the last row was scrubbed
-// meanwhile. After an error, call Abort.
+// Finish turns the copy into a log: a single file, closed and durable. The parameter "end" must match the last row written. The
+// parameter "scrubbed" is the source log's scrub mark, read after all rows. Finish fails if there is a hole above that mark, or if
+// the last row was scrubbed meanwhile. After an error, call Abort.
 func (c *Copy) Finish(scrubbed int64, end drivers.End) error {
 	err := c.usable()
 	if err == nil {
@@ -281,7 +281,7 @@ func (c *Copy) check(scrubbed int64, end drivers.End) error {
 	return nil
 }
 
-// checkComplete returns an error unless the file is a log without a -wal or -journal.
+// checkComplete checks that the file is a log, and that no -wal or -journal file lies beside it.
 func checkComplete(f *os.File, path string) error {
 	if err := checkHeader(f); err != nil {
 		return err

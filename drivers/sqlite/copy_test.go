@@ -133,7 +133,7 @@ func TestCopy(t *testing.T) {
 	}
 }
 
-// A copy made during scrubs is valid if its scrub mark is read after the rows.
+// The source log may be scrubbed during a copy. The copy is valid if the scrub mark is read after all rows were copied.
 func TestCopyWhileScrubbing(t *testing.T) {
 	l := openLog(t, Options{})
 	end := marked(t, l, 300, 20, 100)
@@ -170,7 +170,7 @@ func TestCopyWhileScrubbing(t *testing.T) {
 	sameLog(t, openLog(t, Options{Path: path}), rows, drivers.Bounds{End: end, Scrubbed: bounds.Scrubbed})
 }
 
-func TestCopyOfNothing(t *testing.T) {
+func TestCopyOfEmptyLog(t *testing.T) {
 	l, path := openLog(t, Options{}), filepath.Join(t.TempDir(), "copy.db")
 	if err := copyRows(t.Context(), l, path, Options{}, drivers.End{}); err != nil {
 		t.Fatal(err)
@@ -300,7 +300,7 @@ func TestCopyReplacesLeftovers(t *testing.T) {
 	if err := open.Abort(); err != nil {
 		t.Error(err)
 	}
-	// NewCopy also replaces a -wal without a database, and a finished but unused copy.
+	// NewCopy also removes a -wal file that has no database. In the second round, it replaces a finished copy.
 	if err := os.WriteFile(path+"-wal", []byte("incomplete copy"), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -52,7 +52,8 @@ func create(o Options) error {
 // tmpInfix marks the temporary names that create uses.
 const tmpInfix = ".new-"
 
-// noLeftovers returns an error if a -wal or -journal exists without its database. SQLite would delete or even replay it.
+// noLeftovers returns an error if a -wal or -journal file exists without its database. With a new database beside it, SQLite would
+// delete that file, or even replay it.
 func noLeftovers(path string) error {
 	name, err := findJournalOrWAL(path)
 	if name != "" {
@@ -82,8 +83,8 @@ func initialise(c *conn, o Options) error {
 	return migrate(c)
 }
 
-// removeLeftovers deletes the temporary files of a create that crashed. The caller holds the database's lock, so any
-// concurrent create has already lost the race.
+// removeLeftovers deletes the temporary files that a crash during the creation of a log has left. This is safe even if another
+// process is creating the log: the caller has locked the database, so that process has already lost the race.
 func removeLeftovers(path string) {
 	names, err := filepath.Glob(globEscape(path+tmpInfix) + "*")
 	if err != nil {

@@ -10,12 +10,12 @@ import (
 )
 
 const (
-	// pack rewrites this many bytes or rows per transaction. An append waits for at most one such transaction.
+	// Log.pack rewrites this many bytes or rows per transaction. An append waits for at most one such transaction.
 	packBytes = 256 << 10
 	packRows  = 2048
 	// rowOverhead is the approximate size of a row without its meta and value.
 	rowOverhead = 24
-	// A rewrite of rows is rolled back unless it frees at least one page for every packGain pages that it writes.
+	// A rewrite of rows is committed only if it frees at least one page for every packGain pages that it writes.
 	packGain = 8
 )
 
@@ -69,7 +69,7 @@ func (l *Log) pack(ctx context.Context) error {
 	}
 }
 
-// run describes the rows at the positions from first to last.
+// run is a range of rows: its first and last position, the number of rows, and their size.
 type run struct{ first, last, rows, bytes int64 }
 
 // nextRun measures the next range of rows after a position. It stops at the scrub mark, because there are no holes above it.
@@ -91,12 +91,12 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 }
 
 // mayBeSparse reports whether rewriting the rows of r may free pages. It returns false if r has no holes, because such rows are already
-// packed. It also returns false for large rows, which share few pages.
+// packed. It also returns false for large rows, because they fill most of their pages alone.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }
 
-// packRun deletes and reinserts a range of rows. If that frees too few pages, it rolls back, which costs no disk writes.
+// packRun deletes and reinserts a range of rows. It rolls back if too few pages were freed. A rollback writes nothing to disk.
 func (l *Log) packRun(ctx context.Context, r run) error {
 	if err := l.lockWriter(ctx); err != nil {
 		return err

@@ -30,8 +30,8 @@
 //
 // S7. The scrub mark in Bounds is at or above every hole that a reader can see. A missing row above the mark is corruption.
 //
-// S8. Before a journal is created, the log's directory entry is durable. If the log replaced an older file, the removal of that file's
-// journal is durable too.
+// S8. Before a journal is created, the log's directory entry is durable. If the log has replaced an older file, the removal of the
+// old journal is also durable by then.
 //
 // S9. No read transaction stays open during a callback or a wait. So a save waits only briefly for readers.
 //

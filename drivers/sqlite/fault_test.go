@@ -132,7 +132,7 @@ func (g *ledger) compareRows(l *Log) error {
 	return err
 }
 
-// with returns a copy of the ledger that includes the operation in flight.
+// The method "with" returns a copy of the ledger that includes the operation in flight.
 func (g *ledger) with() *ledger {
 	c := g.clone()
 	if g.maybe != nil {
@@ -164,8 +164,8 @@ func (g *ledger) compareFiles(t *testing.T, path string) error {
 	return compareFiles(t, path, g, g.with())
 }
 
-// work appends, scrubs and defragments at random, and updates the ledger. It retries a few times, because faults are
-// temporary.
+// work is a random workload of appends, scrubs and defragmentations. It keeps the expected content in a ledger. After a failure it
+// retries ReadIndex a few times, because faults are temporary.
 type work struct {
 	t      *testing.T
 	log    *Log
@@ -200,7 +200,7 @@ func (w *work) step() {
 	}
 }
 
-// begin records the operation in flight. end records its outcome.
+// begin records the operation in flight. Call work.end when its outcome is known.
 func (w *work) begin(do func(*ledger)) { w.ledger.maybe = do }
 
 func (w *work) end(done bool) {
@@ -225,7 +225,7 @@ func (w *work) possible() []past {
 	return nil
 }
 
-// outcome counts a failure, and resolves an uncertain write with ReadIndex.
+// outcome handles an operation's error. It counts the failure, and calls ReadIndex to resolve a write whose outcome is unknown.
 func (w *work) outcome(err error) (doubt bool, bounds drivers.Bounds) {
 	w.t.Helper()
 	if err == nil {
@@ -330,7 +330,7 @@ func newWork(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, lazy
 	t.Helper()
 	l, err := Open(t.Context(), Options{
 		Path: filepath.Join(t.TempDir(), "log.db"), CheckpointBytes: 32 << 10, Lazy: lazy,
-		// With the small cache, pages spill into the WAL during a transaction, and are read and changed there.
+		// Odd seeds get a small cache, so that a transaction has to spill pages into the WAL, and then read and change them there.
 		WriterCache: []int64{4 << 20, 8 << 10}[seed%2],
 		Logger:      slog.New(slog.DiscardHandler),
 	})
@@ -391,7 +391,8 @@ func (w *work) checkImages() {
 	w.images = nil
 }
 
-// interloper is a hook that calls the function "look" before each disk operation except reads. The Disk is not locked then.
+// interloper is a hook that lets a test act between disk operations. It runs a callback before each operation except reads, while the
+// Disk is unlocked.
 type interloper struct {
 	*faultfs.Disk
 	look func(op faultfs.Op)

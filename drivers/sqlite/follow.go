@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Follow implements drivers.Log. An in-process signal wakes it, because no other process can append.
+// Follow implements drivers.Log. It needs no polling: all appends happen in this process, and each of them wakes Follow.
 func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
 	f := follower{log: l, fn: fn, position: after.Position}
 	if err := f.check(ctx, after); err != nil {
@@ -57,7 +57,7 @@ func (f *follower) check(ctx context.Context, after drivers.End) error {
 		case err != nil:
 			return err
 		case !ok && after.Position > 0:
-			// The row was scrubbed just now, or is exactly at the scrub mark. Its batch ID cannot be compared.
+			// The row is scrubbed, so its batch ID cannot be compared. It is exactly at the scrub mark, or the mark has just moved.
 			return drivers.ErrScrubbed
 		case !ok || r.closing.row[0] == nil:
 			return drivers.ErrDiverged
@@ -90,7 +90,7 @@ func (f *follower) readAll(ctx context.Context) error {
 	}
 }
 
-// deliver checks f.slice for missing positions, and then delivers its batches. upTo is the bound that the slice was read with.
+// deliver checks f.slice for missing positions, and then delivers its batches. upTo is the upper bound of the slice's query.
 func (f *follower) deliver(ctx context.Context, upTo int64) error {
 	last := f.position
 	for i := range f.slice.entries {

@@ -11,7 +11,7 @@ type inserter struct {
 	conn  *conn
 	stmts [len(insertRows)]*stmt
 
-	// pending holds at most insertRows[0] buffered rows, and bytes is their size. An error empties the buffer.
+	// pending holds at most insertRows[0] buffered rows, and the field "bytes" is their total size. An error empties the buffer.
 	pending []Row
 	bytes   int
 }
@@ -21,12 +21,11 @@ var insertRows = [...]int{16, 4, 1}
 
 const (
 	rowColumns = 5
-	// insertBytes limits the total size of the parameters of one prepared statement, because the statement keeps that much memory. A
-	// larger row gets a temporary statement.
+	// insertBytes limits the bytes that one prepared statement inserts, because the statement keeps the memory of its parameters. A
+	// row above this limit gets a temporary statement.
 	insertBytes = 256 << 10
 )
 
-// insertSQL is the statement for n rows.
 func insertSQL(n int) string {
 	return "INSERT INTO log (position, kind, batch, meta, value) VALUES (?, ?, ?, ?, ?)" + strings.Repeat(", (?, ?, ?, ?, ?)", n-1)
 }
@@ -61,7 +60,6 @@ func (in *inserter) put(r Row) error {
 	return nil
 }
 
-// flush inserts the pending rows.
 func (in *inserter) flush() error {
 	defer func() {
 		clear(in.pending)

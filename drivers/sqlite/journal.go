@@ -12,7 +12,7 @@ import (
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
 // of the pages that a save overwrites. After an interrupted save, SQLite restores them when it opens the database.
 //
-// Each call of add can append a segment: a header of one sector, and then the pages. SQLite stops reading at a header of
+// Each call of journal.add can append a segment: a header of one sector, and then the pages. SQLite stops reading at a header of
 // zeros. So the header is written only after its pages are durable.
 type journal struct {
 	disk     disk
@@ -42,7 +42,7 @@ const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
 	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part
-	// changes later, Linux counts the whole unit as written. With units of 1 MiB, it counted 0.5 kB more for each put of 1 KiB.
+	// changes later, Linux counts the whole unit as written. With writes of 1 MiB, Linux counted 0.5 kB more for each put of 1 KiB.
 	ioBytes = 64 << 10
 )
 
@@ -56,8 +56,8 @@ func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	return nil
 }
 
-// add durably copies the current content of the pages into the journal, unless they are already there. After it succeeds, the caller
-// may overwrite these pages in the database.
+// add copies the pages from the database into the journal, and syncs it. It skips pages that the journal already has. After it
+// succeeds, the caller may overwrite these pages in the database.
 func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 	var missing []uint32
 	for _, p := range pages {
@@ -95,7 +95,8 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	record := j.pageSize + 8
 	end := j.end + journalSector + int64(len(pages))*record
-	// Extend the file first, so that it never ends with user data. SQLite could mistake such data for the name of a super-journal.
+	// Extend the file first, so that it never ends with user data. SQLite looks at the end of a journal for the name of a
+	// super-journal (used for commits across databases). It could mistake user data for such a name.
 	if err := j.file.Truncate(end); err != nil {
 		return err
 	}
@@ -122,7 +123,8 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	if err := j.file.Sync(); err != nil {
 		return err
 	}
-	// Move j.end past the segment now, so that a retry cannot overwrite it. Even a failed write of its header may reach the disk.
+	// Move j.end past the segment now, so that a retry cannot overwrite the segment. It may become valid even if the write of its
+	// header fails, because a failed write can still reach the disk.
 	j.headers = append(j.headers, segment{at: j.end, pages: uint32(len(pages))})
 	j.end, j.stamp, j.stampUsed = wholeSectors(end), j.stamp+1, false
 	for _, p := range pages {

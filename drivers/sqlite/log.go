@@ -28,7 +28,7 @@ var (
 type Log struct {
 	opts   Options
 	logger *slog.Logger
-	file   *os.File // holds the lock; closed after all connections: see lockFile
+	file   *os.File // holds the flock (see lockFile); must be closed after all connections
 
 	// memvfs names the VFS that keeps the WAL in memory. memvfs and wal are unset for a ReadOnly log.
 	memvfs string
@@ -39,18 +39,18 @@ type Log struct {
 	writer *writer
 	saver  *saver
 
-	// Each short read holds gate's read lock. A save briefly takes the write lock, to wait for readers of older snapshots. Acquire
-	// gate after token, and after taking a connection from readers.
+	// gate lets a save wait for readers of older snapshots. Each short read holds the read lock, and a save briefly takes the write
+	// lock. Lock the gate last: after Log.token, or after taking a connection from Log.readers.
 	gate    sync.RWMutex
 	readers chan *reader
 
-	// checking is a semaphore, held by a page check (checkPages) or by a save. Acquire it after the token. A send on interruptCheck
-	// cancels the running page check.
+	// checking is a semaphore that keeps a page check (checkPages) and a save from running together. Acquire it after Log.token. A
+	// send on interruptCheck cancels the running page check.
 	checking       chan struct{}
 	interruptCheck chan struct{}
 	freed          chan struct{} // signals new free pages; capacity 1
-	// For a ReadOnly log, immutable is set if there is no -wal file. leftover is set if SQLite creates a -shm file for the -wal. Close
-	// must then remove the -shm file.
+	// These fields apply to a ReadOnly log. "immutable" means that there is no -wal file. "leftover" means that SQLite creates a -shm
+	// file to read the -wal, and Close must remove the -shm file.
 	immutable, leftover bool
 
 	// state is the committed state. Changing it requires holding Log.token.
@@ -111,8 +111,8 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	if err := l.open(); err != nil {
 		err = classify(err)
 		if l.mustStayOpen(err) {
-			// Keep the lock and the connection of recoverFiles until the process exits. Closing the connection would copy an
-			// older Keelson's -wal into the database, and delete the -wal.
+			// Leave the file locked, and the connection from recoverFiles open, until the process exits. Closing the connection would
+			// copy an older Keelson's -wal into the database, and delete the -wal.
 			return nil, fmt.Errorf("open the log %s: %w", opts.Path, err)
 		}
 		return nil, errors.Join(fmt.Errorf("open the log %s: %w", opts.Path, err), l.closeAll())
@@ -164,7 +164,7 @@ func (l *Log) open() error {
 	if err := migrate(c); err != nil {
 		return err
 	}
-	// SQLite truncates a larger WAL to this size when it resets the WAL.
+	// Limit the memory that the WAL keeps. When SQLite resets the WAL, it truncates the WAL to at most this size.
 	if err := c.runAll(fmt.Sprintf("PRAGMA journal_size_limit=%d", 2*l.opts.CheckpointBytes)); err != nil {
 		return err
 	}
@@ -237,7 +237,6 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	return l.state.Load().bounds(), nil
 }
 
-// usable returns an error if the log is closed or ctx has ended.
 func (l *Log) usable(ctx context.Context) error {
 	select {
 	case <-l.closed:

@@ -14,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// markOf derives a Mark from a batch's ID.
 func markOf(b *drivers.Batch) (m Mark) {
 	copy(m[:], "mark of ")
 	copy(m[8:], b.ID[:])
@@ -53,7 +52,7 @@ func sizedBatches() (batches []Marked) {
 	return batches
 }
 
-func TestAppendAllIsAppendOfEach(t *testing.T) {
+func TestAppendAllEqualsSeparateAppends(t *testing.T) {
 	batches := sizedBatches()
 	one, all := openLog(t, Options{}), openLog(t, Options{})
 	want := ledger{}
@@ -150,7 +149,7 @@ func TestAppendAllInDoubt(t *testing.T) {
 	}
 }
 
-func TestMarksStay(t *testing.T) {
+func TestMarksSurviveDefragmentAndReopen(t *testing.T) {
 	l := openLog(t, Options{})
 	want := ledger{}
 	for i := range 500 {
@@ -247,7 +246,7 @@ func TestSchema1(t *testing.T) {
 		t.Errorf("for inspection: %v", err)
 	}
 	if n := version(t, path); n != 1 {
-		t.Errorf("an inspection has made schema %d of it", n)
+		t.Errorf("after an inspection the log has schema %d, want 1", n)
 	}
 	l, err := Open(t.Context(), Options{Path: path})
 	if err != nil {

@@ -16,9 +16,9 @@ type Options struct {
 	// Path is the database file, which is created if needed. Its directory must exist. Saves also create Path + "-journal".
 	Path string
 
-	// Lazy makes appends and scrubs visible at once, but durable only with the next save. A crash loses the unsaved changes. The
-	// caller must keep its own durable copy of the entries after the end that Log.Saved returns. By default, each append and scrub
-	// saves before it returns.
+	// Lazy makes appends and scrubs visible at once, but durable only with the next save. A crash loses the unsaved changes.
+	// Log.Saved tells how far the log is durable. The caller must keep its own durable copy of all later entries. By default, each
+	// append and scrub saves before it returns.
 	Lazy bool
 
 	// ReadOnly opens a stopped server's log for inspection. Nothing is created or migrated, and writes return ErrReadOnly.
@@ -45,7 +45,7 @@ type Options struct {
 	PageSize int
 
 	// FreePages is the percentage of the file that may be free before Run releases pages. Appends reuse free pages, so
-	// releasing all of them would only make the file shrink and grow. Defragment releases all. -1 means never.
+	// releasing all of them would only make the file shrink and grow. Defragment releases all free pages. With -1, Run releases none.
 	// Default: 25 percent, but at least 16 MiB.
 	FreePages int
 	// minFree is the number of free bytes that Run never releases.

@@ -55,12 +55,13 @@ func newReader(o connOptions) (*reader, error) {
 }
 
 const (
-	// A long read is split into slices of this many rows or bytes, because a save may have to wait for the current slice's snapshot.
+	// A long read is split into slices of this many rows or bytes. A save then waits only for one slice, not for the whole read.
 	sliceRows  = 2048
 	sliceBytes = 1 << 20
 )
 
-// read runs fn with a read connection, under l.gate's read lock. fn must be short, and must not run the caller's callbacks.
+// read runs fn with a read connection, under l.gate's read lock. fn must be short, and must not run callbacks from outside this
+// package.
 func (l *Log) read(ctx context.Context, fn func(*reader) error) error {
 	if err := l.usable(ctx); err != nil {
 		return err

@@ -83,7 +83,7 @@ func (l *Log) checkpointWAL(c *conn) error {
 	if err := l.readState(c); err != nil {
 		return err
 	}
-	l.state.Store(nil) // undo readState, because a state would mark the log as open
+	l.state.Store(nil) // undo readState: closeAll takes a non-nil state to mean that Open has succeeded
 	row, err := c.get("PRAGMA wal_checkpoint(TRUNCATE)", 3)
 	if err == nil && asInt(row[0]) != 0 {
 		err = errors.New("the write-ahead log could not be copied into the database: something else reads the file")

@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except run
-// and report.
+// saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except
+// saver.run and saver.report.
 type saver struct {
 	log      *Log
 	pageSize int64
@@ -39,13 +39,14 @@ type saver struct {
 }
 
 const (
-	// These limits for the WAL's size are multiples of CheckpointBytes. At hardLimit, Append runs the save and does not leave it to
-	// Run. At stopLimit, appends fail unless a save succeeds. Check can delay saves until the WAL reaches stopLimit.
+	// These limits for the WAL's size are multiples of CheckpointBytes. At hardLimit, an append saves the log itself instead of
+	// leaving that to Run. At stopLimit, an append must save first, and fails if the save fails. During a Check, saves are delayed
+	// until stopLimit.
 	hardLimit = 4
 	stopLimit = 16
-	// After a failed save, an append saves again when the WAL has grown by CheckpointBytes divided by retryDivisor.
+	// retryDivisor spaces out retries. After a failed save, the WAL must grow by CheckpointBytes/retryDivisor before an append retries.
 	retryDivisor = 4
-	// A save syncs after writesPerSync writes to keep the disk's queue short. A sync of the Raft log waits in the same queue.
+	// A save syncs after every writesPerSync writes, to keep the disk's queue short. A long queue would delay the Raft log's syncs.
 	writesPerSync = 512
 
 	walHeader   = 32
@@ -79,7 +80,7 @@ func (l *Log) OnSave(fn func(took time.Duration)) { l.saving.Store(&fn) }
 // Save makes all earlier commits durable. If Check is checking the pages, Save interrupts it, and Check returns an error.
 func (l *Log) Save(ctx context.Context) error { return l.save(ctx, never) }
 
-// HoldWhile pauses the saves of a Lazy log while held returns true, so that another program can copy the files. Changes
+// HoldWhile pauses the saves of a Lazy log while the callback returns true, so that another program can copy the files. Changes
 // accumulate in memory, up to 16 times CheckpointBytes. Save, Defragment and Close still write.
 func (l *Log) HoldWhile(held func() bool) { l.hold.Store(&held) }
 
@@ -122,7 +123,7 @@ func (l *Log) Saved() (drivers.End, Mark) {
 // save makes all commits durable. SAVE.md explains the steps, and why they are safe.
 func (s *saver) save() error { return s.saveUnless(never) }
 
-// saveUnless is like save, but stops without an error as soon as held returns true.
+// saveUnless is like save, but stops without an error as soon as the callback returns true.
 func (s *saver) saveUnless(held func() bool) error {
 	if held() {
 		return nil
@@ -154,7 +155,7 @@ func (s *saver) saveUnless(held func() bool) error {
 
 // write writes the unsaved pages to the file, and returns the database's new page count.
 func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
-	// Never create the journal next to a different file, such as a backup that was restored while this server runs.
+	// Fail if the database file was replaced, for example by a restored backup. Our journal must never lie beside another file.
 	if err := samePath(s.log.file, s.log.opts.Path); err != nil {
 		return 0, err
 	}
@@ -194,7 +195,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 		return 0, err
 	}
 	if held() {
-		return 0, errHeld // keep the journal: the other program's copy may have some new pages, and needs it to undo them
+		return 0, errHeld // keep the journal: another program may have copied new pages, and its copy needs the journal to undo them
 	}
 	if err := s.journal.remove(); err != nil {
 		return 0, fmt.Errorf("end the journal: %w", err)
@@ -260,7 +261,7 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	return s.journal.begin(stamp, origin, unneeded)
 }
 
-// freeLeaves returns the changed pages that are leaves of the free list on disk. They need no journaling.
+// freeLeaves returns the changed pages that are still free on disk (leaves of the free list). Their old content needs no journaling.
 //
 // The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the first trunk, which changes that trunk.
 // So the loop stops at the first unchanged trunk. The parameter "packed" is the file's page count after vacuuming. Vacuuming skips
@@ -368,7 +369,7 @@ func signal(c chan<- struct{}) {
 func (s *saver) ensureRoom() error {
 	size, limit := s.size.Load(), stopLimit*s.log.opts.CheckpointBytes
 	if !s.log.opts.Lazy {
-		limit = 1 // without Lazy, an unsaved change was never acknowledged; save it before the next write
+		limit = 1 // without Lazy, save any leftover change before the next write; no such change was acknowledged
 	}
 	if size < limit {
 		return nil
@@ -382,7 +383,7 @@ func (s *saver) ensureRoom() error {
 	return nil
 }
 
-// run saves when the unsaved changes reach CheckpointBytes, or when the oldest one has waited for SaveEvery. It ends with ctx.
+// run saves when the unsaved changes reach CheckpointBytes, or when the oldest one has waited for SaveEvery. It stops when ctx ends.
 func (s *saver) run(ctx context.Context) error {
 	l := s.log
 	var timer <-chan time.Time

@@ -11,8 +11,8 @@ const applicationID = 0x4b65656c
 
 // migrations[n] upgrades user_version n to n+1. There are no downgrades, and a released migration must not change.
 //
-// The table log has one row per entry. The position is the rowid, so there is no separate index. value is the last column, so
-// a scan without values skips its overflow pages. Only a batch's last row sets the column batch:
+// The table "log" has one row per entry. The position is the rowid, so there is no separate index. The column "value" comes last, so
+// a scan without values skips its overflow pages. Only a batch's last row sets the column "batch":
 //
 //	ID (16 bytes) | Unix milliseconds (8, big-endian) | server (8, big-endian) | optional Mark (24, since schema 2)
 //
@@ -34,7 +34,7 @@ CREATE TABLE head (
 	changes INTEGER NOT NULL
 ) STRICT;
 INSERT INTO head (id, scrubbed, changes) VALUES (1, 0, 0)`,
-	// Schema 2 changes no table. It allows a Mark in the column batch, which an older Keelson would report as corruption.
+	// Schema 2 changes no table. It allows a Mark in the column "batch". An older Keelson would report a Mark as corruption.
 	``,
 }
 

@@ -50,7 +50,7 @@ func appendBatches(t *testing.T, l *Log, n, rows, size int) drivers.End {
 	return end
 }
 
-// scrubExcept scrubs all positions below the end, except for multiples of keep.
+// scrubExcept scrubs all positions below the end, except for multiples of the parameter "keep".
 func scrubExcept(t *testing.T, l *Log, end drivers.End, keep int64) {
 	t.Helper()
 	var positions []int64

@@ -35,8 +35,8 @@ func (s *saver) writeTrailer(pages uint32) error {
 	return writeAt(s.file, binary.BigEndian.AppendUint32([]byte(trailerMagic), s.journal.stamp), int64(pages)*s.pageSize)
 }
 
-// stampEnd writes the trailer before any page is saved. If the file grows, it writes a trailer at the old end too, because tar reads
-// only up to the file's initial size.
+// stampEnd writes the trailer before any page is saved. If the file grows, it writes a trailer at the old end too. A program such as
+// tar stops reading there, because it takes the file's size before it copies.
 func (s *saver) stampEnd(pages uint32) error {
 	if err := s.writeTrailer(s.length); err != nil || pages <= s.length {
 		return err
@@ -77,14 +77,14 @@ func (s *saver) shrink(pages uint32) error {
 		return err
 	}
 	if err := s.file.Sync(); err != nil {
-		return err // a crash may undo the truncation, so keep s.length: the next save writes its trailer there
+		return err // a crash may undo the truncation, so keep s.length: the next save must write a trailer at the old end
 	}
 	s.length = pages
 	return nil
 }
 
-// checkStamps refuses a database that mixes pages of several saves, unless its journal undoes exactly those saves. It accepts
-// every state that a crash can leave.
+// checkStamps refuses a database that mixes pages of several saves. It allows a mixture if the journal undoes exactly those saves. So
+// it accepts every state that a crash can leave.
 func checkStamps(db *os.File) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {
@@ -138,7 +138,7 @@ func readUndo(path string) (u undo, _ error) {
 	}
 	defer f.Close()
 	for at := int64(0); ; u.saves++ {
-		// The journal's first record is page 1, after a page number of 4 bytes.
+		// The journal's first record follows its header. It has a page number (4 bytes) and then page 1, which holds the old stamp.
 		const page = journalSector + 4
 		var b [page + 100]byte
 		if _, err := f.ReadAt(b[:], at); err != nil && !errors.Is(err, io.EOF) {

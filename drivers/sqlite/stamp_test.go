@@ -85,7 +85,7 @@ func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ erro
 	return false, errors.Join(l.Close(), compareFiles(t, c.to, states...))
 }
 
-func TestHeldCopiesOpen(t *testing.T) {
+func TestFileCopyIsValidWhileSavesArePaused(t *testing.T) {
 	for seed := range uint64(60) {
 		if _, err := copyDuringSaves(t, seed, true); err != nil {
 			t.Errorf("seed %d: %v", seed, err)

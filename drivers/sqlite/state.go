@@ -14,7 +14,6 @@ type state struct {
 	scrubbed int64
 }
 
-// markedEnd is an end, and the Mark of its batch.
 type markedEnd struct {
 	drivers.End
 	mark Mark
@@ -39,7 +38,6 @@ func (l *Log) readState(c *conn) error {
 	return nil
 }
 
-// readEnd reads the last row by the primary key.
 func readEnd(c *conn) (markedEnd, error) {
 	row, err := c.get("SELECT position, batch FROM log ORDER BY position DESC LIMIT 1", 2)
 	if errors.Is(err, io.EOF) {

@@ -18,7 +18,7 @@ import (
 type swapFixture struct {
 	dir, path, copyPath string
 	old, new            *ledger
-	// "journal" is from the old log's last save. "closed" is the content of the old file, and "copied" is that of the new file.
+	// These are the contents of three files: the journal of the old log's last save, the old log, and the new log.
 	journal, closed, copied []byte
 }
 
@@ -68,7 +68,7 @@ func newSwapFixture(t *testing.T) *swapFixture {
 	return f
 }
 
-// which returns "old" or "new", depending on which log is at path.
+// The method "which" returns "old" or "new", depending on which log is at path.
 func (f *swapFixture) which(t *testing.T, path string) (string, error) {
 	t.Helper()
 	l, err := Open(t.Context(), Options{Path: path, Logger: slog.New(slog.DiscardHandler)})
@@ -175,7 +175,7 @@ func TestSwapRefuses(t *testing.T) {
 	}
 }
 
-// dirOp is a change of a directory that a loss of power may undo until the directory is synced.
+// dirOp is a change to a directory. Until the directory is synced, a power loss may undo the change.
 type dirOp string
 
 const (
@@ -275,7 +275,7 @@ func (f *swapFixture) image(t *testing.T, state map[dirOp]bool) string {
 }
 
 // Open fails if it cannot sync the directory, because the log's directory entry may not be durable.
-func TestOpenSyncsTheName(t *testing.T) {
+func TestOpenFailsWithoutDirectorySync(t *testing.T) {
 	path := writtenFile(t)
 	dir := filepath.Dir(path)
 	for name, mode := range map[string]os.FileMode{filepath.Dir(dir): 0o755, path: 0o666, dir: 0o733} {

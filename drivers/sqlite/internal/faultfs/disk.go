@@ -12,15 +12,15 @@ import (
 // sector is the number of bytes that a disk writes atomically.
 const sector = 512
 
-// Disk is a Hook that simulates power loss for the files in one directory. Synced data survives. Each unsynced sector survives at
-// random. A failed sync acts as on Linux: the unwritten sectors count as clean, so later syncs skip them. Creating or removing a file
-// is durable only after the directory is synced.
+// Disk is a Hook that simulates power loss for the files in one directory. Synced data survives. Each unsynced sector is kept or lost
+// at random. A failed sync acts as on Linux: the unwritten sectors count as clean, so later syncs skip them. Creating or removing a
+// file is durable only after the directory is synced.
 type Disk struct {
 	// Fail, if set, decides whether each operation fails. It runs with the disk locked.
 	Fail func(op Op) Verdict
 
 	mu sync.Mutex
-	// "names" holds the files that exist now, by path. "lasting" holds the files whose directory entries are durable.
+	// These maps hold files by path: first the files that exist now, then the files whose directory entries are durable.
 	names, lasting map[string]*file
 }
 
@@ -134,7 +134,8 @@ func (d *Disk) Synced(path string) {
 	}
 }
 
-// mix returns the durable content, overlaid with the dirty sectors for which keep returns true. now is the file's current content.
+// mix returns the durable content, with the dirty sectors that the callback selects. It takes these sectors from the parameter "now",
+// which is the file's current content.
 func (f *file) mix(now []byte, keep func(pending bool) bool) []byte {
 	out := append([]byte(nil), f.durable...)
 	for s, pending := range f.dirty {

@@ -20,14 +20,14 @@ struct memwal {
 	char *path; // the database's path, set at the first open
 	int exists; // SQLite has created the WAL file
 	int settling;
-	long long settled; // increases with each save, while readers are blocked
+	long long settled; // increases with each WAL.Settle; readers are blocked at that time
 	int fd; // the database's descriptor, or -1
 	sqlite3_int64 size;
 	char *chunks[CHUNKS];
 };
 
 static memwal *all;
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; // guards the list "all", and each WAL's next and path
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; // guards the list above, and the fields "next" and "path" of each WAL
 
 memwal *memwal_new(long long id) {
 	memwal *w = calloc(1, sizeof *w);
@@ -142,8 +142,8 @@ typedef struct {
 #define DB(f) ((sqlite3_file *)((db_file *)(f) + 1))
 #define CALL(f, method, ...) (DB(f)->pMethods->method(DB(f), ##__VA_ARGS__))
 
-// db_write refuses SQLite's writes, because the journal would lack the old content. During WAL.Settle, SQLite only repeats
-// the writes of the save, so db_write drops them and reports success.
+// db_write refuses SQLite's writes, because they would overwrite pages that are not in the journal. During WAL.Settle, SQLite only
+// repeats the writes of the save, so db_write drops them and reports success.
 static int db_write(sqlite3_file *f, const void *p, int n, sqlite3_int64 at) {
 	return ((db_file *)f)->wal->settling ? SQLITE_OK : SQLITE_IOERR_WRITE;
 }
@@ -152,7 +152,7 @@ static int db_truncate(sqlite3_file *f, sqlite3_int64 size) {
 }
 static int db_sync(sqlite3_file *f, int flags) { return ((db_file *)f)->wal->settling ? SQLITE_OK : SQLITE_IOERR_FSYNC; }
 
-// db_read reads through the read-ahead buffers, and drops them after each WAL.Settle, because the save may have changed their pages.
+// db_read reads through the read-ahead buffers. It drops them after each WAL.Settle, because the save may have changed the file.
 // Until WAL.Settle runs, stale buffers do no harm: SQLite reads the changed pages from the WAL.
 static int db_read(sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
 	db_file *d = (db_file *)f;
@@ -181,7 +181,7 @@ static const sqlite3_io_methods db_methods = {
 
 #define PARENT(vfs) ((sqlite3_vfs *)(vfs)->pAppData)
 
-// find_by_path returns the WAL of the database whose path plus suffix equals name.
+// find_by_path strips the suffix from a file name, and returns the WAL of the database at the remaining path, or NULL.
 static memwal *find_by_path(const char *name, const char *suffix) {
 	size_t n = name ? strlen(name) : 0, s = strlen(suffix);
 	if (n <= s || strcmp(name + n - s, suffix)) return NULL;

@@ -1,5 +1,5 @@
-// Read-ahead for one connection. Pages are small, so a system call costs more than copying a page. The kernel's read-ahead
-// does not help vacuuming, which walks backwards through two parts of the file.
+// Read-ahead for one connection. Pages are small, so a system call costs more than copying a page. The kernel's own read-ahead is not
+// enough, because vacuuming walks backwards through two parts of the file.
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
@@ -23,7 +23,7 @@ typedef struct {
 typedef struct {
 	window windows[WINDOWS];
 	int oldest;
-	int fd; // a descriptor of the same file, or -1
+	int fd; // the database's descriptor for prefetch hints, or -1
 } reader;
 
 static window *reader_find(reader *r, sqlite3_int64 number) {
@@ -40,7 +40,8 @@ static void reader_forget(reader *r) {
 	}
 }
 
-// reader_enter replaces the oldest window. After reads in three adjacent windows, it asks the kernel to prefetch around them.
+// reader_enter reuses the oldest window for another part of the file. After reads in three adjacent windows, it asks the kernel to
+// prefetch around them.
 static window *reader_enter(reader *r, sqlite3_int64 number) {
 #ifdef POSIX_FADV_WILLNEED
 	for (int step = -1; step <= 1 && number % STRIDE == 0 && number >= 2 * STRIDE; step += 2)

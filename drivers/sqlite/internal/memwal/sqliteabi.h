@@ -1,5 +1,5 @@
 // The declarations from sqlite3.h that a VFS needs, unchanged since 3.7.6. go-sqlite3 provides the library. The functions are
-// weak symbols, so that a package also links without it.
+// weak symbols, so that a package also links without go-sqlite3.
 #ifndef KEELSON_SQLITE_ABI_H
 #define KEELSON_SQLITE_ABI_H
 
