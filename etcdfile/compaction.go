@@ -2,9 +2,9 @@ package etcdfile
 
 // compaction computes which rows survive a compaction in etcd 3.5.16 and later. It holds every key in memory.
 //
-// Of the rows up to the compact revision, etcd keeps each key's last row, unless that row is a tombstone below the compact revision.
-// It keeps a tombstone exactly at the compact revision, and drops the key's later rows in that revision. It drops a tombstone of an
-// already deleted key, because etcd's index ignores that row.
+// Up to the compact revision, etcd keeps only the last row of each key. Tombstones are special. A tombstone below the compact
+// revision is dropped. A tombstone exactly at the compact revision is kept, instead of the key's later rows in that revision. A
+// tombstone of an already deleted key is dropped, because etcd's index ignores it.
 type compaction struct {
 	at   int64
 	keys map[string]candidate
@@ -20,7 +20,7 @@ func newCompaction(at int64) *compaction {
 	return &compaction{at, map[string]candidate{}}
 }
 
-// add records the next row. Rows must be in ascending order. add does not retain key.
+// add records the next row. Rows must be in ascending order. The caller may reuse the key's bytes.
 func (c *compaction) add(row Row, key []byte) {
 	if row.Main > c.at {
 		return

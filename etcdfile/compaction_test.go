@@ -58,8 +58,8 @@ func schedule(t *testing.T, path string, at int64) {
 	})
 }
 
-// TestCompactionOfRemains compacts a key whose early rows an earlier compaction removed. Only a tombstone or later versions remain.
-func TestCompactionOfRemains(t *testing.T) {
+// An earlier compaction has removed the key's first rows, so only a tombstone or later versions remain. The test compacts again.
+func TestCompactionOfAlreadyCompactedKey(t *testing.T) {
 	alone := del(t, 5, 0, "a")
 	again := del(t, 6, 0, "a")
 	other := put(t, 9, 0, "b", nil)
@@ -74,7 +74,7 @@ func TestCompactionOfRemains(t *testing.T) {
 	compacted(t, []Row{alone, put5, other}, 6, []Row{put5, other})
 }
 
-// No row is omitted if the scheduled compaction is at or below the finished one.
+// A scheduled compaction that has already finished removes no further rows.
 func TestFinishedCompaction(t *testing.T) {
 	rows := []Row{put(t, 2, 0, "a", nil), put(t, 3, 0, "a", nil), put(t, 4, 0, "a", nil)}
 	for _, scheduled := range []int64{3, 4} {
@@ -93,7 +93,7 @@ func TestFinishedCompaction(t *testing.T) {
 }
 
 // To raise the revision, etcdutl writes an empty row (a marker) and schedules a compaction there. Only the last marker survives.
-func TestBumped(t *testing.T) {
+func TestBumpedRevisionKeepsLastMarker(t *testing.T) {
 	rows := []Row{
 		put(t, 2, 0, "a", nil), del(t, 3, 0, "a"), put(t, 4, 0, "b", nil), marker(1000),
 		put(t, 1001, 0, "b", nil), put(t, 1002, 0, "c", nil), del(t, 1003, 0, "c"), marker(5000),

@@ -91,14 +91,14 @@ func TestTruncated(t *testing.T) {
 		c, err := contentOf(t, b[:n])
 		switch {
 		case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrHash):
-			t.Errorf("%d bytes: %v", n, err)
+			t.Errorf("truncated to %d bytes: got %v, want ErrDamaged or ErrHash", n, err)
 		case err == nil && (n%sector != 0 || n < last || !c.equal(whole)):
 			t.Errorf("%d of %d bytes were accepted as a database", n, len(b))
 		}
 	}
 }
 
-// used returns the size of a database without its reserved space.
+// used returns the size of a database, without the space that bbolt has reserved after the last page.
 func used(tb testing.TB, database []byte) int {
 	tb.Helper()
 	im, err := openImage(bytes.NewReader(database), int64(len(database)))
@@ -230,7 +230,7 @@ func TestCycle(t *testing.T) {
 }
 
 // Open refuses content that etcd would not write, even if the checksums are valid.
-func TestForged(t *testing.T) {
+func TestOpenRefusesInvalidContent(t *testing.T) {
 	row := put(t, 5, 0, "a", nil)
 	in := func(bucket string, key, value []byte) func(*bbolt.Tx) error {
 		return func(tx *bbolt.Tx) error { return tx.Bucket([]byte(bucket)).Put(key, value) }
@@ -318,8 +318,8 @@ func blank(pages uint64) []byte {
 	return b
 }
 
-// leafWith makes the third page a leaf with overflow pages. The leaf has one element, whose sizes in bytes are key and value. If
-// key is 0, the leaf is empty.
+// leafWith makes the third page a leaf with overflow pages. The leaf has one element with the given key size and value size. If the
+// key size is 0, the leaf is empty.
 func leafWith(b []byte, overflow, key, value uint32) {
 	p := b[2*pageSize:]
 	binary.LittleEndian.PutUint64(p, 2)
@@ -362,7 +362,8 @@ func TestOverflow(t *testing.T) {
 	}
 }
 
-// The memory limit covers all tree levels together. A page within the limit is read, with or without bbolt's spare overflow page.
+// The memory limit covers all tree levels together. A page within the limit is read, even if it has an unused overflow page, as old
+// versions of bbolt write.
 func TestReadLimit(t *testing.T) {
 	im := func(b []byte, pages uint64) *image { return &image{bytes.NewReader(b), pageSize, 2, pages} }
 	for _, spare := range []uint32{0, 1} {

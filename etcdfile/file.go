@@ -25,16 +25,16 @@ type File struct {
 	buckets []bucket
 	meta    Meta
 
-	// compacting is the revision of an unfinished compaction, or 0 if there is none. The map kept has the rows that survive it.
+	// compacting is the revision of an unfinished compaction, or 0 if there is none. The map below has the rows that survive it.
 	compacting int64
 	kept       map[Revision]struct{}
 }
 
 // Open opens and checks a snapshot or a database. It reads the file up to three times: for the hash, for the structure and the
-// rows, and for an unfinished compaction. That last pass holds all keys in memory. Open also holds the Meta, one bit per page, and
-// one page with its overflow per tree level. It refuses the file if those pages exceed 1 GiB.
+// rows, and for an unfinished compaction. That last pass holds all keys in memory. Open also keeps the Meta and one bit per page in
+// memory. For each tree level it buffers one page with its overflow pages. It refuses the file if these buffers exceed 1 GiB.
 //
-// A gzip file is first unpacked to a file in TMPDIR, which is gone after Close. For other packed formats Open returns ErrPacked.
+// A gzip file is first unpacked to a temporary file in TMPDIR. Close frees that file. For other packed formats Open returns ErrPacked.
 func Open(path string, opts Options) (*File, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -189,7 +189,7 @@ func (f *File) Rows() iter.Seq2[Row, error] {
 	}
 }
 
-// each visits every row with its key, including rows that an unfinished compaction would free.
+// The method "each" visits every row with its key, including rows that an unfinished compaction would free.
 func (f *File) each(visit func(row Row, key []byte) error) error {
 	for _, b := range f.buckets {
 		if b.name == keyBucket {

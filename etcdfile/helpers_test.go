@@ -115,7 +115,6 @@ func open(tb testing.TB, path string) *File {
 	return f
 }
 
-// all reads all rows and copies them.
 func all(f *File) (rows []Row, err error) {
 	for row, err := range f.Rows() {
 		if err != nil {
@@ -167,7 +166,6 @@ func read(tb testing.TB, path string) []byte {
 	return b
 }
 
-// file writes bytes into a new file.
 func file(tb testing.TB, b []byte) string {
 	tb.Helper()
 	path := filepath.Join(tb.TempDir(), "file")

@@ -5,9 +5,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// StorageVersion is the storage version to write if the reader's version is unknown. etcd 3.6 refuses a newer one. etcd 3.7 accepts
-// this one, and upgrades it once the whole cluster runs 3.7. Meta.ClusterVersion should be the same or empty, because etcd does not
-// start on the file of a newer cluster.
+// StorageVersion is the storage version to write if the reader's version is unknown. etcd 3.6 refuses any newer version. etcd 3.7
+// accepts 3.6.0, and upgrades it once the whole cluster runs 3.7. Meta.ClusterVersion should be the same or empty, because etcd does
+// not start on the file of a newer cluster.
 const StorageVersion = "3.6.0"
 
 // Meta is a file's content other than rows.
@@ -29,7 +29,7 @@ type Meta struct {
 	// ClusterVersion is the version that all members have; empty in a file of etcd 3.4. A downgrade in progress is not preserved.
 	ClusterVersion string
 
-	// Members are sorted by id. Removed has the ids that must not rejoin. A restore drops both.
+	// Members are sorted by id. Removed has the ids that must not rejoin. Restoring a snapshot drops both lists.
 	Members []Member
 	Removed []uint64
 	Leases  []Lease // sorted by id

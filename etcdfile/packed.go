@@ -34,7 +34,8 @@ var (
 	tarForm = form{257, "ustar", "a tar archive", "tar -xf FILE"}
 )
 
-// forms lists formats that contain snapshots or are mistaken for them. None begins with eight zero bytes, as a database does.
+// forms lists formats that contain snapshots or are mistaken for them. A database begins with eight zero bytes, and none of these
+// formats does.
 var forms = []form{
 	gzipForm, tarForm,
 	{0, "BZh", "a bzip2 file", "bzip2 -dc < FILE > snapshot.db"},
@@ -52,7 +53,7 @@ var forms = []form{
 	{0, "<", "XML or HTML", "it may be the message of a server that refused a download: look at it, and download again"},
 }
 
-// headSize is how many bytes formOf needs. It also covers the header in a database's first meta page.
+// headSize is how many bytes formOf needs. It is also enough for readHeader to check the first meta page.
 const headSize = 512
 
 // formOf returns the format of a file that begins with head, or nil if the file may be a database.
@@ -73,8 +74,8 @@ func (f *form) adviceFor(path string) string {
 	return strings.ReplaceAll(f.advice, "FILE", path)
 }
 
-// unpacked returns file itself or, for a gzip file, a temporary file with the unpacked database. The temporary file is unlinked, so
-// it disappears when closed. Memory use is bounded. After an error, file stays open.
+// unpacked returns a plain database file unchanged. It unpacks a gzip file into a temporary file, with bounded memory. The temporary
+// file is unlinked, so it disappears when closed. After an error, the original file stays open.
 func unpacked(file *os.File) (*os.File, error) {
 	head, err := io.ReadAll(io.NewSectionReader(file, 0, headSize))
 	if err != nil {
@@ -124,7 +125,7 @@ func gunzip(file *os.File) (io.Reader, error) {
 	return from, nil
 }
 
-// unpack copies the unpacked content to out. It fails if there are more than limit bytes.
+// unpack copies the unpacked content to out. It fails if the content exceeds the limit in bytes.
 func unpack(out io.Writer, from io.Reader, limit int64) error {
 	n, err := io.Copy(out, io.LimitReader(from, limit+1))
 	disk := (*fs.PathError)(nil)
@@ -141,7 +142,6 @@ func unpack(out io.Writer, from io.Reader, limit int64) error {
 	return nil
 }
 
-// gzipError turns an error of the gzip reader into ErrDamaged.
 func gzipError(err error) error {
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		return damaged("it is a gzip file that was cut off: take another copy")

@@ -127,7 +127,7 @@ func TestOpenPacked(t *testing.T) {
 func TestUnpackLimit(t *testing.T) {
 	for size, want := range map[int]error{1000: nil, 1001: ErrPacked} {
 		if err := unpack(io.Discard, bytes.NewReader(make([]byte, size)), 1000); !errors.Is(err, want) {
-			t.Errorf("%d bytes: %v", size, err)
+			t.Errorf("unpack of %d bytes with a limit of 1000 returned %v", size, err)
 		}
 	}
 }

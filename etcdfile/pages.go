@@ -38,7 +38,7 @@ func (p page) overflow() uint64 { return uint64(binary.LittleEndian.Uint32(p[12:
 type element struct {
 	key, value []byte
 	bucket     bool   // leaf: the value is a bucket
-	child      uint64 // branch: the child page, whose keys start at key
+	child      uint64 // branch: the child page, whose keys are at or above this element's key
 	end        uint64 // offset in the page at which the element's bytes end
 }
 
@@ -51,7 +51,7 @@ func (p page) ends(header []byte) uint64 {
 	return n
 }
 
-// element returns element i of a checked page. It fails unless the key begins at the given offset, because bbolt leaves no gaps.
+// element returns element i of a checked page. The key must begin at the given offset, because bbolt leaves no gaps between elements.
 func (p page) element(i int, from uint64) (e element, err error) {
 	at := pageHeader + i*elementHeader
 	var pos, key, value uint64
@@ -76,7 +76,7 @@ func (p page) element(i int, from uint64) (e element, err error) {
 // first returns the offset of the first element's key, which follows the element headers.
 func (p page) first() uint64 { return uint64(pageHeader + p.count()*elementHeader) }
 
-// check returns an error unless p is a leaf or a branch whose element headers fit into size bytes.
+// check verifies that p is a leaf or a branch, and that its element headers fit into the given size.
 func (p page) check(size int64) error {
 	if f := p.flags(); f != leafFlag && f != branchFlag {
 		return damaged("page %d is of kind %x", p.id(), f)

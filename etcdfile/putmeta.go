@@ -85,7 +85,7 @@ func (w *Writer) putAuth(m *Meta) error {
 	return nil
 }
 
-// putMessage marshals m and writes it. The callback place turns the marshalled bytes into the key and the value.
+// putMessage marshals m and writes it. The callback turns the marshalled bytes into the key and the value.
 func (w *Writer) putMessage(bucket string, m proto.Message, place func([]byte) (key, value []byte)) error {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {

@@ -92,7 +92,7 @@ func checked(t *testing.T, path string, rows []Row) {
 		return tx.Bucket([]byte(keyBucket)).ForEach(func(k, v []byte) error {
 			row, _, err := parseRow(k, v)
 			if err != nil || i == len(rows) || !sameRow(row, rows[i]) {
-				t.Fatalf("row %d: %v, %v", i, row, err)
+				t.Fatalf("row %d: bbolt read %v, error %v, want the row that was written", i, row, err)
 			}
 			i++
 			return nil
@@ -194,7 +194,7 @@ func TestKeyValueScan(t *testing.T) {
 }
 
 // The caller may reuse a row's bytes as soon as Add returns.
-func TestWriterKeepsNothing(t *testing.T) {
+func TestWriterCopiesRowBytes(t *testing.T) {
 	rows := history(t, rand.New(rand.NewPCG(4, 4)), 2000)
 	rows = append(rows, put(t, rows[len(rows)-1].Main+1, 0, "great", bytes.Repeat([]byte("x"), batchBytes+1)))
 	rows = append(rows, put(t, rows[len(rows)-1].Main+1, 0, "small", nil))
@@ -235,7 +235,7 @@ func TestStream(t *testing.T) {
 		}
 		var got bytes.Buffer
 		if n, err := io.CopyBuffer(onlyWriter{&got}, onlyReader{s}, make([]byte, size)); err != nil || n != s.Size() {
-			t.Fatalf("%d bytes of %d, %v", n, s.Size(), err)
+			t.Fatalf("read %d of %d bytes, error %v", n, s.Size(), err)
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)

@@ -66,7 +66,8 @@ func (r Row) appendKey(b []byte) []byte {
 	return b
 }
 
-// parseRow decodes and checks an element of the key bucket. It also returns the client's key. The row shares memory with value.
+// parseRow decodes and checks an element of the key bucket. It also returns the etcd key that the row changes. Row.KeyValue points
+// into the element's value.
 func parseRow(key, value []byte) (row Row, changed []byte, err error) {
 	if row.Tombstone = len(key) == revisionSize+1 && key[revisionSize] == tombstone; row.Tombstone {
 		key = key[:revisionSize]

@@ -8,9 +8,9 @@ import (
 // maxDepth limits the recursion in a damaged file. It is far above the depth of any real bbolt tree.
 const maxDepth = 64
 
-// maxRead limits the memory of a walk, which holds one page and its overflow pages per tree level. bbolt splits a large page that has
-// more than four elements, so the limit allows requests of 200 MiB. etcd's default request limit is 1.5 MiB, and etcd warns of a
-// limit above 10 MiB.
+// maxRead limits the memory of a walk, which holds one page and its overflow pages per tree level. A large page has at most four
+// elements, or bbolt would split it. So the limit is enough for requests of 200 MiB. etcd's default request limit is 1.5 MiB, and
+// etcd warns of a limit above 10 MiB.
 const maxRead = 1 << 30
 
 // walk traverses and checks the trees of an image. References must lead to pages of the right kind, no page may appear twice, and
@@ -19,7 +19,7 @@ type walk struct {
 	im     *image
 	seen   []uint64 // one bit per page, set once the page is visited
 	levels []page   // a buffer for each level
-	limit  int64    // maximum total size of the buffers in levels
+	limit  int64    // maximum total size of these buffers
 }
 
 func newWalk(im *image) *walk {

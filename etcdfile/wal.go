@@ -18,9 +18,9 @@ import (
 
 // WAL summarizes the write-ahead log of an etcd member.
 //
-// etcd commits its database every 100 ms, and replays newer entries from the log at a restart. After a clean stop, Meta.Index
-// equals Last. After a kill, the database may lack acknowledged writes. The log alone does not show whether the cluster committed
-// its last entries.
+// etcd commits its database every 100 ms, and replays newer entries from the log at a restart. After a clean stop, Meta.Index equals
+// WAL.Last. After a kill, the database may lack acknowledged writes. The log alone does not show whether the cluster committed its
+// last entries.
 type WAL struct {
 	Member  uint64 // id of the member that wrote the log
 	Cluster uint64
@@ -146,7 +146,6 @@ func (r *walReader) records(in io.Reader, left int64) error {
 	}
 }
 
-// midRecord turns io.EOF into io.ErrUnexpectedEOF.
 func midRecord(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

@@ -114,7 +114,7 @@ func TestReadWAL(t *testing.T) {
 		}
 	}
 	if got, err := ReadWAL(dir); !errors.Is(err, ErrWAL) {
-		t.Errorf("without a file: %+v, %v", got, err)
+		t.Errorf("with a missing file: got %+v, %v, want ErrWAL", got, err)
 	}
 }
 

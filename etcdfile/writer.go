@@ -33,8 +33,8 @@ const (
 )
 
 // EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. It overestimates, up to
-// three times for tiny rows. A row that does not fit starts a new page, which wastes at most the row's size or half a page,
-// whichever is less. Batches of few rows waste more, because each batch rewrites the last page of the previous one.
+// three times for tiny rows. A row that does not fit into a page starts a new page. The space wasted is at most the row's size, and
+// at most half a page. Batches of few rows waste more, because each batch rewrites the last page of the previous one.
 func EstimateSize(rows, bytes int64) int64 {
 	wasted := min(bytes, rows*pageSize/2)
 	if bytes > rows*(batchBytes/64) {
@@ -51,7 +51,7 @@ type Writer struct {
 
 	tx    *bbolt.Tx // the current batch, or nil
 	rows  int       // rows in the batch
-	arena []byte    // values of the batch: bbolt copies them when it commits
+	arena []byte    // keeps the batch's values until the commit, because bbolt does not copy them earlier
 	key   []byte    // reusable buffer for a row's key
 
 	unsynced int            // batches since the last sync
@@ -87,8 +87,8 @@ func Create(path string) (*Writer, error) {
 	return &Writer{path: path, db: db, arena: make([]byte, 0, batchBytes)}, nil
 }
 
-// Add writes a copy of the next row, in revision order. The caller must omit the rows that the compaction at Meta.Compact frees,
-// because etcd treats that compaction as finished. After an error the Writer is unusable.
+// Add writes a copy of the next row, in revision order. etcd treats the compaction at Meta.Compact as finished, so the caller must
+// omit the compacted rows. After an error the Writer is unusable.
 func (w *Writer) Add(row Row) error {
 	if w.err != nil {
 		return w.err
@@ -146,7 +146,6 @@ func (w *Writer) begin() (err error) {
 	return nil
 }
 
-// commit ends the batch.
 func (w *Writer) commit() error {
 	if w.err != nil || w.tx == nil {
 		return w.err
@@ -279,7 +278,6 @@ func (w *Writer) Close() error {
 	return w.abandon(err)
 }
 
-// abandon removes the file.
 func (w *Writer) abandon(err error) error {
 	if removed := os.Remove(w.path); removed != nil {
 		err = errors.Join(err, removed)

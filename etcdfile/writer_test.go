@@ -112,7 +112,7 @@ func TestRefusedMeta(t *testing.T) {
 }
 
 // Create neither overwrites nor removes an existing file.
-func TestExisting(t *testing.T) {
+func TestCreateKeepsExistingFile(t *testing.T) {
 	path := write(t, nil, full())
 	if _, err := Create(path); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("got %v, want fs.ErrExist", err)
@@ -174,7 +174,7 @@ func TestMemory(t *testing.T) {
 	}
 	s, err := f.Status()
 	if err != nil || s.Revision != rows+1 || s.TotalKey != 1 || i != 2*rows {
-		t.Errorf("%+v of %d rows, %v", s, i, err)
+		t.Errorf("got status %+v after %d rows written and read, error %v; want one key and all rows", s, i, err)
 	}
 	t.Logf("%d bytes on disk, at most %d in memory", s.TotalSize, most-before.HeapInuse)
 	if most > before.HeapInuse+limit || s.TotalSize < 2*limit {
