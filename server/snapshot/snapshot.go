@@ -1,7 +1,7 @@
 // Package snapshot writes a store as an etcd database file, for Maintenance.Snapshot and `etcdutl snapshot restore`.
 //
-// The file is complete before its first byte is sent. So its size is known, and no reader of the log waits for a client. It is
-// written in a subdirectory of Options.Dir, and is about as large as the live data plus the uncompacted history.
+// The file is complete before its first byte is sent. So its size is known, and a slow client cannot prolong a read of the log. The
+// file is written in a subdirectory of Options.Dir, and is about as large as the live data plus the uncompacted history.
 package snapshot
 
 import (
@@ -28,7 +28,7 @@ type Store interface {
 	Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
 }
 
-// Options configures a Maker. All but Members are required.
+// Options configures a Maker. All fields except Members are required.
 type Options struct {
 	Store Store
 	// Dir is the directory for the files. It is created if needed.
@@ -115,7 +115,7 @@ func (m *Maker) makeUnlinked(ctx context.Context) (file, error) {
 type file struct {
 	stream   *etcdfile.Stream
 	revision int64
-	sum      rowSum // of the rows written
+	sum      rowSum // the checksum of the rows written
 }
 
 // check reads the file back and compares it with the rows written.
@@ -134,7 +134,6 @@ func (f *file) check(ctx context.Context) error {
 	return nil
 }
 
-// rowSum is a checksum and a count of rows.
 type rowSum struct {
 	hash.Hash64
 	n int64

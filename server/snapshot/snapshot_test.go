@@ -62,7 +62,6 @@ func rowsTo(rev int64) func(add func(*mvcc.Row) error) error {
 	}
 }
 
-// storeWithRows is a store that has rows up to a revision.
 func storeWithRows(t *testing.T, rev int64) scripted {
 	return func(_ context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 		add, err := begin()
@@ -107,7 +106,7 @@ func revisions(t *testing.T, f *etcdfile.File) (all []int64) {
 func vacant(t *testing.T, dir string) {
 	t.Helper()
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("there is %v left, %v", left, err)
+		t.Errorf("got files %v, error %v; want an empty directory", left, err)
 	}
 }
 
@@ -234,7 +233,7 @@ func TestSnapshotLeftovers(t *testing.T) {
 }
 
 // Snapshots are made one at a time. A waiting caller can cancel, or gets the next turn.
-func TestSnapshotTurns(t *testing.T) {
+func TestSnapshotsAreMadeOneAtATime(t *testing.T) {
 	begun, go_ := make(chan struct{}), make(chan struct{})
 	s := storeWithRows(t, 5)
 	m := maker(t.TempDir(), scripted(func(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
@@ -297,7 +296,7 @@ func TestSnapshotCanceled(t *testing.T) {
 	vacant(t, dir)
 }
 
-// The check detects an altered file, and leaves the whole stream readable.
+// Reading a snapshot back detects an altered file. Afterwards the stream can still be read from its start.
 func TestTakeReadsBack(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -322,7 +321,7 @@ func TestTakeReadsBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := f.check(t.Context()); !errors.Is(err, c.want) {
-			t.Errorf("with another %s: %v", c.name, err)
+			t.Errorf("altered %s: unexpected result of the check: %v", c.name, err)
 		}
 		all, err := io.ReadAll(f.stream)
 		if err != nil || int64(len(all)) != f.stream.Size() {
