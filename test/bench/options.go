@@ -134,7 +134,7 @@ func (o *options) narrow(loads, servers string) error {
 	return nil
 }
 
-// choose returns the items that the comma-separated list names, as the function listed does. An unknown name is an error.
+// choose returns the items that the comma-separated list names. Unlike listed(), it fails for an unknown name.
 func choose[T any](all []T, list string, name func(T) string) ([]T, error) {
 	var names []string
 	for _, item := range all {

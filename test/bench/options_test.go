@@ -52,7 +52,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestAnotherKeelson(t *testing.T) {
+func TestKeelsonFlagReplacesBinary(t *testing.T) {
 	o, err := parse([]string{"-keelson=/other/one"})
 	if err != nil {
 		t.Fatal(err)

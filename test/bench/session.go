@@ -108,7 +108,7 @@ func (s *session) runLoad(ctx context.Context, round int, l load.Load) error {
 		for i := range specs {
 			spec := specs[(i+round+run)%len(specs)]
 			if run > 0 && l.Combine(runs[spec.Name]) == nil {
-				continue // the server has failed this round, and another run would overwrite its log
+				continue // skip a server that has failed in this round, because another run would overwrite its log
 			}
 			figures, err := s.once(ctx, round, spec, l)
 			if ctx.Err() != nil {
@@ -151,7 +151,6 @@ func (s *session) once(ctx context.Context, round int, spec server.Spec, l load.
 	return figures, err
 }
 
-// logAttrs returns the figures as log attributes.
 func logAttrs(l load.Load, figures load.Figures, took time.Duration) []any {
 	ids := make([]string, 0, len(figures))
 	for _, m := range l.Measures {

@@ -45,7 +45,7 @@ func TestMembersAgreeOnALeader(t *testing.T) {
 	}
 }
 
-func TestGapIsTheLongestSinceItBegan(t *testing.T) {
+func TestGapMeasuresLongestTimeWithoutWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var g gap
 		succeed := func(after time.Duration) {
@@ -60,7 +60,7 @@ func TestGapIsTheLongestSinceItBegan(t *testing.T) {
 			t.Errorf("a gap of %v with no success since it began", got)
 		}
 		next := g.next()
-		succeed(20 * time.Millisecond) // this gap started before the call of begin
+		succeed(20 * time.Millisecond) // this gap started before g.begin was called
 		select {
 		case <-next:
 		default:
@@ -112,7 +112,7 @@ func etcdCluster(t *testing.T) *Run {
 	}
 }
 
-// A create may be refused only if the client's own earlier attempt wrote the key.
+// The failover load accepts a refused create only if an earlier attempt of the same client has written the key.
 func TestARefusedCreate(t *testing.T) {
 	r := etcdCluster(t)
 	n, err := r.fresh(t.Context(), atLeader)

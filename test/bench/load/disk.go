@@ -25,8 +25,9 @@ type diskWrites struct {
 	op      func(*writes, *Values) operation
 }
 
-// disk returns a load that measures the bytes written to disk per write of w. With several servers, it reports their mean.
-// The first figure counts until the disk writes pause. The second also counts the shutdown, so it includes deferred writes.
+// disk returns a load that measures the bytes written to disk for each client write. With several servers, it reports their mean.
+// The first figure counts until the server stops writing. The second figure counts until the server has shut down, so it includes
+// deferred writes.
 func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	name, total := fmt.Sprintf("disk-%d.%s", w.clients, w.name), diskPutsOne
 	if w.clients > 1 {
@@ -85,7 +86,7 @@ func (r *Run) diskWrites(ctx context.Context, n *node, w diskWrites, p plan) (in
 	return out.done, ws.verify(ctx, n, r.Values, result{before, out})
 }
 
-// quiet waits, at most quietLimit, until the servers have written nothing for quietTime. It returns their I/O counters.
+// quiet waits until the servers have written nothing for quietTime, and returns their I/O counters. It waits at most quietLimit.
 func (n *node) quiet(ctx context.Context) (server.IO, error) {
 	limit := time.Now().Add(quietLimit)
 	last, err := n.ioCounters()

@@ -28,7 +28,7 @@ type worker struct {
 	done   int   // operations answered
 	last   int64 // revision of its last write
 
-	sum  uint64 // checksum of the worker's writes, see mix
+	sum  uint64 // checksum of the worker's writes: the sum of their mix() hashes
 	hist stats.Histogram
 }
 
@@ -46,7 +46,7 @@ func (w *worker) wrote(index int, revision int64) error {
 type outcome struct {
 	done    int           // all answered operations, including those outside the measurement
 	least   int           // operations of the slowest client
-	sum     uint64        // checksum of all writes, see mix
+	sum     uint64        // the sum of the workers' checksums
 	counted int           // operations that ended during the measurement
 	elapsed time.Duration // length of the measurement
 	hist    stats.Histogram

@@ -129,7 +129,7 @@ func (f *failoverRun) createOne(ctx context.Context, client, i int) error {
 	}
 }
 
-// try makes one attempt to create a key. If again is set, an earlier attempt may have written the key already.
+// try makes one attempt to create a key. In a retry (again is true), an earlier attempt may have written the key already.
 func try(ctx context.Context, c *clientv3.Client, k known, again bool) error {
 	ctx, cancel := context.WithTimeout(ctx, failoverAttempt)
 	defer cancel()
@@ -218,7 +218,7 @@ func (n *node) restart(ctx context.Context, at int) error {
 type gap struct {
 	mu          sync.Mutex
 	last        time.Time     // the last success
-	longest     time.Duration // the longest gap that has ended since the call of begin
+	longest     time.Duration // the longest gap that has ended since gap.begin was called
 	nextSuccess chan struct{} // closed by the next success; nil when nobody waits
 }
 
@@ -253,7 +253,7 @@ func (g *gap) next() <-chan struct{} {
 	return g.nextSuccess
 }
 
-// end returns the longest gap since begin.
+// end returns the longest gap since gap.begin was called.
 func (g *gap) end() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()

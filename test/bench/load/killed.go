@@ -8,11 +8,12 @@ import (
 
 const (
 	killedClients = 100
-	// killedPuts is the number of puts before the kill. With a fixed duration, a faster server would have more data to read at startup.
+	// killedPuts is the number of puts before the kill. A fixed duration would be unfair: a faster server would write more, and so
+	// have more to read at startup.
 	killedPuts = 30_000
 )
 
-// killed kills a server that holds a million keys while clients write, and times its next start. Later rounds reuse the data.
+// killed measures the start after a crash. It kills a server with a million keys while clients write. Later rounds reuse the data.
 func killed(ctx context.Context, r *Run) (Figures, error) {
 	total, err := r.filled(ctx)
 	if err != nil {

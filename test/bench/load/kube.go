@@ -30,7 +30,7 @@ type controlPlane struct {
 	compact time.Duration // compaction interval; 0: kube-apiserver's default
 }
 
-// Kube lists the loads of a Kubernetes control plane. program is the binary of test/kube/cmd/kube-bench.
+// Kube lists the loads of a Kubernetes control plane. The argument is the path of the binary of test/kube/cmd/kube-bench.
 // kube-bench is a separate program because only the module test/kube depends on Kubernetes.
 func Kube(program string) []Load {
 	var (
@@ -61,7 +61,7 @@ func Kube(program string) []Load {
 	}
 }
 
-// kube returns a load that runs program against the server. The program prints the load's figures.
+// kube returns a load that runs kube-bench against the server. kube-bench prints the load's figures.
 func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		args := []string{"-server=" + r.Spec.Binary, "-dir=" + r.Dir,

@@ -67,7 +67,8 @@ func (l Load) Elsewhere() bool { return l.run == nil }
 // Runs returns how often the load runs on each server in one round. The servers take turns after each run.
 func (l Load) Runs(scale float64) int { return max(1, int(float64(l.repeats)*scale)) }
 
-// Combine returns the medians, or the sums, of the figures of a round's runs. It returns nil if a run failed, that is, has nil figures.
+// Combine merges the runs of one round. It returns the median of each figure, or the sum if l.summed is set. If any run has failed
+// (its Figures are nil), Combine returns nil.
 func (l Load) Combine(runs []Figures) Figures {
 	round, values := Figures{}, map[string][]float64{}
 	for _, run := range runs {

@@ -50,7 +50,7 @@ func nullRun(t *testing.T) *Run {
 // On a correct server, every load passes its checks and returns all its figures.
 func TestLoadsOnTheNullServer(t *testing.T) {
 	ran := 0
-	elsewhere := []string{"failover", "memory", "disk-100", "disk-1"} // see TestLoadsOnACluster
+	elsewhere := []string{"failover", "memory", "disk-100", "disk-1"} // these loads need a real cluster: see TestLoadsOnACluster
 	for _, l := range append(All(), Raft()...) {
 		if l.Elsewhere() || l.Without[server.Null] != "" || slices.Contains(elsewhere, l.Name) {
 			continue
@@ -77,7 +77,7 @@ func TestLoadsOnTheNullServer(t *testing.T) {
 func TestWayToDisk(t *testing.T) {
 	for _, l := range WayToDisk() {
 		if l.Without[server.Null] == "" {
-			continue // see TestLoadsOnTheNullServer
+			continue // TestLoadsOnTheNullServer covers this load
 		}
 		t.Run(l.Name, func(t *testing.T) {
 			t.Parallel()

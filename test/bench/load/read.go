@@ -17,7 +17,7 @@ const (
 	listTime    = 2 * time.Second
 )
 
-// fill creates total keys with 100 clients and checks them.
+// fill creates the given number of keys with 100 clients and checks them.
 func (r *Run) fill(ctx context.Context, n *node, total int) (*writes, error) {
 	const clients = 100
 	ws := &writes{keys: pods, size: valueSize, clients: clients}
@@ -32,7 +32,7 @@ func (r *Run) fill(ctx context.Context, n *node, total int) (*writes, error) {
 	return ws, ws.verify(ctx, n, r.Values, result{before, out})
 }
 
-// keys returns the number of keys for the read loads. It is a multiple of 100, because fill divides the keys among 100 clients.
+// keys returns the number of keys for the read loads. It is a multiple of 100, because Run.fill divides the keys among 100 clients.
 func (r *Run) keys() int { return r.number(listKeys/100, 10) * 100 }
 
 // get reads single keys in scattered order from the selected servers. Reads are linearizable by default.
@@ -44,7 +44,7 @@ func get(name string, at target, opts ...clientv3.OpOption) func(context.Context
 		}
 		defer n.stop(ctx)
 		total := r.keys()
-		ws, err := r.fill(ctx, n, total) // fill checks every server, so serializable reads find all keys
+		ws, err := r.fill(ctx, n, total) // after r.fill, every server has all keys, so even serializable reads find them
 		if err != nil {
 			return nil, err
 		}

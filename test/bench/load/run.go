@@ -63,10 +63,9 @@ func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
 	return figures, nil
 }
 
-// time multiplies d by r.Scale.
 func (r *Run) time(d time.Duration) time.Duration { return time.Duration(float64(d) * r.Scale) }
 
-// number multiplies n by r.Scale. The parameter least is a lower bound for the result.
+// number multiplies n by r.Scale. The second parameter is a lower bound for the result.
 func (r *Run) number(n, least int) int { return max(least, int(float64(n)*r.Scale)) }
 
 // node is the system under test: one running server, or several that serve the same data. It also holds the connections to them.
@@ -84,7 +83,6 @@ type node struct {
 	serving time.Time
 }
 
-// conn is a connection to one of the servers.
 type conn struct {
 	*clientv3.Client
 	at int // the server's index
@@ -157,7 +155,7 @@ func (r *Run) fresh(ctx context.Context, w target) (*node, error) {
 	return n, nil
 }
 
-// connectAll opens the clients' shared connections. It rounds total up, so that every server gets the same number.
+// connectAll opens the clients' shared connections. It rounds the total up, so that every server gets the same number.
 func (n *node) connectAll(ctx context.Context, total int, servers []int) error {
 	among := len(servers)
 	total += (among - total%among) % among
@@ -193,7 +191,7 @@ func (n *node) awaitOne(ctx context.Context, at int, k known) error {
 	return poll(ctx, n.procs[at], 2*time.Millisecond, func() error { return n.ask(ctx, at, k) })
 }
 
-// poll waits until the server's port is open. Then it calls try until try succeeds or returns ErrWrong.
+// poll waits until the server's port is open. Then it repeats the callback until the callback succeeds or returns ErrWrong.
 func poll(ctx context.Context, p *server.Process, interval time.Duration, try func() error) error {
 	var lastErr error
 	tick := time.NewTicker(interval)
@@ -262,7 +260,7 @@ func (n *node) connect(ctx context.Context, at int) (conn, error) {
 	return c, nil
 }
 
-// redialDelay is the pause before a reconnect. It is short because killed servers are restarted.
+// redialDelay is the pause before a reconnect. It is short, so that clients reach a restarted server quickly.
 const redialDelay = 50 * time.Millisecond
 
 // dial returns a client for a server. The password equals the user name.

@@ -104,8 +104,8 @@ func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	// strip has read the whole binary into the page cache, so evict it. The kernel maps cached pages before a process needs them,
-	// which would raise the server's resident memory in the next round.
+	// Evict the binary, which the strip command has read into the page cache. The kernel maps cached pages before a process needs
+	// them. That would raise the server's resident memory in the next round.
 	return Figures{"binary.stripped": float64(info.Size())}, r.Spec.Uncache()
 }
 

@@ -18,20 +18,20 @@ const (
 )
 
 // watcher watches one prefix and checks that every write arrives once, in order.
-// Its goroutine owns the fields until follow returns.
+// Its goroutine owns the fields until watcher.follow returns.
 type watcher struct {
 	prefix string
 	prevKV bool
 	events clientv3.WatchChan
 
 	count      int
-	sum        uint64  // checksum of the events, see mix
+	sum        uint64  // checksum of the events: the sum of their mix() hashes
 	last       int64   // revision of the last event
 	byKey      []int64 // with prevKV: the last revision seen for each key, or 0
 	finishedAt time.Time
 }
 
-// watch opens a watch that starts at revision from, and waits for the server's confirmation.
+// watch opens a watch that starts at the given revision, and waits for the server's confirmation.
 func (w *watcher) watch(ctx context.Context, c *clientv3.Client, from int64) error {
 	opts := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithCreatedNotify()}
 	if w.prevKV {
@@ -45,7 +45,7 @@ func (w *watcher) watch(ctx context.Context, c *clientv3.Client, from int64) err
 	return nil
 }
 
-// follow records events until it receives a write to the key marker, which signals the end of the writes.
+// follow records events until the marker key is written. That write signals the end of the writes.
 func (w *watcher) follow(ctx context.Context, marker string) error {
 	for resp := range w.events {
 		if err := resp.Err(); err != nil {
@@ -134,7 +134,7 @@ func tenWatchers(ctx context.Context, n *node, keys keyspace) ([]*watcher, error
 	return watchers, nil
 }
 
-// phase is a period of writes. A final write to a marker key tells the watchers that it has ended.
+// phase is a period of writes. A final write to a marker key tells the watchers that the phase has ended.
 type phase struct {
 	name string
 	plan plan

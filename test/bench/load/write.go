@@ -41,7 +41,6 @@ func put(ctx context.Context, r *Run) (Figures, error) {
 	return r.writeLoad(ctx, n, w, named{"put-1000", w.put(r.Values)})
 }
 
-// named is an operation with the name of its load.
 type named struct {
 	name string
 	op   operation

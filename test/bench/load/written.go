@@ -24,7 +24,8 @@ type metered struct {
 	begin server.IO
 }
 
-// meter starts a server in the named subdirectory of r.Dir. It starts to count disk writes after one put, when the files exist.
+// meter starts a server in the named subdirectory of r.Dir. It makes one put, so that the server creates its files. Only then does it
+// start to count disk writes.
 func (r *Run) meter(ctx context.Context, name string) (*metered, error) {
 	own := *r
 	own.Dir = filepath.Join(r.Dir, name)

@@ -12,7 +12,7 @@ import (
 // pieces is a message made of already encoded parts. The parts are shared and must not be changed.
 type pieces [][]byte
 
-// codec wraps gRPC's protobuf codec. It passes a message of type pieces through unchanged.
+// codec wraps gRPC's protobuf codec. It sends an already encoded message (the type "pieces") unchanged.
 type codec struct{ base encoding.CodecV2 }
 
 func (c codec) Name() string { return c.base.Name() }

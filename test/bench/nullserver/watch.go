@@ -25,7 +25,7 @@ type watcher struct {
 	stream *stream
 }
 
-// stream is one Watch call. pending holds its unsent events by watch ID.
+// stream is one Watch call. The map holds its unsent events by watch ID.
 type stream struct {
 	mu      sync.Mutex
 	control []*pb.WatchResponse
@@ -88,7 +88,6 @@ func (s *store) watch(prefix string, w *watcher) {
 	w.stream.wakeLocked()
 }
 
-// drop removes a stream's watchers.
 func (s *store) drop(st *stream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,9 +12,9 @@ import (
 type Floor struct {
 	// Measure is the figure's ID.
 	Measure string
-	// Of names the Keelson server that must meet the target.
+	// Of is the name of the Keelson server that must meet the target.
 	Of string
-	// Against names the server that Keelson is compared with. It is empty for an absolute target.
+	// Against is the name of the server that Keelson is compared with. It is empty for an absolute target.
 	Against string
 	// Factor is the limit for Keelson's figure divided by the other server's. For an absolute target, it limits the figure itself.
 	// The limit is a minimum if a higher figure is better, and a maximum otherwise.
@@ -163,7 +163,8 @@ type Verdict struct {
 	Met   bool `json:"met"`
 }
 
-// Judge decides whether the row meets the floor. It uses the median ratio of the rounds, or the median figure for an absolute target.
+// Judge decides whether the row meets the floor. A relative target is compared with the median ratio of the rounds. An absolute
+// target is compared with the median figure.
 func (f Floor) Judge(row Row) Verdict {
 	v := Verdict{Floor: f}
 	ours, theirs := row.Values[f.Of], row.Values[f.Against]

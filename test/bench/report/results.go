@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Values holds one server's figures for one measure, one per round. NaN marks a failed round.
+// Values holds a server's figures for a measure, indexed by round. NaN marks a failed round.
 type Values []float64
 
 // MarshalJSON writes a failed round as null.
@@ -32,7 +32,6 @@ func (v Values) MarshalJSON() ([]byte, error) {
 // complete reports whether there are figures and no round has failed.
 func (v Values) complete() bool { return len(v) > 0 && !slices.ContainsFunc(v, math.IsNaN) }
 
-// plus returns a copy with d added to each figure.
 func (v Values) plus(d float64) Values {
 	out := slices.Clone(v)
 	for i := range out {

@@ -93,7 +93,7 @@ func largest(lines string) (int, error) {
 	return most, nil
 }
 
-// Close kills the server and removes its data. If log names a file, Close appends the end of the server's log to it.
+// Close kills the server and removes its data. If a file name is given, Close appends the end of Postgres's log to that file.
 func (p *Postgres) Close(log string) error {
 	tail := p.server.LogTail()
 	if err := p.server.Close(); err != nil {

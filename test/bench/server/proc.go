@@ -16,7 +16,7 @@ import (
 // ErrNoFigure means that a file of /proc lacks the line that was asked for.
 var ErrNoFigure = errors.New("server: no such figure in /proc")
 
-// IO holds a process's I/O counters from /proc/PID/io. The kernel counts a whole page when it becomes dirty.
+// IO holds a process's I/O counters from /proc/PID/io. The kernel counts a whole page as written when the page becomes dirty.
 type IO struct {
 	WriteBytes int64
 }

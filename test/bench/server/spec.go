@@ -43,11 +43,11 @@ type Spec struct {
 	Pprof string
 	// Processes is the number of processes that serve the same data, each on its own URL. 0 means one.
 	Processes int
-	// Raft means that the processes are the members of a cluster, each with data of its own, see Options.Cluster.
+	// Raft means that the processes are the members of a cluster, each with its own data. See Options.Cluster.
 	Raft bool
 	// Postgres means that the data is in a PostgreSQL database, see Options.Database.
 	Postgres bool
-	// Env is added to its environment.
+	// Env is added to the server's environment.
 	Env []string
 	// args returns the command line. The process runs in its data directory.
 	args func(p ports, o Options) []string
@@ -73,7 +73,8 @@ func DiskSpecs(bin, self string) []Spec {
 	return withReleased(Before, slices.DeleteFunc(Specs(bin, self), func(s Spec) bool { return s.Name == Kine || s.Name == KineFull }))
 }
 
-// withReleased inserts Keelson's released version into specs, before the current version. It gets the given name and the same flags.
+// withReleased inserts Keelson's released version into specs, before the current version. The new Spec has the given name, and the
+// flags of the current version.
 func withReleased(name string, specs []Spec) []Spec {
 	i := slices.IndexFunc(specs, func(s Spec) bool { return filepath.Base(s.Binary) == "keelson" })
 	old := specs[i]
@@ -100,7 +101,7 @@ func etcdArgs(p ports, o Options) []string {
 	}
 }
 
-// LargeSpecs lists the servers for a store of several gigabytes, which is more than the default quota allows.
+// LargeSpecs lists the servers for a store of several gigabytes. It raises their quota, because the default is too small.
 func LargeSpecs(bin string) []Spec {
 	args := func(p ports, o Options) []string { return append(etcdArgs(p, o), "--quota-backend-bytes=17179869184") }
 	return withReleased(Before, []Spec{
@@ -184,7 +185,6 @@ func kineTunedArgs(p ports, o Options) []string {
 		fmt.Sprintf("--datastore-max-idle-connections=%d", kineConnections))
 }
 
-// members is how many members a cluster has.
 const members = 3
 
 // RaftSpecs lists the servers that keep their data in a cluster of three members, in the order in which tables show them.

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	subBits = 6            // 64 buckets for each doubling: a bucket is at most 1.6 % wide
+	subBits = 6            // 64 buckets for each doubling: a bucket's width is at most 1.6 % of its value
 	sub     = 1 << subBits // buckets for each doubling
 	minExp  = 10           // durations below 1,024 ns share the first buckets
 	maxExp  = 37           // durations from 137 s on share the last bucket
