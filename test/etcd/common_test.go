@@ -220,7 +220,7 @@ func readResults(log string) (*results, error) {
 	return r, nil
 }
 
-// judge fails t unless the named test and its chosen cases ran and passed.
+// judge checks that the named test and its chosen cases ran and passed.
 func (r *results) judge(t *testing.T, name, cases string) {
 	depth := 0
 	if cases != all {
