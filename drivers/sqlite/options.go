@@ -46,16 +46,16 @@ type Options struct {
 
 	// FreePages is the percentage of the file that may be free before Run releases pages. Appends reuse free pages, so
 	// releasing all of them would only make the file shrink and grow. Defragment releases all free pages. With -1, Run releases none.
-	// Default: 25 percent, but at least 16 MiB.
+	// Default: 25, but at least 16 MiB for ten minutes after a scrub.
 	FreePages int
-	// minFree is the number of free bytes that Run never releases.
-	minFree int64
 
 	// Logger receives warnings from the background work. Default: slog.Default().
 	Logger *slog.Logger
 
 	// vfs is the SQLite file system of a log that is not ReadOnly. Tests set it. Default: unix-excl.
 	vfs string
+	// reserve is the number of bytes that stay free for reserveTime after a scrub.
+	reserve int64
 }
 
 func (o Options) withDefaults() Options {
@@ -66,7 +66,7 @@ func (o Options) withDefaults() Options {
 	o.SaveEvery = cmp.Or(o.SaveEvery, 30*time.Second)
 	o.PageSize = cmp.Or(o.PageSize, 1024)
 	if o.FreePages == 0 {
-		o.FreePages, o.minFree = 25, 16<<20
+		o.FreePages, o.reserve = 25, 16<<20
 	}
 	o.vfs = cmp.Or(o.vfs, "unix-excl")
 	o.Logger = cmp.Or(o.Logger, slog.Default())

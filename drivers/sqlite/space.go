@@ -30,22 +30,31 @@ func (l *Log) Run(ctx context.Context) error {
 	return l.saver.run(ctx)
 }
 
+// reserveTime is how long Options.reserve stays free after a scrub. It is twice the compaction interval of Kubernetes.
+const reserveTime = 10 * time.Minute
+
 // vacuumer releases free pages until ctx ends.
 func (l *Log) vacuumer(ctx context.Context) {
+	idle := time.NewTimer(reserveTime)
+	defer idle.Stop()
 	for {
+		var reserve int64
 		select {
 		case <-ctx.Done():
 			return
 		case <-l.freed:
+			reserve = l.opts.reserve
+			idle.Reset(reserveTime)
+		case <-idle.C:
 		}
-		if err := l.releaseFreePages(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrClosed) {
+		if err := l.releaseFreePages(ctx, reserve); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrClosed) {
 			l.saver.report(err)
 		}
 	}
 }
 
-// releaseFreePages vacuums until the free space is within the limit of Options.FreePages.
-func (l *Log) releaseFreePages(ctx context.Context) error {
+// releaseFreePages vacuums until the free space is within the limit of Options.FreePages. It always leaves the reserve free.
+func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 	if l.opts.FreePages < 0 {
 		return nil
 	}
@@ -54,7 +63,7 @@ func (l *Log) releaseFreePages(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		excess := (total - inUse) - max(total*int64(l.opts.FreePages)/100, l.opts.minFree)
+		excess := (total - inUse) - max(total*int64(l.opts.FreePages)/100, reserve)
 		if excess < vacuumBytes {
 			return nil
 		}

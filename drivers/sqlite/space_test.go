@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -241,16 +242,19 @@ func TestSaveInterruptsCheck(t *testing.T) {
 	}
 }
 
-// By default, a small file keeps up to 16 MiB of free pages for later appends.
-func TestSmallFileKeepsFreePages(t *testing.T) {
-	l := openLog(t, Options{Lazy: true})
-	scrubExcept(t, l, appendBatches(t, l, 24, 100, 10_000), 1000)
-	if err := l.releaseFreePages(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if total, inUse, err := l.Size(t.Context()); err != nil || (total-inUse+vacuumBytes)>>20 != 16 {
-		t.Errorf("%d bytes are free, %v; want about 16 MiB", total-inUse, err)
-	}
+// A small file keeps 16 MiB of free pages for later appends. It releases them when the scrubs have stopped.
+func TestReserveOfFreePages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := openLog(t, Options{Lazy: true})
+		scrubExcept(t, l, appendBatches(t, l, 24, 100, 10_000), 1000)
+		go l.vacuumer(t.Context())
+		for _, want := range []int64{16, 0} {
+			time.Sleep(reserveTime * 2 / 3)
+			if total, inUse, err := l.Size(t.Context()); err != nil || (total-inUse+vacuumBytes)>>20 != want {
+				t.Errorf("%d bytes are free, %v; want about %d MiB", total-inUse, err, want)
+			}
+		}
+	})
 }
 
 // Background vacuuming pauses during a page check, so that it does not interrupt the check.
@@ -261,11 +265,11 @@ func TestNoVacuumDuringCheck(t *testing.T) {
 	l.checking <- struct{}{} // simulate a page check
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if err := l.releaseFreePages(ctx); !errors.Is(err, context.DeadlineExceeded) {
+	if err := l.releaseFreePages(ctx, 0); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("vacuum did not wait for the check: got %v, want DeadlineExceeded", err)
 	}
 	<-l.checking
-	if err := l.releaseFreePages(t.Context()); err != nil {
+	if err := l.releaseFreePages(t.Context(), 0); err != nil {
 		t.Fatal(err)
 	}
 	total, inUse, err := l.Size(t.Context())
