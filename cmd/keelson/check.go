@@ -102,10 +102,11 @@ func (c *checkCommand) run(ctx context.Context, p *program, log drivers.Log) err
 	if err != nil {
 		return errors.Join(err, out.err)
 	}
-	out.summary(sum)
 	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
+		out.summary("incomplete", sum)
 		return errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
 	}
+	out.summary("sound", sum)
 	if out.err == nil && sum.Findings > 0 {
 		return errFindings
 	}
@@ -130,11 +131,11 @@ func (o *checkOutput) finding(f verify.Finding) {
 	}
 }
 
-func (o *checkOutput) summary(s verify.Summary) {
+// summary prints the last line. The number of findings replaces the verdict, if there are any.
+func (o *checkOutput) summary(verdict string, s verify.Summary) {
 	if more := o.shown - maxShown; more > 0 && !o.json {
 		o.print(nil, fmt.Sprintf("... and %d more", more))
 	}
-	verdict := "sound"
 	if s.Findings > 0 {
 		verdict = fmt.Sprintf("%d findings", s.Findings)
 	}
