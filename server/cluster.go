@@ -157,6 +157,9 @@ func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	if dir != RaftDir(n.opts) {
+		c.warnUnusedWALDir()
+	}
 	o := raftOptions(n.opts, path, dir, n.logger)
 	o.Synced, o.Flushed, o.Written, o.Marked, o.Copied = n.counted.Synced, n.counted.Committed, n.counted.Written, n.counted.Marked, n.counted.Copied
 	if err := c.bootstrap(ctx, o); err != nil {

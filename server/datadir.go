@@ -22,6 +22,11 @@ func DatabasePath(dataDir string) (string, error) {
 		if taken := filepath.Join(dataDir, "state.db.keelson"); isDir(taken) {
 			return "", fmt.Errorf("%s is kine's directory: Keelson's data directory is %s", dataDir, taken)
 		}
+		// Older kubeadm versions put a backup back one level too deep.
+		nested := filepath.Join(dataDir, "etcd", "member")
+		if _, err := os.Stat(filepath.Join(nested, databaseName)); err == nil {
+			return "", fmt.Errorf("the data directory has no store, but %s has one: move that directory to %s, or move it away to begin with an empty store", nested, dir)
+		}
 	}
 	for _, foreign := range []string{"snap", "wal"} {
 		if isDir(filepath.Join(dir, foreign)) {

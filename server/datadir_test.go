@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"testing/fstest"
 )
 
 // A data directory that is a file must not be reported as an unfinished restore.
@@ -16,5 +17,18 @@ func TestDatabasePathOfFile(t *testing.T) {
 	}
 	if _, err := DatabasePath(path); !errors.Is(err, syscall.ENOTDIR) {
 		t.Error(err)
+	}
+}
+
+// A server must not start empty if its data were copied into a subdirectory. With a store of its own, it ignores the copy.
+func TestNestedCopy(t *testing.T) {
+	dir := t.TempDir()
+	for _, member := range []string{"etcd/member", "member"} {
+		if err := os.CopyFS(filepath.Join(dir, member), fstest.MapFS{databaseName: {}}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := DatabasePath(dir); (err == nil) != (member == "member") {
+			t.Errorf("with a database in %s: DatabasePath returned %v", member, err)
+		}
 	}
 }

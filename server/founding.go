@@ -21,6 +21,15 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// A server gets its Raft log in one of four ways:
+//
+//   - foundAlone: the directory is new, and the flags name no other member.
+//   - found: the directory is new, and the flags name all initial members of a new cluster.
+//   - join: the directory is new, and a running cluster has added this member.
+//   - adopt: the directory has a database that never had a Raft log.
+//
+// bootstrap chooses among the first three. cluster.start calls adopt later, because adopt needs the IDs from the database.
+
 // bootstrap creates the Raft log of a new server, by founding or joining a cluster.
 func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 	opts := &c.node.opts
@@ -97,11 +106,16 @@ func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 		}
 	}
 	if c.node.opts.WALDir != "" {
-		c.logger.Warn("the Raft log is kept in the data directory: --wal-dir had no effect on this store so far, and may name a disk that is not kept", "wal-dir", c.node.opts.WALDir)
+		c.warnUnusedWALDir()
 	}
 	o := c.node.opts
 	o.WALDir = ""
 	return c.log.Found(ctx, id, RaftDir(o))
+}
+
+// warnUnusedWALDir is called at each start of a store that ignores its --wal-dir (see FindRaftDir).
+func (c *cluster) warnUnusedWALDir() {
+	c.logger.Warn("the Raft log is kept in the data directory, because this store has never used --wal-dir. Remove the flag: with it, an older Keelson does not find the log", "wal-dir", c.node.opts.WALDir)
 }
 
 // found creates ("founds") a new cluster from the initial members in the flags. It writes the Raft log only if create is set.

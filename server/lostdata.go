@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -147,14 +148,14 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 // A cluster with another ID may still be this server's own: it may have grown from a single server. So lostData ignores such a
 // cluster only if the operator clearly wants a new one:
 //   - This server was restored from a snapshot.
-//   - The running cluster still has its initial members. Then its ID differs only because the flags, such as the token, have changed.
+//   - This server has a new --initial-cluster-token (hasNewToken).
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })
 	if i >= 0 {
 		return checkUnpublished(known.Members[i])
 	}
 	other := known.Cluster != founder.Cluster
-	if len(known.Members) == 0 || other && (founder.Origin != 0 || hasInitialMembers(known)) {
+	if len(known.Members) == 0 || other && (founder.Origin != 0 || hasNewToken(founder, urls, known)) {
 		return nil
 	}
 	i = slices.IndexFunc(known.Members, func(m *pb.Member) bool {
@@ -176,8 +177,12 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 	return err
 }
 
-// hasInitialMembers reports whether a cluster has exactly the members that founded it. A cluster's ID is a hash of their IDs.
-func hasInitialMembers(known *peer.ClusterView) bool {
+// hasNewToken reports whether the founder certainly has another token than the running cluster, which does not know the founder's ID.
+// That is certain only if the cluster still has its initial members. Its ID is then the hash of their IDs.
+func hasNewToken(founder raft.Identity, urls []string, known *peer.ClusterView) bool {
+	if founder.Member == uint64(membership.MemberID(urls, config.Default().InitialClusterToken)) {
+		return false // the operator may have forgotten the flag
+	}
 	var ids []membership.ID
 	for _, m := range known.Members {
 		ids = append(ids, membership.ID(m.ID))

@@ -20,7 +20,8 @@ import (
 // LeaderFinder finds the server to which requests are forwarded. It must be safe for concurrent use.
 type LeaderFinder interface {
 	// Leader waits for a reachable leader until ctx ends. It returns nil if this server is the leader. It returns drivers.ErrNoLeader
-	// if this server's disk hangs, because the server then cannot learn of a leader.
+	// if this server's disk hangs, because the server then cannot learn of a leader. It should return a known leader
+	// even if ctx has already ended.
 	Leader(ctx context.Context) (Leader, error)
 }
 

@@ -58,6 +58,20 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	}
 }
 
+// TestVersionsWithWALDir upgrades a single server whose --wal-dir is temporary. The way back works without that flag.
+func TestVersionsWithWALDir(t *testing.T) {
+	s := newServer(t, t.TempDir())
+	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {
+		s.binary, s.flags = binary, []string{"--wal-dir=" + t.TempDir()}
+		if round > 0 && binary == *released {
+			s.flags = nil
+		}
+		succeed(t, s.start(t.Context()))
+		addKeys(t, s, round)
+		succeed(t, s.kill())
+	}
+}
+
 // TestVersionsInCluster upgrades three members, downgrades them, and upgrades them again.
 // It changes one member at a time, and kills all members before each change.
 func TestVersionsInCluster(t *testing.T) {
