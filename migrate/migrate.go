@@ -114,7 +114,7 @@ type target interface {
 	vacant(ctx context.Context) error
 	// plan records in p which parts of c are kept and which are lost.
 	plan(ctx context.Context, c *Content, p *Plan) error
-	// write copies f to the target. It is atomic, except for a running server.
+// write copies f to the target. The write is atomic, unless the target is a running server.
 	write(ctx context.Context, f *etcdfile.File, c *Content) error
 	// prove reads the target back for the comparison.
 	prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error)

@@ -230,7 +230,8 @@ func (f *fleet) checkStillDeleted(when string) {
 	f.servers, f.peers = f.servers[:len(f.servers)-1], f.peers[:len(f.peers)-1]
 }
 
-// TestLostScrub: a failover brings back a scrubbed put. The put never outlives the key's tombstone, even if the keeper changes or dies.
+// TestLostScrub checks that a deleted key stays deleted. A failover restores a scrubbed put, and then the key is deleted.
+// The tombstone must stay until the put is scrubbed again, even if the keeper changes or dies.
 func TestLostScrub(t *testing.T) {
 	for _, keeper := range []int{0, 1} {
 		f := newFleet(t, 2)

@@ -120,8 +120,8 @@ func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	return func() { l.release(1) }, nil
 }
 
-// lockForScrub waits until no ServeCopy or Load is running, and then blocks new ones until release is called. New copies may still
-// start during the wait. Otherwise one slow copy would delay all others.
+// lockForScrub waits until no copy (ServeCopy or Load) is running. It then blocks new copies until release is called.
+// While it waits, new copies may start. Otherwise they would queue behind it, and wait for the slowest running copy.
 func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()

@@ -21,7 +21,7 @@ import (
 type Network interface {
 	// Send sends messages, in order for each recipient. It must not block, and may drop messages.
 	Send([]*raftpb.Message)
-	// Copy calls ServeCopy on another member, and passes the parts to receive.
+	// Copy calls ServeCopy on another member. It passes each part of the copy to the callback.
 	Copy(ctx context.Context, from uint64, receive func(Part) error) error
 }
 
