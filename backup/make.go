@@ -151,9 +151,9 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	return nil
 }
 
-// surplus selects the old and corrupt backups to remove after the new backup b. "own" lists this cluster's backups, newest first.
+// surplus returns the old and corrupt backups to remove after the new backup b. "own" lists this cluster's backups, newest first.
 // A backup with a higher revision than b, or with a future time, cannot be a predecessor of b. Such backups stay, and do not count
-// towards k.Count. The second result is their number.
+// towards k.Count. The second result says how many such backups there are.
 func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, strange int) {
 	kept := 1 // b is always retained
 	for _, old := range own {
@@ -172,7 +172,7 @@ func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, s
 	return out, strange
 }
 
-// cause makes a failure name the reason for a cancellation. If ctx has ended, it replaces a non-nil err by context.Cause(ctx).
+// cause returns the reason why ctx ended, if ctx has ended and err is not nil. Otherwise it returns err.
 func cause(ctx context.Context, err error) error {
 	if ctx.Err() != nil && err != nil {
 		return context.Cause(ctx)

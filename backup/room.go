@@ -45,7 +45,7 @@ func room(needs []Need, of func(dir string) (disk, error)) error {
 
 // Places lists the directories of a server that makes backups. They must exist.
 type Places struct {
-	// Snapshots holds the temporary snapshot. Backups holds the backups, and is "" if they are not local.
+	// Snapshots is the directory for the temporary snapshot. Backups is the directory for backups, or "" if they are not local.
 	Snapshots, Backups string
 	// Stores are the directories that hold the server's live data.
 	Stores []string
@@ -55,11 +55,11 @@ type Places struct {
 // If one of these files goes to a disk with live data, that disk also needs a margin for the server's own writes.
 func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
 
-// marginAtLeast is the margin for small stores. They need it because a busy server's write-ahead log and Raft log grow during a backup.
+// marginAtLeast is the minimum margin. Even a small store needs it: a busy server's write-ahead log and Raft log grow during a backup.
 const marginAtLeast = 256 << 20
 
 // margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size.
-// A backup reads or writes the data four times. If that runs at 100 MB/s, the margin lets the server write 6 MB/s meanwhile.
+// A backup makes four passes over the data. So the server may write at 1/16 of the speed of a pass: 6 MB/s if a pass runs at 100 MB/s.
 // With a much larger margin, Room would refuse backups that fit.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 

@@ -156,7 +156,8 @@ func (r *Runner) untilDue() time.Duration {
 	return max(0, min(poll, next.Sub(now)))
 }
 
-// last returns the newest valid backup. It skips backups that are corrupt, dated in the future or ahead of the store's revision.
+// last returns the newest valid backup. It skips backups that are corrupt or dated in the future.
+// It also skips an unverified backup whose revision is higher than the store's.
 func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {
 		good, known := r.verified[b.Name()]
@@ -303,8 +304,8 @@ func (r *Runner) callAsLeader(ctx context.Context, do func(context.Context) erro
 	return r.callWhile(ctx, r.o.Leads, do)
 }
 
-// callWhile runs the operation do() in a goroutine and waits for it. It cancels the operation if ctx ends, holds() returns false
-// or the target hangs. It then waits at most for the grace period. While a cancelled operation still runs, new calls return errBusy.
+// callWhile runs do() in a goroutine and waits for it. It cancels do() if ctx ends, if holds() returns false, or if the target hangs.
+// After cancelling, it waits no longer than the grace period. Until the cancelled do() returns, new calls fail with errBusy.
 func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(context.Context) error) error {
 	select {
 	case r.slot <- struct{}{}:

@@ -84,7 +84,7 @@ func OpenS3(o S3Options) (*S3, error) {
 // String implements Target.
 func (s *S3) String() string { return "s3://" + s.o.Bucket + "/" + s.o.Prefix }
 
-// The method with runs the callback on a new client. It adds the target's name to errors.
+// with() runs the callback on a new client. It adds the target's name to errors.
 func (s *S3) with(do func(*minio.Client) error) error {
 	c, err := s.client()
 	if err == nil {
@@ -113,9 +113,9 @@ func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 	})
 }
 
-// takesMD5 reports whether uploads carry Content-MD5. Object Lock requires a checksum, and older S3 servers accept only MD5.
-// There are two exceptions. For Google, minio would buffer the whole backup to compute a checksum that Google does not need.
-// Amazon's directory buckets support neither Object Lock nor this header.
+// takesMD5 reports whether uploads carry Content-MD5. Most do: Object Lock requires a checksum, and older S3 servers accept only MD5.
+// Uploads to Google do not: minio would buffer the whole backup to compute a checksum that Google does not need.
+// Uploads to Amazon's directory buckets do not either: those buckets support neither Object Lock nor this header.
 func (s *S3) takesMD5() bool {
 	return !s3utils.IsGoogleEndpoint(*s.endpoint) && !s3utils.IsS3ExpressBucket(s.o.Bucket)
 }
@@ -180,7 +180,7 @@ func refusedByLock(err error) bool {
 // orphaned is the age at which another process's incomplete upload counts as abandoned.
 const orphaned = 24 * time.Hour
 
-// Sweep implements Target. It removes incomplete uploads, which do not appear in listings but still cost money.
+// Sweep implements Target. It removes incomplete uploads, which do not appear in the list of objects but still cost money.
 func (s *S3) Sweep(ctx context.Context, cluster uint64) error { return s.sweep(ctx, cluster, orphaned) }
 
 func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error {

@@ -69,7 +69,8 @@ func (s Schedule) Next(t time.Time) time.Time {
 	}
 	t = t.Round(0).In(s.zone)
 	next := s.spec.Next(t)
-	// If daylight saving skips the time of a run, package cron omits the run. To find such a run, evaluate the schedule again in UTC.
+	// If daylight saving skips the time of a run, package cron omits the run.
+	// To find such a run, evaluate the schedule again as if the local time were UTC, which has no daylight saving.
 	wall := wallClock(t)
 	for range 2 {
 		if wall = s.spec.Next(wall); wall.IsZero() {

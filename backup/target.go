@@ -15,7 +15,7 @@ type Target interface {
 	Open(ctx context.Context, name string) (io.ReadCloser, error)
 	// List returns the backups of all clusters, in any order.
 	List(ctx context.Context) ([]Backup, error)
-	// Remove removes a backup. A missing backup is not an error. It returns ErrLocked if a lock protects the backup.
+	// Remove removes a backup. It returns ErrLocked if a lock protects the backup. A missing backup is not an error.
 	Remove(ctx context.Context, name string) error
 	// Sweep removes the partial data that interrupted Puts of this cluster left behind.
 	Sweep(ctx context.Context, cluster uint64) error

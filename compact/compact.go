@@ -16,7 +16,7 @@ import (
 type Store interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
-	// Prune frees unreachable entries, and returns how many it removed. It works in small steps, and calls pause between them.
+	// Prune frees unreachable entries, and returns how many it removed. It works in small steps, and calls pause() between them.
 	Prune(ctx context.Context, pause func(context.Context) error) (int, error)
 }
 
@@ -33,15 +33,15 @@ const (
 type Options struct {
 	Store  Store
 	Logger *slog.Logger
-	// Mode is etcd's --auto-compaction-mode. The amount of history to keep (--auto-compaction-retention) is Period in Periodic mode, and
-	// Revisions in Revision mode. If that amount is zero, only clients compact.
+	// Mode is etcd's --auto-compaction-mode. The other two fields say how much history to keep (--auto-compaction-retention).
+	// The periodic mode uses Period, and the revision mode uses Revisions. If the field in use is zero, only clients compact.
 	Mode      Mode
 	Period    time.Duration
 	Revisions int64
 	// MinRevisions is the minimum number of recent revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// Due reports whether entries kept as history can now be deleted. DueEvery is the time between calls of Due. Its default and its
-	// maximum are one minute. Optional.
+	// Due, if set, reports whether entries that were kept as history can now be deleted.
+	// DueEvery is the time between calls of Due. The default is one minute, which is also the maximum.
 	Due      func(context.Context) bool
 	DueEvery time.Duration
 }
@@ -55,7 +55,7 @@ const (
 	retryEvery    = 30 * time.Second
 )
 
-// Compactor runs automatic compactions. It also scrubs (deletes the freed entries) after every compaction, even a client's.
+// Compactor runs automatic compactions. After every compaction, automatic or requested, it scrubs: it deletes the freed entries.
 type Compactor struct {
 	opts  Options
 	work  chan struct{}

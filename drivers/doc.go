@@ -1,6 +1,6 @@
 // Package drivers is the contract between Keelson and the databases that store its log. A driver is a compare-and-append log.
 //
-// The log is a sequence of entries at positions 1, 2, 3, … An append names the end of the log that the writer has seen. It
+// The log is a sequence of entries at positions 1, 2, 3, … The writer passes Append the log's end as it last saw it. The append
 // succeeds only if the log still ends there, so a successful writer has seen every earlier entry. This one check keeps revisions
 // free of gaps, lets several equal servers share one database, and rejects stale writers.
 //
@@ -26,8 +26,8 @@
 //
 // # Concurrency
 //
-// All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. The commit loop is its only
-// caller. Cancelling a context stops waits and reads. It does not cancel an Append that has begun to commit.
+// All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. Only the commit loop calls
+// Append. Cancelling a context stops waits and reads. It does not cancel an Append that has begun to commit.
 //
 // # Ownership of bytes
 //

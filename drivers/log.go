@@ -27,8 +27,8 @@ type Entry struct {
 	// Value is fetched only on demand, and is nil in entries read without values. Drivers do not distinguish nil from empty,
 	// and may return either.
 	Value []byte
-	// Written is Batch.Time in Unix milliseconds. Only a scan with Times sets it, and only on a batch's last entry. Append
-	// ignores it.
+	// Written is Batch.Time in Unix milliseconds. Only a scan with ScanOptions.Times sets it, and only on a batch's last entry.
+	// Append ignores it.
 	Written int64
 }
 
@@ -71,7 +71,7 @@ type ScanOptions struct {
 	After int64
 	// UpTo is the last position wanted. 0 means the end of the log when the scan starts.
 	UpTo int64
-	// Values requests the entries' values too. Otherwise the driver must avoid reading them from disk, if possible.
+	// Values makes the scan return the entries' values too. If it is false, the driver must avoid reading them from disk where possible.
 	Values bool
 	// Times asks for Entry.Written.
 	Times bool
@@ -95,7 +95,7 @@ type Log interface {
 	// briefly, so a slow fn blocks neither writers nor the database's housekeeping. Entries that are scrubbed during the scan
 	// may be missing.
 	//
-	// The slice is valid only during the call, but fn may keep Meta and Value. If fn fails, Scan returns its error.
+	// The slice passed to fn is valid only until fn returns, but fn may keep Meta and Value. If fn fails, Scan returns its error.
 	Scan(ctx context.Context, opts ScanOptions, fn func([]Entry) error) error
 
 	// Follow passes every batch after the given end to fn: whole, with values, in order and once. It then waits for more

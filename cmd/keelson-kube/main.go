@@ -2,7 +2,7 @@
 // Kubernetes types and their dependencies.
 //
 // It reads stored values until its input ends, and answers each with YAML. A request is a 4-byte big-endian length and the value.
-// A response is a status byte, a length and a text. Status 0 means YAML, 1 an error message.
+// A response is a status byte, a length and a text. The text is YAML if the status is 0, and an error message if it is 1.
 package main
 
 import (

@@ -35,10 +35,11 @@ func (p *program) flags(usage string) *flags {
 	return f
 }
 
-// own defines flags that have no environment variables. Its parameters are:
+// own() defines flags that have no environment variables. Its parameters are:
 //   - syntax: the flags' names, as in "-n, --name VALUE".
 //   - text: their description in the help. An empty text hides the flags.
-//   - to: pointers to the flags' variables, which hold the defaults. If there are more names, the extra names share the last pointer.
+//   - to: pointers that receive the flags' values, in the order of the names. The initial values are the defaults.
+//     If there are more names than pointers, the extra names share the last pointer.
 func (f *flags) own(syntax, text string, to ...any) { f.define(nil, syntax, text, to) }
 
 // client defines flags as f.own does, and also reads their values from etcdctl's environment variables.
@@ -134,7 +135,7 @@ func (p *program) getenv(name string) (value string) {
 	return value
 }
 
-// parse parses the flags and returns the positional arguments. The two may be mixed, as in etcdctl. For --help it prints the help.
+// parse parses the flags and returns the positional arguments. As in etcdctl, flags may follow arguments. --help prints the help.
 func (f *flags) parse(args []string) (rest []string, err error) {
 	for {
 		switch err := f.set.Parse(args); {

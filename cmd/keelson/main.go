@@ -40,7 +40,7 @@ type program struct {
 	stdout, stderr io.Writer
 }
 
-// run runs the command and returns the exit code: 0, 1 for a failure, 2 for wrong usage.
+// run runs the command and returns the exit code: 0 for success, 1 for a failure, 2 for wrong usage.
 func (p *program) run(ctx context.Context) int {
 	name, command := p.command(p.args)
 	if command == nil {

@@ -179,8 +179,8 @@ func (c *migrateCommand) resolveCredentials() (err error) {
 	return nil
 }
 
-// withPassword returns NAME:PASSWORD for user, which has the form NAME or NAME:PASSWORD.
-// If user has no password, it is read from file. If no file is given either, the last argument is used.
+// withPassword returns NAME:PASSWORD for a user given as NAME or NAME:PASSWORD.
+// A missing password is read from the file. If no file is given, the password argument is used.
 func withPassword(user, file, password string) (string, error) {
 	name, inline, hasInline := strings.Cut(user, ":")
 	switch {

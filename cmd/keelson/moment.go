@@ -39,7 +39,7 @@ type momentFlag struct {
 	now func() time.Time
 }
 
-// isAgo reports whether text is a duration, such as "2h". It counts back from now, so it selects a different moment at each run.
+// isAgo reports whether text is a duration, such as "2h" for two hours ago. A duration selects a different moment at each run.
 func isAgo(text string) bool {
 	_, err := time.ParseDuration(text)
 	return err == nil

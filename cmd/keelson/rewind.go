@@ -197,7 +197,7 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 	return err
 }
 
-// hint warns if the target revision itself deleted a selected key. To restore that key, the user needs the previous revision.
+// hint warns if a selected key was deleted exactly at the target revision. To restore it, the user must rewind one revision further.
 func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.ClientConn, revision int64) {
 	if revision < 2 {
 		return
@@ -402,7 +402,7 @@ func (c *rewindCommand) chunk(from int) (n int) {
 	return n
 }
 
-// txn builds the transaction for steps. If a key has changed since the plan was made, the transaction writes nothing.
+// txn builds one transaction for the given steps. If a key has changed since the plan was made, the transaction writes nothing.
 // It reads the keys instead, so that the conflict can be reported. With --force it always writes.
 func (c *rewindCommand) txn(steps []*rewindStep) *pb.TxnRequest {
 	txn := new(pb.TxnRequest)

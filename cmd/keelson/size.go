@@ -116,7 +116,7 @@ func (c *sizeCommand) readKeys(ctx context.Context, conn *grpc.ClientConn) (revi
 	}
 }
 
-// readOld counts the old versions of keys. It counts all versions up to revision, and subtracts the current ones that readKeys counted.
+// readOld counts the keys' old versions: all versions up to the given revision, minus the current ones that readKeys counted.
 func (c *sizeCommand) readOld(ctx context.Context, conn *grpc.ClientConn, revision int64) error {
 	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
 		Keys: prefixRange(c.prefix), Until: &historypb.Moment{At: &historypb.Moment_Revision{Revision: revision}},

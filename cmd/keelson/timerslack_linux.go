@@ -1,6 +1,6 @@
 package main
 
-// Timer slack is how late Linux may wake a sleeping thread. This file raises it on machines with one or two processors.
+// This file saves processor time on machines with one or two processors. It raises the timer slack: how late Linux may end a sleep.
 //
 // Go's scheduler polls with sleeps of a few microseconds while a request waits for the disk. These wake-ups take about a fifth of
 // the processor time of a single write. More slack makes them rare. It does not delay a wake-up by the network or the disk.
@@ -8,7 +8,8 @@ package main
 // Larger machines keep the default. Longer sleeps could leave their processors idle, because the scheduler starts no other thread
 // during some of these sleeps.
 //
-// A thread inherits its slack, and Go starts threads before main. So the code is a C constructor, which runs before Go starts.
+// A thread inherits its slack from the thread that creates it. Go creates threads before main runs, so main would be too late.
+// The code is therefore a C constructor, which runs before Go starts.
 
 /*
 #define _GNU_SOURCE

@@ -105,8 +105,8 @@ func (f *fixture) conflicts(ends ...drivers.End) {
 	}
 }
 
-// An append after a stale end must conflict, even if a scrub has freed the positions after that end. A primary key alone would accept
-// the append.
+// An append that names a stale end must conflict, even if a scrub has emptied the positions that it would fill.
+// A driver that relies only on a primary key would accept such an append.
 func testConflictOverHoles(f *fixture) {
 	f.grow(1, 4)
 	stale := f.want.end()
@@ -200,8 +200,8 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a cancelled context that delays a ReadIndex call. Its Done method first runs a second ReadIndex to completion. By then
-// the delayed call has its answer too. It must still report the cancellation.
+// belated is a cancelled context. It tests that ReadIndex reports the cancellation even if its result is ready too.
+// The Done method delays the ReadIndex under test until a second ReadIndex has returned. By then the first one's result is ready.
 type belated struct {
 	context.Context
 	f *fixture

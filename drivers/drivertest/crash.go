@@ -27,8 +27,9 @@ const linePrefix = "drivertest: "
 // crashRounds is how many times a child is killed on one log.
 const crashRounds = 12
 
-// testCrash kills a writing process at random moments. Every acknowledged batch must survive. The batch in flight may survive too, but
-// only whole. With Harness.Lazy, the log may fall back to any state that it has had since the last save.
+// testCrash checks that every acknowledged batch survives when the writing process is killed at a random moment.
+// The batch in flight must survive completely or not at all.
+// With Harness.Lazy the rule is weaker: the log may fall back to any state that it has had since the last save.
 func testCrash(t *testing.T, h Harness) {
 	f := newFixture(t, h)
 	for round := range crashRounds {

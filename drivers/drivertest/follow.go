@@ -148,8 +148,8 @@ func testFollowBelowTheMark(f *fixture) {
 	f.want.compareFollow(f, f.want.endOf(7))
 }
 
-// If the scrub mark passes Follow's position, Follow may still deliver the whole batches that it has already read. It must then fail
-// with ErrScrubbed.
+// Follow must fail with ErrScrubbed if the scrub mark moves beyond its position.
+// Before it fails, it may still deliver the whole batches that it has already read.
 func testFollowOvertaken(f *fixture) {
 	for range 300 {
 		f.append(f.batch(20, 3000))

@@ -19,7 +19,7 @@ type Log interface {
 
 // Harness connects the suite to a driver.
 type Harness struct {
-	// New creates a place for an empty log, such as a directory or a schema. It is removed when the test ends.
+	// New creates a place for an empty log, such as a directory or a schema. The place is removed when the test ends.
 	New func(t *testing.T) (place string)
 
 	// Open opens the log at a place, and starts its background work. Close must stop that work. If Durable is set, the child processes

@@ -13,7 +13,8 @@ import (
 // errRefused stands for any error without a special meaning in the contract.
 var errRefused = errors.New("refused")
 
-// asRefusal replaces err with errRefused, except for the special errors listed below. If err is nil, it returns the error "accepted".
+// asRefusal lets a test expect any ordinary error: it maps such errors to errRefused.
+// It returns the special errors listed below unchanged. For nil it returns an error with the text "accepted".
 func asRefusal(err error) error {
 	if err == nil {
 		return errors.New("accepted")

@@ -25,8 +25,8 @@ type Fault struct {
 	Hold <-chan struct{}
 	// Before runs before the call does its work. For example, it can append another batch to cause a conflict.
 	Before func()
-	// Apply lets the call do its work although it returns Err. With ErrUncertain, this simulates a lost response. Apply is
-	// ignored if Err is nil.
+	// Apply makes the call do its work and still return Err. With ErrUncertain, this simulates a lost response.
+	// Apply is ignored if Err is nil.
 	Apply bool
 	// Late delays an append until the next ReadIndex, like a COMMIT that arrives after the connection broke. The delayed append may
 	// get a conflict. Set Err to ErrUncertain, and do not set Apply.

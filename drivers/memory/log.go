@@ -25,7 +25,7 @@ type Log struct {
 	// uncertain is true from an ErrUncertain until the next ReadIndex. late() runs the append that Fault.Late has delayed.
 	uncertain bool
 	late      func()
-	// own is the end of this log's last acknowledged append. turn is its active turn from Hold, or nil.
+	// "own" is the end of this log's last acknowledged append. "turn" is the right to append that this log got from Hold, or nil.
 	own  drivers.End
 	turn *turn
 }

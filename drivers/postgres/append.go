@@ -16,10 +16,13 @@ const (
 	// beginSQL forces READ COMMITTED, even if the role has another default. Each statement must see all earlier commits (rule P1).
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
-	// insertSQL inserts entries if the log's last row has position $1 and batch ID $2. A large batch is inserted in parts, and $2 is
-	// NULL for all parts but the first. $3 is the index (from 1) of the entry that ends the batch, or 0 if this is not the last part.
-	// That entry gets the batch columns $4, $5 and $6. All conditions are checked before the first row is inserted. They use primary
-	// keys, regardless of the planner's statistics.
+	// insertSQL appends one part of a batch. Only large batches have several parts. It inserts nothing unless $1, $2 and $10 match.
+	// These checks run before the first row is inserted. They use primary keys, regardless of the planner's statistics.
+	//   - $1, $2: the expected position and batch ID of the log's last row. $2 is NULL for all parts but the first (rule P2).
+	//   - $3: the index (from 1) of the entry that ends the batch, or 0 if this is not the last part.
+	//   - $4, $5, $6: the batch's ID, time and server, which are stored only with that entry.
+	//   - $7, $8, $9: the entries.
+	//   - $10: the expected fence (rule P3).
 	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
 SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value
 FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[])) WITH ORDINALITY AS e (kind, meta, value, n)
@@ -28,8 +31,8 @@ AND ($1 = 0 OR EXISTS (SELECT FROM {schema}.log WHERE position = $1 AND batch IS
 AND EXISTS (SELECT FROM {schema}.head WHERE id = 1 AND fence = $10)`
 )
 
-// These limits keep each INSERT small. Even on a slow network it must arrive within stoppedAfter, or the server counts as frozen. An
-// INSERT of a single entry may exceed insertBytes.
+// These limits keep each INSERT small, so that it reaches the database within stoppedAfter even on a slow network.
+// Otherwise the sending server would count as frozen. An INSERT of a single entry may exceed insertBytes.
 const (
 	insertRows  = 8192
 	insertBytes = 1 << 20
@@ -99,7 +102,7 @@ type appender struct {
 	parts [][]drivers.Entry
 }
 
-// run appends the batch. t is the turn from Hold, or nil. run retries only if it is certain that nothing was written.
+// run appends the batch. It retries only if nothing can have been written. The parameter t is the turn from Hold, or nil.
 func (a *appender) run(ctx context.Context, t *turn) error {
 	l := a.log
 	if a.after.Position < 0 || a.after.Position == 0 && a.after.Batch != (drivers.BatchID{}) ||
@@ -199,7 +202,7 @@ func (a *appender) insert(i int, fence int64) statement {
 		int8Param(int64(a.batch.Server)), e[0], e[1], e[2], int8Param(fence)}}
 }
 
-// finish checks the row count of the first part, and then inserts and commits the remaining parts.
+// finish checks the row count of the first part, and then inserts the remaining parts and commits the batch.
 func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence int64) error {
 	if inserted == 0 {
 		return drivers.ErrConflict
@@ -231,7 +234,7 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 	return nil
 }
 
-// failed maps err to a conflict, a definite failure or an unknown outcome. committing is set if COMMIT was sent.
+// failed classifies err as a conflict, a definite failure or an unknown outcome. The last parameter says whether COMMIT was sent.
 func (a *appender) failed(err error, committing bool) error {
 	switch {
 	case code(err) == codeUniqueViolation:
@@ -253,7 +256,7 @@ func (l *Log) committed(end drivers.End) {
 	}
 }
 
-// turnTime is how long a turn from Hold may last. The database's own timeout ends the transaction a little later (see settings).
+// turnTime is how long a turn from Hold may last. It is a little shorter than idle_in_transaction_session_timeout (see settings.go).
 const turnTime = 1500 * time.Millisecond
 
 // turn is a transaction that holds the head row's lock.

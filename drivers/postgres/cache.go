@@ -19,8 +19,8 @@ type tailCache struct {
 	// end is the newest known end. own is the end of this log's last append.
 	end, own drivers.End
 	scrubbed int64
-	// version counts this log's appends and other servers' notifications. It detects stale query results. A result is stale if the
-	// version has changed during the query, and the query found no later end.
+	// version detects stale query results. It increases with each append by this log and each notification from another server.
+	// A result is stale if the version changed during the query, and the query found no end beyond the cached one.
 	version uint64
 	// tail holds the consecutive whole batches from tailFrom to tailEnd.
 	tail              []*drivers.Batch
@@ -141,8 +141,8 @@ func size(b *drivers.Batch) (n int) {
 	return n
 }
 
-// next returns the batch after an end if it is cached. Otherwise it returns a channel to wait on, and reports whether the
-// caller should query the database first.
+// next returns the batch that follows the given end, if that batch is cached. Otherwise it returns a channel to wait on, and
+// reports whether the caller should query the database before waiting.
 func (s *tailCache) next(after drivers.End) (b *drivers.Batch, changed <-chan struct{}, news bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

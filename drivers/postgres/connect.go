@@ -19,9 +19,9 @@ import (
 // tcpUserTimeout is how long sent data may stay unacknowledged before the connection counts as dead.
 const tcpUserTimeout = 10 * time.Second
 
-// connecting is a context key. It marks the driver's own dials, so that noCancels can refuse all other dials. pgconn makes those other
-// dials to send a cancel request when it abandons a connection. A cancel request would end the wait for a synchronous standby, and
-// make an unconfirmed commit visible.
+// connecting is a context key that helps to block cancel requests. Such a request would end a commit's wait for a synchronous
+// standby, and so make an unconfirmed commit visible. When pgconn abandons a connection, it dials again to send a cancel request.
+// The driver marks its own dials with this key, and noCancels refuses every unmarked dial.
 type connecting struct{}
 
 func markConnecting(ctx context.Context) context.Context {
@@ -101,8 +101,8 @@ func (l *Log) configure(cc *pgconn.Config) {
 	}
 }
 
-// logWarning logs a database warning, once a minute for each Postgres function that raises it. Some warnings come with every append,
-// for example near transaction ID wraparound.
+// logWarning logs a database warning, at most once a minute for each Postgres function that raises warnings.
+// The limit is needed because some warnings come with every append, for example near transaction ID wraparound.
 func (l *Log) logWarning(n *pgconn.Notice) {
 	if l.warningDue(n.Routine, n.Message) {
 		l.logger.Warn("warning from the database", "code", n.Code, "message", n.Message, "hint", n.Hint)
@@ -229,8 +229,8 @@ func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, 
 	return err
 }
 
-// prepareThreshold is the log position at which the driver starts to prepare statements. If it prepared them earlier, Postgres would
-// keep a plan for a tiny table after the table has grown.
+// prepareThreshold is the log position at which the driver starts to prepare statements. A statement prepared earlier would be
+// planned for a tiny table, and Postgres would keep that plan after the table has grown.
 const prepareThreshold = 10_000
 
 // setUpSession enables session settings and prepared statements if no pooler shares the sessions. Without prepared statements,

@@ -61,8 +61,9 @@ func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 	return err
 }
 
-// keepCertificate caches the client certificate and puts it into cc. Otherwise pgx reads the files at each handshake, and fails if they
-// are unusable. The cache does not cover encrypted keys, or files that pgx finds through a service file or the home directory.
+// keepCertificate caches the client certificate and puts it into cc.
+// Without the cache, pgx would read the certificate's files at each handshake, and fail if they are unusable.
+// The cache does not cover encrypted keys, or files that pgx finds through a service file or the home directory.
 func (l *Log) keepCertificate(cc *pgconn.Config) {
 	// Keep the cached certificate if the files have become unusable since the URL was parsed.
 	if pair, err := tls.LoadX509KeyPair(l.opts.parameter("sslcert"), l.opts.parameter("sslkey")); err == nil {

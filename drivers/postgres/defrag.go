@@ -17,15 +17,15 @@ const (
 	minFreeBytes   = 16 << 20
 )
 
-// Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without
-// blocking. If over a quarter is still free, it runs VACUUM FULL. That blocks reads and appends for about one second per 100
-// MB of live data.
+// Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without blocking.
+// It then runs VACUUM FULL if enough space is still free (minFreePercent and minFreeBytes), unless a pooler may share the sessions.
+// VACUUM FULL blocks reads and appends for about one second per 100 MB of live data.
 func (l *Log) Defragment(ctx context.Context) error {
 	// Use the caller's ctx: vacuuming takes longer than Options.Answer.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
 		if !l.privateSessions.Load() {
-			// Run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout, which cannot be set here: a pooler
-			// may share this session, and VACUUM cannot run in a transaction with local settings.
+			// Run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout, which cannot be set here.
+			// A session setting could affect a pooler's other clients. A local setting needs a transaction, in which VACUUM cannot run.
 			return run(ctx, c, l.sql.vacuum)
 		}
 		defer c.Close(context.WithoutCancel(ctx))

@@ -4,14 +4,14 @@
 //
 // # Rules
 //
-// P1. A transaction appends only while it holds the head row's lock. After it has the lock, a separate statement must verify that the
-// log ends where the append expects.
+// P1. A transaction appends only while it holds the lock on the head row, the only row of the table "head". After it has the lock,
+// a separate statement must verify that the log ends where the append expects.
 //
 // P2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Rows of an incomplete batch are
 // uncommitted, so other transactions cannot see them.
 //
 // P3. Every write checks the fence, a counter in the head row. After an unknown outcome, the server durably increments the
-// fence. From then on the uncertain write is either in the log or never will be.
+// fence. If the uncertain write arrives later, it fails this check. So it is either in the log already or never will be.
 //
 // P4. Every write sets synchronous_commit, and sets client_min_messages so that warnings arrive. A warning that a standby did
 // not confirm the commit makes the outcome unknown. The driver never cancels a write.
@@ -21,7 +21,8 @@
 //
 // P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
 // applies its own settings. To detect a pooler, the driver sends a notification to itself. If it arrives, the sessions are private: no
-// pooler shares them. Only then does the driver use LISTEN and prepared statements. Statement names are derived from the SQL text.
+// pooler shares them. Only then does the driver use LISTEN and prepared statements.
+// A statement's name is derived from its SQL text, so one name always means the same statement.
 //
 // # Concurrency
 //

@@ -34,9 +34,9 @@ type Draft struct {
 // draftSuffix ends the name of a draft's schema. No log can have such a name, because a log's name cannot contain a dot.
 const draftSuffix = ".restoring"
 
-// claimSQL begins the transaction that reserves a draft's name. That transaction has no snapshot and no transaction ID, so it never
-// delays vacuum. A session lock would not work: a pooler in transaction mode keeps a client on one connection only during a
-// transaction.
+// claimSQL begins the transaction that reserves a draft's name. The transaction stays open, but never delays vacuum, because it has
+// no snapshot and no transaction ID. A session lock could not reserve the name: between transactions, a pooler in transaction mode
+// may move a client to another session.
 var claimSQL = beginSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL + "; SELECT set_config('lock_timeout', '10s', true)"
 
 // NewDraft starts a log for Options.Name. No log with that name may exist yet. The caller must call Discard, even after Publish.
@@ -117,7 +117,7 @@ func (d *Draft) claimed(ctx context.Context, fn func(context.Context, *pgconn.Pg
 	return fn(ctx, d.claim.pg)
 }
 
-// remove drops the draft's schema, if it exists. Statements that a killed process had already sent finish first.
+// remove drops the draft's schema, if it exists. The DROP waits for any statement of a killed process that still uses the schema.
 func (d *Draft) remove(ctx context.Context) error {
 	return d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		row, err := queryRow(ctx, c, "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND r.relname NOT IN ('log', 'head', 'servers') AND n.nspname = "+quoteLiteral(d.opts.Name))
@@ -222,11 +222,11 @@ func (d *Draft) readLastRow(ctx context.Context) error {
 	})
 }
 
-// published reports whether the draft was published. It is called after the connection d.claim was lost. By then another process may
-// have created a log with the same name, or a server may have appended to the published draft.
+// published reports whether a Publish with an unknown outcome has committed. Finding a log with the final name is no proof, because
+// another process may have created it. The log's end may also differ from the draft's, because a server may have appended since.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Wait for the transaction on d.claim to end. It holds the advisory lock for the target schema, so take the same lock.
+		// Wait until the transaction on d.claim has ended. To do so, take the advisory lock with which it reserves the name.
 		if err := run(ctx, c, claimSQL+"; SELECT pg_advisory_xact_lock("+d.lock()+")"); err != nil {
 			return err
 		}

@@ -68,7 +68,7 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	case err != nil:
 		return err
 	case row[0] == "on" && row[1] != "":
-		// Refuse the server, and do not override the setting. Operators use it to stop writes, or to keep a disk from filling up.
+		// Refuse the server. Never override default_transaction_read_only: operators set it to stop writes, or to keep a disk from filling.
 		return fmt.Errorf("%w: default_transaction_read_only is on, for the role, the database or the server", pgconn.ErrReadOnlyConnection)
 	case row[0] == "on":
 		return pgconn.ErrReadOnlyConnection
@@ -87,8 +87,8 @@ func timelineUnavailable(err error) bool {
 	return false
 }
 
-// readTimeline records the timeline of the database server that runs the transaction f. Behind a pooler, the server can change while
-// the connection stays open.
+// readTimeline records the timeline of the database server that runs the transaction f. Reading the timeline once per connection
+// is not enough: behind a pooler, the database server can change while the connection stays open.
 func (l *Log) readTimeline(ctx context.Context, f *snapshotTx) error {
 	if _, known := l.epochs.current(); !known {
 		return nil

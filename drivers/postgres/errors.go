@@ -72,8 +72,8 @@ func isPermanent(err error) bool {
 }
 
 // aborted reports whether err proves that the transaction did not commit. Only an error from the database on an intact connection
-// proves that. Do not use pgconn.SafeToRetry here. For an error from closing a pgconn.Batch's results, it can return true even if the
-// whole batch was sent.
+// proves that. Do not use pgconn.SafeToRetry here, because it can return true even if a whole pgconn.Batch was sent.
+// That happens for errors from closing the batch's results.
 func aborted(err error) bool {
 	var e *pgconn.PgError
 	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && e.Code != codeCompletionUnknown && e.Code != codeTransactionUnknown

@@ -45,8 +45,8 @@ type Log struct {
 	// appending is a semaphore. It is held during each Append, and during each turn from Hold.
 	appending chan struct{}
 	turn      atomic.Pointer[turn]
-	// uncertainCount counts the writes with an unknown outcome. The field "unresolved" has the number of the latest such write. It is
-	// reset to 0 when the outcome is known.
+	// uncertainCount numbers the writes with an unknown outcome: 1, 2, 3, …
+	// The field "unresolved" holds the number given to the latest such write, or 0 once its outcome is known.
 	unresolved, uncertainCount atomic.Int64
 	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
 	// fence is the last known value of the head row's fence (rule P3).

@@ -183,8 +183,8 @@ func (l *Log) notified(payload string, echo chan<- struct{}) {
 	l.cache.signal(end)
 }
 
-// notifySQL sends a notification, and commits without waiting for the disk. It runs in a separate transaction after the append, because
-// committing a NOTIFY takes a lock that is global to the Postgres instance.
+// notifySQL sends a notification, and commits without waiting for the disk. Committing a NOTIFY takes a lock that is global to the
+// Postgres instance. The append must not hold that lock, so notifySQL runs after it, in a separate transaction.
 const notifySQL = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)"
 
 // sendNotification announces this log's latest append.

@@ -50,7 +50,7 @@ type Options struct {
 	// Answer is the timeout for one response of the database. After a timeout the connection is closed. Default: 15 s.
 	Answer time.Duration
 
-	// PollListening is the poll interval while notifications arrive, in case one is lost. Default: 1 s.
+	// PollListening is the poll interval while notifications work. These polls make up for lost notifications. Default: 1 s.
 	// PollAlone is the poll interval without notifications. Default: 50 ms.
 	PollListening, PollAlone time.Duration
 

@@ -15,7 +15,7 @@ import (
 type pool struct {
 	*puddle.Pool[session]
 	opts Options
-	// A connection is replaced after lifetime, plus a random duration of up to jitter. A lifetime of 0 is unlimited.
+	// A connection is replaced at the age of "lifetime" plus a random duration of up to "jitter". A lifetime of 0 means no limit.
 	lifetime, jitter time.Duration
 	sweepEvery       time.Duration
 }
@@ -135,7 +135,7 @@ type pooled struct {
 	resource *puddle.Resource[session] // nil after Release
 }
 
-// Release returns the connection to the pool, or closes it if it is not idle. Further calls do nothing.
+// Release returns the connection to the pool, or closes it if it is busy, in a transaction or expired. Further calls do nothing.
 func (c *pooled) Release() {
 	r := c.resource
 	c.resource = nil

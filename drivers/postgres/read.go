@@ -66,7 +66,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// after reads the batches that follow the given end from the database. If there are any, it returns at least one whole batch.
+// after() queries the database for the batches that follow the given end. If there are any, it returns at least one whole batch.
 func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, error) {
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
@@ -100,7 +100,7 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	}
 }
 
-// more reads the rows after the given position. The caller starts at q.known.Position, and calls again while a batch is incomplete.
+// more() reads the rows after the given position. Start at q.known.Position, and call it again while a batch is incomplete.
 func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
 	l := q.log
 	q.follows = q.known.Position == 0
@@ -179,7 +179,7 @@ type slice struct {
 const metaRows = 20_000
 
 // metasSQL reads up to $3 rows in ($1, $2], without values. timesSQL also reads the batches' times. Without statistics the
-// planner may read and sort the whole range, so slice.span limits the range.
+// planner may read and sort the whole range despite the LIMIT. So the caller keeps the range small (see slice.span).
 const (
 	metasSQL = "SELECT position, kind, meta FROM {schema}.log WHERE position > $1 AND position <= $2 ORDER BY position LIMIT $3"
 	timesSQL = "SELECT position, kind, meta, batch, written FROM {schema}.log WHERE position > $1 AND position <= $2 ORDER BY position LIMIT $3"
@@ -220,8 +220,8 @@ func (s *slice) wanted() (upTo, most int64) {
 	return s.opts.After + n, min(metaRows, n)
 }
 
-// advance sets s.next and s.span for the next read. If the last read reached its row limit, the span becomes the range that its rows
-// covered. If the read returned less than half the limit, the span doubles, so that large holes take few reads.
+// advance sets the start (s.next) and the width (s.span) of the next read's range. If the last read reached its row limit, the width
+// becomes the distance that its rows covered. If it returned under half the limit, the width doubles, to cross large holes faster.
 func (s *slice) advance(upTo, most int64) {
 	n := int64(len(s.entries))
 	s.next = upTo
@@ -362,9 +362,8 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	return total, max(inUse, min(total, 8192)), nil
 }
 
-// Needs implements drivers.Estimator. It adds 20% for unfilled pages and dead rows. The measured error was about +20% for values of
-// 300 bytes, and +14% for values of 1000 bytes. It was about -12% for values of 3000 bytes, because only two such values fit into a
-// page.
+// Needs implements drivers.Estimator. It adds 20% for unfilled pages and dead rows. The estimate's measured error was about +20% for
+// values of 300 bytes, +14% for 1000 bytes, and -12% for 3000 bytes. The last is low because only two such values fit into a page.
 func (l *Log) Needs(entries, bytes int64) int64 { return (bytes + rowBytes*entries) * 6 / 5 }
 
 // rowBytes is the overhead of a row: its header, the other columns and its index entry.

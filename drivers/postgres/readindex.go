@@ -16,8 +16,8 @@ const (
 	headSQL = `SELECT h.scrubbed, h.fence, l.position, l.batch FROM {schema}.head h
 LEFT JOIN LATERAL (SELECT position, batch FROM {schema}.log ORDER BY position DESC LIMIT 1) l ON true WHERE h.id = 1`
 
-	// sliceSQL reads up to $2 rows after position $1. It stops after the row that brings the total to $3 bytes. It has no
-	// upper bound, so that the planner uses the primary key. octet_length is cheap, because it does not read the value.
+	// sliceSQL reads up to $2 rows after position $1. It stops after the row that brings the total to $3 bytes. It sets no upper
+	// bound on the position, so that the planner uses the primary key. octet_length is cheap, because it does not read the value.
 	sliceSQL = `SELECT position, kind, batch, written, server, meta, value FROM (
 	SELECT *, sum(octet_length(meta) + octet_length(value)) OVER (ORDER BY position) - octet_length(meta) - octet_length(value) AS before
 	FROM (SELECT * FROM {schema}.log WHERE position > $1 ORDER BY position LIMIT $2) rows
@@ -205,7 +205,7 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 }
 
 // resolve increments the fence in the head row, so that no uncertain write can take effect later (rule P3). The update is durable.
-// When a synchronous standby confirms it, the standby has also confirmed all earlier commits.
+// A synchronous standby that confirms it also confirms all earlier commits, including an uncertain write that did commit.
 func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx)()
 	doubt := l.unresolved.Load()

@@ -10,10 +10,11 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// scrubSQL raises the scrub mark to $2 and deletes the positions $1, using primary keys. It does so only if:
-//   - the fence is $3, and the timeline is $6;
-//   - the log ends after $2;
-//   - batch $5 ends at position $4, or that position is scrubbed. This protects a diverged log, which may still need the rows.
+// scrubSQL deletes the rows at the positions $1, using primary keys, and raises the scrub mark to $2, the highest of these positions.
+// A log that has diverged from this server's view may still need these rows. So scrubSQL changes nothing unless all of this holds:
+//   - The log contains the last end that this server has cached (position $4, batch ID $5), or the scrub mark has reached $4.
+//   - The fence is $3 (rule P3), and the timeline is $6.
+//   - The log ends after $2.
 //
 // It returns whether it scrubbed, the number of deleted rows, the fence, the last position and the timeline.
 const scrubSQL = `WITH mark AS (
