@@ -8,8 +8,8 @@ import (
 // PresenceTTL is how long a server counts as alive after it has announced itself.
 const PresenceTTL = 15 * time.Second
 
-// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state. Correctness does not
-// depend on Moved, only on Load, Epoch, ScrubIn and Append's check of the log's end.
+// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state. The method Moved is
+// only a hint. Correctness depends on Load, Epoch, ScrubIn, and Append's check of the log's end.
 type Followed interface {
 	Log
 
@@ -49,8 +49,8 @@ type Replica interface {
 type Shared interface {
 	Followed
 
-	// Hold takes a turn: no other server can append until the turn is released or this Log's next Append ends. After a
-	// conflict, a writer takes a turn, reads the new entries, and appends without another conflict. Turns are granted roughly
+	// Hold gives this Log a turn to append. No other server can append until the turn is released or this Log's next Append ends.
+	// After a conflict, a writer calls Hold, reads the new entries, and appends without another conflict. Turns are granted roughly
 	// in order, so no server starves. An unused turn expires after a few seconds.
 	//
 	// Hold must not run concurrently with another Hold or Append of this Log. The errors are those of Append, except

@@ -18,7 +18,8 @@ var settings = [...]struct{ name, value string }{
 	// Acknowledged commits must be durable, and the warning about an unconfirmed commit must arrive (rule P4).
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},
 	{"client_min_messages", "'warning'"},
-	// Turn off the timeouts, which would end the wait for a standby and leave the commit unconfirmed. Options.Answer applies instead.
+	// A timeout would interrupt a commit that waits for a standby, and leave it unconfirmed. So these timeouts are off.
+	// The driver uses its own timeout, Options.Answer.
 	{"statement_timeout", "'0'"},
 	{"transaction_timeout", "'0'"},
 	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
@@ -50,7 +51,7 @@ var conditions = map[string]string{
 }
 
 var (
-	// tuneSQL sets the settings for one transaction. tuneWriteSQL does so for a write, and adds a lock timeout.
+	// tuneSQL applies the settings to one transaction. tuneWriteSQL does the same for a write, and adds a lock timeout.
 	tuneSQL      = setSQL("true")
 	tuneWriteSQL = tuneSQL + ", pg_catalog.set_config('lock_timeout', '5s', true)"
 	// tuneSessionSQL sets the settings for a whole session, which must not be shared.

@@ -8,18 +8,18 @@ import (
 )
 
 const (
-	// stoppedAfter detects a frozen server that holds the head row's lock. A server counts as frozen if one message or response takes
-	// this long. The time must be enough to send insertBytes on a slow network. It must be below the writers' lock_timeout.
+	// stoppedAfter is how long the holder of the head row's lock may take for one message or response. After that it counts as frozen.
+	// The time must be enough to send insertBytes on a slow network. It must be below the writers' lock_timeout.
 	stoppedAfter = 3 * time.Second
 	// probeInterval is the time between probes (runs of unblockSQL). A connection is terminated only if two probes see no progress.
 	probeInterval = 300 * time.Millisecond
 
-	// ownRoleSQL switches to the login role, which may terminate its own connections. A role that was set by ALTER ROLE … SET role
-	// lacks that right.
+	// ownRoleSQL switches to the login role, which may terminate its own connections. The session may have started under another
+	// role (ALTER ROLE … SET role), which lacks that right.
 	ownRoleSQL = "SELECT set_config('role', 'none', true)"
 
-	// unblockSQL finds a connection that holds the head row's lock, blocks another transaction, and waits for its client. It
-	// terminates the connection if the previous probe found the same process ($2) at the same message ($3).
+	// unblockSQL finds a connection that holds the head row's lock, blocks another transaction, and waits for its client. Its state
+	// must be over $1 ms old. It is terminated if the previous probe found the same process ($2) at the same message ($3).
 	//
 	// The row's xmax is the transaction that locked or updated it last. A commit that waits for a synchronous standby never
 	// matches, because it does not wait for its client.
@@ -32,11 +32,12 @@ AND a.state_change < clock_timestamp() - $1 * interval '1 millisecond'
 AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.transactionid = h.xmax AND NOT w.granted)`
 )
 
-// watchLockHolder frees the head row's lock if its holder has frozen. Call it before any database call that waits for this lock. After
-// a long wait, it terminates the frozen server's connection. This is needed because no database timeout applies in the middle of a
-// pipeline. The frozen server's append is rolled back. That server learns this when it resumes (rule P3).
+// watchLockHolder frees the head row's lock if the server that holds it has frozen. Postgres cannot do this, because none of its
+// timeouts applies in the middle of a pipeline. So after a long wait, watchLockHolder terminates the frozen server's connection.
+// That server's append is rolled back, and the server learns this when it resumes (rule P3).
 //
-// The caller must call stop, and cancel ctx soon afterwards. Once probing has started, it continues until ctx ends.
+// Call watchLockHolder before any database call that waits for the lock. When that call returns, call stop and then cancel ctx soon:
+// once probing has started, it continues until ctx ends.
 func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {
 	return time.AfterFunc(stoppedAfter-probeInterval, func() {
 		var s suspect

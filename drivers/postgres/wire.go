@@ -147,7 +147,7 @@ func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32)
 	return name, nil
 }
 
-// query runs one statement as a transaction of its own, in one round trip. The row that fn gets is valid during the call.
+// query runs one statement in its own transaction, in one round trip. A row passed to fn is valid only until fn returns.
 func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]byte) error) error {
 	_, err := pipeline(ctx, c, []statement{s}, func(_ int, row [][]byte) error {
 		if fn == nil {
@@ -159,8 +159,8 @@ func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]b
 }
 
 // pipeline sends statements in one round trip, and returns the number of rows that each one affected. Without a BEGIN they form one
-// transaction. fn receives the rows of statement i. A new transaction first applies the driver's settings. A read skips this step if
-// its session already has the settings.
+// transaction. fn receives each row, with the index of its statement. A new transaction first applies the driver's settings. A read
+// skips this step if its session already has the settings.
 func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn func(i int, row [][]byte) error) ([]int64, error) {
 	tune := -1 // the index of the statement that applies the settings
 	p, _ := c.CustomData()[preparedKey].(*prepared)

@@ -25,9 +25,9 @@ func (l *Log) Alone() bool {
 	return id != nil && onlyVoter(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
 }
 
-// updateLocalReads sets n.localReads, which lets reads skip Raft. This member must be the only voter, and must have applied every
-// acknowledged write. If it has been the only voter since it started, Open has applied those writes. Otherwise it must first apply an
-// entry of its own term, because the writes of all earlier leaders come before that entry.
+// updateLocalReads decides whether reads may skip Raft. They may if this member is the only voter and has applied every acknowledged
+// write. If it has been the only voter since it started, Open has applied those writes. Otherwise it must first become the leader
+// and apply an entry of its own term, because the writes of all earlier leaders come before that entry.
 func (n *node) updateLocalReads() {
 	only := onlyVoter(n.conf.Load(), n.id)
 	n.onlyVoterSinceStart = n.onlyVoterSinceStart && only

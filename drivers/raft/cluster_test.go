@@ -365,7 +365,7 @@ func TestTransfer(t *testing.T) {
 			rest = append(rest, Member{ID: m + 1})
 		}
 	}
-	// Check the removal on the next leader. The removed member may never learn of it, because the others stop sending to that member.
+	// Ask the next leader whether the member was removed. The member itself may never find out: the others stop sending to it.
 	next := c.shrink(id, rest)
 	c.putOn(next, 10)
 	if c.log(next).Configured(id) {
@@ -516,7 +516,8 @@ func TestAppendRejectsOtherTerm(t *testing.T) {
 	}
 }
 
-// One of two members is removed. The other is killed before its next write. After a restart it must become the leader on its own.
+// The last remaining member must become the leader on its own after a crash. The test removes one of two members. It kills the
+// other before the next write, and restarts it.
 func TestLastMemberLeadsAfterKill(t *testing.T) {
 	c := newCluster(t)
 	c.found(2)

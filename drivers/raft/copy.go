@@ -153,8 +153,8 @@ func (l *Log) rows(ctx context.Context, epoch uint64, after, upTo int64) (rows [
 // copySuffix is appended to the database's path to name a fetched copy.
 const copySuffix = ".copy"
 
-// fetched is a copy of another member's database that is being fetched or waits to be installed. There is at most one. A copy has
-// only committed data, so it stays valid when the leader or the term changes.
+// fetched is a copy of another member's database, from the start of its fetch until it is installed or deleted. There is at most one.
+// A copy has only committed data, so it stays valid when the leader or the term changes.
 type fetched struct {
 	// header is nil until the copy is complete.
 	header *CopyHeader
@@ -200,14 +200,14 @@ func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	entry, hash := decodeMark(s.Mark)
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if s.End == markerEnd {
-		// Accept a copy without a mark (index 0). Its rows were written before the Raft log was created, so it has no hash to compare.
+		// Accept a copy that records no Raft entry (index 0). Its rows are older than the Raft log, so it has no hash to compare.
 		return entry.index == 0 || entry.index <= index && entry.term <= term && hash == chained
 	}
 	return s.End.Position > markerEnd.Position && entry.index > index && entry.term >= term
 }
 
-// handleSnapshot handles MsgSnap: this member is too far behind to catch up from the Raft log. It usually starts to fetch a copy of
-// the leader's database. The message may be dropped, because the leader repeats it.
+// handleSnapshot handles MsgSnap, which means that this member is too far behind to catch up from the Raft log. The member usually
+// starts to fetch a copy of the leader's database. It is safe to ignore the message, because the leader repeats it.
 func (n *node) handleSnapshot(m *raftpb.Message) {
 	snap, now := m.GetSnapshot(), n.rn.BasicStatus()
 	switch {
@@ -429,8 +429,8 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 // stuckTicks is how long the leader waits for a member to start fetching a copy.
 const stuckTicks = 50
 
-// retrySnapshots recovers from a lost MsgSnap, or a lost answer to it. It makes Raft contact each member again that has needed a
-// database copy for stuckTicks. It skips members that are fetching from this leader.
+// retrySnapshots recovers from a lost MsgSnap, or a lost answer to it. If a member has needed a database copy for stuckTicks ticks,
+// Raft is told to contact that member again. Members that are fetching a copy from this leader are skipped.
 func (n *node) retrySnapshots() {
 	if n.state != raft.StateLeader {
 		clear(n.stuck)

@@ -67,7 +67,7 @@ func TestInstallCanBeRetried(t *testing.T) {
 	}
 }
 
-// A member can stop while it has no database: the old one is closed, and the copy could not be installed.
+// A member must shut down cleanly even while it has no open database. Here the old one is closed, and the copy fails to install.
 func TestStopDuringReplace(t *testing.T) {
 	c, n, snap := joining(t)
 	if err := os.Remove(n.log.opts.Database.Path + copySuffix); err != nil {

@@ -52,8 +52,9 @@ func (n *node) cut() {
 
 // moveMarker advances the marker to the end of the saved database, and returns the new index. It returns 0 if the marker cannot move.
 //
-// A marker needs the configuration and the end of the log at its index. The configuration is known only from n.confIndex on. The end
-// is unknown while the database is ahead of the applied index. That can happen after a start, or after installing a copy.
+// A marker records the configuration and the log's end as they were at its index. So it cannot move if either is unknown:
+//   - The configuration is unknown for an index below n.confIndex.
+//   - The log's end is unknown while the database is ahead of the applied index. That can happen after a start or node.install.
 func (n *node) moveMarker() (uint64, error) {
 	end, mark := n.log.saved()
 	entry, hash := decodeMark(mark)
@@ -98,9 +99,9 @@ func (n *node) keepFrom(marked uint64) uint64 {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {
 			case !n.active(id) && !n.log.copies.fetches(id):
-				// The member is down, so retain nothing for it. A running fetch shows that a member is up, even before n.active does.
+				// The member is down, so retain nothing for it. A member that is fetching is up, even if n.active is still false.
 			case pr.State == tracker.StateSnapshot && !n.log.copies.begun(id):
-				// Retain all entries. The member may be fetching a copy from the previous leader, and that copy may be older.
+				// Retain all entries. The member may be fetching from the previous leader, whose copy may end before our marker.
 				index = 0
 			case pr.State == tracker.StateSnapshot:
 				// Retain the entries that follow the member's database copy. Without them it would have to fetch another copy.

@@ -12,7 +12,7 @@ import (
 // unnamed is the placeholder identity that startAlone gives to a server.
 var unnamed = Identity{Member: 1}
 
-// whileStarted calls fn, and blocks Grow until fn returns. If the program has not called Start, it first calls startAlone.
+// whileStarted calls fn, and blocks Grow until fn returns. If Start has not been called, whileStarted first calls startAlone.
 func (l *Log) whileStarted(fn func() error) error {
 	if l.node.Load() == nil {
 		if err := l.startAlone(l.ctx); err != nil {

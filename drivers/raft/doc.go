@@ -3,14 +3,14 @@
 //
 // # Words
 //
-//   - log: the sequence of batches that package drivers defines. It is addressed by position, and stored in database and tail.
+//   - log: the sequence of batches that package drivers defines. It is addressed by position. The database and the tail store it.
 //   - Raft log: Raft's write-ahead log (internal/wal). It is addressed by index. This package never calls it just "the log".
 //   - command: the payload of a Raft entry. It has a batch, and the end of the log that the batch expects to follow.
 //   - tail: the newest committed batches, in memory.
 //   - loop: the goroutine that drives Raft (node.run).
 //   - persist: write and sync the Raft log.
 //   - flush: move batches from the tail into the database, which keeps them in memory.
-//   - save: write the database to its file. The database decides when. The flusher also asks for a save after a delay.
+//   - save: write the database to its file. The database decides when. Log.flusher also asks for a save after a delay.
 //   - mark: the index and term of a batch's Raft entry, and the hash of the log. It is stored in the database.
 //   - marker: Raft's snapshot, without data. The Raft entries up to it may be removed.
 //   - alone: there is no other member. In contrast, a cluster with an "only voter" may also have learners.
@@ -20,7 +20,7 @@
 // Append is called by sqllog's commit loop on the leader. Followers forward their clients' requests to the leader
 // (server/etcdv3/forward.go). For the path of a read, see reads.go.
 //
-//  1. Log.Append checks the batch, and node.append proposes it. A batch that names a term is proposed only in that term.
+//  1. Log.Append checks the batch, and node.append proposes it. If Batch.Term is set, the batch is proposed only in that term.
 //  2. node.persist syncs the command to the Raft log. Once a majority has done so, the command is committed and durable.
 //  3. node.applyCommand adds the batch to the tail if the log ends where the command expects. Otherwise it skips the command. All
 //     members decide alike. Readers now see the batch, and Append returns.
@@ -33,7 +33,8 @@
 // in the same transaction.
 //
 // R2. There is no gap between the saved database and the Raft log. The Raft log is cut only up to a marker, and a marker covers only
-// saved batches. A mark is saved before the first write is acknowledged, so a missing Raft log is detected.
+// saved batches. A mark is saved before the first write is acknowledged. So a later start can detect a lost Raft log:
+// the mark proves that one existed.
 //
 // R3. Applying a command a second time changes nothing. A command always expects an end that the log has already reached. After the
 // first time, the log is past that end, so a replay skips the command.
@@ -50,6 +51,7 @@
 // replaced after the caller read it (Epoch).
 //
 // R8. All members of a cluster start from the same log, and so have the same Identity.Origin. A founding member publishes its client
-// URLs only after its first entry. So a member that has published URLs but still awaits that entry has lost its data, and must not
-// take part. This package only reports Origin and AwaitsFirstEntry. The network (server/peer) must enforce both rules.
+// URLs only after it has applied its first Raft entry. So if it has published URLs but still awaits that entry, it has lost its data.
+// The network (server/peer) must keep such a member out, and also any member with a different Origin. This package only reports
+// Origin and AwaitsFirstEntry.
 package raft

@@ -16,11 +16,11 @@ import (
 )
 
 // ForceNew makes this member the only member of its cluster, after the majority is permanently lost. It treats every Raft entry as
-// committed, because the entry may have been acknowledged. Call it before Start. It changes nothing if the callback "may" returns an
+// committed, because the entry may have been acknowledged. Call it before Start. It changes nothing if the callback returns an
 // error, or if the Raft log shows that the member was removed (ErrRemoved).
 //
-// If the process ends before EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe: the log still
-// lists the other members, but the database may have batches that they never committed.
+// If the process ends before it calls EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe: the log
+// still lists the other members, but the database may have batches that they never committed.
 func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	id := l.wal.Identity()
 	if l.known.removed {

@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// While another program copies the data directory, the database is not saved and the Raft log only grows. So the copy looks like the
-// result of a crash. See DESIGN.md, "A copy of a running directory".
+// A copy of a running server's data directory is valid if a crash could have left the same files. So while another program copies
+// the directory, the database is not saved and the Raft log only grows. See DESIGN.md, "A copy of a running directory".
 
 // watchOutsiders starts to detect programs that copy the data directory. The database and the Raft log must be open.
 func (l *Log) watchOutsiders() {

@@ -91,7 +91,8 @@ func TestOldRaftLog(t *testing.T) {
 	c.opensAt(1, end)
 }
 
-// While another program has a file open, the database is not saved, no file is deleted, and each write grows the Raft log.
+// The data directory must stay safe to copy while another program has one of its files open. The server must not save the database
+// or delete a file, and each write must make the Raft log larger.
 func TestHold(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)

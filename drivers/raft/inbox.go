@@ -42,7 +42,7 @@ func (b *inbox) push(m *raftpb.Message) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.messages) >= inboxSize || len(b.messages) > 0 && b.bytes+size > inboxBytes {
-		// Report only dropped entries and snapshots, because the sender assumes that they arrive. It repeats other messages by itself.
+		// Report the drop only for entries and snapshots, because the sender assumes that they arrive. It repeats other messages anyway.
 		if len(m.GetEntries()) > 0 || m.GetType() == raftpb.MsgSnap {
 			return ErrBusy
 		}

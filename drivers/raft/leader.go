@@ -9,7 +9,7 @@ import (
 )
 
 // Leader returns the leader's ID, the term, and whether this member is the leader. The ID is 0 before Start and while no leader is
-// known. The channel is closed when any of these values changes.
+// known. The channel is closed when any of these values changes, and when a disk failure begins or ends.
 func (l *Log) Leader() (leader, term uint64, leading bool, changed <-chan struct{}) {
 	started := l.started.Next() // subscribe before loading l.node, so that a concurrent Start is not missed
 	n := l.node.Load()
@@ -64,8 +64,8 @@ func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	}
 }
 
-// Resign transfers the leadership to the best successor: the most up-to-date voter for which fit returns true. Active voters are
-// preferred. Unlike RotateLeadership, it tries only one voter. It does nothing on a follower, or if no voter fits.
+// Resign transfers the leadership to the most up-to-date voter that the callback accepts. Active voters are preferred. Unlike
+// RotateLeadership, Resign tries only one voter. It does nothing on a follower, or if the callback accepts no voter.
 func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {
@@ -87,9 +87,9 @@ func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	return l.Transfer(ctx, to)
 }
 
-// RotateLeadership transfers the leadership to the next voter by ID for which fit returns true. If the transfer times out, it tries
-// the following voter. On a follower it does nothing. Use it for a problem that other members may share, such as a full disk. It gives
-// every voter a turn, whereas Resign could alternate between two voters.
+// RotateLeadership transfers the leadership to the next voter, in ID order, that the callback accepts. If the transfer times out, it
+// tries the following voter. On a follower it does nothing. Use it for a problem that other members may share, such as a full disk.
+// Repeated calls give every voter a turn, whereas Resign could alternate between two voters.
 func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {

@@ -120,8 +120,8 @@ func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	return func() { l.release(1) }, nil
 }
 
-// lockForScrub waits until no copy (ServeCopy or Load) is running. It then blocks new copies until release is called.
-// While it waits, new copies may start. Otherwise they would queue behind it, and wait for the slowest running copy.
+// lockForScrub waits until no ServeCopy or Load is running, and then blocks both until release is called. It retries TryAcquire,
+// because a waiting Acquire would already block new calls of ServeCopy and Load, until the slowest running one has ended.
 func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()
@@ -200,7 +200,7 @@ func (l *Log) usable(ctx context.Context) error {
 }
 
 // ReadIndex implements drivers.Log; see reads.go. It returns drivers.ErrNoQuorum if no majority answers within Options.Timeout, and
-// drivers.ErrNoLeader if this member is stalled.
+// drivers.ErrNoLeader if this member's Raft loop is stalled (see stall.go).
 func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 	if err := l.usable(ctx); err != nil {
 		return b, fmt.Errorf("read index: %w", err)
@@ -437,7 +437,7 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 		if end, _ := l.tail.ends(); positions[len(positions)-1] >= end.Position {
 			return fmt.Errorf("scrub: position %d is not below the log's last, %d", positions[len(positions)-1], end.Position)
 		}
-		// Flush, so that the database ends after the positions to scrub. Then cut the tail, so that it cannot return scrubbed entries.
+		// Flush, so that the database has the entries to scrub. Then drop them from the tail, which would otherwise still return them.
 		if err := l.flush(ctx); err != nil {
 			return fmt.Errorf("scrub: %w", err)
 		}

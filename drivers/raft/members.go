@@ -126,7 +126,7 @@ func (l *Log) Clustered() (Identity, bool) {
 var ErrRemoved = errors.New("the member has been permanently removed from the cluster")
 
 // Removed returns a channel that is closed when this member is removed from the configuration. The channel is nil before Start.
-// After a restart, Start returns ErrRemoved.
+// If the removed member is restarted, Start returns ErrRemoved.
 func (l *Log) Removed() <-chan struct{} {
 	if n := l.node.Load(); n != nil {
 		return n.removed
@@ -169,8 +169,8 @@ func (l *Log) Failure() error {
 // Configure changes Raft's configuration to the given members, one member at a time. It waits until this member has applied the
 // changes. On a follower it returns drivers.ErrNotLeader.
 //
-// A leader does not remove itself. It makes the other changes, and then transfers the leadership. If it left before all members had
-// learned that its removal is committed, the rest might lack a majority.
+// A leader does not remove itself. It makes the other changes, and then transfers the leadership. Otherwise it could leave before
+// the others learn that its removal is committed. They would still count it as a voter, and might lack a majority.
 func (l *Log) Configure(ctx context.Context, want []Member) error {
 	_, term, _, _ := l.Leader()
 	return l.ConfigureIn(ctx, term, want)
@@ -218,7 +218,7 @@ const configureRetryDelay = 500 * time.Millisecond
 // errLeaves means that the only remaining change removes the leader. The next leader must make it.
 var errLeaves = errors.New("raft: the leader is to leave")
 
-// change proposes one change that brings the configuration closer to want. It returns true if no change is needed.
+// change proposes one change that brings the configuration closer to the wanted members. It returns true if no change is needed.
 func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	cc := nextChange(n.conf.Load(), n.id, want)
 	if cc == nil {

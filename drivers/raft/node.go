@@ -78,15 +78,17 @@ type node struct {
 	failure   atomic.Pointer[error]
 	failed    chan struct{} // closed when failure is set
 	fetched   *fetched
-	// placed lets a retry of node.install skip the replacement of the database. It is the marker's index until the Raft log is reset.
+	// placed is the index of the marker whose copy has replaced the database, so that a retry of node.install can skip that step.
+	// It returns to 0 once the Raft log is reset.
 	placed uint64
-	// unackedMarker is the index of this member's marker, if the leader may have missed its acknowledgement. It is set at the start and by
-	// node.install. resendSnapshotAck sets it to 0.
+	// unackedMarker is the index of this member's marker while the leader may not know that this member has it. It is set at startup
+	// and by node.install. resendSnapshotAck sets it to 0.
 	unackedMarker uint64
 	counts        counts
 }
 
-// Limits on messages to one member: the size of a message, and the number and size of unacknowledged ones. A larger entry is sent alone.
+// These constants limit the size of a message, and the number and total size of unacknowledged messages to one member.
+// An entry that exceeds maxMessage is sent in a message of its own.
 const (
 	maxMessage       = 1 << 20
 	maxInflight      = 512
@@ -153,7 +155,7 @@ func (n *node) run(ctx context.Context) error {
 		}
 		n.dropCopy()
 		n.updateTicker(tick)
-		// Wait last, not first. A single server starts its election before this loop, and must finish it without waiting for a tick.
+		// Wait only after the work above. A single server has already started its election, and must finish it without a tick.
 		select {
 		case <-ctx.Done():
 			return n.persistCommitIndex()
@@ -181,7 +183,7 @@ func (n *node) drain() {
 	}
 }
 
-// step handles a message from another member. Raft sees a MsgSnap only after the copy was fetched.
+// step handles a message from another member. A MsgSnap is held back from Raft until the database copy has been fetched.
 //
 // If this member is the only voter, it ignores senders outside its configuration. Such senders exist after ForceNew, if the old
 // cluster still runs. The old leader must not take this member back, and this member's answers must not disturb the old cluster.

@@ -35,8 +35,8 @@ func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return wal.Create(o.wal(), id, snap)
 }
 
-// Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. The parameter
-// "end" says where the log in that database ends, and is zero except after a restore. Bootstrap derives id.Origin from it.
+// Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. The last
+// argument is the end of the log in the member's database. It is zero except after a restore. Bootstrap derives id.Origin from it.
 func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	id.Origin = origin(end)
 	return create(o.withDefaults(), id, beginning(voters, end, 0))
@@ -157,8 +157,7 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 // from the moment when Start creates the network. Once the result is false, it stays false across restarts.
 func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
-// awaitsFirstEntry reports whether w is still as empty as Bootstrap created it, apart from a vote. It always returns false for the
-// only voter of a cluster.
+// awaitsFirstEntry reports whether w is unchanged since Bootstrap, apart from a vote. It always returns false for the only voter.
 func awaitsFirstEntry(w *wal.WAL) (bool, error) {
 	snap, err := w.Snapshot()
 	if err != nil {

@@ -18,22 +18,23 @@ import (
 
 // Reads in a cluster
 //
-// A linearizable read must see every write that was acknowledged before the read began. A member cannot know that by itself: a
-// follower may lag, and a leader may have been replaced. So Log.ReadIndex uses Raft's read index (Ongaro's thesis, 6.4):
+// A linearizable read must see every write that was acknowledged before the read began. A member cannot tell by itself whether it
+// has them all: a follower may lag, and a leader may have been replaced. So Log.ReadIndex uses Raft's read index
+// (Ongaro's thesis, 6.4):
 //
 //  1. The caller joins the queue for the next round (readIndex). The first caller in the queue wakes the loop.
-//  2. The loop starts a round: one request to the leader for all queued readers (send). One round runs at a time. A later reader
+//  2. The loop starts a round: one request to the leader for all queued readers (reads.send). One round runs at a time. A later reader
 //     waits for the next round, because the running one may miss a write that this reader must see.
 //  3. The leader notes its commit index. It confirms by heartbeats that a majority still follows it, and returns the index.
-//  4. The loop records the index (confirmed) and starts the next round. Under load it first pauses briefly (scheduleNext).
-//  5. Once this member has applied that index, the round's readers get the bounds of the log (applied).
+//  4. The loop records the index (reads.confirmed) and starts the next round. Under load it first pauses briefly (scheduleNext).
+//  5. Once this member has applied that index, the round's readers get the bounds of the log (reads.applied).
 //
-// A round is repeated if it gets no answer or the leader changes (retry). No step trusts a clock, so reads stay correct after a
-// process was suspended.
+// A round is repeated if it gets no answer or the leader changes (reads.retry). No step trusts a clock, so reads stay correct
+// after a process was suspended.
 //
 // There are two shortcuts. The only voter of a cluster skips all steps (updateLocalReads). And a leader skips the heartbeats if it and
-// the asking follower are a majority in the same term (answerDirectly). A newer leader would have needed one of their two votes.
-// CLUSTER.md has the proof.
+// the asking follower are a majority in the same term (answerDirectly). That is safe, because a newer leader would have
+// needed one of their two votes. CLUSTER.md has the proof.
 
 // reads is the state of the ReadIndex rounds. The mutex guards the field "next". Only the Raft loop uses the other fields.
 type reads struct {

@@ -26,8 +26,8 @@ type watchdog struct {
 // minStall is the shortest delay that counts as a stall. Even a healthy disk sometimes takes a second.
 const minStall = time.Second
 
-// stallTicks returns the watchdog's limit: two election timeouts. By then every follower without a leader has started an election. A
-// leader often survives a shorter hang without harm.
+// stallTicks returns the watchdog's limit: two election timeouts, but at least minStall. By then every follower without a leader has
+// started an election. A leader often survives a shorter hang without harm.
 func (o Options) stallTicks() int {
 	return max(2*o.electionTicks(), int(minStall/o.HeartbeatInterval))
 }
@@ -87,7 +87,8 @@ func (p *stallDetector) tick(n *node) {
 // because it is better to let requests wait.
 func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
 
-// markStalled marks the Raft loop as stalled. The argument is the last observed watchdog.count. If that has changed, the stall ends.
+// markStalled marks the Raft loop as stalled. The argument is the last observed watchdog.count. If the count has changed since then,
+// the loop is running again, so markStalled ends the stall at once.
 func (n *node) markStalled(seen uint64) {
 	if n.watchdog.reminder.Due("") {
 		n.logger.Error("this member's Raft loop is blocked, perhaps by a disk that hangs or is full; until it runs again, the member has no leader")

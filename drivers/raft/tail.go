@@ -42,7 +42,7 @@ type tail struct {
 	pendingBytes int // of the unflushed batches
 	end          drivers.End
 	chain        uint64
-	// foreign is the end of the last batch for which no Append call of this process waited.
+	// foreign is the end of the last batch that has applied.foreign set.
 	foreign drivers.End
 
 	moved  wake.Signal // a batch was added
@@ -98,7 +98,8 @@ func (t *tail) ends() (drivers.End, uint64) {
 	return t.end, t.chain
 }
 
-// unflushed returns the oldest pending batches that fit in the byte limit, but at least one. pendingBytes counts all pending batches.
+// unflushed returns the oldest unflushed batches that fit in the byte limit, but at least one. It also returns the total size of all
+// unflushed batches.
 func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -27,7 +27,7 @@ type file struct {
 	name string
 }
 
-// readers counts the opens of a file. The count is not exact, because the kernel merges consecutive equal events.
+// readers counts the open handles of a file. The count is not exact, because the kernel merges consecutive equal events.
 type readers struct {
 	count int
 	since time.Time // time of the last open

@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is an inotify instance. Watcher.Active needs each event at once, but inotify libraries deliver events later, from a goroutine.
+// kernel is an inotify instance. It uses no inotify library: those deliver events later, from a goroutine, but Watcher.Active needs
+// each event at once.
 type kernel struct {
 	fd  int
 	buf [4096]byte

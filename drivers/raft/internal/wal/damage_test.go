@@ -73,7 +73,8 @@ func (l *simulation) tailOf(t *testing.T, name string) (from, end int64) {
 	return tail.end - int64(len(tail.unproven)), tail.end
 }
 
-// TestFlippedBits flips a bit in each byte. Open must report the damage or return the same log. Only the final frames (tailOf) may be lost.
+// After a bit flip, Open must report the damage or return the same log. Only the final frames (see tailOf) may be lost silently.
+// The test damages each byte in turn.
 func TestFlippedBits(t *testing.T) {
 	for seed := range uint64(2) {
 		l := damaged(t, seed)

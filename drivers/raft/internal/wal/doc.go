@@ -15,10 +15,10 @@
 //
 // # Invariants
 //
-// W1. Each call writes one frame, which is atomic. Sequence numbers increase by one per frame, across segments.
+// W1. Each change to the log is one frame, which is atomic. Sequence numbers increase by one per frame, across segments.
 //
-// W2. Frames are written in order. Save with sync returns only after an fsync has covered its frame and all earlier ones. That fsync
-// counts only if no fsync has failed since those frames were last written. Each frame records which earlier frames were proven.
+// W2. Frames are written in order. A Save that syncs returns only after an fsync has covered its frame and all earlier ones. That fsync
+// is trusted only if no fsync has failed since those frames were last written. Each frame records which earlier frames were proven.
 //
 // W3. A failed call leaves nothing in the log, now or later. If the WAL cannot ensure that, it is broken and refuses writes. The
 // next Open then decides the outcome of the call.
@@ -26,12 +26,12 @@
 // W4. Unproven frames are rewritten after a failed fsync and in Open. A failed fsync, even in an earlier process, can leave pages
 // that are readable and marked clean, but are not on disk.
 //
-// W5. A frame never overwrites an abandoned frame. After a failure and after Open, the next frame starts a new segment. In the older
-// segment, only frames below the new segment's first sequence number count.
+// W5. A frame never overwrites the remains of a failed write. So after a failure and after Open, the next frame starts a new segment.
+// In the older segment, only frames below the new segment's first sequence number belong to the log.
 //
 // W6. A segment gets its final name only after the previous segment and its own initial content are synced. That content is the
-// header, a frame with the current state (identity, hard state, snapshot, mark), and the caller's frame. The segment counts once the
-// directory is synced. If that sync fails, the segment must be durably deleted before the next write.
+// header, a frame with the current state (identity, hard state, snapshot, mark), and the caller's frame. The segment belongs to the
+// log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
 // W7. The mark names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
 // (partly written) frames at the end. An invalid frame counts as torn if it lies after the last segment's initial content, and no
@@ -40,16 +40,16 @@
 //
 // W8. A segment is deleted only after a mark on disk names a later segment as the first needed one. Unneeded segments are garbage.
 //
-// W9. After every frame, compacted ≤ snapshot ≤ commit ≤ last. So Raft can start from any frame.
+// W9. After every frame, the indexes satisfy compacted ≤ snapshot ≤ commit ≤ last. So Raft can restart from any frame.
 //
 // W10. A log's directory gets its final name only when it is complete. Replace durably renames the old log to .old, durably renames
 // the new log, and deletes the old one. While the final name is missing, .old is the log.
 //
 // W11. The file of a garbage segment may be reused, once it has no readers and is durably renamed. Its old frames have a different
-// salt, so they never count.
+// salt, so they are ignored.
 //
 // W12. While another program copies the log, frames are only appended at the end of a file, never into preallocated space. Otherwise
-// the program could read an empty range and then the frames after it. By W7 such a copy is damaged.
+// the program could read a range before it is filled, and then read later frames. Its copy would have a hole, which is an error (W7).
 //
 // # Failure model
 //

@@ -46,7 +46,8 @@ func script(l *simulation, r *rand.Rand) []func() error {
 	return steps
 }
 
-// ready wraps an action generator. If the model does not allow that action yet, the wrapper returns a snapshot or a Save instead.
+// ready wraps an action generator, so that it runs only when the log can be both snapshotted and compacted. Until then the wrapper
+// returns a Save or a snapshot, to prepare the log.
 func (a *actor) ready(do func(m model) action) func(m model) action {
 	return func(m model) action {
 		if m.snap >= m.last() || m.compacted >= m.snap {

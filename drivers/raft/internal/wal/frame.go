@@ -148,7 +148,7 @@ func (h header) scan(segment []byte, until uint64) []frame {
 	return frames
 }
 
-// proof looks for evidence that frame number seq was synced. It returns the first frame from the given offset on that records this.
+// proof searches the segment, from the given offset, for the first frame that records frame number seq as synced.
 func (h header) proof(segment []byte, off int64, seq uint64) (frame, bool) {
 	for ; off+frameHeader <= int64(len(segment)); off += frameAlign {
 		if binary.LittleEndian.Uint32(segment[off:]) != h.seal.magic {

@@ -7,8 +7,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Save writes entries and the hard state. The entries replace all entries from their first index on, and must not be modified
-// afterwards. A nil or empty hs is ignored. With sync, Save returns once this and all earlier writes are on disk.
+// Save writes entries and the hard state. If the first entry has index i, all stored entries at i or above are dropped. The caller
+// must not modify the entries afterwards. A nil or empty hs is ignored. If sync is true, Save returns only when this write and all
+// earlier ones are on disk.
 //
 // After ErrUncertain the outcome is unknown, and later calls return ErrBroken. After any other error (ErrNoSpace, ErrReadOnly,
 // ErrClosed or a file system error) nothing was written.
@@ -140,8 +141,8 @@ func (w *WAL) Compact(index uint64) error {
 	if err := w.inPlace(); err != nil {
 		return err
 	}
-	// The first needed segment is the one that has entry index+1. All later entries were written after that entry, because overwriting an
-	// entry drops its successors.
+	// The first needed segment is the one that has entry index+1. An earlier segment cannot have a needed entry, because writing
+	// entry index+1 dropped all entries with a higher index.
 	m := mark{index: index, term: s.termOf(index), segment: w.current.number}
 	if index < s.last() {
 		m.segment = uint64(s.metas[index-s.mark.index].segment)
@@ -160,7 +161,7 @@ func (w *WAL) Compact(index uint64) error {
 }
 
 // Install atomically replaces all entries with a snapshot from another member. FirstIndex becomes the snapshot's index+1. If hs is
-// nil or empty, the current hard state is kept and advanced to the snapshot.
+// nil or empty, the current hard state is used. In both cases the commit index and term are raised to at least the snapshot's.
 //
 // It returns Save's errors, and raft.ErrSnapOutOfDate if the index is below the current snapshot's.
 func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {

@@ -46,8 +46,8 @@ func segmentPath(dir string, number uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%016x%s", number, segmentSuffix))
 }
 
-// IsSegment reports whether name is a segment or the spare file. After Open, the WAL opens files only under temporary names. So if a
-// file is opened under a name that IsSegment accepts, another program has opened it.
+// IsSegment reports whether name is a segment, or the spare file that is kept for reuse. After Open, the WAL opens files only under
+// other, temporary names. So if a file is opened under a name that IsSegment accepts, another program has opened it.
 func IsSegment(name string) bool {
 	_, ok := segmentNumber(name)
 	return ok || name == spareName

@@ -33,7 +33,8 @@ type state struct {
 	bodyBytes int64
 	maxBytes  int64
 
-	// gap is set if Open has replayed an entry whose predecessor is missing. Overwriting that entry clears it. If it stays set, Open fails.
+	// gap is set when Open replays an entry whose predecessor is missing. It is cleared when a later record overwrites that entry.
+	// Open fails if gap is still set after the replay.
 	gap bool
 }
 

@@ -13,8 +13,8 @@ import (
 // maxPending limits the unsynced bytes, because they stay in memory for a possible rewrite (W4).
 const maxPending = 1 << 20
 
-// write writes one frame. It starts a new segment if the current one would exceed the size limit "room". It returns the locations of the
-// entries, which are valid until the next write. For the state after an error, see W3 in doc.go.
+// write writes one frame. It starts a new segment if the current one would exceed the given size. It returns the locations of the
+// entries, in a slice that is valid until the next write. For the state after an error, see W3 in doc.go.
 func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	size := b.size()
 	if size > maxRecords {
@@ -67,8 +67,8 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 // blockBytes is the smallest unit that a file system writes.
 const blockBytes = 4096
 
-// wholeBlocks fills a newly reached disk block with zeros after the frame. This avoids a read: before a partial write, the kernel
-// would fetch the block's old content from the disk.
+// wholeBlocks avoids a disk read: before it writes part of a block, the kernel would fetch the block's old content. So if the frame
+// ends in a new block, wholeBlocks appends zeros up to the end of that block.
 func (w *WAL) wholeBlocks(frame []byte) []byte {
 	end := w.end + int64(len(frame))
 	rest := -end & (blockBytes - 1)
@@ -79,7 +79,7 @@ func (w *WAL) wholeBlocks(frame []byte) []byte {
 }
 
 // pad extends a frame to the end of its disk block, so that the next frame need not write this block again. It pads only if the rest
-// of the block is smaller than this frame. The padding is an identity record with trailing zeros. Every Keelson version ignores it.
+// of the block is smaller than this frame. The padding repeats the identity record, with trailing zeros that every version ignores.
 func (w *WAL) pad(buf []byte, start int) []byte {
 	size := frameSize(uint64(len(buf) - start - frameHeader))
 	end := w.end + size
@@ -127,7 +127,7 @@ func (w *WAL) syncPending() error {
 // rollback undoes a failed write or fsync, and returns the error for the caller. It truncates the segment after the last good frame,
 // rewrites the unproven frames (W4), and syncs. If that also fails, the outcome is unknown and the log is broken.
 //
-// The next frame starts a new segment (W5). The current one has lost its preallocated space, and the truncated bytes might reappear.
+// The next frame starts a new segment (W5): this segment has lost its preallocated space, and the truncated bytes might reappear.
 func (w *WAL) rollback(cause error) error {
 	w.pending = w.pending[:w.end-w.synced]
 	if err := rewrite(w.current.f, w.pending, w.synced); err != nil {
