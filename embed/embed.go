@@ -57,7 +57,7 @@ type Config struct {
 
 // TLS holds the paths of PEM files.
 type TLS struct {
-	// CertFile and KeyFile are the server's key pair. The certificate must name the IP address, or the file name of the socket.
+	// CertFile and KeyFile are the server's key pair. The certificate must name the server's IP address, or its socket's file name.
 	CertFile, KeyFile string
 	// CAFile holds the CA that signed the server and client certificates.
 	CAFile string

@@ -74,7 +74,7 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 	return "unix://" + filepath.Join(dir, socketName), func() { os.RemoveAll(dir) }, err
 }
 
-// takeOver takes over kine's data if there are any, and points the options at the resulting store.
+// takeOver takes over kine's data, if any, and sets the options to use the resulting store.
 func (c *Config) takeOver(ctx context.Context, o *config.Options) error {
 	t := takeover.Options{IfThere: true, Logger: c.Logger}
 	store := &o.DataDir

@@ -58,7 +58,7 @@ func schedule(t *testing.T, path string, at int64) {
 	})
 }
 
-// An earlier compaction has removed the key's first rows, so only a tombstone or later versions remain. The test compacts again.
+// Compaction handles a key whose first rows were removed by an earlier compaction. Such a key has only a tombstone or later versions.
 func TestCompactionOfAlreadyCompactedKey(t *testing.T) {
 	alone := del(t, 5, 0, "a")
 	again := del(t, 6, 0, "a")
@@ -92,7 +92,8 @@ func TestFinishedCompaction(t *testing.T) {
 	}
 }
 
-// To raise the revision, etcdutl writes an empty row (a marker) and schedules a compaction there. Only the last marker survives.
+// Only the last bump marker survives a compaction. A bump marker is the empty row that etcdutl writes to raise the revision. etcdutl
+// also schedules a compaction at that row.
 func TestBumpedRevisionKeepsLastMarker(t *testing.T) {
 	rows := []Row{
 		put(t, 2, 0, "a", nil), del(t, 3, 0, "a"), put(t, 4, 0, "b", nil), marker(1000),

@@ -362,8 +362,8 @@ func TestOverflow(t *testing.T) {
 	}
 }
 
-// The memory limit covers all tree levels together. A page within the limit is read, even if it has an unused overflow page, as old
-// versions of bbolt write.
+// The memory limit covers all tree levels together. A page within the limit is read, even if it has an unused overflow page. Old
+// versions of bbolt write such pages.
 func TestReadLimit(t *testing.T) {
 	im := func(b []byte, pages uint64) *image { return &image{bytes.NewReader(b), pageSize, 2, pages} }
 	for _, spare := range []uint32{0, 1} {

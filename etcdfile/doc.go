@@ -22,10 +22,12 @@
 //
 // # Reading
 //
-// bbolt trusts its file: a damaged file can make it panic, fault or recurse forever. So [Open] does not use bbolt, and reads the
-// pages through ReadAt. It checks every offset, length and reference, and visits each page once. No content can make it exceed its
-// memory limit. Open checks the whole file before it returns. etcd finishes a scheduled compaction before it serves, so [File.Rows]
-// omits the rows that this compaction would free.
+// bbolt trusts its file: a damaged file can make it panic, fault or recurse forever. So [Open] does not use bbolt, and reads the pages
+// through ReadAt. It checks every offset, length and reference, and visits each page once. No content can make it exceed its memory
+// limit. Open checks the whole file before it returns.
+//
+// A file may have a compaction that is scheduled but unfinished. etcd would finish it before serving clients, so [File.Rows] omits the
+// rows that this compaction would free.
 //
 // Open unpacks a gzip file to a temporary file. It refuses other packed formats, and its error names the format and the command
 // that unpacks it. Only packed.go knows these formats.

@@ -61,7 +61,7 @@ func parseLease(b []byte) (l Lease, err error) {
 	return l, err
 }
 
-// fields calls visit for each field of a message, with the bytes after the field's tag. It fails on a malformed message.
+// fields passes each field of a message to the callback, with the bytes after the field's tag. It fails on a malformed message.
 func fields(b []byte, visit func(num protowire.Number, typ protowire.Type, value []byte)) error {
 	for len(b) > 0 {
 		num, typ, n := protowire.ConsumeTag(b)

@@ -5,9 +5,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// StorageVersion is the storage version to write if the reader's version is unknown. etcd 3.6 refuses any newer version. etcd 3.7
-// accepts 3.6.0, and upgrades it once the whole cluster runs 3.7. Meta.ClusterVersion should be the same or empty, because etcd does
-// not start on the file of a newer cluster.
+// StorageVersion is the storage version to write if it is unknown which etcd will read the file. etcd 3.6 refuses any newer version.
+// etcd 3.7 accepts 3.6.0, and upgrades it once the whole cluster runs 3.7. Meta.ClusterVersion should be 3.6.0 too, or empty, because
+// etcd does not start on the file of a newer cluster.
 const StorageVersion = "3.6.0"
 
 // Meta is a file's content other than rows.

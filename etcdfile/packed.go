@@ -74,8 +74,8 @@ func (f *form) adviceFor(path string) string {
 	return strings.ReplaceAll(f.advice, "FILE", path)
 }
 
-// unpacked returns a plain database file unchanged. It unpacks a gzip file into a temporary file, with bounded memory. The temporary
-// file is unlinked, so it disappears when closed. After an error, the original file stays open.
+// unpacked returns a file that holds the plain database. For a gzip file, that is a new temporary file, written with bounded memory.
+// It is unlinked, so it disappears when closed. A plain database file is returned as it is. After an error, the original stays open.
 func unpacked(file *os.File) (*os.File, error) {
 	head, err := io.ReadAll(io.NewSectionReader(file, 0, headSize))
 	if err != nil {

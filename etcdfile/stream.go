@@ -13,7 +13,7 @@ import (
 // HashSize is the length of the sha256 at the end of a snapshot.
 const HashSize = sha256.Size
 
-// The length of a database is a multiple of this size, for any page size. As in etcd, a remainder shows that a hash follows.
+// A database's length is a multiple of this size, for any page size. So a remainder shows that a hash follows. etcd does the same test.
 const sector = 512
 
 // hashed reports whether a file of this size ends with a hash.

@@ -9,8 +9,8 @@ import (
 const maxDepth = 64
 
 // maxRead limits the memory of a walk, which holds one page and its overflow pages per tree level. A large page has at most four
-// elements, or bbolt would split it. So the limit is enough for requests of 200 MiB. etcd's default request limit is 1.5 MiB, and
-// etcd warns of a limit above 10 MiB.
+// elements, or bbolt would split it. Each element comes from one etcd request, so maxRead is enough for requests of 200 MiB. etcd
+// allows 1.5 MiB by default, and warns if it is set to allow more than 10 MiB.
 const maxRead = 1 << 30
 
 // walk traverses and checks the trees of an image. References must lead to pages of the right kind, no page may appear twice, and
@@ -32,7 +32,7 @@ type place struct {
 	lower, upper []byte
 }
 
-// tree calls visit for each element of a tree, in key order. An element is valid only during the call.
+// tree passes each element of a tree to the callback, in key order. An element is valid only until the callback returns.
 func (w *walk) tree(root uint64, visit func(element) error) error {
 	return w.subtree(root, place{}, visit)
 }

@@ -32,9 +32,11 @@ const (
 	emptyBytes = 64 << 10
 )
 
-// EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. It overestimates, up to
-// three times for tiny rows. A row that does not fit into a page starts a new page. The space wasted is at most the row's size, and
-// at most half a page. Batches of few rows waste more, because each batch rewrites the last page of the previous one.
+// EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. The estimate is too high, by a
+// factor of up to three for tiny rows.
+//
+// It includes wasted space: a row that does not fit into the current page starts a new one. This wastes at most the row's size, and at
+// most half a page. Batches of few rows waste more, because each batch rewrites the last page of the previous one.
 func EstimateSize(rows, bytes int64) int64 {
 	wasted := min(bytes, rows*pageSize/2)
 	if bytes > rows*(batchBytes/64) {
@@ -87,8 +89,8 @@ func Create(path string) (*Writer, error) {
 	return &Writer{path: path, db: db, arena: make([]byte, 0, batchBytes)}, nil
 }
 
-// Add writes a copy of the next row, in revision order. etcd treats the compaction at Meta.Compact as finished, so the caller must
-// omit the compacted rows. After an error the Writer is unusable.
+// Add writes a copy of the row. Rows must come in revision order. The caller must omit compacted rows, because etcd treats the
+// compaction at Meta.Compact as finished. After an error the Writer is unusable.
 func (w *Writer) Add(row Row) error {
 	if w.err != nil {
 		return w.err

@@ -195,7 +195,7 @@ func (s *stmt) runBound() error {
 	return rows.Close()
 }
 
-// query passes each row to fn, which may return errStop. The row slice is reused, but fn may keep the bytes.
+// query passes each row to fn, which may return errStop. The row slice is reused, but fn may keep the byte slices in it.
 func (s *stmt) query(fn func(row []driver.Value) error, args ...driver.Value) error {
 	for i, a := range args {
 		s.args[i].Value = a

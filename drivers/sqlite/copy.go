@@ -18,8 +18,8 @@ const (
 	copySync = 32 << 20
 )
 
-// Copy builds a new log file from the rows of another log. Only Finish sets WAL mode in the header, so Open refuses an
-// unfinished copy with ErrForeign. A Copy is not safe for concurrent use.
+// Copy builds a new log file from the rows of another log. Open refuses an unfinished copy with ErrForeign: it requires WAL mode in
+// the file's header, and only Finish sets that mode. A Copy is not safe for concurrent use.
 //
 // The file has no journal: each page is written once, and an interrupted copy is discarded.
 type Copy struct {

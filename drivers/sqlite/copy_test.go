@@ -357,8 +357,8 @@ func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.E
 	return err
 }
 
-// TestCopyWithOneFault fails each disk operation of a copy once, and simulates a power loss there. The result must be a whole
-// log or no log. A finished copy must survive.
+// TestCopyWithOneFault checks that a power loss during a copy leaves a whole log or no log, and that a finished copy survives it. Each
+// round makes a different disk operation fail, and simulates a power loss at that point.
 func TestCopyWithOneFault(t *testing.T) {
 	if err := faultfs.Register(); err != nil {
 		t.Fatal(err)

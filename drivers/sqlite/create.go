@@ -52,8 +52,8 @@ func create(o Options) error {
 // tmpInfix marks the temporary names that create uses.
 const tmpInfix = ".new-"
 
-// noLeftovers returns an error if a -wal or -journal file exists without its database. With a new database beside it, SQLite would
-// delete that file, or even replay it.
+// noLeftovers returns an error if a -wal or -journal file exists without its database. If a new database were created there, SQLite
+// would delete the leftover file, or even replay it.
 func noLeftovers(path string) error {
 	name, err := findJournalOrWAL(path)
 	if name != "" {

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// Log.pack rewrites this many bytes or rows per transaction. An append waits for at most one such transaction.
+	// These limits bound each transaction of Log.pack. An append waits for at most one such transaction.
 	packBytes = 256 << 10
 	packRows  = 2048
 	// rowOverhead is the approximate size of a row without its meta and value.
@@ -72,7 +72,7 @@ func (l *Log) pack(ctx context.Context) error {
 // run is a range of rows: its first and last position, the number of rows, and their size.
 type run struct{ first, last, rows, bytes int64 }
 
-// nextRun measures the next range of rows after a position. It stops at the scrub mark, because there are no holes above it.
+// nextRun measures the next range of rows after a position. It stops at the scrub mark, above which there are no holes.
 func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	var n run
 	err := l.read(ctx, func(r *reader) error {
@@ -119,7 +119,7 @@ func (l *Log) packRun(ctx context.Context, r run) error {
 	return nil
 }
 
-// rewrite begins a transaction and rewrites the rows of r. It returns the numbers of pages freed and of bytes inserted.
+// rewrite begins a transaction and rewrites the rows of r. It returns how many pages it freed and how many bytes it inserted.
 func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err := w.beginClean(); err != nil {
 		return 0, 0, err

@@ -35,7 +35,8 @@
 //
 // S9. No read transaction stays open during a callback or a wait. So a save waits only briefly for readers.
 //
-// S10. A save writes its stamp (a sequence number) into the file's trailer before any page, and into the header after all pages.
+// S10. A save writes its stamp (a sequence number) twice: first into the file's trailer, before it writes any page, and then into
+// the header, after it has written all pages.
 //
 // # Concurrency
 //

@@ -57,7 +57,8 @@ func (f *follower) check(ctx context.Context, after drivers.End) error {
 		case err != nil:
 			return err
 		case !ok && after.Position > 0:
-			// The row is scrubbed, so its batch ID cannot be compared. It is exactly at the scrub mark, or the mark has just moved.
+			// The row is scrubbed, so its batch ID cannot be compared. The check above misses this case if the row is exactly at the scrub
+			// mark, or if the mark has moved since then.
 			return drivers.ErrScrubbed
 		case !ok || r.closing.row[0] == nil:
 			return drivers.ErrDiverged
@@ -90,7 +91,7 @@ func (f *follower) readAll(ctx context.Context) error {
 	}
 }
 
-// deliver checks f.slice for missing positions, and then delivers its batches. upTo is the upper bound of the slice's query.
+// deliver checks that f.slice has no missing positions, and passes its batches to f.fn. The slice was queried up to position upTo.
 func (f *follower) deliver(ctx context.Context, upTo int64) error {
 	last := f.position
 	for i := range f.slice.entries {

@@ -21,8 +21,8 @@ var insertRows = [...]int{16, 4, 1}
 
 const (
 	rowColumns = 5
-	// insertBytes limits the bytes that one prepared statement inserts, because the statement keeps the memory of its parameters. A
-	// row above this limit gets a temporary statement.
+	// insertBytes limits the bytes that one prepared statement inserts, because a statement keeps a copy of its parameters after it has
+	// run. A row above this limit gets a temporary statement.
 	insertBytes = 256 << 10
 )
 

@@ -12,8 +12,8 @@ import (
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
 // of the pages that a save overwrites. After an interrupted save, SQLite restores them when it opens the database.
 //
-// Each call of journal.add can append a segment: a header of one sector, and then the pages. SQLite stops reading at a header of
-// zeros. So the header is written only after its pages are durable.
+// Each call of journal.add can append a segment: a header of one sector, and then the pages. The header stays zero until the pages are
+// durable. SQLite stops reading at a header of zeros, so it never restores an incomplete segment.
 type journal struct {
 	disk     disk
 	path     string
@@ -41,8 +41,8 @@ type segment struct {
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
-	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part
-	// changes later, Linux counts the whole unit as written. With writes of 1 MiB, Linux counted 0.5 kB more for each put of 1 KiB.
+	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part of a
+	// unit changes later, Linux counts all of it as written. With writes of 1 MiB, Linux counted 0.5 kB more for each put of 1 KiB.
 	ioBytes = 64 << 10
 )
 
@@ -56,8 +56,8 @@ func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	return nil
 }
 
-// add copies the pages from the database into the journal, and syncs it. It skips pages that the journal already has. After it
-// succeeds, the caller may overwrite these pages in the database.
+// add copies the given pages from the database into the journal, and syncs the journal. It skips pages that are already there. After
+// it succeeds, the caller may overwrite the given pages in the database.
 func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 	var missing []uint32
 	for _, p := range pages {
@@ -123,8 +123,8 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	if err := j.file.Sync(); err != nil {
 		return err
 	}
-	// Move j.end past the segment now, so that a retry cannot overwrite the segment. It may become valid even if the write of its
-	// header fails, because a failed write can still reach the disk.
+	// Move j.end past the segment before its header is written, so that a retry cannot overwrite the segment. Even a failed write of the
+	// header can reach the disk, and make the segment valid.
 	j.headers = append(j.headers, segment{at: j.end, pages: uint32(len(pages))})
 	j.end, j.stamp, j.stampUsed = wholeSectors(end), j.stamp+1, false
 	for _, p := range pages {

@@ -16,7 +16,7 @@ import (
 // cleanup job. It also covers other paths to the file, such as links and bind mounts.
 //
 // SQLite's own fcntl locks do not conflict with flock, and would not be enough. A process loses them when it closes any descriptor of
-// the file. A second Open in the same process does that when it fails with ErrLocked.
+// the file. A second Open in the same process closes such a descriptor when it fails with ErrLocked.
 func lockFile(path string, readOnly bool) (*os.File, error) {
 	flag, how := os.O_RDWR, syscall.LOCK_EX
 	if readOnly {

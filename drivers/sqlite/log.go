@@ -111,8 +111,8 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	if err := l.open(); err != nil {
 		err = classify(err)
 		if l.mustStayOpen(err) {
-			// Leave the file locked, and the connection from recoverFiles open, until the process exits. Closing the connection would
-			// copy an older Keelson's -wal into the database, and delete the -wal.
+			// Do not change a database that Open refuses. Closing the connection that recoverFiles opened would copy an older Keelson's -wal
+			// into the database, and delete the -wal. So keep the connection and the file lock until the process exits.
 			return nil, fmt.Errorf("open the log %s: %w", opts.Path, err)
 		}
 		return nil, errors.Join(fmt.Errorf("open the log %s: %w", opts.Path, err), l.closeAll())

@@ -44,9 +44,9 @@ type Options struct {
 	// measurements.
 	PageSize int
 
-	// FreePages is the percentage of the file that may be free before Run releases pages. Appends reuse free pages, so
-	// releasing all of them would only make the file shrink and grow. Defragment releases all free pages. With -1, Run releases none.
-	// Default: 25, but at least 16 MiB for ten minutes after a scrub.
+	// FreePages is the percentage of the file that may be free before Run releases pages. Appends reuse free pages, so releasing all of
+	// them would only make the file shrink and grow. Defragment releases all free pages. With -1, Run releases none. Default: 25. With
+	// the default, Run also lets 16 MiB stay free for ten minutes after a scrub, even if that is more than 25%.
 	FreePages int
 
 	// Logger receives warnings from the background work. Default: slog.Default().

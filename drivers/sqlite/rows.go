@@ -12,8 +12,7 @@ import (
 type Row struct {
 	Position int64
 	Kind     uint8
-	// Closing holds the batch's encoded metadata and Mark in a batch's last row, and is nil elsewhere. It is opaque to
-	// callers.
+	// Closing is set only in the last row of a batch. It holds the batch's encoded metadata and Mark, and is opaque to callers.
 	Closing     []byte
 	Meta, Value []byte
 }
@@ -31,9 +30,9 @@ func rowOf(columns []driver.Value) (Row, error) {
 	return Row{Position: position, Kind: uint8(kind), Closing: closing, Meta: meta, Value: value}, nil
 }
 
-// Rows passes the raw rows in (after, upTo] to fn, in order, for a Copy. Like Scan, it holds no snapshot for long, and may
-// miss rows that are scrubbed meanwhile. So read the copy's scrub mark after Rows returns. The slice is valid only during the
-// call, but fn may keep the bytes. If fn fails, Rows returns its error.
+// Rows passes the raw rows in (after, upTo] to fn, in order, for a Copy. Like Scan, it holds no snapshot for long, and may miss rows
+// that are scrubbed meanwhile. So read this log's scrub mark for Copy.Finish only after Rows returns. The slice is valid only until fn
+// returns, but fn may keep the bytes of the rows. If fn fails, Rows returns its error.
 func (l *Log) Rows(ctx context.Context, after, upTo int64, fn func([]Row) error) error {
 	if err := l.usable(ctx); err != nil {
 		return fmt.Errorf("rows: %w", err)

@@ -263,9 +263,9 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 
 // freeLeaves returns the changed pages that are still free on disk (leaves of the free list). Their old content needs no journaling.
 //
-// The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the first trunk, which changes that trunk.
-// So the loop stops at the first unchanged trunk. The parameter "packed" is the file's page count after vacuuming. Vacuuming skips
-// trunks with a higher page number, so they do not stop the loop.
+// The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the front of the chain, and changes each
+// trunk that it uses. So the search can stop at the first unchanged trunk. The exception is a trunk whose page number is above
+// "packed", the file's page count after vacuuming. Vacuuming skips such a trunk, and may use later ones.
 func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)

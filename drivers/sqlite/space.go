@@ -92,8 +92,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// vacuumSlice moves some pages from the end of the file into free pages. It first waits until no page check runs. Otherwise the moved
-// pages would fill the WAL and force a save, which interrupts the check.
+// vacuumSlice moves some pages from the end of the file into free pages. It first waits until no page check runs. Saves are delayed
+// during a check, so the moved pages would fill the WAL. That would force a save, which interrupts the check.
 func (l *Log) vacuumSlice(ctx context.Context) error {
 	select {
 	case l.checking <- struct{}{}:

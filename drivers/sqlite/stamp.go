@@ -35,8 +35,8 @@ func (s *saver) writeTrailer(pages uint32) error {
 	return writeAt(s.file, binary.BigEndian.AppendUint32([]byte(trailerMagic), s.journal.stamp), int64(pages)*s.pageSize)
 }
 
-// stampEnd writes the trailer before any page is saved. If the file grows, it writes a trailer at the old end too. A program such as
-// tar stops reading there, because it takes the file's size before it copies.
+// stampEnd writes the trailer before any page is saved. If the file grows, it writes a trailer at both the old and the new end. A
+// program such as tar might stop reading at the old end, because it takes the file's size before it copies.
 func (s *saver) stampEnd(pages uint32) error {
 	if err := s.writeTrailer(s.length); err != nil || pages <= s.length {
 		return err
@@ -83,8 +83,8 @@ func (s *saver) shrink(pages uint32) error {
 	return nil
 }
 
-// checkStamps refuses a database that mixes pages of several saves. It allows a mixture if the journal undoes exactly those saves. So
-// it accepts every state that a crash can leave.
+// checkStamps refuses a database that mixes pages of several saves, unless the journal undoes exactly those saves. After a crash the
+// journal always does, so checkStamps accepts every state that a crash can leave.
 func checkStamps(db *os.File) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {

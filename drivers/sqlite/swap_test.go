@@ -183,8 +183,8 @@ const (
 	renamed  dirOp = "the copy gets the log's name"
 )
 
-// TestSwapCrashes stops a swap at each step, and simulates a crash and every possible power loss. The result must be the
-// whole old log or the whole new log.
+// TestSwapCrashes checks that an interrupted swap leaves the whole old log or the whole new log. It stops a swap at each step, and
+// simulates a crash and every possible power loss there.
 func TestSwapCrashes(t *testing.T) {
 	seen := map[string]bool{}
 	for at := range 5 {

@@ -1,6 +1,6 @@
 // Package discovery finds the members of a new cluster through another etcd or through SRV records. It uses etcd's code.
 //
-// With another etcd, each member registers there and waits until the configured cluster size is reached. It may wait forever.
+// If another etcd is used, each member registers there and waits until the configured cluster size is reached. It may wait forever.
 // etcd's code cannot be cancelled: if the caller gives up, the goroutine runs until the process ends.
 //
 // The package has no state. The caller must skip discovery if the member already has data; this package must not check that.

@@ -40,7 +40,7 @@ func New(target string, config *tls.Config, opts ...grpc.DialOption) (*Conn, err
 	return c, nil
 }
 
-// First calls dial for each of the comma-separated endpoints until one succeeds. If all fail, it returns all their errors.
+// First returns a connection to the first of the comma-separated endpoints that it can dial. If all fail, it returns all errors.
 func First(endpoints string, dial func(endpoint string) (*Conn, error)) (*Conn, error) {
 	var errs []error
 	for endpoint := range strings.SplitSeq(endpoints, ",") {

@@ -27,8 +27,8 @@ type hashError string
 func (e hashError) Error() string { return string(e) }
 func (e hashError) Unwrap() error { return etcdfile.ErrHash }
 
-// Download writes a server's snapshot to w, and calls progress after each chunk. It returns gRPC errors unchanged.
-// The error matches etcdfile.ErrHash if the sha256 at the end of the snapshot is missing or wrong.
+// Download writes a server's snapshot to w, and reports progress after each chunk. It returns gRPC errors unchanged. The error matches
+// etcdfile.ErrHash if the sha256 at the end of the snapshot is missing or wrong.
 func Download(ctx context.Context, conn grpc.ClientConnInterface, w io.Writer, progress func(done, total int64)) (s Snapshot, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

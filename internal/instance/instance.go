@@ -25,7 +25,8 @@ const (
 	closeTimeout = 1900 * time.Millisecond
 )
 
-// ErrS3 refuses backups to S3. Callers must return it before they take over kine's data. The server's own check would come too late.
+// ErrS3 refuses backups to S3. Callers must check for S3 options before they take over kine's data, because the server's own check
+// runs only after the takeover.
 var ErrS3 = errors.New("an embedded server cannot make backups to S3: use --backup-dir")
 
 // Instance is a running server. Its methods are safe for concurrent use.

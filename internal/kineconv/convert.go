@@ -13,15 +13,15 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// APIRow is the name of the row in which kine stores kube-apiserver's key compact_rev_key. kine renames the key because it has an
-// internal row of the same name. The row's value begins with the key's version.
+// APIRow is the name of the row in which kine stores kube-apiserver's key compact_rev_key. kine renames the key because an internal
+// row of kine is also named compact_rev_key. The row's value begins with the key's version.
 const APIRow = "compact_rev_key_apiserver"
 
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //
-// A row's id is its revision. Some ids change no key: kine's own compact_rev_key, and gaps. To keep these revisions, the converter
-// emits an empty row at the end of each run of such ids. It does so only above the compact revision. etcdutl raises the revision in the
-// same way.
+// A row's id is its revision. Some ids change no key: they are gaps, or belong to kine's internal row compact_rev_key. The revision
+// must still advance over them. So the converter emits an empty row at the end of each sequence of such ids, as etcdutl does to raise
+// the revision. It does so only above the compact revision.
 //
 // kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, it counts from 2.
 //
@@ -54,7 +54,7 @@ func (k *Converter) Notes(meta *etcdfile.Meta) []string {
 	return notes
 }
 
-// NewConverter returns a converter for a table with this compact revision. A row is valid only during the call of emit.
+// NewConverter returns a converter for a table with this compact revision. The callback gets each converted row, and must not keep it.
 func NewConverter(compact int64, emit func(etcdfile.Row) error) *Converter {
 	return &Converter{emit: emit, compact: compact, last: 1, keys: map[string]kineKey{}, leases: map[int64]struct{}{}}
 }

@@ -34,8 +34,8 @@ func (c Config) Remote() bool { return c.hasScheme("http", "https", "unix", "uni
 // Shared reports whether Endpoint names a Postgres database.
 func (c Config) Shared() bool { return c.hasScheme("postgres", "postgresql") }
 
-// table returns where kine's table is. For a store in memory, neither a file nor a URL is set.
-// Errors do not show the endpoint, which may have a password.
+// table returns the location of kine's table. For a store in memory, the result has neither a file nor a URL. Errors do not show the
+// endpoint, which may contain a password.
 func (c Config) table(logger *slog.Logger) (t takeover.Options, err error) {
 	t.Logger = logger
 	_, rest, _ := strings.Cut(c.Endpoint, "://")

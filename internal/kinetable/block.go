@@ -34,7 +34,7 @@ type Status struct {
 	Searched []string
 	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
 	PublicBlocked bool
-	// Shadowed reports whether the role's own schema comes first in the search path, while a later schema has a table "kine".
+	// Shadowed reports whether the Postgres role's own schema is first in the search path, and hides a later schema's table "kine".
 	Shadowed bool
 }
 
@@ -47,7 +47,7 @@ func blockSQL(d Dialect) []string {
 		fmt.Sprintf(`INSERT INTO keelson_takeover SELECT %d, COALESCE(MAX(id), 0) FROM kine`, Copying),
 	}
 	if d == Postgres {
-		// CREATE TRIGGER waits for running writes to finish. It comes first, so that the recorded revision includes them.
+		// CREATE TRIGGER waits for running writes to finish. It comes first, so that the revision in keelson_takeover includes them.
 		return append([]string{
 			`CREATE OR REPLACE FUNCTION keelson_block() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION ` + blockedText + `; END $$`,
 			`CREATE TRIGGER keelson_block BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON kine FOR EACH STATEMENT EXECUTE FUNCTION keelson_block()`,

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// unfinished is the suffix of an incomplete SQLite file. In MySQL the temporary table name kine_migrating has the same purpose,
+// unfinished is the suffix of an SQLite file until Fill completes it. In MySQL the table itself gets a temporary name, kine_migrating,
 // because MySQL cannot create a table in a transaction.
 const unfinished = ".migrating"
 

@@ -17,8 +17,8 @@ const takeoverLock = 0x6b696e65
 const disableTimeouts = `SELECT set_config(name, '0', true) FROM pg_settings
 	WHERE name IN ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')`
 
-// TryLock takes the takeover lock of a Postgres database. unlock is nil if another process holds the lock. The lock belongs to a
-// transaction, so it works through a connection pooler. It is held until unlock is called, even after ctx ends.
+// TryLock takes the takeover lock of a Postgres database, and returns a function that releases it. The function is nil if another
+// process holds the lock. The lock stays held after ctx ends. It belongs to a transaction, so it works through a connection pooler.
 func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 	held, release := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, release)()

@@ -21,7 +21,7 @@ const observeFor = 1500 * time.Millisecond
 // ownQuery marks Keelson's queries, so that probeSessions does not mistake them for kine's.
 const ownQuery = "/* keelson */"
 
-// Unused returns ErrInUse if it finds a running kine. It may miss an idle kine. That is safe, because its writes fail after Block.
+// Unused returns ErrInUse if it finds a running kine. It may miss an idle one. That is safe, because Block makes kine's writes fail.
 func (d *DB) Unused(ctx context.Context) error {
 	before, err := d.Status(ctx)
 	if err != nil {

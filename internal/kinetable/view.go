@@ -11,9 +11,9 @@ import (
 
 // View is a consistent snapshot of the table. It is valid only inside the callback of DB.View.
 //
-// The methods Kept and Backward read the rows in two ways, so that a caller can detect a missed row. Kept never uses an index, because
-// an index may lack rows after a crash or a collation update. Kept also compares names bytewise in Go, because a collation may treat
-// two names as equal.
+// View.Kept and View.Backward read the rows in different ways, so a caller can compare the results to detect a missed row. View.Kept
+// never uses an index, because an index may lack rows after a crash or a collation update. It also compares names bytewise in Go,
+// because a collation may treat two names as equal.
 type View struct {
 	tx      *sql.Tx
 	dialect Dialect
@@ -146,8 +146,8 @@ func (v *View) all(ctx context.Context, fn func(*Change) error) error {
 	})
 }
 
-// Backward calls fn with every row, newest first, including compacted rows. A row is valid only during the call. It uses an index
-// in Postgres, and a reverse table scan elsewhere. Kept must not be called afterwards.
+// Backward calls fn with every row, newest first, including compacted rows. A row is valid only during the call. It uses an index in
+// Postgres, and a reverse table scan elsewhere. View.Kept must not be called afterwards.
 func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 	s := dialects[v.dialect]
 	if err := exec(ctx, v.tx, s.backward...); err != nil {

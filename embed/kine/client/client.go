@@ -19,7 +19,7 @@ type Value struct {
 	Modified  int64
 }
 
-// ErrNotFound means that a key does not exist. All errors here have kine's texts, because callers compare them.
+// ErrNotFound means that a key does not exist. This package uses kine's error messages, because callers compare the text.
 var ErrNotFound = errors.New("etcdwrapper: key not found")
 
 // Client reads and writes keys.

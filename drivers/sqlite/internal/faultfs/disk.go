@@ -134,8 +134,8 @@ func (d *Disk) Synced(path string) {
 	}
 }
 
-// mix returns the durable content, with the dirty sectors that the callback selects. It takes these sectors from the parameter "now",
-// which is the file's current content.
+// mix returns a copy of the durable content in which some dirty sectors are updated. The callback selects those sectors. Their bytes
+// come from the parameter "now", which is the file's current content.
 func (f *file) mix(now []byte, keep func(pending bool) bool) []byte {
 	out := append([]byte(nil), f.durable...)
 	for s, pending := range f.dirty {

@@ -46,7 +46,7 @@ type Op struct {
 
 // Verdict decides whether an operation fails. The zero Verdict lets it run.
 type Verdict struct {
-	// Errno makes the operation fail. It then has no effect, except that a Write still writes Part bytes.
+	// Errno, if set, makes the operation fail. A failed operation has no effect, except that a Write still writes Verdict.Part bytes.
 	Errno syscall.Errno
 	// Part is how many bytes of a Write are written before it fails.
 	Part int

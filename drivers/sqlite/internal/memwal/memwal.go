@@ -72,8 +72,8 @@ func (w *WAL) ReadAt(p []byte, at int64) (int, error) {
 // Size returns how many bytes the WAL holds.
 func (w *WAL) Size() int64 { return int64(C.memwal_size(w.wal)) }
 
-// Settle calls fn, which must run a checkpoint. Meanwhile SQLite's writes to the database file succeed without effect. The caller must
-// already have copied all pages into that file.
+// Settle lets SQLite complete a checkpoint without writing to the database file. It calls fn, which must run the checkpoint. While fn
+// runs, SQLite's writes to that file report success but do nothing. The caller must already have copied all pages into the file.
 func (w *WAL) Settle(fn func() error) error {
 	C.memwal_settling(w.wal, 1)
 	defer C.memwal_settling(w.wal, 0)
