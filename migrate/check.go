@@ -40,8 +40,8 @@ type Comparison struct {
 	// Unknown lists the keys that are absent from the store, or were created later with another value. They either never arrived
 	// or were deleted since.
 	Unknown []string `json:"unknown"`
-	// Hidden lists the keys that would be Unknown, but are missing from a damaged SQL index of the source.
-	// Older Keelson versions did not copy such keys.
+	// Hidden lists the absent keys that are also missing from a damaged SQL index of the source. They are listed here instead of in
+	// Unknown, because the likely cause is known: older Keelson versions did not copy such keys.
 	Hidden []string `json:"hidden"`
 	// Extra are the keys that the store had and the source did not.
 	Extra []string `json:"extra"`
@@ -135,8 +135,8 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 	for _, c := range s.keys {
 		counts[c.found]++
 	}
-	// Detect whether the migration gave the keys new revisions. The main sign is that most matching values have other revisions.
-	// In that case read the store again, and compare only values.
+	// Detect whether the migration gave the keys new revisions. The main sign is that most keys with the right value have another
+	// revision than in the source. In that case read the store again, and compare only values.
 	s.Renewed = s.Current < s.Revision || counts[shifted] > 0 && counts[equal] <= counts[shifted] || counts[equal] == 0 && counts[different]+counts[recreated] > 0
 	if s.Renewed {
 		if err := s.read(ctx, to); err != nil {
@@ -176,8 +176,8 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 }
 
 // matchAt updates c.found from one row of the store. It is used if the migration kept the revisions.
-// The key's newest row up to the source's last revision decides the result. If that row is compacted, the create revision of a later
-// row shows whether the key existed.
+// The result comes from the key's newest row at or before the source's last revision. If compaction has removed that row,
+// the create revision of a later row still shows whether the key was copied.
 func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	same := c.value == shortHash(kv.Value)
 	switch {
@@ -213,7 +213,7 @@ func (c *sourceKey) matchValue(row *etcdfile.Row, kv *mvccpb.KeyValue) {
 }
 
 func (s *comparer) conclude(hidden map[int64]bool) {
-	// An absent key may have been deleted later. Only a history that reaches back to the migration can rule that out.
+	// An absent key either never arrived or was deleted later. To tell which, the store's history must reach back to the migration.
 	hasHistory := s.Compact <= s.Revision && !s.Renewed || s.Compact <= 0
 	for key, c := range s.keys {
 		switch {

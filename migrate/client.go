@@ -80,7 +80,8 @@ func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 	return c.Login(ctx, name, password)
 }
 
-// download saves a server's snapshot at path. It returns the minimum revision that the snapshot must have.
+// download saves a server's snapshot at path. It returns the revision that the cluster had before the download, so that the caller
+// can detect a stale snapshot. If m.LostQuorum is set, it returns 0.
 func (m *migration) download(ctx context.Context, p Place, path string) (acknowledged int64, err error) {
 	conn, err := m.Client.dial(ctx, p.Where)
 	if err != nil {

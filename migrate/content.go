@@ -41,7 +41,7 @@ func (c *Content) digest() Digest {
 	return Digest{Revision: c.Revision, Rows: c.Rows, Keys: c.Keys, Hash: c.hash}
 }
 
-// summarize scans f once, and keeps all live keys in memory. The argument rows is the total for progress reports, or 0 if unknown.
+// summarize scans f once, and keeps all live keys in memory. The row count is used for progress reports; pass 0 if it is unknown.
 func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File, rows int64) (*Content, error) {
 	meta := f.Meta()
 	c := &Content{

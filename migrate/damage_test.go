@@ -158,7 +158,7 @@ func TestNulls(t *testing.T) {
 	}
 }
 
-// TestLostRows deletes a row that a later row refers to. The migration must report the loss, although the SQL indexes are intact.
+// The migration must report a lost row, even if the SQL indexes are intact. The test deletes a row that a later row refers to.
 func TestLostRows(t *testing.T) {
 	for lost, says := range map[int]string{
 		3: `1 existing changes follow a missing one, the first for "/a" before revision 5`,

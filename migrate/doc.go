@@ -10,8 +10,8 @@
 // # Targets
 //
 // A target appears only when it is complete. Files and directories are written under a temporary name. Tables are written in a
-// transaction or under a temporary name. Existing data are never overwritten. A running server is the exception: it receives
-// ordinary writes, at new revisions. It must be empty unless Options.Merge is set.
+// transaction or under a temporary name. Existing data are never overwritten. These rules do not apply if the target is a running
+// server. Such a server receives ordinary writes, at new revisions. It must be empty unless Options.Merge is set.
 //
 // # Proof
 //

@@ -68,7 +68,7 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writ
 	return meta, err
 }
 
-// witness reads the table again, backward, and stores an independent checksum in m.seen. The converted file must match that checksum.
+// witness computes an independent checksum, m.seen, which the converted file must match. To do so, it reads the table again, backward.
 func (m *migration) witness(ctx context.Context, v *kine.View) error {
 	m.seen = kineconv.NewWitness(v.State().Compact)
 	var n int64

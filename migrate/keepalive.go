@@ -47,8 +47,8 @@ func keepAlive(ctx context.Context, conn *etcdclient.Conn) *leaseKeeper {
 	return k
 }
 
-// stop closes the stream and the connection. It returns an error if a lease has ended (naming the first one) or if the last renewal
-// failed. Callers use this error only to explain a failed migration.
+// stop closes the stream and the connection. It returns an error if the last renewal failed, or if any lease has ended.
+// The error names the first lease that ended. Callers use the error only to explain a failed migration.
 func (k *leaseKeeper) stop() error {
 	k.cancel()
 	return errors.Join(k.group.Wait(), k.conn.Close())

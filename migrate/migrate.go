@@ -22,7 +22,8 @@ type Options struct {
 	From, To Place
 	// Client is used to connect to a server at From, and TargetClient to a server at To.
 	Client, TargetClient Client
-	// Member holds the flags of the server that will use the target: name, cluster and datastore password. DataDir is ignored.
+	// Member holds the server flags for a Keelson store: name, cluster and datastore password. They are used both to create a target
+	// and to open a source. Member.DataDir is ignored.
 	Member config.Options
 
 	// WALDir is the source server's --wal-dir, if any. It applies if From is a KeelsonDir or an EtcdDir.
@@ -32,7 +33,8 @@ type Options struct {
 	Accept bool
 	// DryRun stops the migration before anything is written.
 	DryRun bool
-	// IgnoreWAL copies the source's database without its write-ahead log. Set it if the server was not stopped cleanly.
+	// IgnoreWAL copies only the source's database, so changes that are only in its write-ahead log are lost.
+	// Set it to accept that loss if the source's server was not stopped cleanly.
 	IgnoreWAL bool
 	// LostQuorum copies a running server's local data, which may lack acknowledged writes. Set it if the server has no leader.
 	LostQuorum bool
@@ -102,7 +104,7 @@ type migration struct {
 	lost  []string          // data already missing from the source
 	seen  *kineconv.Witness // the independent checksum of a kine source
 
-	// allowDamage makes the migration read a damaged source as far as possible. Each fault is added to the field damage.
+	// allowDamage makes the migration read a damaged source as far as possible. The next two fields record the faults.
 	allowDamage bool
 	damage      []string
 	hidden      map[int64]bool // revisions that the source's indexes lack; older Keelson versions did not copy them
@@ -114,7 +116,7 @@ type target interface {
 	vacant(ctx context.Context) error
 	// plan records in p which parts of c are kept and which are lost.
 	plan(ctx context.Context, c *Content, p *Plan) error
-// write copies f to the target. The write is atomic, unless the target is a running server.
+	// write copies f to the target. The write is atomic, unless the target is a running server.
 	write(ctx context.Context, f *etcdfile.File, c *Content) error
 	// prove reads the target back for the comparison.
 	prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error)

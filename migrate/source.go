@@ -109,7 +109,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	return maker.Write(ctx, path)
 }
 
-// verifyLog refuses a log that fails "keelson check". Otherwise damaged values would be copied, and the final comparison would pass.
+// verifyLog refuses a log that fails "keelson check". The final comparison cannot find such damage, because the copy would have it too.
 func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	var first verify.Finding
 	sum, err := verify.Walk(ctx, log, verify.Options{

@@ -22,8 +22,9 @@ import (
 // kine has one row per revision. If changes share a revision, each gets a revision of its own, and all later revisions shift up. The
 // caller must allow this with Options.Renumber.
 //
-// kine's row compact_rev_key gets id 1, because etcd has no change at revision 1. etcd's empty rows (bump markers) above the compact
-// revision become gap rows, which change no key. A gap row is also added if the current revision has no change.
+// kine's row compact_rev_key gets id 1, because etcd has no change at revision 1.
+// A gap row raises kine's revision without changing a key. One is added for each bump marker (see etcdfile.Row.Marker) above the
+// compact revision. One is also added at the end if the current revision has no change.
 //
 // kine stores a TTL instead of a lease ID. So a key with a lease gets the TTL that the lease was granted with.
 type toKine struct {
@@ -46,7 +47,7 @@ func newToKine(c *Content, add func(*kine.Change) error) *toKine {
 	return &toKine{add: add, leases: c.leases, compact: c.Compact, last: 1, keys: map[string]kineRow{}}
 }
 
-// The method all converts every change in f and passes it to k.add. The caller must first add kine's compact_rev_key row.
+// toKine.all converts every change in f and passes it to k.add. The caller must first add kine's compact_rev_key row.
 func (k *toKine) all(f *etcdfile.File, each func() error) error {
 	for row, err := range f.Rows() {
 		if err == nil {
@@ -209,7 +210,7 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 	})
 }
 
-// prove compares the table's rows with the written rows, and the table's events with the source's events.
+// prove reads the table back. Its rows must equal the rows that were written, and its events must equal the source's events.
 func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error) {
 	proof := Proof{Of: "all rows: revisions, keys, values and seconds to live", Source: t.sum.digest()}
 	t.sum.keys = nil // free this large map before the read builds another one. Its keys are already counted.

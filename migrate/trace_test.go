@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// TestConversionProved simulates conversion bugs by altering one row. The table holds exactly the rows that were written, so the row
-// hashes match. The comparison of the table's events with the source's events must still find the bug.
+// The proof must find a conversion bug, by comparing the table's events with the source's events. The test simulates the bug by
+// altering one row. The row hashes cannot reveal that, because the table holds exactly the rows that were written.
 func TestConversionProved(t *testing.T) {
 	r := rand.New(rand.NewPCG(7, 7))
 	rows, compact := table(r, 60)

@@ -17,7 +17,7 @@ type addresses struct {
 	// urls maps member IDs to the peer URLs in the log. Until the log lists members, the URLs come from the flags or from another
 	// member. The map is nil while no URLs are known.
 	urls map[uint64][]string
-	// claims holds the URLs that members report for themselves. A claim is kept only while it is newer than the local log.
+	// claims holds the URLs that members report for themselves. A claim is kept until the local log has the entry that set these URLs.
 	claims map[uint64]peerLocation
 	// dropped has a key for each removed member. dropPeer sets the value to true when it is time to disconnect that member.
 	dropped map[uint64]bool
@@ -34,10 +34,11 @@ type peerLocation struct {
 // maxClaims limits the size of addresses.claims, because anybody who reaches the peer port can claim to be a member.
 const maxClaims = 64
 
-// recordClaim stores the URLs that a member claims for itself, if their log position is newer. It reports whether the URLs changed.
+// recordClaim stores the URLs that a member reports for itself, if they are newer than the known URLs. It reports whether they differ.
 //
 // A member's URLs may have changed while this server was down. Without the claim, this server would reply to the old URLs, and would
-// never receive the entry with the new URLs.
+// never receive the entry with the new URLs. The member may even have joined in that time, and may now be the leader.
+// So a sender that the local log does not list is accepted too, if the position of its claim is after the end of that log.
 func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool {
 	m := ix.MemberByID(id)
 	_, met := a.urls[id]
@@ -45,7 +46,7 @@ func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool 
 	case ix.Removed(id), m == nil && len(ix.Members()) == 0 && !met:
 		return false // unknown sender
 	case m == nil && len(ix.Members()) > 0 && (w.position <= ix.End.Position || len(a.claims) >= maxClaims):
-		return false // probably not a member. A sender that was added after the local log's end is accepted: it may be the leader.
+		return false // probably not a member
 	case m != nil && m.Position() >= w.position, a.claims[id].position >= w.position:
 		return false
 	}
@@ -70,8 +71,9 @@ func (a *addresses) seed(members []*pb.Member) {
 
 // update sets the URLs from the index. It returns each newly removed member once, for the caller to disconnect later.
 //
-// Raft may need the vote of a removed member to commit the removal. So the member keeps its URLs while it is in Raft's configuration,
-// even after a restart. It stays connected a little longer, to answer pending requests and learn of its removal.
+// Raft may need the vote of a removed member to commit the removal. So this server keeps the member's URLs, even across a restart,
+// until the member leaves Raft's configuration. The member stays connected a little longer, so that it can answer pending requests
+// and learn of its removal.
 func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (removed []uint64) {
 	if ix.End.Position < a.position {
 		return nil // a newer index was already applied

@@ -40,7 +40,7 @@ func TestSnapshotSize(t *testing.T) {
 			t.Errorf("with %d in use: %d, %v; the snapshot takes %d", inUse, got, err, size)
 		}
 	}
-	// Do not trust a log that only estimates its size. A database that has lost its statistics reports almost no bytes in use.
+	// snapshotSize must ignore a size that the log only estimates. A database that has lost its statistics reports almost no bytes.
 	if got, err := (&Node{store: n.store, log: estimated{sized{inUse: 8192}}}).snapshotSize(t.Context()); err != nil || got < size || got > 2*size {
 		t.Errorf("with an estimated size: got %d, %v; the snapshot takes %d", got, err, size)
 	}

@@ -87,8 +87,9 @@ func RaftDir(o config.Options) string {
 	return filepath.Join(dir, "raft")
 }
 
-// FindRaftDir returns the directory of a store's Raft log. If a store began without a Raft log, the log is in the data directory even
-// with --wal-dir. Such a store has never used that flag, so the flag might name a temporary disk.
+// FindRaftDir returns the directory of an existing store's Raft log. Usually that is RaftDir(o). The exception is a store that was
+// created without a Raft log and got one later: its Raft log is in the data directory, even if --wal-dir is set.
+// The flag never had an effect on such a store, so it might name a disk that is only temporary.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.Clustered(dir)
@@ -202,7 +203,7 @@ func (c *cluster) start(ctx context.Context) error {
 			}
 		}
 		if c.node.opts.ForceNewCluster && ix.Removed(id.Member) {
-			// Raft's own check for a removed member is not enough, because the store's log records the removal first.
+			// A removed member must not force a new cluster. Raft checks that too, but learns of the removal later than the store's log.
 			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
 		}
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {

@@ -56,8 +56,8 @@ func (c *cluster) wireMetrics(s *metrics.Sources) {
 	}
 }
 
-// identify implements group. A single server also calls assumeLeadership here, if it is the leader. If it cannot write to its disk,
-// it does not become the leader, and serves only reads.
+// identify implements group. For a single server that is already the leader, it also calls assumeLeadership.
+// A single server that cannot write to its disk does not become the leader, and serves only reads.
 func (c *cluster) identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
 		err = c.assumeLeadership(ctx, term)
@@ -84,7 +84,8 @@ func (c *cluster) announce(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// awaitStop transfers the leadership while the server still serves. Requests that arrive during the stop then reach the next leader.
+// awaitStop waits for the request to stop. Then it transfers the leadership while the server still accepts requests.
+// So requests that arrive during the shutdown reach the next leader.
 func (c *cluster) awaitStop(ctx context.Context, stop <-chan struct{}) error {
 	select {
 	case <-stop:

@@ -188,7 +188,7 @@ func TestRemoveLeader(t *testing.T) {
 	}
 }
 
-// The leader tells a member that it was removed. The member must not stop at once, so that its Raft log can record the removal.
+// A member must not stop at once when the leader reports its removal. Its Raft log needs time to record the removal.
 func TestRemovedMemberWaitsBeforeStopping(t *testing.T) {
 	nodes, _ := newMembers(t, 2).start(t)
 	until(t, func() bool { return nodes[0].group.inCharge() || nodes[1].group.inCharge() })
@@ -206,7 +206,8 @@ func TestRemovedMemberWaitsBeforeStopping(t *testing.T) {
 	until(t, func() bool { return errors.Is(other.ended(), errRemoved) })
 }
 
-// A removed member lost its Raft log, and its database lists only the other member. It must not start as that other member.
+// A removed member must not start under the identity of another member. In this test it has lost its Raft log, and its database
+// lists only the remaining member.
 func TestForceRefusesOtherMembersIdentity(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.start(t)
@@ -331,8 +332,8 @@ func (m members) remove(t *testing.T, nodes []*Node) {
 	<-nodes[0].cluster().log.Removed()
 }
 
-// One of three members is down. A second member is removed from the log, but not yet from Raft's configuration. After a restart the
-// removed member's vote is needed, so the log must still have its URLs.
+// The log must keep the URLs of a removed member, because Raft may need that member's vote after a restart. In this test one of three
+// members is down. A second member has been removed in the log, but is still in Raft's configuration.
 func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -379,8 +380,8 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	})
 }
 
-// Both members are down, and the newly added one restarts first, still without data. It must keep asking for the member list, because
-// no leader can be elected without its vote.
+// A new member without data must keep asking for the member list, because no leader can be elected without its vote.
+// In this test both members are down, and the new member restarts first.
 func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}

@@ -70,8 +70,8 @@ const guardText = `The data in this directory are Keelson's, in keelson.db. An e
 this file is where it wants a directory, so it does not start. To go back to etcd see "keelson migrate --help".
 `
 
-// guard keeps etcd from starting with an empty store in this directory, for example after a rollback of the container image. It
-// creates member/snap as a file. etcd then fails in its first step, which creates a directory of that name.
+// guard keeps etcd from starting with an empty store in this directory, for example after a rollback of the container image.
+// etcd's first step is to create the directory member/snap. guard creates a file with that name, so this step fails.
 func guard(dataDir string) error {
 	f, err := os.OpenFile(filepath.Join(dataDir, "member", "snap"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {

@@ -76,7 +76,8 @@ func (c *cluster) compareMembers(ctx context.Context) error {
 	}
 }
 
-// askOthers calls ask in parallel for each other reachable member, and waits. It returns how many others exist, reachable or not.
+// askOthers runs the callback in parallel for each other member that is reachable, and waits for all calls.
+// It returns the number of other members, including the unreachable ones.
 func (c *cluster) askOthers(ask func(id uint64, conn *grpc.ClientConn)) (count int) {
 	self, net := c.memberID(), c.connections()
 	var asking sync.WaitGroup
@@ -100,6 +101,7 @@ func (c *cluster) memberID() uint64 {
 }
 
 // compareLogs compares the members' hashes of the applied commands at a recent position. It skips members that are too far behind.
+// It always returns false, because the caller takes true to mean that all databases were compared.
 func (c *cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	hashes := map[int64]map[uint64]uint64{}

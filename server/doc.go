@@ -17,11 +17,12 @@
 // # Members that differ
 //
 // Every ten seconds the leader compares the members' hashes of all commands up to a common position. Every --corrupt-check-time it
-// compares their databases, using etcd's HashKV. The feature gate CompactHashCheck adds that comparison after compactions.
+// compares their databases, using etcd's HashKV. The feature gate CompactHashCheck also compares the databases after compactions.
 //
 // A member that differs from a majority of the voters gets the CORRUPT alarm. If no majority agrees, the alarm names member 0, which
 // means all members. With the gate InitialCorruptCheck, a member refuses to start if its database differs from another member's.
 //
-// In etcd, any CORRUPT alarm makes all members refuse writes. In Keelson, only the named members refuse writes. They also refuse
-// reads and watches, and give up leadership. Keelson checks the leader like any member, but etcd's periodic check trusts the leader.
+// In etcd, any CORRUPT alarm makes all members refuse writes. In Keelson, only the members named in the alarm refuse writes.
+// They also refuse reads and watches, and give up leadership.
+// Keelson checks the leader like any member, but etcd's periodic check trusts the leader.
 package server

@@ -71,7 +71,7 @@ func (n *Node) open(ctx context.Context, e endpoint, urls []url.URL, tls *listen
 	return nil
 }
 
-// listen serves all endpoints until ctx ends. It calls the function announce after it has started to serve.
+// listen serves all endpoints until ctx ends. It runs the callback once it has started to serve.
 func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(context.Context) error) error {
 	// A watch stream stays open until its client closes it. So a stopping server ends these streams first.
 	streams, endStreams := context.WithCancel(context.WithoutCancel(ctx))
@@ -98,7 +98,7 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(con
 		return err
 	}
 	eg, ctx := errgroup.WithContext(ctx)
-	// On a stop, first fail the calls that wait for a lock. Only then end the streams and stop serving.
+	// When the server stops, first cancel the calls that wait for a lock. After that, end the streams and stop serving.
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	context.AfterFunc(ctx, func() {

@@ -75,11 +75,11 @@ func (e *equals) wireMetrics(s *metrics.Sources) {
 func (e *equals) start(context.Context) error { return nil }
 
 // identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
-// A member ID is a hash of the server's names, so it stays the same across restarts.
+// The member ID is a hash of the cluster ID, host name, member name and client URLs. So it stays the same across restarts.
 func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	o := &e.node.opts
 	self := &pb.Member{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: o.AdvertiseClientURLs.Strings()}
-	// The cluster ID is random, because hundreds of stores may have been started with the same flags.
+	// The cluster ID is random and not derived from the flags, because hundreds of stores may be started with the same flags.
 	founder := &mvcc.Member{ClusterID: rand.Uint64(), Member: &pb.Member{ID: rand.Uint64(), Name: self.Name, PeerURLs: self.PeerURLs}}
 	resp, err := e.node.store.Do(ctx, &mvcc.Founding{Member: founder}, 0)
 	if err != nil {

@@ -42,8 +42,8 @@ type Services struct {
 	calls sync.WaitGroup
 }
 
-// Register adds the services to g. They connect to their own server at the first request. They use the given token.Passes to act with
-// the permissions of the requesting client. The caller must call Stop before the server stops.
+// Register adds the lock and election services to g. The services connect to their own server at the first request. They use the
+// given token.Passes to act with the permissions of the requesting client. The caller must call Stop before the server stops.
 func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), passes *token.Passes) (*Services, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:          []string{"locks"}, // appears only in error messages

@@ -57,7 +57,7 @@ func Read(path string) (*File, error) {
 	}
 }
 
-// normalize converts data to UTF-8 without a byte-order mark. It trims each line and puts a newline before it.
+// normalize converts data to UTF-8 without a byte-order mark. In the result, each line is trimmed and starts with a newline.
 func normalize(data []byte) []byte {
 	for mark, order := range map[string]func(a, b byte) uint16{
 		"\xff\xfe": func(a, b byte) uint16 { return uint16(b)<<8 | uint16(a) },

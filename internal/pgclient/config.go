@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Parse reads a URL, or libpq's key=value pairs. It moves pgx's own parameters, such as pool_max_conns, to the returned map. Postgres
-// would refuse those parameters. An error may show the password.
+// Parse parses a URL, or libpq's key=value pairs. It returns pgx's own parameters, such as pool_max_conns, in a separate map,
+// because Postgres would refuse them. The returned error may contain the password.
 func Parse(source string) (_ *pgconn.Config, client map[string]string, err error) {
 	config, err := pgconn.ParseConfig(source)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A batch ends at this many entries or bytes. At most three batches are in memory. The copy also needs memory for each key.
+// Limits on the size of a batch. The copier holds at most three batches in memory, and also needs some memory for each key.
 const (
 	batchEntries = 5_000
 	batchBytes   = 4 << 20

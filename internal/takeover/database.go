@@ -87,8 +87,8 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	}
 	own := newSchema(s.Options, s.status.Schema)
 	if slices.Contains(s.status.Searched, own.name()) {
-		// The store's normal name is in the search path, for example because the role is named keelson. A new schema with that name
-		// would hide kine's table. So a new store gets the hashed name.
+		// A store is a schema, and it would hide kine's table if its name were in the search path. That is the case here, for example
+		// because the role is named keelson. So a new store gets the hashed name. An existing store keeps its name.
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err
 		}

@@ -3,12 +3,13 @@
 // # Steps
 //
 // All steps run under a lock. So if two servers start together, only one does the takeover.
+// The progress is recorded in kine's database as a phase: first Free, then Copying, then Owned.
 //
 //  1. Refuse if a kine still runs.
 //  2. Block all writes to the table. The phase is now Copying.
 //  3. Copy the rows into a draft: a store under a temporary name. Read the draft and the table again, and compare them.
 //  4. Give the draft the store's name, atomically.
-//  5. Set the phase to Owned. Only then does the server serve.
+//  5. Set the phase to Owned. The server accepts clients only after this step.
 //
 // # Invariants
 //

@@ -53,8 +53,8 @@ type site struct {
 	hasStore bool
 }
 
-// Run takes over kine's data, unless that was done before. It returns the server's data directory, or its --datastore-name.
-// With IfThere it returns "" if there is neither a table nor a store.
+// Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
+// --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, it returns "".
 func Run(ctx context.Context, o Options) (name string, err error) {
 	err = o.locked(ctx, func(s *site) error {
 		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {

@@ -296,8 +296,8 @@ func TestTakeoverWhileProcessForks(t *testing.T) {
 	}
 }
 
-// The takeover must not put the store in the schema that is named after the role. Postgres searches that schema first, so it would
-// hide kine's table.
+// The takeover must not put the store in the schema that is named after the role. Postgres searches that schema first, so the store
+// would hide kine's table.
 func TestRoleNamedKeelson(t *testing.T) {
 	t.Parallel()
 	admin := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}

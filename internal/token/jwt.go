@@ -23,7 +23,7 @@ type jwts struct {
 
 type claims struct {
 	Username string `json:"username"`
-	// Revision is the auth revision at the login. After each change of users and roles the client has to log in again.
+	// Revision is the auth revision at the time of the login. After any change to users or roles, the client must log in again.
 	Revision *int64 `json:"revision"`
 	jwt.RegisteredClaims
 }

@@ -14,13 +14,13 @@ import (
 
 // simple is the Provider for --auth-token=simple. A token is the base64 encoding of:
 //
-//	16 bytes   the signature: a truncated HMAC-SHA256 of the rest and of the user's password hash
+//	16 bytes   the signature: a truncated HMAC-SHA256 of the fields below and of the user's password hash
 //	 8 bytes   the time of the login, in milliseconds since 1970
 //	 8 bytes   random, so that each login gets a different token
 //	           the name of the user
 //
-// So deleting the user or changing the password invalidates a token. Disabling authentication deletes the signing key, and so
-// invalidates all tokens.
+// The signature covers the password hash, so deleting the user or changing the password invalidates a token.
+// Disabling authentication deletes the signing key, and so invalidates all tokens.
 //
 // A token's TTL starts at the login. As in etcd, each use restarts the TTL, but only on the server that got the request.
 type simple struct {

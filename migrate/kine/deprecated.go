@@ -2,7 +2,8 @@ package kine
 
 import "context"
 
-// Read reads a consistent snapshot. It passes the state to begin(), and then the rows that survive compaction to fn(), in id order.
+// Read reads a consistent snapshot. It calls the first callback with the table's state.
+// Then it calls the second callback with each row that survives compaction, in id order.
 //
 // Deprecated: use DB.View, which can also look for damage, and read the rows backward.
 func (d *DB) Read(ctx context.Context, begin func(State) error, fn func(*Change) error) error {

@@ -98,7 +98,7 @@ func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	return kinetable.Vacant(ctx, kinetable.Dialect(dialect), source)
 }
 
-// Fill creates the table and inserts the rows that the callback adds. They must be in id order. An error or a crash leaves no table.
+// Fill creates the table and inserts the callback's rows, which must come in id order. An error or a crash leaves no table.
 func Fill(ctx context.Context, dialect Dialect, source string, fill func(add func(*Change) error) error) error {
 	source, err := complete(dialect, source)
 	if err != nil {

@@ -46,7 +46,7 @@ func Describe(dialect Dialect, source string) string {
 		return DescribeURL(source)
 	}
 	config, err := mysql.ParseDSN(source)
-	// Hide a DSN that was parsed wrongly. If the password contains a delimiter, parts of the password may end up in other fields.
+	// Show nothing of a DSN that was parsed wrongly. A delimiter in the password can move parts of the password into other fields.
 	if err != nil || strings.Contains(config.Addr+config.DBName, "@") {
 		return "a database"
 	}

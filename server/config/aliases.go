@@ -71,7 +71,7 @@ func (f *flags) aliases() {
 }
 
 // applyAliases copies each alias's value to the flag or gate that replaces it, unless that flag or gate is already set.
-// The argument lists the flags that are set. applyAliases adds each flag that it sets.
+// The map holds the names of the flags that are set. When applyAliases sets a flag, it adds the name to the map.
 func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 	gates := f.Lookup("feature-gates").Value.(Gates)
 	var warnings []Warning

@@ -1,9 +1,9 @@
 // Package config parses and validates etcd's command line.
 //
 // Parse fills an Options from the arguments, the environment or a configuration file, with etcd's precedence. With a
-// configuration file, arguments and environment are ignored. Setting both a flag and its variable is an error. EnsureDefaults
-// derives the unset options. Validate rejects invalid ones, with etcd's message if there is one. VerifyBootstrap is a separate
-// step, because etcd checks the initial cluster only while a member has no data.
+// configuration file, arguments and environment are ignored. Setting both a flag and its environment variable is an error.
+// EnsureDefaults derives the unset options. Validate rejects invalid options, with etcd's message if there is one.
+// VerifyBootstrap is a separate step, because etcd checks the initial cluster only while a member has no data.
 //
 // An unknown flag is an error. Every flag of etcd 3.7 exists, in one of four kinds:
 //

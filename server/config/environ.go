@@ -50,8 +50,8 @@ func environ(list []string) map[string]string {
 // parseEnviron sets flags from environment variables. Setting both a flag and its variable is an error, even if the variable is empty.
 // Otherwise an empty variable is ignored. Warnings omit the values, which may be passwords.
 //
-// Unknown ETCD_ variables cause a warning, as in etcd. Unknown KEELSON_ variables are ignored silently.
-// If a Service is named keelson, Kubernetes sets such variables in every pod.
+// Unknown ETCD_ variables cause a warning, as in etcd. Unknown KEELSON_ variables are ignored silently,
+// because Kubernetes sets such variables in every pod if a Service is named keelson.
 func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	var warnings []Warning
 	if env["ETCD_VERSION"] != "" {
@@ -136,9 +136,9 @@ func flagOf(variable string) string {
 }
 
 // parseOlder sets Keelson's own flags from their older ETCD_ variables. Such a variable may be meant for another program, such as
-// a backup script in the same pod. So an invalid value is ignored with a warning.
+// a backup script in the same pod. So an invalid value is usually ignored with a warning.
 //
-// An invalid value is an error in two cases:
+// In two cases an invalid value is an error instead:
 //   - A backup schedule is set. Ignoring the value could stop the backups unnoticed.
 //   - The variable is ETCD_DATASTORE. Ignoring it would start the server with an empty store.
 func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Warning, err error) {

@@ -26,12 +26,12 @@ type Options struct {
 	Datastore string `json:"datastore"`
 	// DatastoreName names this cluster's log, so that several clusters can share one database.
 	DatastoreName string `json:"datastore-name"`
-	// DatastorePasswordFile holds the database's password. It keeps the password out of the URL and the process list.
+	// DatastorePasswordFile names a file with the database's password. This keeps the password out of the URL and the process list.
 	DatastorePasswordFile string `json:"datastore-password-file"`
 	// SnapshotDir holds snapshots while they are sent. By default they are under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
 
-	// HistoryRetention is how long the history and rewind commands can use old values, despite compaction. etcd lacks this option.
+	// HistoryRetention is how long "keelson history" and "keelson rewind" can use old values, even compacted ones. etcd lacks this option.
 	HistoryRetention time.Duration `json:"history-retention"`
 
 	// BackupSchedule is a crontab(5) schedule; empty means no backups. The Backup options exist only in Keelson.
@@ -47,7 +47,7 @@ type Options struct {
 	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
 	// BackupS3CAFile holds additional CAs that verify the S3 server.
 	BackupS3CAFile string `json:"backup-s3-trusted-ca-file"`
-	// BackupKeep is how many of the newest backups to keep. Backups up to the age BackupKeepFor are kept too.
+	// BackupKeep is how many of the newest backups to keep. Backups that are not older than BackupKeepFor are kept too.
 	// If both fields are 0, no backup is deleted.
 	BackupKeep    int           `json:"backup-keep"`
 	BackupKeepFor time.Duration `json:"backup-keep-for"`
@@ -92,7 +92,7 @@ type Options struct {
 	PreVote bool `json:"pre-vote"`
 	// SnapshotCount is how many entries Raft applies between two snapshots.
 	SnapshotCount uint64 `json:"snapshot-count"`
-	// SnapshotCatchUpEntries is how many entries from before a snapshot Raft keeps, so that slow followers can catch up.
+	// SnapshotCatchUpEntries is how many old entries Raft keeps when it takes a snapshot, so that slow followers can catch up.
 	SnapshotCatchUpEntries uint64 `json:"snapshot-catchup-entries"`
 	// RaftReadTimeout and RaftWriteTimeout are accepted, but have no effect.
 	RaftReadTimeout  time.Duration `json:"-"`

@@ -11,8 +11,8 @@ var (
 	ErrHelp = flag.ErrHelp
 	// ErrVersion is returned for --version.
 	ErrVersion = errors.New("version asked for")
-	// ErrUsage marks an unknown flag or a malformed value. For these errors etcd prints a usage line and exits with 2.
-	// All other errors exit with 1.
+	// ErrUsage marks an unknown flag or a malformed value. For these errors etcd prints a usage line and exits with status 2.
+	// For all other errors the exit status is 1.
 	ErrUsage = errors.New("usage")
 	// ErrShadowedEnv says that a flag and its environment variable are both set, which etcd refuses.
 	ErrShadowedEnv = errors.New("conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag)")

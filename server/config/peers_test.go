@@ -61,8 +61,8 @@ func TestAnswersMatchEtcd(t *testing.T) {
 	}
 }
 
-// TestEtcdTakesLevels checks that etcd accepts each log level. etcd parses the level first, and panics if it is unknown.
-// So exit code 1, caused by the invalid URL, shows that the level was accepted.
+// TestEtcdTakesLevels checks that etcd accepts each log level. The test also passes an invalid URL, so that etcd exits with code 1.
+// etcd parses the level before the URL, and panics if the level is unknown. So exit code 1 shows that the level was accepted.
 func TestEtcdTakesLevels(t *testing.T) {
 	for word := range levels() {
 		for _, w := range []string{word, strings.ToUpper(word)} {

@@ -111,7 +111,7 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if !right || u == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
-	// The password may have changed during the check. That is safe, because the token issued here is then invalid.
+	// The password may have changed during the check. That is safe: the token is based on the old index, so it would be invalid.
 	token, err := s.opts.Tokens.Issue(ix, u)
 	if err != nil {
 		return nil, status.Error(codes.Unknown, err.Error())

@@ -107,8 +107,8 @@ func checkCollisions(r *pb.TxnRequest) error {
 // nested transaction may overlap, since only one branch runs. As in etcd, a delete collides with puts at the same or an outer nesting
 // level, and with puts in later nested transactions.
 //
-// Each branch is visited in this order: deletes, nested transactions, puts. A put collides with any earlier change that can run
-// together with it. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
+// Each branch is visited in this order: deletes, nested transactions, puts. A put collides with any change that was visited before
+// and can run together with it. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
 func checkOverlaps(ops []*pb.RequestOp) error {
 	keys := putKeys(nil, ops)
 	slices.Sort(keys)
@@ -184,8 +184,8 @@ type touched struct {
 
 // visit adds the changes in c to the counts. It returns false at the first put of a key that is already put or deleted.
 //
-// The two branches of a nested transaction may overlap, so one branch is subtracted while the other is visited. Subtracting the
-// smaller branch means that each change is counted only O(log n) times.
+// The two branches of a nested transaction cannot collide with each other. So the first branch is subtracted from the counts while the
+// second is visited, and is then added back. The first branch is the smaller one, so each change is counted only O(log n) times.
 func (t *touched) visit(c *changes) bool {
 	for _, s := range c.dels {
 		t.delete(s, 1)

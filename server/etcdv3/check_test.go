@@ -84,7 +84,8 @@ func modelCollisions(r *pb.TxnRequest) bool {
 	return false
 }
 
-// modelForm is a simple model of checkTxn: it returns the first error in r. ops counts the operations of the enclosing transactions.
+// modelForm is a simple model of checkTxn: it returns the first error in r.
+// The parameter ops is the number of operations of the enclosing transactions.
 func modelForm(r *pb.TxnRequest, ops, maxOps int) error {
 	if ops += max(len(r.Compare), len(r.Success), len(r.Failure)); ops > maxOps {
 		return rpctypes.ErrGRPCTooManyOps

@@ -95,7 +95,7 @@ func (s *clusterServer) add(ctx context.Context, m *pb.Member) (*pb.MemberAddRes
 	return &pb.MemberAddResponse{Header: s.header(), Member: m, Members: members}, nil
 }
 
-// MemberRemove removes a member. Removing the last member fails with etcd's error "not enough started members" and the code Unknown.
+// MemberRemove removes a member. Removing the last member fails with etcd's error "not enough started members" (gRPC code Unknown).
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	if s.opts.Members != nil {
 		change := &mvcc.RemoveMember{ID: r.ID, Strict: s.opts.StrictReconfigCheck}

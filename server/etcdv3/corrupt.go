@@ -50,8 +50,8 @@ func (s *Server) routeUnlessCorrupt(ctx context.Context, req any, method string,
 	return nil, rpctypes.ErrGRPCCorrupt
 }
 
-// refusal returns the error with which a corrupt server answers another member. The error makes that member try the next leader,
-// unless the CORRUPT alarm names all members.
+// refusal returns the error with which a corrupt server answers another member. Usually the error makes that member retry with the
+// next leader. If the CORRUPT alarm names all members, no leader can help, so the error is ErrGRPCCorrupt.
 func (s *Server) refusal() error {
 	if s.opts.Store.Index().Corrupt(0) {
 		return rpctypes.ErrGRPCCorrupt

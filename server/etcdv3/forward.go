@@ -20,8 +20,8 @@ import (
 // LeaderFinder finds the server to which requests are forwarded. It must be safe for concurrent use.
 type LeaderFinder interface {
 	// Leader waits for a reachable leader until ctx ends. It returns nil if this server is the leader. It returns drivers.ErrNoLeader
-	// if this server's disk hangs, because the server then cannot learn of a leader. It should return a known leader
-	// even if ctx has already ended.
+	// if this server's disk hangs, because the server then cannot learn of a leader. If the leader is already known, the method
+	// should return it even if ctx has ended.
 	Leader(ctx context.Context) (Leader, error)
 }
 
@@ -170,7 +170,8 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 	return got, err
 }
 
-// answerWithoutLeader refuses a member change if that decision needs no leader. For all other requests it returns errNotLeading.
+// answerWithoutLeader is called while no leader is known. It returns the error for a member change that this server can refuse
+// by itself. For all other requests it returns errNotLeading, and the caller then waits for a leader.
 func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:

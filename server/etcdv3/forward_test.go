@@ -18,7 +18,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// leaders fakes a series of leaders. Each call of Answer fails with the next error in the list. Further calls answer with errLast.
+// leaders fakes a series of leaders. Each call of Answer fails with the next error in the list.
+// When the list is used up, the call succeeds, and the answer contains errLast.
 type leaders struct {
 	err     error // returned by Leader
 	answers []error

@@ -87,8 +87,8 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return alarm, nil
 }
 
-// addDiskFullAlarm adds NOSPACE to the alarm list for a client, if this server's disk is full. This makes "etcdctl endpoint health"
-// agree with /health. The alarm is not written to the log, because it would then stop writes on all members.
+// addDiskFullAlarm adds NOSPACE to the alarm list that a client gets, if this server's disk is full. So "etcdctl endpoint health"
+// agrees with /health. The alarm exists only in the response: an alarm in the log would stop writes on all members.
 func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	r, ok := req.(*pb.AlarmRequest)
 	list, _ := resp.(*pb.AlarmResponse)
@@ -104,7 +104,8 @@ func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	}
 }
 
-// Defragment first frees the space of the last compaction. Scripts that compact, defragment and then disarm NOSPACE rely on that.
+// Defragment first waits until the entries of the last compaction are deleted, so that their space can be freed.
+// Scripts rely on that when they compact, defragment, and then disarm the NOSPACE alarm.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	s.opts.Logger.Info("starting defragment")
 	if err := s.finishCompaction(ctx); err != nil && ctx.Err() == nil {
@@ -117,8 +118,8 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	return &pb.DefragmentResponse{}, nil
 }
 
-// finishCompaction waits until the compacted entries are deleted from the log. Old reads or a snapshot can delay the deletion. So the
-// wait is limited to half of the time until ctx's deadline.
+// finishCompaction waits until the compacted entries are deleted from the log. A long read or a snapshot can delay the deletion.
+// So it waits for at most half of the time until ctx's deadline, and leaves the other half for defragmenting.
 func (s *maintenanceServer) finishCompaction(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -168,8 +169,8 @@ var (
 	errSnapshotUnread = status.Errorf(codes.DeadlineExceeded, "keelson: the client has read nothing of the snapshot for %v", 2*snapshotIdleCheck)
 )
 
-// Snapshot streams the database, then its sha256 in a separate message. A separate goroutine sends, so that Snapshot can return if
-// the client stops reading. Only that return ends a blocked Send.
+// Snapshot streams the database, and then sends its sha256 in a separate message. If the client stops reading, Send blocks until this
+// handler returns. So another goroutine calls Send, which leaves the handler free to return.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
 	select {
 	case s.sending <- struct{}{}:
@@ -277,7 +278,8 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade never starts a downgrade: the data are not in an etcd format. Validating the previous minor version succeeds, as in etcd.
+// Downgrade never starts a downgrade, because the data are not in an etcd format.
+// A VALIDATE request for the previous minor version still succeeds, as in etcd.
 func (s *maintenanceServer) Downgrade(_ context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if _, known := pb.DowngradeRequest_DowngradeAction_name[int32(r.Action)]; !known {
 		return nil, status.Error(codes.Unknown, "etcdserver: unknown method")

@@ -23,7 +23,7 @@ type Members interface {
 	// Progress returns how much of the leader's log a member has. It returns mvcc.ErrMemberNotFound for an unknown member, and
 	// drivers.ErrNotLeader on a follower.
 	Progress(id uint64) (Progress, error)
-	// Change commits an mvcc.AddMember, RemoveMember, PromoteMember or UpdateMember on the leader. It returns the new members once the
+	// Change commits an mvcc.AddMember, RemoveMember, PromoteMember or UpdateMember on the leader. It returns the member list once the
 	// change is in effect, so that the next change can follow.
 	Change(ctx context.Context, request any) ([]*pb.Member, error)
 	// MoveLeader is called on the leader. It returns when the given voter has become the leader, or ctx ends.
@@ -48,32 +48,32 @@ const (
 
 // The table lists the checks of each request in order, with their errors. It follows etcd: api/v3rpc/member.go, EtcdServer.AddMember
 // and its siblings, RaftCluster.ValidateConfigurationChange, and v3rpc's togRPCError. Package mvcc has the checks done at commit.
-// --strict-reconfig-check=false skips the checks marked †.
+// --strict-reconfig-check=false skips the checks marked †. These checks make sure that a quorum remains after the change.
+// Adding a learner skips the first † check. Removing a learner skips both. Removing a disconnected voter skips the second.
 //
-//	MemberAdd      invalid URLs                      InvalidArgument     given member URLs are invalid
-//	               † too few started (a voter)       Unknown             re-configuration failed due to not enough started members
-//	               † no quorum of n+1 connected      Unavailable         unhealthy cluster
-//	               id removed (the same second)      NotFound            member not found
-//	               id known (the same second)        FailedPrecondition  member ID already exist
-//	               peer URL known                    FailedPrecondition  Peer URLs already exists
-//	               --max-learners (a learner)        FailedPrecondition  too many learner members in cluster
-//	MemberRemove   † a learner: skips the † checks
-//	               † too few started without it      Unknown             re-configuration failed due to not enough started members
-//	               † connected, rest lacks a quorum  Unavailable         unhealthy cluster
-//	               id removed, or not known          NotFound            member not found
-//	MemberPromote  leader's progress: id not known   NotFound            member not found
-//	               less than 90 % of the log         FailedPrecondition  can only promote a learner member which is in sync with leader
-//	               † too few started with it         Unknown             re-configuration failed due to not enough started members
-//	               id removed, or not known          NotFound            member not found
-//	               votes already                     FailedPrecondition  can only promote a learner member
-//	MemberUpdate   id removed, or not known          NotFound            member not found
-//	               peer URL of another               FailedPrecondition  Peer URLs already exists
-//	MoveLeader     this server does not lead         FailedPrecondition  not leader
-//	               target not known, or a learner    FailedPrecondition  bad leader transferee
+//	MemberAdd      a URL is invalid                  InvalidArgument     given member URLs are invalid
+//	               † too few voters have started     Unknown             re-configuration failed due to not enough started members
+//	               † too few voters are connected    Unavailable         unhealthy cluster
+//	               a removed member had the new id   NotFound            member not found
+//	               the new id is in use              FailedPrecondition  member ID already exist
+//	               a peer URL is in use              FailedPrecondition  Peer URLs already exists
+//	               --max-learners would be exceeded  FailedPrecondition  too many learner members in cluster
+//	MemberRemove   † too few others have started     Unknown             re-configuration failed due to not enough started members
+//	               † too few others are connected    Unavailable         unhealthy cluster
+//	               the member is removed or unknown  NotFound            member not found
+//	MemberPromote  the leader does not know the id   NotFound            member not found
+//	               it has less than 90 % of the log  FailedPrecondition  can only promote a learner member which is in sync with leader
+//	               † too few voters have started     Unknown             re-configuration failed due to not enough started members
+//	               the member is removed or unknown  NotFound            member not found
+//	               the member is already a voter     FailedPrecondition  can only promote a learner member
+//	MemberUpdate   the member is removed or unknown  NotFound            member not found
+//	               another member has the peer URL   FailedPrecondition  Peer URLs already exists
+//	MoveLeader     this server is not the leader     FailedPrecondition  not leader
+//	               target is unknown or a learner    FailedPrecondition  bad leader transferee
 //	               ctx ends                          Unknown             request timed out, leader transfer took too long
 //
 // Every error text begins with "etcdserver: ". "Connected" means for at least five seconds; this server always counts as connected.
-// "The same second": a new member's id is computed from its URLs and the time in seconds, so a repeated request can get the same id.
+// A new member's id is computed from its URLs and the time in seconds, so a repeated request can get the same id.
 // Clients may call a follower. The follower forwards a promotion to the leader, which checks it. MemberUpdate also refuses invalid
 // URLs, as MemberAdd does. etcd's MemberUpdate accepts them, and then all other members exit.
 
