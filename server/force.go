@@ -107,12 +107,13 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 }
 
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:
-//   - The leader's report stops this server.
-//   - A follower's report stops this server after a while without a leader. This is needed because leaders disconnect removed members.
-//   - While a leader is connected, other reports are ignored. Their sender must have been started with --force-new-cluster.
+//   - A report from the leader stops this server.
+//   - Reports from other members stop it after a while without a leader. They are needed because leaders disconnect removed members.
+//   - While a leader is connected, reports from other members are ignored. They come from a second cluster (--force-new-cluster).
 //
-// The server stops after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a later start. An initial
-// member without Raft entries stops at once. It has lost its data, and must not create the cluster again with other empty members.
+// The server stops only after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a restart. The exception
+// is an initial member without Raft entries, which stops at once on any report. It has lost its data, and must not create the cluster
+// again with other empty members.
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()

@@ -110,7 +110,8 @@ func TestForceIgnoresOtherClusters(t *testing.T) {
 	}
 }
 
-// After --force-new-cluster, a member tells the old members that they were removed. They have their own leader, so they keep running.
+// Using --force-new-cluster on one member must not stop the rest of the old cluster. The forced member tells the others that they were
+// removed. They ignore it, because they have their own leader.
 func TestForceDoesNotStopOldCluster(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)

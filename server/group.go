@@ -14,11 +14,11 @@ import (
 
 // group represents all servers of one store, as seen by this server. Node.openLog chooses one of two implementations:
 //
-//   - cluster: each member has files of its own, and Raft keeps them equal. A single server is a cluster of one.
-//   - equals: the servers share one log, and each of them may append. A server in memory is the only one on its log.
+//   - cluster: each member has files of its own, and Raft replicates the log. A single server is a cluster of one.
+//   - equals: the servers share one log, and each of them may append. An in-memory server is such a group with one server.
 //
-// A Node coordinates with other servers only through this interface. Four features call hasFiles to tell the implementations apart:
-// the space check for backups, the snapshot options, /livez, and adding members.
+// A Node coordinates with other servers only through this interface. Four features call hasFiles to tell the implementations apart: the
+// space check for backups, the snapshot options, /livez, and adding members.
 type group interface {
 	wiring
 	lifecycle
@@ -34,13 +34,13 @@ type wiring interface {
 	wireMetrics(*metrics.Sources)
 }
 
-// lifecycle lists the steps of a server in order. node.go calls start and close; run.go calls the others.
+// lifecycle lists the steps of a server's life, in order. The first and the last are called in node.go, the others in run.go.
 type lifecycle interface {
 	// start is called after the store has been loaded.
 	start(ctx context.Context) error
 	// identify returns this server's member record. It is called after the commit loop has started.
 	identify(ctx context.Context) (*mvcc.Member, error)
-	// launch starts the group's background tasks with spawn. It returns when clients may be served, or ctx ends.
+	// launch starts the group's background tasks by calling spawn. It returns when clients may be served, or when ctx ends.
 	launch(ctx context.Context, api etcdv3.Options, spawn func(task func(context.Context) error))
 	// announce publishes this server's client URLs to the other servers, and then calls ready. It may keep running until ctx ends.
 	announce(ctx context.Context, ready func()) error

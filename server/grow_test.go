@@ -28,7 +28,8 @@ func openAlone(t *testing.T, dir string) (*Node, error) {
 	return Open(t.Context(), opts, slog.New(slog.DiscardHandler))
 }
 
-// Even a canceled MemberAdd opens the peer URLs. After a member was added, the server must not start without its Raft log.
+// A single server opens its peer URLs on MemberAdd, even if the request is canceled. The test also checks that a server that has added
+// a member refuses to start without its Raft log.
 func TestCanceledMemberAddOpensPeerURLs(t *testing.T) {
 	dir := t.TempDir()
 	n, err := openAlone(t, dir)
@@ -67,7 +68,7 @@ func TestCanceledMemberAddOpensPeerURLs(t *testing.T) {
 	}
 }
 
-// The cluster loses its quorum when it adds a second voter that is not running. cluster.Change and cluster.configure must still succeed.
+// Adding a second voter succeeds even if that voter is not running and the cluster therefore loses its quorum.
 func TestAddSecondVoterWithoutQuorum(t *testing.T) {
 	n, err := openAlone(t, t.TempDir())
 	if err != nil {

@@ -61,8 +61,8 @@ func explained(err error) error {
 
 // SerializableRead implements httpapi.Health. It is the only check of /livez, and a failing /livez gets the server restarted. So it
 // ignores the failures that a restart does not fix:
-//   - a full disk: reads still work, and a start may fail
-//   - an unreachable database
+//   - a full disk: reads still work, and a restart may fail
+//   - any failure of a --datastore
 //   - a deleted directory: only the running server still has the data
 //   - a diverged log: an operator must decide how to continue
 func (n *Node) SerializableRead(ctx context.Context) error {

@@ -20,8 +20,8 @@ const (
 	inUseRetry   = 100 * time.Millisecond
 )
 
-// AwaitUnused retries the given function for up to 30 seconds, while another process holds a resource. It returns at once if ctx ends
-// or the function fails for another reason. The parameter "what" names the resource in messages.
+// AwaitUnused retries the callback for up to 30 seconds, as long as it fails because another process holds a resource. It returns at
+// once on any other result, or if ctx ends. The string argument names the resource in messages.
 func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
 	start := time.Now()
 	for waiting := false; ; waiting = true {

@@ -77,7 +77,7 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	case !c.notCorrupt(id.Member):
 		why = "a CORRUPT alarm is raised for it"
 	case err != nil && c.handoverBackoff.over(time.Now()):
-		// This member does not know whose disk works. So the members take turns as the leader until a leader can write.
+		// This member does not know which members have a working disk. So the leadership rotates until a leader can write.
 		why, hand = err.Error(), c.log.RotateLeadership
 	default:
 		return false
@@ -92,8 +92,8 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	return !leading
 }
 
-// handoverBackoff adds growing pauses between the leadership transfers of a member that cannot write. If no member can write,
-// transfers are useless, and each transfer extends all leases.
+// handoverBackoff adds growing pauses between the leadership transfers of a member that cannot write. If no member can write, the
+// leadership would otherwise rotate rapidly, and each transfer extends all leases.
 type handoverBackoff struct {
 	last  time.Time // time of the last handover
 	pause time.Duration
@@ -151,8 +151,8 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	}}
 }
 
-// removeOthers removes all other members for --force-new-cluster. It does nothing after its first success. Until then, the server
-// refuses to restart without that flag, because the unreachable members would become voters again.
+// removeOthers removes all other members for --force-new-cluster. Until it has succeeded, the server refuses to restart without that
+// flag, because the unreachable members would become voters again. After a success, further calls do nothing.
 func (c *cluster) removeOthers(ctx context.Context) error {
 	select {
 	case <-c.forceDone:

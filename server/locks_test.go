@@ -17,7 +17,8 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// A stopping server fails a waiting Lock call and deletes that call's key. The key would block other clients after the restart.
+// A stopping server fails a waiting Lock call and deletes that call's key. Otherwise the key would block other clients after the
+// restart.
 func TestStopWithWaitingLocks(t *testing.T) {
 	port, err := ports.Free()
 	if err != nil {

@@ -39,8 +39,8 @@ func (c *cluster) hasPublished(id uint64) bool {
 	return m != nil && checkUnpublished(m.Member) != nil
 }
 
-// reportedDataLoss is called when another member reports that this server has lost its Raft entries. That member was unreachable
-// during the check at startup, and has rejected this server's messages since then.
+// reportedDataLoss is called when another member reports that this server has lost its Raft entries. The check at startup missed the
+// loss, because that member was unreachable. That member has rejected this server's messages since then.
 func (c *cluster) reportedDataLoss(by uint64) {
 	c.end(fmt.Errorf("member %x %w (as member %x says)", c.memberID(), errBootstrapped, by))
 }
@@ -51,11 +51,11 @@ var errNoRaft = errors.New("the database belongs to a member of a cluster, but i
 // errLostRaft replaces errNoRaft for the only member of a cluster. No other server has that member's last acknowledged writes.
 var errLostRaft = errors.New("the database belongs to a server with a Raft log, but that log is missing: was --wal-dir given before? Only that log may have the newest writes. If it is lost, start once with --force-new-cluster, which continues with the data of the database")
 
-// errOtherRaft replaces errLostRaft if the only member in the database has another name than this server. Either this server was
-// started without its flags, or that member has removed this server.
+// errOtherRaft replaces errLostRaft if the only member in the database does not have this server's name. Either this server was started
+// without its flags, or that member has removed this server.
 var errOtherRaft = errors.New("the database belongs to a server with a Raft log and another name, but that log is missing: were --wal-dir and --name given before?")
 
-// lacksRaft returns an error if the Raft log is missing although it once existed. The member list or the last batch shows that it did.
+// lacksRaft is called if there is no Raft log. It returns an error if the member list or the last batch shows that one existed.
 func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	err := errNoRaft
 	switch members := ix.Members(); {
@@ -82,8 +82,8 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	return false
 }
 
-// forceWithoutRaftLog forces a new cluster after the Raft log was lost. It returns the given error unless exactly one member has this
-// server's name. The name matters even if only one member is listed, because that member may have removed this server.
+// forceWithoutRaftLog forces a new cluster after the Raft log was lost. Exactly one member must have this server's name; if not, it
+// returns the given error. The name is checked even if only one member is listed: that may be another server, which removed this one.
 func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why error) error {
 	members := slices.DeleteFunc(slices.Clone(ix.Members()), func(m *mvcc.Member) bool { return !c.hasOwnName(m) })
 	if len(members) != 1 {
@@ -142,11 +142,11 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 	return nil
 }
 
-// lostData is called when this server starts as an initial member without data. It returns an error if a running cluster already
-// knows the server. It compares peer URLs as well as IDs, because the ID of an added member does not follow from its flags.
+// lostData is called when this server starts as an initial member without data. It returns an error if a running cluster already knows
+// the server. It compares peer URLs as well as IDs, because the ID of an added member does not follow from its flags.
 //
-// A cluster with another ID may still be this server's own: it may have grown from a single server. So lostData ignores such a
-// cluster only if the operator clearly wants a new one:
+// A cluster that lists this server's peer URL counts even if it has another cluster ID: it may have grown from a single server. It is
+// ignored only if the operator clearly wants a new cluster, which means one of these:
 //   - This server was restored from a snapshot.
 //   - This server has a new --initial-cluster-token (hasNewToken).
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
@@ -177,8 +177,9 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 	return err
 }
 
-// hasNewToken reports whether the founder certainly has another token than the running cluster, which does not know the founder's ID.
-// That is certain only if the cluster still has its initial members. Its ID is then the hash of their IDs.
+// hasNewToken reports whether this server and the running cluster certainly have different tokens. The caller has found that the
+// cluster does not list this server's ID, which depends on the token. That proves a different token only if the cluster still has
+// exactly its initial members. In that case the cluster ID equals the hash of the current members' IDs.
 func hasNewToken(founder raft.Identity, urls []string, known *peer.ClusterView) bool {
 	if founder.Member == uint64(membership.MemberID(urls, config.Default().InitialClusterToken)) {
 		return false // the operator may have forgotten the flag

@@ -40,7 +40,8 @@ func (m members) refused(t *testing.T, i int, want error) {
 	}
 }
 
-// Replaced members have new IDs. If they lose their data and restart with their original flags, they must not create a second cluster.
+// Replaced members that lose their data must not create a second cluster when they restart with their original flags. The IDs that
+// follow from those flags are no longer in the member list, because a replacement gets a new ID.
 func TestLostAfterReplacement(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -78,7 +79,8 @@ func TestLostAfterReplacement(t *testing.T) {
 	m.refused(t, 1, errBootstrapped)
 	m.refused(t, 2, errBootstrapped)
 
-	// Start the empty member 1 while member 0, which has the data, is down. Member 1 has no majority, and must stop when 0 is back.
+	// An empty member that passed the check at startup must stop when a member with data returns. Member 1 passes the check because
+	// member 0, which has the data, is down. Member 1 alone has no majority.
 	stops[0]()
 	n, err := m.open(t, 1, config.ClusterStateNew)
 	if err != nil {

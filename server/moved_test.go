@@ -10,7 +10,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// The leader's peer URL changed while a member was down. The member must learn the URL from the leader, before the log arrives.
+// A member catches up even if the leader's peer URL changed while the member was down. The member must learn the new URL from the
+// leader's announcement, because it cannot catch up before it can reply to the leader.
 func TestLeaderMovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)

@@ -48,7 +48,7 @@ type Node struct {
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
-// The caller calls Run to serve, and must call Close.
+// Call Run to serve. The caller must call Close.
 func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node, error) {
 	return OpenIn(ctx, opts, Host{Logger: logger, OwnsProcess: true, OpenBucket: BackupTarget})
 }

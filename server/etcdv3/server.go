@@ -104,13 +104,13 @@ type Options struct {
 	ProgressInterval time.Duration
 	// SlowRequest is the duration above which a unary request is logged as slow.
 	SlowRequest time.Duration
-	// SlowApply is the duration above which a request to the store gets etcd's slow-apply warning; 0 or below: never.
+	// SlowApply is the duration above which a store request is logged with etcd's slow-apply warning; 0 or below: never.
 	SlowApply time.Duration
 	// MaxConcurrentStreams bounds the streams of one connection.
 	MaxConcurrentStreams uint32
 	// BcryptCost is --bcrypt-cost. A value outside bcrypt's range means bcrypt's default, as in etcd.
 	BcryptCost int
-	// Tokens makes and reads the tokens of users. Default: simple tokens that are good for five minutes.
+	// Tokens issues and verifies login tokens. Default: simple tokens that are valid for five minutes.
 	Tokens token.Provider
 	// Passes holds the internal tokens that identify the user when this server calls its own API. Optional.
 	Passes *token.Passes

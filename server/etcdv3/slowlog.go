@@ -46,7 +46,7 @@ func (s *Server) logApply(ctx context.Context, req, resp any, err error, took ti
 	s.opts.Logger.LogAttrs(ctx, slog.LevelWarn, "apply request took too long", attrs...)
 }
 
-// formatRequest returns etcd's log prefix and text for a request to the store, and empty strings for other requests.
+// formatRequest returns the prefix and the text that etcd logs for a store request. For other requests it returns empty strings.
 func formatRequest(req any) (prefix, request string) {
 	switch r := req.(type) {
 	case *pb.RangeRequest:

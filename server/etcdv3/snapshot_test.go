@@ -187,7 +187,7 @@ func TestSnapshotUnread(t *testing.T) {
 	}
 }
 
-// A failure of the snapshot file is logged, and the client gets its cause. Other failures are translated to etcd's errors.
+// An error in writing the snapshot file is logged, and the client gets its cause. Other errors are translated to etcd's errors.
 func TestSnapshotErrors(t *testing.T) {
 	full := &fs.PathError{Op: "write", Path: "/snapshots/db", Err: syscall.ENOSPC}
 	for _, c := range []struct {

@@ -61,7 +61,7 @@ func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 	return grpcError(err)
 }
 
-// progressInterval adds up to 10% of jitter, so that clients that connected together are not notified together.
+// progressInterval returns the configured interval plus up to 10% of jitter, so that clients are not all notified at once.
 func (s *Server) progressInterval() time.Duration {
 	d := s.opts.ProgressInterval
 	return d + rand.N(d/10+1)
@@ -132,7 +132,8 @@ type watchGuard struct {
 	open   bool
 }
 
-// Permit implements watch.Guard. A change to other users or roles makes the caller's JWT outdated, but must not end an open watch.
+// Permit implements watch.Guard. Only the first call checks whether the caller's JWT is outdated. Even a change to other users or roles
+// makes the JWT outdated, and such a change must not end an open watch.
 func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	c := g.caller
 	if g.open && c != nil && c.LoginRev > 0 {

@@ -164,8 +164,8 @@ func TestFragmentsAtTheLimit(t *testing.T) {
 	}
 }
 
-// Watch 1 needs a prev_kv that was deleted from the log. That watch must be canceled as compacted, and get no events. Watch 2
-// continues, and the progress response comes last.
+// A watch that needs a scrubbed prev_kv (watch 1) is canceled as compacted, and gets no events. Another watch on the same stream
+// (watch 2) continues, and the progress response comes last.
 func TestWatchCanceledIfPrevKVIsScrubbed(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("a", []byte("1"), 0)

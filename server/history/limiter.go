@@ -32,7 +32,7 @@ type call struct {
 const (
 	// sendTimeout is how long one send may block before the call can lose its slot. It can be short, because most messages are small.
 	sendTimeout = 10 * time.Second
-	// maxWait limits the wait for a slot or for access to the log. It exceeds sendTimeout, so a blocked call frees its slot in time.
+	// maxWait limits the wait for a slot or for access to the log. It exceeds sendTimeout, so a waiting call can replace a blocked one.
 	maxWait = 15 * time.Second
 	// checkInterval is how often a waiting call tries to take the slot of a blocked call.
 	checkInterval = time.Second

@@ -25,12 +25,12 @@ type Gateway struct {
 	conn *grpc.ClientConn
 }
 
-// jsonFactor is how many times larger than the gRPC limit a JSON request may be. Base64 adds a third to the size, and a transaction
-// of tiny operations is five times larger in JSON than in protobuf.
+// jsonFactor is the size limit of a JSON request, as a multiple of the gRPC limit. Base64 adds a third to the size of a request,
+// and a transaction of tiny operations is five times larger in JSON than in protobuf.
 const jsonFactor = 8
 
-// NewGateway returns a Gateway that dials the gRPC server on the first request. maxRequestBytes is that server's request limit.
-// Much larger JSON is rejected early, because decoding it would take several times its size in memory.
+// NewGateway returns a Gateway that dials the gRPC server on the first request. maxRequestBytes is that server's request limit. A JSON
+// request far above that limit is rejected early, because decoding it would take several times its size in memory.
 func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error)) (*Gateway, error) {
 	conn, err := grpc.NewClient("passthrough:///gateway",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),

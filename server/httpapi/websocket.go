@@ -11,9 +11,9 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// webSockets serves the gateway's streams over WebSockets, as etcd does. Browsers have no other way to stream requests. The
-// client's messages form the request body. Each JSON line of the response becomes a text message. The connection ends with the
-// response, without a close message.
+// webSockets serves the gateway's streams over WebSockets, as etcd does. Browsers have no other way to stream requests. The client's
+// messages form the request body. Each JSON line of the response becomes a text message. When the response ends, the connection is
+// closed without a WebSocket close message.
 func (a *API) webSockets(gateway http.Handler) http.Handler {
 	upgrader := websocket.Upgrader{CheckOrigin: a.mayConnect}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

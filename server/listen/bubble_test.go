@@ -75,8 +75,8 @@ func TestNoGoroutineLeak(t *testing.T) {
 	}
 }
 
-// TestFirstAnswerKeepsToSettings prepares a response before the client's SETTINGS are acknowledged.
-// The SETTINGS reduce the HPACK table size to 0, and the response must still announce that new size.
+// TestFirstAnswerKeepsToSettings checks that a response obeys the client's SETTINGS, even if it was ready before they were
+// acknowledged. The SETTINGS reduce the HPACK table size to 0, so the response must announce that size.
 func TestFirstAnswerKeepsToSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("x")) })

@@ -144,8 +144,8 @@ func (r *exchange) serve(req *http.Request) {
 	}
 }
 
-// Clients finish sending a small request body even after the response, and some report a stream reset as an error.
-// So if at most restBytes of the body are missing, the server waits up to restTime before it resets the stream.
+// Some clients still send a small request body after the response, and report a stream reset as an error. So if at most restBytes are
+// outstanding, the server waits up to restTime for them before it resets the stream.
 const (
 	restBytes = 32 << 10
 	restTime  = time.Second
@@ -200,7 +200,7 @@ func (r *exchange) refuse(code http2.ErrCode) error {
 	return r.s.reply(resetFrame(r.stream, code))
 }
 
-// finish removes a request that has been served. If gRPC's transport has called Close, the last request closes the connection.
+// finish removes a served request. It closes the connection if this was the last request and gRPC's transport has called Close.
 func (r *exchange) finish() {
 	r.cancel()
 	r.s.mu.Lock()

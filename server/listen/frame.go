@@ -53,8 +53,8 @@ func windowFrame(stream uint32, n int) []byte {
 	return frameOf(http2.FrameWindowUpdate, 0, stream, binary.BigEndian.AppendUint32(nil, uint32(n)))
 }
 
-// headersFrames encodes a header block that neither uses nor adds entries of the receiver's HPACK table.
-// table is the size of that table. If it is below the default, the block must start with a table size update.
+// headersFrames encodes a header block that does not use or extend the HPACK table at the receiving end. The last argument is the size
+// of that table. If it is below the default, the block must start with a table size update.
 func headersFrames(stream uint32, last bool, fields []hpack.HeaderField, table uint32) []byte {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)

@@ -140,8 +140,8 @@ func (s *shared) demux(b []byte) (same int, err error) {
 	return same, nil
 }
 
-// next returns the size of the first frame in b, and whether it needs inspection. A header block counts as one frame.
-// If b is too short to decide, size is the length needed. A negative size means an invalid header block.
+// next returns the size of the first frame in b, and whether it needs inspection. A header block counts as one frame. If b is too short
+// to decide, it returns the length that b must have. A negative size means an invalid header block.
 func (s *shared) next(b []byte) (size int, inspect bool) {
 	if len(b) < frameHeader {
 		return frameHeader, true
@@ -218,7 +218,7 @@ func (s *shared) inspect(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// exchange returns the request of a stream. It is nil if the request is gRPC or has ended.
+// exchange returns the request of a stream, or nil if the request is a gRPC call or has ended.
 func (s *shared) exchange(stream uint32) *exchange {
 	if !s.in.mixed {
 		return nil
@@ -254,7 +254,7 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(frame[:frameHeader]), uint32(more-kept))
 }
 
-// headers handles a header block. A gRPC block goes to the transport. Any other block starts an HTTP request or holds its trailers.
+// headers passes the header block of a gRPC call to gRPC's transport. Any other block starts an HTTP request or holds its trailers.
 func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in
 	block, err := blockOf(frames)

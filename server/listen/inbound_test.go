@@ -97,7 +97,8 @@ func script(pairs []byte) (frames []byte, calls [][]hpack.HeaderField, mixed boo
 	return out.Bytes(), calls, mixed
 }
 
-// FuzzSort reads client frames in pieces. Pure gRPC traffic must pass unchanged. In mixed traffic, each call must keep its fields.
+// FuzzSort checks the frames that reach gRPC's transport when the input arrives in arbitrary pieces. Pure gRPC traffic must pass
+// unchanged. In mixed traffic, each gRPC call must keep its header fields.
 func FuzzSort(f *testing.F) {
 	calls := []byte("\x06\x01\x00\x03\x06\x01\x00\x50\x06\x01\x03\x00\x01\x00\x07\x00\x07\x09\x02\x07\x05\x00\x06\xff\x05\x07\x06\xff\x06\xff\x04\x00\x01\x01\x07\xff\x00\xff")
 	others := bytes.ReplaceAll(calls, []byte("\x07"), []byte("\xc7"))

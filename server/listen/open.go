@@ -155,7 +155,7 @@ func removeStale(path string) error {
 		conn.Close()
 		return fmt.Errorf("%s: %w", path, syscall.EADDRINUSE)
 	case !errors.Is(err, syscall.ECONNREFUSED):
-		// Keep the socket file, because a server may still use it. The dial also fails if the backlog is full or permission is denied.
+		// Only ECONNREFUSED shows that the socket is unused. A socket in use can cause other errors: a full backlog, or no permission.
 		return err
 	}
 	return os.Remove(path)

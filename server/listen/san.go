@@ -35,8 +35,8 @@ func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) e
 	return fmt.Errorf("tls: %q does not match any of DNSNames %q", host, cert.DNSNames)
 }
 
-// comesFrom reports whether the IP address in host belongs to one of the DNS names. It tries a reverse lookup, then forward lookups.
-// If nothing matches, err is the resolver's last error.
+// comesFrom reports whether the given IP address belongs to one of the DNS names. It tries a reverse lookup, then forward lookups. If
+// nothing matches, err is the resolver's last error.
 func comesFrom(ctx context.Context, host string, names []string) (ok bool, err error) {
 	found, err := net.DefaultResolver.LookupAddr(ctx, host)
 	for _, name := range found {

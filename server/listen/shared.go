@@ -24,11 +24,11 @@ import (
 //
 //  1. The transport sees every client frame, except the HEADERS of non-gRPC requests and the PINGs answered here.
 //     It ignores the other frames of those requests, but refills the connection's receive window for them.
-//  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport misses the
+//  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport does not see the
 //     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
 //  3. Responses and the transport together stay within the connection's send window. The transport does not know about
 //     the bytes that responses use. These bytes are borrowed: they are subtracted from the client's next window updates.
-//     Until then the transport may send too much. The excess waits in shared.delayed.
+//     Until then the transport may write more than the window allows. The excess waits in shared.delayed.
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport take turns, so neither starves.
 //  6. Write never waits for the client's window, and Read waits only for the client. If Write waited, the transport would
@@ -270,7 +270,7 @@ func (s *shared) startFlush() {
 	go s.flush()
 }
 
-// flush writes until s.outbox and s.delayed are empty. Frequent calls of Write could starve flush, so Write drains these queues too.
+// flush writes until s.outbox and s.delayed are empty. Write drains them too, because frequent Write calls could starve this loop.
 func (s *shared) flush() {
 	s.mu.Lock()
 	for s.ctx.Err() == nil && (s.writing || len(s.outbox) > 0 || len(s.delayed) > 0) {
@@ -313,8 +313,8 @@ func (s *shared) apply(settings []byte) {
 	}
 }
 
-// goAway raises the last stream ID in the transport's GOAWAY to cover the non-gRPC requests.
-// Later streams must not be served, because the client may retry them.
+// goAway raises the last stream ID in the transport's GOAWAY to cover the non-gRPC requests. Streams with a higher ID must not be
+// served, because the client may retry them on another connection.
 func (s *shared) goAway(frame []byte) []byte {
 	s.last = max(binary.BigEndian.Uint32(frame[frameHeader:]), s.newest)
 	frame = bytes.Clone(frame)

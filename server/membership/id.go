@@ -40,7 +40,7 @@ func AddedMemberID(peerURLs []string, at time.Time) ID {
 	return MemberID(peerURLs, strconv.FormatInt(at.Unix(), 10))
 }
 
-// ClusterID hashes the initial members' sorted IDs with SHA-1, and returns the first eight bytes. Later member changes keep this ID.
+// ClusterID hashes the initial members' sorted IDs with SHA-1, and returns the first eight bytes. A cluster's ID never changes.
 func ClusterID(founders []ID) ID {
 	var b []byte
 	for _, id := range slices.Sorted(slices.Values(founders)) {

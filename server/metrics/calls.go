@@ -215,7 +215,7 @@ func codeOf(err error) codes.Code {
 	return code
 }
 
-// clients counts calls by client version. The map rarely changes and is copied on write, so lookups need no lock.
+// clients holds a call count for each client version. The map rarely changes and is copied on write, so lookups need no lock.
 type clients struct {
 	mu    sync.Mutex // serializes additions
 	known atomic.Pointer[map[string]*clientCalls]

@@ -27,8 +27,8 @@ const (
 	// defaultDialTimeout limits one attempt to connect. It is short, so that members reconnect soon after a network outage.
 	// A long attempt would react slowly, because the kernel doubles its pause after each unanswered SYN.
 	defaultDialTimeout = 1500 * time.Millisecond
-	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It is longer than maxSilence on purpose.
-	// A silent member then always causes the same error, a read timeout.
+	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It is longer than maxSilence, so that a silent
+	// member always causes the same error: a read timeout.
 	greetTimeout = defaultDialTimeout + maxSilence + time.Second
 )
 

@@ -13,15 +13,15 @@
 // Messages that cannot be sent soon are dropped and reported, because Raft repairs losses and old messages are useless.
 // An optional Counter records bytes, dropped messages and round trip times.
 //
-// Only the control connection dials a member that is down. The other two connections dial once the member answers (presence.go). The
+// Only the "control" connection dials a member that is down. The other two dial once the member answers (presence.go). The
 // reason for an outage is logged once a minute, in etcd's words (healthlog.go).
 //
-// When a member's URLs change, the old connections are used until they break. A member that was down may have missed such a change.
-// It cannot catch up until it knows where to send its answers. So each member announces its own URLs on the calls connection, with
+// When a member's URLs change, the old connections are used until they break. Another member may be down and miss the change.
+// It would then reply to the old URLs, and never catch up. So each member announces its own URLs on the "calls" connection, with
 // the log position that set them.
 //
 // Every call names its cluster, sender and recipient (metadata.go). It also carries the origin, an ID of the cluster's initial log.
-// A founding member without any Raft entry marks its calls as "unbegun". The receiver's Guard refuses a call if these data contradict
+// A founding member without any Raft entry marks its calls as "unbegun". The receiver's Guard refuses a call whose metadata contradicts
 // what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
 // Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
 //

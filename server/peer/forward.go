@@ -20,7 +20,7 @@ var (
 	ErrLost = errors.New("peer: the connection broke before the answer")
 )
 
-// forwardBytes limits the bytes of calls or answers in one message. A single call or answer may be larger.
+// forwardBytes limits the total size of the calls or answers in one message. A single call or answer may be larger.
 const forwardBytes = 256 << 10
 
 // forwarder sends calls to one member in batches, over one stream. Under load that is much cheaper than one gRPC call each.
@@ -46,7 +46,7 @@ func newForwarder(conn *grpc.ClientConn) *forwarder {
 	return &forwarder{conn: conn, pending: map[uint64]*forwarded{}, wake: make(chan struct{}, 1)}
 }
 
-// Forward sends a call to another member and waits for the answer. The caller must not modify request afterwards. The error is
+// Forward sends a call to another member and waits for the answer. The caller must not modify the request afterwards. The error is
 // ErrNotSent, ErrLost or ctx.Err().
 func (n *Network) Forward(ctx context.Context, to uint64, method string, request []byte) (*peerpb.Answer, error) {
 	return n.ForwardCall(ctx, to, &peerpb.Call{Method: method, Request: request})

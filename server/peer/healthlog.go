@@ -19,8 +19,8 @@ const (
 	maxReasons = 8
 )
 
-// healthLog logs once a minute why a member is unreachable, and logs when the member is back. It uses the same messages as etcd. The
-// three connections to a member share one healthLog, so a reason that affects all three is logged once.
+// healthLog logs why a member is unreachable (once a minute), and when it is back. It uses the same messages as etcd. The three
+// connections to a member share one healthLog, so a reason that affects all three is logged once.
 type healthLog struct {
 	log    *slog.Logger
 	id     uint64

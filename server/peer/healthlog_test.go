@@ -72,7 +72,7 @@ func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 	}
 }
 
-// An unchanged reason for an outage is logged once a minute. A new reason is logged immediately. The recovery is logged one time.
+// An unchanged reason for an outage is logged once a minute. A new reason is logged immediately. The recovery is logged only once.
 func TestHealthLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLines()

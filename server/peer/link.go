@@ -112,8 +112,8 @@ func (l *link) tried(err error) {
 	}
 }
 
-// await waits before the next attempt to open a stream. If the connection works, the pause grows exponentially. If it is broken,
-// await waits up to a second for gRPC to reconnect. Without a connection, the next attempt fails at once with the latest dial error.
+// await pauses before the next attempt to open a stream. If the connection works, the pause grows exponentially. Otherwise gRPC gets up
+// to a second to reconnect. If that is not enough, the next attempt fails at once with the latest dial error.
 func (l *link) await(ctx context.Context) error {
 	if state := l.conn.GetState(); state == connectivity.TransientFailure {
 		// Wait for a state change, which means success: gRPC stays in TransientFailure until it has a connection.
@@ -215,8 +215,8 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 	}
 }
 
-// begun records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy.
-// Normally it fires at once. After an outage it waits one second, because the new stream may also fail soon.
+// begun records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy. Normally
+// it fires at once. After an outage it is delayed by one second, because the new stream may also fail soon.
 func (l *link) begun() <-chan time.Time {
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())

@@ -70,7 +70,7 @@ type Network struct {
 // peer is another member.
 type peer struct {
 	urls []string // sorted
-	// next has the member's new URLs while the old connections still work, and is nil otherwise. Network.mu guards it.
+	// peer.next holds the member's new URLs while the old connections still work, and is nil otherwise. Network.mu guards it.
 	next    []string
 	cancel  context.CancelFunc
 	appends *link
@@ -113,7 +113,7 @@ func NewNetwork(o NetworkOptions) *Network {
 }
 
 // SetPeers sets the other members and their URLs, without blocking. Connections to removed members are closed, and calls on them fail.
-// If a member's URLs have changed, its old connections stay until all are broken. The member uses the new URLs only after a restart.
+// A member listens on new URLs only after a restart, so the connections to its old URLs are kept until all of them are broken.
 func (n *Network) SetPeers(urls map[uint64][]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

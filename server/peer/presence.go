@@ -33,7 +33,7 @@ func (p *presence) set(err error) (back bool) {
 	return back
 }
 
-// invalidate marks the member's state as unknown after the control connection breaks. Dials then wait for the next call of presence.set.
+// invalidate marks the member's state as unknown after the control connection breaks. The other connections then wait for presence.set.
 func (p *presence) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -99,7 +99,7 @@ func (q *queue) sent() {
 	q.lossReported = false
 }
 
-// drop empties the queue after the stream broke. The queue then refuses messages until accept is called.
+// drop empties the queue after the stream broke. The queue then refuses messages until queue.accept is called.
 func (q *queue) drop() loss {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -25,7 +25,8 @@ type Service interface {
 	// Deliver takes ownership of one Raft message. The messages of a connection are delivered one at a time, so blocking delays
 	// later messages, including heartbeats. An error ends the stream. Return nil if Raft merely ignores the message.
 	Deliver(ctx context.Context, m *raftpb.Message) error
-	// Copy sends the rows of the database, from a state no older than the call. The send function blocks while the receiver is slow.
+	// Copy passes the database's rows to the callback, which blocks while the receiver is slow. The rows must include every change
+	// that the database had when Copy was called.
 	Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) error
 	// Renew renews a lease on the leader. It returns the TTL and the renewal's position in the log.
 	Renew(ctx context.Context, lease int64) (ttl, position int64, err error)
@@ -44,8 +45,8 @@ type Locator interface {
 	Located(ctx context.Context, urls []string, position int64)
 }
 
-// Register registers svc with g, which must have a Guard's interceptors. Close the channel "stopping" to end the open streams. If the
-// channel is nil, message streams end only with their connections.
+// Register registers svc with g, which must have a Guard's interceptors. Closing the given channel ends the open streams. If the
+// channel is nil, a message stream ends only when its connection closes.
 func Register(g *grpc.Server, svc Service, stopping <-chan struct{}) {
 	peerpb.RegisterPeerServer(g, &server{svc: svc, stopping: stopping})
 }
