@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// sized is a fake log with an exact size. The type "estimated" is a fake log that can only estimate its size, as Postgres does.
+// sized is a fake log that reports its exact size, as SQLite does. Postgres can only estimate its size: see the next type.
 type sized struct {
 	Datastore
 	total, inUse int64

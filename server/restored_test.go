@@ -59,7 +59,8 @@ func (m members) again(t *testing.T, i int, id drivers.BatchID) {
 	m.restore(t, i, id)
 }
 
-// A member that is restored twice has lost acknowledged writes. The others refuse it, whether they start before or after it.
+// The cluster refuses a member that was restored a second time, because that member has lost acknowledged writes. This holds whether
+// the member starts before or after the others.
 func TestRestoredAgain(t *testing.T) {
 	m := newMembers(t, 3)
 	snapshot := drivers.BatchID{1}
@@ -111,7 +112,8 @@ func TestRestoredAgain(t *testing.T) {
 	putSomewhere(t, "m", last, other)
 }
 
-// A member loses its data, and creates the cluster again while the others are down. It must stop when another member comes back.
+// A member that has created its cluster a second time must stop when another member comes back. In the test, the member loses its data
+// and then starts while the others are down.
 func TestFoundedAgain(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)

@@ -19,9 +19,9 @@ import (
 // stopTime limits each of the last steps of a stopping server: handing over the leadership, and checkpointing the leases.
 const stopTime = 2 * time.Second
 
-// Run serves until ctx ends, or this member was removed from its cluster, and then stops gracefully.
+// Run serves until ctx ends or this member is removed from its cluster. Then it stops gracefully.
 func (n *Node) Run(ctx context.Context) error {
-	// Give the store, the log and the group's tasks their own context. They must run until everything that writes has stopped.
+	// The store, the log and other background tasks must run until all writers have stopped. So they get a context that outlives ctx.
 	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopStore()
 	background, bctx := errgroup.WithContext(storeCtx)

@@ -29,7 +29,7 @@ func (n *Node) snapshotOptions(cluster uint64) snapshot.Options {
 }
 
 // checkSnapshotDir falls back to the default directory if --snapshot-dir is not writable. That is better than making no snapshots.
-// The value may also come from an ETCD_SNAPSHOT_DIR that was meant for another program.
+// Also, the flag may be set by accident, through an ETCD_SNAPSHOT_DIR variable that was meant for another program.
 func (n *Node) checkSnapshotDir(cluster uint64) {
 	if n.opts.SnapshotDir == "" {
 		return

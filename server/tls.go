@@ -43,7 +43,7 @@ func (n *Node) clientTLS(urls []url.URL, checkSAN bool) (*listen.TLS, error) {
 
 func secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
-// peerTLS returns the TLS for serving the peer URLs (nil without TLS), and the configuration for dialing other members.
+// peerTLS returns two sets of TLS settings: one for serving the peer URLs (nil without TLS), and one for dialing other members.
 func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 	t, selfSigned := n.opts.PeerTLS, false
 	if t.AutoTLS && t.Empty() {

@@ -49,7 +49,7 @@ func votersOf(ix *mvcc.Index) []uint64 {
 	return ids
 }
 
-// bestPosition returns the position for which most members sent a hash, and those hashes. A tie goes to the later position.
+// bestPosition returns the position with the largest number of member hashes, and those hashes. In a tie, the later position wins.
 func bestPosition(hashes map[int64]map[uint64]uint64) (at int64, answers map[uint64]uint64) {
 	for _, p := range slices.Sorted(maps.Keys(hashes)) {
 		if len(hashes[p]) >= len(answers) {

@@ -19,10 +19,10 @@ type Change struct {
 	Value []byte
 	// Gone is set if the value was scrubbed before it could be read.
 	Gone bool
-	// User is the name of the user who made the change, "" if authentication was off or the server made it.
+	// User names the user who made the change. It is empty if authentication was off, or if the server itself made the change.
 	User string
-	// Written is the time of the change's batch, in Unix milliseconds by the writing server's clock. Only the last entry of a batch stores
-	// the time. If that entry was scrubbed, Written is the next time that the log still has.
+	// Written is the time of the change's batch, in Unix milliseconds by the writing server's clock. Only the last entry of a batch
+	// stores the time. If that entry was scrubbed, Written comes from the next entry that stores a time.
 	Written int64
 }
 
@@ -89,8 +89,8 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}
-	// The complete history starts at the first whole revision above the highest scrubbed position. It starts no later than ix.Compact+1,
-	// because only compacted changes are scrubbed.
+	// The history is complete from the first revision whose changes all lie above the highest scrubbed position. It is always complete
+	// from ix.Compact+1, because only compacted changes are scrubbed.
 	first, err := s.changeAfter(ctx, scrubbed, ix.End.Position)
 	from := first.Main
 	switch {
@@ -199,7 +199,7 @@ func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, writte
 		case revision > 0:
 			return revision, written, nil
 		}
-		// The batch was found, but its revision is unknown: this window has no key change up to that batch. Search further back.
+		// The batch was found, but the scanned entries have no revision at or before that batch. Search further back for the revision.
 		for w := backward(0, found); w.next(0); {
 			last := int64(0)
 			err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
@@ -266,8 +266,8 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 	return s.divergedErr()
 }
 
-// window scans the current range of win. It returns the changes that match the filter w, oldest first and without values. To limit
-// memory, it shortens the range when the changes reach windowBytes.
+// window returns the changes in the current range of win that match the filter w, oldest first and without values. To limit memory
+// use, it shortens the range when the total size of the changes reaches windowBytes.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {
@@ -310,13 +310,13 @@ func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []
 	return changes, s.readFailed(ctx, err)
 }
 
-// These constants limit the changes in one callback, so that a client receives them within seconds. One change may exceed changesBytes.
+// These limits keep each slice of changes small, so that a client receives it within seconds. A single change may exceed changesBytes.
 const (
 	changesAtOnce = 500
 	changesBytes  = 128 << 10
 )
 
-// deliver fetches the values and passes the changes to fn. Each slice is a copy, so its values can be freed when fn is done.
+// deliver fetches the values and passes the changes to fn in parts. Each part is a copy, so its values can be freed when fn is done.
 func (s *Store) deliver(ctx context.Context, changes []Change, keysOnly bool, fn func([]Change) error) error {
 	for len(changes) > 0 {
 		n, bytes := 0, 0

@@ -1,14 +1,14 @@
 // Package sqllog is the store: a log, an index over it, and a loop that commits.
 //
-// loop.go explains the commit loop, prune.go scrubbing, and retain.go retention. [Store.Changes] and [Store.Rewound] read the
-// history in the log, even if it is compacted. [Store.Extent] returns the revision from which that history is complete.
+// See loop.go for the commit loop, prune.go for scrubbing, and retain.go for retention. [Store.Changes] and [Store.Rewound] read the
+// history in the log, including compacted revisions. [Store.Extent] returns the revision from which that history is complete.
 //
 // # Invariants
 //
 // The numbers refer to DESIGN.md. Package verify numbers its rules separately.
 //
 //	I8  Each commit is published once, whole, and in order.
-//	I10 An answer implies that the write is durable. The answer was true at some moment between request and answer. The store answers
+//	I10 An acknowledged write is durable. Each result was true at some moment while its request was in progress. The store responds
 //	    after it has appended the batch. If there is nothing to append, it first checks with ReadIndex that the index is current.
 //	I13 The index changes only in the commit loop, and only as a result of entries in the log.
 //

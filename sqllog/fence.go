@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// fence lets Prune wait for the reads that may still need the entries it will scrub. Readers take no lock. Each reader is counted in
-// the current one of two epochs. fence.pass switches epochs, and waits until the old epoch has no readers.
+// fence lets Prune wait for the reads that may still need the entries it will scrub. Readers take no lock. There are two epochs, and a
+// reader is counted in the epoch in which it entered. fence.pass switches epochs, and waits until the old epoch has no readers.
 type fence struct {
 	mu      sync.Mutex // serializes calls of fence.pass
 	epoch   atomic.Uint32

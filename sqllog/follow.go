@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// contendedBatches is how many batches lock the log (takeTurn) after an append conflict. The lock prevents further conflicts.
+// After an append conflict, the server locks the log for its next contendedBatches batches, to avoid more conflicts (see takeTurn).
 const contendedBatches = 32
 
 // doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. The append succeeded
@@ -34,8 +34,8 @@ func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.
 	return b.Index(ix.End), nil
 }
 
-// load builds an index from the whole log, which a second goroutine reads without values. The superseded entries may not fit in memory.
-// So load periodically moves them from the index to the callback freed(). The most recently superseded entries stay in the index.
+// load builds an index from the whole log. The superseded entries may not all fit in memory, so it periodically removes them from the
+// index and passes them to the callback. The most recently superseded entries stay in the index.
 func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -159,7 +159,7 @@ func (s *Store) catchUp(ctx context.Context) error {
 }
 
 // applyToEnd brings the index to the given end of the log. That end must have been read after this server's last append. If the index
-// is already further, the log has lost entries, and applyToEnd marks the store as diverged.
+// is already past that end, the log has lost entries, and applyToEnd marks the store as diverged.
 func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	seen := s.index.Load().End
 	if behind(end, seen) {

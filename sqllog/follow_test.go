@@ -115,8 +115,8 @@ func TestFollowPublishesUncertainAppend(t *testing.T) {
 	})
 }
 
-// TestReadIndexOvertaken: the server appends while a ReadIndex is running, so ReadIndex returns an outdated end. The store must not
-// conclude that the log has lost entries, and the read must see the appends.
+// An outdated result of ReadIndex must not make the store conclude that the log has lost entries. In the test, the server appends
+// while ReadIndex is running. The read must see those appends.
 func TestReadIndexOvertaken(t *testing.T) {
 	for _, n := range []int{1, 5} {
 		mem, r := memory.NewStore(), new(hookedLog)

@@ -19,8 +19,8 @@ type Hash struct {
 	Current  int64 // the current revision at the time of the call
 }
 
-// HashKV returns etcd's HashKV at a revision, 0 for the current one. It reads the whole log. For the revision of an earlier
-// compaction it returns the hash stored at that compaction, as etcd does. Without a stored hash it returns mvcc.ErrCompacted.
+// HashKV returns etcd's HashKV at revision rev (0 means the current one). It reads the whole log. For the revision of an earlier
+// compaction, it returns the hash stored at that time, as etcd does, or mvcc.ErrCompacted if no hash is stored.
 func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, false)
 	if err != nil {
@@ -75,7 +75,7 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 	}
 }
 
-// sum hashes the log up to the end of ix with h, and returns the hash. It calls pause after each slice of entries.
+// sum hashes the log up to the end of ix with h, and returns the hash. The callback may pause after each slice of entries.
 func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause func(context.Context) error) (uint32, error) {
 	err := s.scan(ctx, ix, 1, func(entries []drivers.Entry) error {
 		for i := range entries {

@@ -16,13 +16,13 @@ import (
 //
 // One goroutine, Run, makes all changes to the index. Do queues a request and waits. Each batch goes through these steps:
 //
-//  1. collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
+//  1. Store.collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
 //     the requests that arrived during the last sync.
-//  2. tryOnce evaluates the batch on a copy of the index.
-//  3. append writes the entries, provided that the log still ends where the index does. If the batch has no entries, proveCurrent
+//  2. Store.tryOnce evaluates the batch on a copy of the index.
+//  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, proveCurrent
 //     checks the end of the log instead (I10).
-//  4. publish replaces the index, and passes the events to the watch hub (I8).
-//  5. commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
+//  4. Store.publish replaces the index, and passes the events to the watch hub (I8).
+//  5. Store.commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
 // Step 3 fails if another server appended first. Store.decide then applies the new entries and returns to step 2. On a shared log it
 // first locks the log ("takes a turn"), to prevent a second conflict. If the outcome of an append is unknown, Store.decide looks for
@@ -49,8 +49,8 @@ type edit struct {
 	done chan error
 }
 
-// Do commits a request, and returns the response with its values once the write is durable. mvcc.Evaluate lists the request
-// types. size is the request's approximate size in the log. The caller must not modify the request afterwards.
+// Do commits a request, and returns the response with its values once the write is durable. mvcc.Evaluate lists the request types. The
+// last argument estimates the request's size in the log. The caller must not modify the request afterwards.
 //
 // After drivers.ErrUncertain, ErrTimeout, ErrStalled or the context's error, the request may or may not take effect. After
 // drivers.ErrNotLeader it certainly does not. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
@@ -172,15 +172,15 @@ func (s *Store) Run(ctx context.Context) error {
 const (
 	// maxYields is how often collect yields to other goroutines before it closes a batch.
 	maxYields = 4
-	// maxYieldTime limits the total time of these yields, because one yield can take long on a busy machine.
+	// maxYieldTime limits how long Store.collect yields the CPU in total. On a busy machine, a single yield can be slow.
 	maxYieldTime = 200 * time.Microsecond
 	// fewSingles is the number of consecutive one-request batches after which collect stops yielding.
 	fewSingles = 8
 )
 
 // collect adds the queued requests to a batch. Large batches are efficient: an append costs nearly the same for 100 requests as for
-// one. So collect first yields the CPU, to let other goroutines finish decoding their requests. It does not yield while requests arrive
-// one at a time, because yielding wakes idle threads and that takes time.
+// one. So this method first yields the CPU, to let other goroutines finish decoding their requests. It does not yield while requests
+// arrive one at a time, because yielding wakes idle threads and that takes time.
 func (s *Store) collect(batch []*call) []*call {
 	if len(s.calls) > 0 {
 		s.singles = 0
@@ -204,7 +204,7 @@ func (s *Store) collect(batch []*call) []*call {
 	return batch
 }
 
-// commit runs all steps for one batch. It collects requests after takeTurn, to include those that arrive while it waits for the lock.
+// commit runs all steps for one batch. It calls takeTurn first, so requests that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	var results []mvcc.Result
 	var err error
@@ -252,8 +252,8 @@ type decision struct {
 
 // decide tries to commit a batch until the outcome is final, and releases d.turn. The results reflect all earlier writes (I10).
 //
-// ctx ends when the server stops. A running append still finishes. If its outcome is unknown, decide does not look for the batch in the
-// log. Without a quorum, that search would delay the shutdown and then fail.
+// ctx ends when the server stops. A running append still finishes. If its outcome is unknown, a stopping server does not look for the
+// batch in the log. Without a quorum, that search would delay the shutdown and then fail.
 func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	serving := ctx
 	ctx = context.WithoutCancel(ctx)
@@ -280,7 +280,7 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 				continue
 			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
-			// Catch up with the log and retry. ErrUnresolved does not imply s.doubt: the write with the unknown outcome may be a scrub.
+			// Catch up with the log and retry. The check of s.doubt above covers only appends, but a scrub can also cause ErrUnresolved.
 			if err = s.catchUp(ctx); err == nil {
 				continue
 			}

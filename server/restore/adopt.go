@@ -30,7 +30,7 @@ const (
 // ErrNotAlone means that etcd's data belong to one of several members, so another member may have newer data.
 var ErrNotAlone = errors.New("the data directory belongs to one of several members of an etcd cluster, and another member may have newer data: save a snapshot of one member (etcdctl snapshot save) and restore it for each (keelson snapshot restore)")
 
-// ErrBehind means that etcd's database lacks entries of its write-ahead log, because etcd was killed or did not stop cleanly.
+// ErrBehind means that etcd did not stop cleanly: its write-ahead log has entries that are missing from its database.
 var ErrBehind = errors.New("the etcd's write-ahead log has more than its database: start etcd on it again and stop it with SIGTERM")
 
 // Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from a stopped single etcd,
@@ -217,8 +217,8 @@ func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstr
 	}
 	slices.Sort(ids)
 	slices.Sort(initial)
-	// Detect data fresh from etcdutl snapshot restore: their write-ahead log has exactly one entry per member. Count the members in the
-	// flags too, because a database restored by etcd 3.4 lists none.
+	// Detect data that "etcdutl snapshot restore" has just written: their write-ahead log has exactly one entry per member. A database
+	// restored by etcd 3.4 lists no members, so use the number of members in the flags if it is higher.
 	restored := wal.Last == uint64(max(len(ids), len(initial)))
 	switch alone := slices.Equal(ids, []uint64{wal.Member}) && len(initial) == 1; {
 	case alone:

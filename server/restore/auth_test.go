@@ -17,7 +17,8 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// A snapshot lacks the key that signs auth tokens, and only a leader can create that key. Restored members must start without the key.
+// Members restored from a snapshot with authentication must be able to start without the key that signs auth tokens.
+// The snapshot lacks that key, and only a leader can create it.
 func TestClusterRestoredWithAuthentication(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)

@@ -31,7 +31,7 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 	if err != nil {
 		return Summary{}, err
 	}
-	// With default flags, the restored server would get the original's cluster ID. Use a random ID, to keep their backups apart.
+	// Backups are told apart by cluster ID. With default flags, the restored server would share the original's ID, so pick a random one.
 	if len(founders.Members) == 1 && opts.HasDefaultClusterID() {
 		founders.ClusterID = rand.Uint64()
 	}

@@ -286,8 +286,8 @@ func TestDirRefused(t *testing.T) {
 	}
 }
 
-// A restore is killed after moving the Raft log, but before moving the data. The next restore must remove that Raft log.
-// It must keep an unrelated directory at the same path.
+// A restore removes the Raft log that a killed restore left behind, but keeps an unrelated directory at the same path. The test
+// simulates a kill after the Raft log was moved into place, and before the data were moved.
 func TestDirKilledWhilePlaced(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	base := t.TempDir()

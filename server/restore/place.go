@@ -122,8 +122,8 @@ func lockDestination(opts *config.Options) (*destination, error) {
 	if t.wal != "" {
 		s.wal, err = lockDestDir(t.wal)
 	}
-	// Check again, because a server may have started meanwhile. The server and the restore each create their own directory before they
-	// look for the other's. So at least one of them notices the conflict.
+	// Check again, because a server may have started meanwhile. A server creates the directory "member" and then looks for "restoring".
+	// A restore creates "restoring" and then looks for "member". So at least one of them notices the conflict.
 	if err == nil {
 		err = t.vacant()
 	}
@@ -155,7 +155,7 @@ func resolve(dir string) (string, error) {
 	return filepath.Join(above, filepath.Base(dir)), err
 }
 
-// inside returns the name of wal in the data directory, or "" if wal is outside it.
+// inside returns the path of the WAL directory relative to the data directory. It returns "" if the WAL directory is elsewhere.
 func inside(data, wal string) (name string, err error) {
 	name, err = filepath.Rel(data, wal)
 	switch {

@@ -30,9 +30,9 @@ type Summary struct {
 // ErrDiffers means that the restored log differs from the file.
 var ErrDiffers = errors.New("what was restored differs from the file")
 
-// Prove verifies a log that Write made from f with the same options. It reads the log as a server would, and compares it with f row
-// by row. It also recomputes the batch IDs, to detect any changed bit. It reads the log twice, and keeps the index in memory. The
-// log must not be written meanwhile.
+// Prove verifies a log that Write made from f with the same options. It reads the log as a server would, and compares the contents
+// with f row by row. It also recomputes the batch IDs, to detect any changed bit. It reads the log twice, and keeps the index in
+// memory. Nothing may write to the log meanwhile.
 func Prove(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (Summary, error) {
 	p := prover{ctx: ctx, log: log, file: f, o: o}
 	if o.Bump > 0 {

@@ -1,7 +1,7 @@
 // Package restore builds a store from an etcd database file: a snapshot of Keelson or etcd, or a member's own file.
 //
-// Dir and Database write the store to a temporary place (Write), verify it (Prove), and move it into place atomically. So a failed
-// or killed restore leaves no store. Of two concurrent restores to one place, one is refused. Writing needs memory for one batch;
+// Dir and Database write the store to a temporary place (Write), verify it (Prove), and move it into place atomically. So a failed or
+// killed restore leaves no store. If two restores to the same place overlap, one is refused. Writing needs memory for one batch;
 // verifying needs memory for the index, as a server does.
 package restore
 

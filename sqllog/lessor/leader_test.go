@@ -101,8 +101,9 @@ func TestRenewalOfADeposedLeader(t *testing.T) {
 	}
 }
 
-// A renewal stops waiting for a revocation when the leader is deposed or stalls. The client can
-// then go to the next leader, which restarts the TTL. A blocked renewal would let the other leases on its stream expire.
+// A renewal of an expired lease waits for the revocation, but must stop waiting when the leader is deposed or stalls. Otherwise it
+// would block its stream, and the other leases on that stream would expire. After the error, the client can go to the next leader,
+// which restarts the TTL.
 func TestRenewalStopsWaitingWhenLeaderIsDeposed(t *testing.T) {
 	for what, c := range map[string]struct {
 		happens func(s *member, stalled chan struct{})

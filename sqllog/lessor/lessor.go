@@ -90,8 +90,8 @@ type lease struct {
 	gone     chan struct{}
 	// recording is closed when the running checkpoint of this lease is done. It is nil if none is running.
 	recording <-chan struct{}
-	// doubtful is the latest checkpoint request for this lease that returned an error. The checkpoint may still reach the log, before
-	// any later request. So the next renewal must write the full TTL to the log. A renewal or a new term resets this field.
+	// doubtful is the latest checkpoint request for this lease that returned an error. That checkpoint may still reach the log, though
+	// never after a later request. So the next renewal overrides it by writing the full TTL. A renewal or a new term resets this field.
 	doubtful *mvcc.Checkpoint
 	at       int // the index in the queue
 }
@@ -165,8 +165,8 @@ func (l *Lessor) Counting() bool {
 	return l.countingLocked()
 }
 
-// countingLocked is Counting for a caller that holds mu. It asks Options.Lead, because l.idle may be out of date. Demote may be called
-// late, or never if this server has lost the leadership and won it again.
+// countingLocked is Counting for a caller that holds mu. It asks Options.Lead, because l.idle may be out of date. Demote, which sets
+// that field, may be called late. It may even be skipped if this server loses the leadership and wins it again.
 func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Lead == nil {
 		return !l.idle
@@ -303,7 +303,7 @@ func (l *Lessor) Run(ctx context.Context) error {
 
 func (l *Lessor) keeper() bool { return l.Counting() && (!l.shared() || l.opts.Keeper()) }
 
-// ping checks that the log answers. After an outage it extends all leases by the lost time, because clients could not renew.
+// ping checks that the log is reachable. After an outage it adds the outage's length to all leases, because clients could not renew.
 func (l *Lessor) ping(ctx context.Context) error {
 	if l.count() == 0 {
 		l.lastAnswer = time.Now()
@@ -335,7 +335,7 @@ func (l *Lessor) postpone(by time.Duration) {
 	}
 }
 
-// expire revokes the leases whose time is up. The store refuses a revocation that is delayed until a later term.
+// expire revokes the leases whose time is up. If a revocation arrives only in a later Raft term, the store refuses it.
 func (l *Lessor) expire(ctx context.Context) error {
 	if l.shared() && l.due() {
 		if err := l.ping(ctx); err != nil {
@@ -439,7 +439,7 @@ func (l *Lessor) finishCheckpoint(c *mvcc.Checkpoint, done chan struct{}, err er
 	}
 }
 
-// beginCheckpoint builds the next checkpoint request. Renewals of the leases in that request wait until done is closed.
+// beginCheckpoint builds the next checkpoint request. Renewals of its leases wait until the given channel is closed.
 func (l *Lessor) beginCheckpoint(all bool, done <-chan struct{}) *mvcc.Checkpoint {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -66,9 +66,9 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	return int64(le.ttl / time.Second), l.confirm(ctx, term, nil)
 }
 
-// confirm returns the given answer if this server still leads in the given term. Otherwise it returns an error, because another leader
-// may have revoked or granted the lease. A change of leader after this check is safe. The renewal has cleared the checkpoint, so the
-// next leader starts from the full TTL.
+// confirm returns its last argument if this server still leads in the given term. Otherwise it fails, because
+// another leader may have revoked or granted the lease. A change of leader after this check is safe. The renewal has cleared the
+// checkpoint, so the next leader starts from the full TTL.
 func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
 	if l.opts.Lead == nil {
 		return answer

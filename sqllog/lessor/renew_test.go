@@ -200,8 +200,8 @@ func TestRenewalOfEarlierLease(t *testing.T) {
 	})
 }
 
-// TestRenewalAfterLateCheckpoint: a checkpoint times out, but still reaches the log ahead of later requests. The first renewal
-// clears the checkpoint, and the second writes nothing.
+// A renewal clears a checkpoint that timed out but still reaches the log. In the test, that checkpoint arrives just before the next
+// request. The first renewal clears it, and the second writes nothing.
 func TestRenewalAfterLateCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
@@ -247,8 +247,8 @@ func TestRenewalAfterLateCheckpoint(t *testing.T) {
 	})
 }
 
-// TestRenewals renews at random times, including the deadline, on a slow and unreliable store. An acknowledged renewal lasts for
-// the full TTL. A renewal is refused only if the lease has expired and is gone.
+// An acknowledged renewal lasts for the full TTL, and a renewal is refused only if the lease has expired and is gone. The test renews
+// at random times, including at the deadline, on a slow and unreliable store.
 func TestRenewals(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

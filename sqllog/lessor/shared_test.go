@@ -89,7 +89,8 @@ func (s *sharedServer) allowed(request any) error {
 	return nil
 }
 
-// intercept sets a hook that runs before each Do, and with a nil request before each Linearizable. A nil fn removes the hook.
+// intercept sets a hook that runs before each call of Do or Linearizable. For Linearizable, the request is nil. A nil fn removes the
+// hook.
 func (s *sharedServer) intercept(fn func(request any) error) {
 	if fn == nil {
 		s.before.Store(nil)
@@ -425,8 +426,8 @@ func TestOutageOfOneServer(t *testing.T) {
 	})
 }
 
-// TestStoppedProcess: a process resumes after SIGSTOP or a suspend. It must not expire a lease at once. Either the client has renewed
-// the lease on another server, or the client had no chance to renew it.
+// A process that resumes after SIGSTOP or a suspend must not expire a lease at once. The client may have renewed the lease on another
+// server, or may have had no chance to renew it.
 func TestStoppedProcess(t *testing.T) {
 	for _, renewed := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -456,8 +457,8 @@ func TestStoppedProcess(t *testing.T) {
 	}
 }
 
-// TestSharedAtRandom: servers grant, renew and checkpoint a lease. At random they disconnect from the log, lag or become the keeper.
-// The lease must last for its full TTL after each acknowledged renewal, and must expire when the renewals stop.
+// A lease on a shared log lasts for its full TTL after each acknowledged renewal, and expires when the renewals stop. In the test,
+// servers grant, renew and checkpoint the lease. At random, they disconnect from the log, lag or become the keeper.
 func TestSharedAtRandom(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -112,8 +112,8 @@ func (b *Builder) applyAuthentication(a *Authentication) {
 	b.advanceAuth(a.AuthChange)
 }
 
-// advanceAuth raises the auth revision to c.AuthRev. The entry of a removal stays in the log until the next auth change. Until then it
-// is the only record of the current auth revision (invariant I11).
+// advanceAuth raises the auth revision to c.AuthRev. An entry that removes a user or role stays in the log until the next auth change.
+// Until then, that entry is the only record of the current auth revision (invariant I11).
 func (b *Builder) advanceAuth(c AuthChange) {
 	if b.ix.authRemoval != 0 {
 		b.discard(b.ix.authRemoval)

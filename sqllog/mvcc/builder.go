@@ -26,7 +26,7 @@ type Builder struct {
 	compactions []Compaction
 }
 
-// Edit returns a builder that starts from ix. If collect is set, the builder records its events and compactions.
+// Edit returns a builder that starts from ix. If the argument is true, the builder records its events and compactions.
 func (ix *Index) Edit(collect bool) *Builder {
 	b := &Builder{ix: *ix, own: new(owner), collect: collect}
 	// Another builder may share the array of ix.marks. Clip the slice, so that an append makes a copy.
@@ -60,7 +60,7 @@ func (b *Builder) Keys() int { return b.ix.keys.total() }
 // Events returns the changes made so far, in order.
 func (b *Builder) Events() []*Event { return b.events }
 
-// AuthChangedAt returns the store's revision at the builder's first change of users, roles or authentication, or 0 if none.
+// AuthChangedAt returns the store's revision when the builder first changed users, roles or authentication. 0 means no such change.
 func (b *Builder) AuthChangedAt() int64 { return b.authAt }
 
 // Compactions returns the compactions made so far, in order.
@@ -131,7 +131,7 @@ func (b *Builder) load(e *drivers.Entry) error {
 	return nil
 }
 
-// Settle must be called after a whole log is loaded. It drops the placeholder leases (see attach) whose entry never appeared.
+// Settle must be called after a whole log is loaded. It drops the leases that have no entry in the log (see Builder.attach).
 func (b *Builder) Settle() {
 	var gone []int64
 	for l := range b.ix.Leases() {

@@ -26,8 +26,8 @@ const (
 	KindCompaction uint8 = 5
 	// KindAlarm raises or disarms an alarm of a member.
 	KindAlarm uint8 = 6
-	// KindBarrier changes no data. Appending one proves that the log is writable, and where it ends. A barrier with meta 1 marks a
-	// log restored from a snapshot. Such a log lacks changes up to the snapshot's compact revision.
+	// KindBarrier changes no data. Appending a barrier proves that the log is writable, and confirms where it ends. A barrier whose Meta
+	// holds 1 marks a log restored from a snapshot. Such a log lacks the history up to the snapshot's compact revision.
 	KindBarrier uint8 = 7
 	// KindMember holds the whole state of the founder, the log's first member. A single server's log has no other member.
 	KindMember uint8 = 8
@@ -120,7 +120,7 @@ func decodeDelete(meta []byte) (main int64, sub int32, keys []string, err error)
 	return main, sub, keys, nil
 }
 
-// withUser returns the kind and the meta of a put or delete that a user has made. The name "" stands for no user.
+// withUser adds a user's name to a put or delete entry, and returns the new Kind and Meta. An empty name changes nothing.
 func withUser(user string, kind uint8, meta []byte) (uint8, []byte) {
 	if user == "" {
 		return kind, meta

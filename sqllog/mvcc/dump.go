@@ -97,8 +97,8 @@ func (ix *Index) dumped(key string, v *Version) bool {
 	return at != nil && at.Main == v.Main && at.Sub == v.Sub && (!at.Tombstone() || at.Main == ix.Compact)
 }
 
-// State returns an index without keys: the current revision, leases, members, alarms, users, roles and the dump's compact revision.
-// ok is false if the compact revision is above the entries' last revision. Then the dump is incomplete.
+// State returns the rest of the dump as an index without keys: current and compact revision, leases, members, alarms, users and roles.
+// It reports false if the compact revision is above the last revision of the added entries. The dump is then incomplete.
 func (d *Dump) State() (ix *Index, ok bool) {
 	ix = d.state.Index(d.end)
 	ix.Compact = d.index.Compact

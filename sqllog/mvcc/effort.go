@@ -4,8 +4,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// A transaction of 1.5 MiB can ask for all keys 100,000 times. These limits refuse such a transaction before it changes anything.
-// Its largest operation is not counted, so one operation may always read the whole store.
+// These limits refuse a costly transaction before it changes anything. Without them, a request of 1.5 MiB could read all keys 100,000
+// times. The largest operation of a transaction is not counted, so one operation may always read the whole store.
 const (
 	// maxEffort is how many keys the compares and ranges of a transaction may visit, not counting the largest operation.
 	maxEffort = 2_000_000
@@ -57,8 +57,8 @@ type Read struct {
 	resp *pb.RangeResponse
 }
 
-// deferEffort keeps large reads out of the commit loop. If Env.Later is set, a range with more keys than this is answered later, by
-// Result.Finish. So is any range that sorts by value.
+// deferEffort keeps large reads out of the commit loop. If Env.Later is set, a range request is left to Result.Finish when it visits
+// more than this number of keys, or sorts by value.
 const deferEffort = 1000
 
 // read answers a range of a transaction, or leaves it to Result.Finish.
@@ -76,7 +76,7 @@ func (ev *evaluator) read(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return resp, err
 }
 
-// Finish completes the response: it answers Reads and fetches Fills. Call it after the batch is appended to the log.
+// Finish completes the response: it runs res.Reads and fetches the values for res.Fills. Call it after the batch is appended.
 func (res *Result) Finish(env Env) error {
 	for _, read := range res.Reads {
 		if err := env.ended(); err != nil {

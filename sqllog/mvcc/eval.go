@@ -17,13 +17,13 @@ type Checkpoint struct {
 	Term   uint64
 }
 
-// Remaining is the time in seconds that a lease has left. Grant and Entry are optional conditions. If either is set and does not match
-// the Lease, the checkpoint skips that lease.
+// Remaining is the time in seconds that a lease has left. The fields Grant and Entry are optional conditions. If either is set and
+// differs from Lease.Grant or Lease.Entry respectively, the checkpoint skips that lease.
 type Remaining struct{ ID, Remaining, Grant, Entry int64 }
 
 // Expire is an internal request that revokes an expired lease. Entry is the last Lease.Entry that the sender saw. The request is
 // refused if the lease has a newer entry. It is also refused if Term differs from Env.Term. In that case a later leader may have
-// renewed the lease, and a leader's renewals need no log entry.
+// renewed the lease without writing an entry.
 type Expire struct {
 	ID, Entry int64
 	Term      uint64
@@ -51,7 +51,7 @@ type Env struct {
 	Term uint64
 	// Corrupt reports whether the index's alarms forbid writes on this server. By default, any CORRUPT alarm does.
 	Corrupt func(*Index) bool
-	// Later, if true, makes Evaluate skip the large range reads of transactions. Result.Finish answers them after the commit.
+	// If Env.Later is true, Evaluate skips the large range reads of transactions. Result.Finish runs them after the commit.
 	Later bool
 	// Ended returns an error once the client has stopped waiting for a read. Optional.
 	Ended func() error
@@ -71,7 +71,7 @@ func (env *Env) ended() error {
 	return env.Ended()
 }
 
-// Result is the outcome of one request: Err, or a response. Fills and Reads list the missing parts of the response. Finish adds them.
+// Result is the response or error of one request. Fills and Reads list the parts of the response that Result.Finish must still add.
 type Result struct {
 	Response any
 	Fills    []Fill

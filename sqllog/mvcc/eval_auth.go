@@ -25,7 +25,7 @@ func NewEnableAuth() *EnableAuth {
 // DisableAuth turns authentication off, which invalidates all tokens.
 type DisableAuth struct{}
 
-// auth evaluates a change of users or roles. Each change raises the auth revision by 1, even setting the same password again.
+// auth evaluates a change of users or roles. Each raises the auth revision by 1, even if it only sets the same password again.
 func (ev *evaluator) auth(request any) (resp any, err error) {
 	switch r := request.(type) {
 	case *EnableAuth:

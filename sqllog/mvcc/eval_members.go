@@ -7,9 +7,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Membership requests are internal. As in etcd, they are checked when they are applied, against the current members. So if two requests
-// conflict, the later one is refused. The checks run in etcd's order (RaftCluster.ValidateConfigurationChange in 3.7.4). Package etcdv3
-// translates the errors for clients.
+// Membership requests are internal. As in etcd, they are checked when they are applied, against the current members. So if two
+// requests conflict, the later one is refused. The checks run in etcd's order (RaftCluster.ValidateConfigurationChange in 3.7.4).
+// Package etcdv3 translates the errors for clients. The table lists each request, its quorum check (the Ready method), and its other
+// errors:
 //
 //	AddMember      Ready (if Strict)   ErrMemberRemoved, ErrMemberExists, ErrPeerURLExists, ErrTooManyLearners (a learner)
 //	RemoveMember   Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrNotEnoughStarted (the last voter)
@@ -19,8 +20,8 @@ import (
 //
 // Each response is the new list of members, a []*Member.
 
-// Founding is an internal request that records the cluster's first member, the founder. If the log already has a member, the server
-// joins that member's cluster instead. The response is the founder, a *Member.
+// Founding is an internal request that records the cluster's first member, the founder. If the log already has a member, the request
+// changes nothing, and the server joins that cluster. The response is the founder, a *Member.
 type Founding struct{ *Member }
 
 // Bootstrap creates a cluster of several members, with Members[0] as the founder. It does nothing if the log already has a member.
@@ -63,7 +64,7 @@ type PublishMember struct {
 	ClientURLs []string
 }
 
-// voters counts all voting members, and those that have started. A member has started if it has a name.
+// voters returns the number of voting members, and how many of them have started. A member has started if it has a name.
 func voters(members []*pb.Member) (all, started int) {
 	for _, m := range members {
 		if !m.IsLearner {

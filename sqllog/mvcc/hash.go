@@ -10,8 +10,8 @@ import (
 // revisions and KeyValues that etcd holds up to a revision, once its compaction has finished. The index decides which versions the
 // compaction keeps, so scrubbing does not affect the hash.
 //
-// etcd has an extra rule for versions at or below the compact revision. It skips those that a compaction at the hashed revision would
-// free. The rule does not apply if that compaction would free every key.
+// etcd has an extra rule for versions at or below the compact revision. It hashes such a version only if it is still the key's live
+// version at the hashed revision. The rule does not apply if the store is empty at the hashed revision (Hasher.empty).
 type Hasher struct {
 	ix    *Index
 	rev   int64

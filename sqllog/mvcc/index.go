@@ -20,8 +20,8 @@ type Index struct {
 	// Compact is the compact revision: -1 if the store was never compacted.
 	// A read at a revision r is answered for Compact <= r <= Rev (invariant I6).
 	Compact int64
-	// Begun is the compact revision of the snapshot that the log was restored from. Up to Begun, the log has only the versions that a
-	// compaction keeps. Begun is 0 if the log has no entry that marks a restore.
+	// Begun is the compact revision of the snapshot that the log was restored from. Up to that revision, the log has only the versions
+	// that a compaction keeps. The field is 0 if the log has no entry that marks a restore.
 	Begun int64
 	// AuthRev is the auth revision. It starts at 1, and rises by 1 per request that changes users or roles (invariant I11).
 	AuthRev int64
@@ -200,7 +200,8 @@ func (ix *Index) Count(r Range, rev int64) int64 {
 // Keys is the number of live keys.
 func (ix *Index) Keys() int64 { return int64(ix.keys.total()) }
 
-// PrevVersion returns the live version of key just before revision main. It returns nil if there is none or it is compacted.
+// PrevVersion returns the key's version just before the given revision. It returns nil if the key did not exist then, or if that
+// earlier revision is compacted.
 func (ix *Index) PrevVersion(key string, main int64) *Version {
 	if main-1 < ix.Compact {
 		return nil

@@ -72,8 +72,8 @@ func (ix *Index) Leases() iter.Seq[*Lease] {
 
 func (b *Builder) setLease(l *Lease) { b.ix.leases = b.ix.leases.set(b.own, leaseKey(l.ID), l) }
 
-// attach adds a key to a lease. During a load, a key may come before its lease, because the lease's older entries were scrubbed. attach
-// then creates a placeholder lease with position 0. The lease's entry replaces the placeholder later.
+// attach adds a key to a lease. During a load, a key may come before its lease, because the lease's older entries were scrubbed. The
+// key then goes into a placeholder lease with position 0. The lease's entry replaces the placeholder later.
 func (b *Builder) attach(id int64, key string) {
 	c := Lease{ID: id}
 	if l := b.ix.Lease(id); l != nil {

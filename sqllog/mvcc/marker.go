@@ -3,8 +3,8 @@ package mvcc
 import "slices"
 
 // A marker raises the current revision by any amount, and changes no key. `etcdutl snapshot restore --bump-revision` writes one, so
-// that new revisions are above all that clients have seen. etcd stores it as an empty row: a version of the empty key. Clients
-// cannot read that row, but HashKV includes it. The index holds a marker until a compaction frees it.
+// that new revisions are higher than any revision that clients have seen. etcd stores a marker as an empty row: a version of the empty
+// key. Clients cannot read that row, but HashKV includes it. The index holds a marker until a compaction frees it.
 
 type marker struct{ rev, pos int64 }
 

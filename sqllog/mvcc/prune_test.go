@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A transaction deletes a range and puts one of its keys again. All tombstones of the delete are in one entry. A compaction at the
-// transaction's revision must keep that entry.
+// A compaction at the revision of a range delete must keep the entry that holds its tombstones. This holds even if the same
+// transaction puts one of the deleted keys again, because all the tombstones share that entry.
 func TestPruneKeepsSharedTombstones(t *testing.T) {
 	put := func(k string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(k), Value: []byte("v")} }
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{

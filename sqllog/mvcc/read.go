@@ -20,7 +20,7 @@ type Fill struct {
 	size     int64
 }
 
-// maxAnswer is the largest message that gRPC sends. The values of a larger answer are not read, as they could exhaust memory.
+// maxAnswer is gRPC's limit on the size of a message. The values of a larger response are not read, as they could exhaust memory.
 const maxAnswer = math.MaxInt32
 
 // Values fetches values by position, in the order asked for.
@@ -184,8 +184,8 @@ func fetchItems(items []item, values Values) ([][]byte, error) {
 	return got, nil
 }
 
-// Append encodes the selected keys as fields of a RangeResponse, starting at key number i, until buf is at its capacity. The values
-// must come from sel.Fetch. Append returns the number of the first key that did not fit, and how many bytes that key needs.
+// Append encodes the selected keys as fields of a RangeResponse, starting at offset i in the selection, until buf is full. The values
+// must come from sel.Fetch. Append returns the offset of the first key that did not fit, and how many bytes that key needs.
 func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, next, need int) {
 	keysOnly, noLease := sel.r.KeysOnly, KeysOnly(sel.r)
 	for ; i < len(sel.items); i++ {
@@ -324,9 +324,9 @@ func sortItems(items []item, r *pb.RangeRequest, values Values) error {
 // firstChunk is the number of keys in the first chunk of a stream, as in etcd.
 const firstChunk = 10
 
-// Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More. Each
-// chunk must end at the same key as in etcd, because that can affect the order of keys. With a sort target but no sort order, each
-// chunk is sorted separately.
+// Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More. If
+// a request has a sort target but no sort order, each chunk is sorted separately. So to return the keys in etcd's order, each chunk
+// must end at the same key as in etcd.
 func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send func(*pb.RangeResponse, []Fill) error) error {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {

@@ -19,7 +19,7 @@ type Restorer struct {
 	row     Row // the last row, without its KeyValue
 }
 
-// NewRestorer starts a log with a compact revision; 0 or below means never compacted. emit receives and owns the entries.
+// NewRestorer starts a log with a compact revision; 0 or below means never compacted. The callback gets each entry, and owns it.
 func NewRestorer(compact int64, emit func(drivers.Entry) error) *Restorer {
 	return &Restorer{compact: compact, emit: emit}
 }
@@ -65,7 +65,7 @@ func (r *Restorer) Bump(rev int64) error {
 	return r.emit(drivers.Entry{Kind: KindCompaction, Meta: appendInts(nil, rev)})
 }
 
-// compacted emits the compaction once, between the rows up to the compact revision and the later rows.
+// compacted emits the compaction entry, at most once. That entry goes between the rows up to the compact revision and the later rows.
 func (r *Restorer) compacted() error {
 	if r.compact <= 0 {
 		return nil

@@ -181,7 +181,7 @@ func (t tree[V]) set(o *owner, key string, v V) tree[V] {
 	return tree[V]{root}
 }
 
-// set returns the changed node, a second one if it had to be split, and the change of weight.
+// set stores v under the key. It returns the changed node, its new right sibling after a split, and the change in total weight.
 func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta int) {
 	n = n.mutable(o)
 	if n.leaf() {
@@ -237,8 +237,8 @@ func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta in
 	return n, right, delta
 }
 
-// split moves the upper half of a full node into a new node. It moves nothing if the new item belongs at the very end. So keys that
-// arrive in ascending order fill their nodes completely.
+// split moves the upper half of a full node into a new node. If the item to be inserted belongs at the very end, it moves nothing.
+// That way, keys that arrive in ascending order fill their nodes completely.
 func (n *node[V]) split(o *owner, at int) *node[V] {
 	cut := maxItems / 2
 	if at == maxItems {
@@ -307,8 +307,8 @@ func (n *node[V]) del(o *owner, key string) (delta int) {
 	return delta
 }
 
-// rebalance is called when child i is too small. It drops an empty child. It merges any other child with a neighbour, if the two
-// together fill at most 3/4 of a node.
+// rebalance is called when child i is too small. If the child is empty, it is dropped. Otherwise it is merged with a neighbour,
+// provided that the two together fill at most 3/4 of a node.
 func (n *node[V]) rebalance(o *owner, i int) {
 	n.ownKeys()
 	if len(n.kids[i].keys) == 0 {
