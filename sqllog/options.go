@@ -37,8 +37,8 @@ type Options struct {
 	Leases func(*mvcc.Index, []int64)
 	// Members is like Publish, but is called after a commit that changed the cluster's members. Optional.
 	Members func(*mvcc.Index)
-	// Auth is called after a commit that changed users, roles or authentication. The argument "at" is the revision at the first such
-	// change. Watchers may lack the right to see later events. Publish is called next, even if the commit has no events. Optional.
+	// Auth is called after a commit that changed users, roles or authentication. It receives the revision of the first such change, as
+	// watchers may lack permission to see later events. Publish is called next, even if the commit has no events. Optional.
 	Auth func(ix *mvcc.Index, at int64)
 	// Alarms is like Publish, but is called after a commit that raised or disarmed an alarm. Optional.
 	Alarms func(*mvcc.Index)
@@ -62,19 +62,19 @@ type Options struct {
 	Peers Peers
 	// Appended is called after every append, for metrics. Optional.
 	Appended func(requests, entries int, took time.Duration)
-	// Applied is called for every batch whose outcome is final, for metrics. took covers evaluating and publishing, but not the
-	// append. It must not block or keep its arguments. Optional.
+	// Applied is called for every batch whose outcome is final, for metrics. The duration covers evaluating and publishing, but not the
+	// append. Applied must not block or keep its arguments. Optional.
 	Applied func(requests []any, results []mvcc.Result, took time.Duration)
-	// Pruned is called after each step of pruning the index, for metrics. took is how long the step blocked commits. Optional.
+	// Pruned is called after each step of pruning the index, for metrics. It receives how long the step blocked commits. Optional.
 	Pruned func(took time.Duration)
 	// Now is the clock for batch times. Default time.Now.
 	Now func() time.Time
 
-	// loadAtOnce is the minimum number of entries that load reads before it drops superseded entries from the index.
+	// loadAtOnce is the minimum number of entries that Store.load reads before it drops superseded entries from the index.
 	loadAtOnce int
 	// maxQueueBytes limits the memory of the scrub queue (rule T4 in retain.go).
 	maxQueueBytes int
-	// maxHashedBytes keeps compactions fast on a slow disk. A log with more bytes of keys and values is not hashed at a compaction.
+	// A compaction skips hashing if the log's keys and values exceed maxHashedBytes. This keeps compactions fast on a slow disk.
 	maxHashedBytes int64
 }
 

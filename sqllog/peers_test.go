@@ -251,8 +251,8 @@ func TestLostScrub(t *testing.T) {
 	}
 }
 
-// TestLostWhileScrubbing: a failover undoes an earlier scrub while Prune runs. Prune must stop, whichever step it has reached.
-// Scrubbing more entries could bring a deleted key back.
+// TestLostWhileScrubbing checks that Prune stops, at any of its steps, if a failover undoes an earlier scrub. Scrubbing more entries
+// could bring a deleted key back.
 func TestLostWhileScrubbing(t *testing.T) {
 	for name, inject := range map[string]func(*fleet, func()){
 		"before the survey's end": func(f *fleet, lose func()) { f.servers[0].log.Inject(memory.OpScan, memory.Fault{Before: lose}) },
@@ -381,8 +381,8 @@ func TestLosesKeepership(t *testing.T) {
 	f.checkClean()
 }
 
-// TestKeeperDies: the keeper dies at any slice of a scrub, before or after the slice is deleted. The next keeper, even a newly
-// started one, scrubs all superseded entries and no live ones.
+// TestKeeperDies checks that the next keeper, even a newly started one, finishes an interrupted scrub. It must delete all superseded
+// entries and no live ones. The old keeper dies at each slice of the scrub in turn, before or after deleting the slice.
 func TestKeeperDies(t *testing.T) {
 	for at := range 5 {
 		for name, fault := range map[string]memory.Fault{
@@ -430,8 +430,8 @@ func TestKeeperDies(t *testing.T) {
 	}
 }
 
-// TestPeersAtRandom: servers write, compact, prune, fail, join and become the keeper at random, and the database loses scrubs.
-// Loading the log always yields the served state. In the end, exactly the superseded entries are scrubbed.
+// TestPeersAtRandom checks that loading the log always yields the served state, and that in the end exactly the superseded entries are
+// scrubbed. Servers write, compact, prune, fail, join and become the keeper at random, while the database loses scrubs.
 func TestPeersAtRandom(t *testing.T) {
 	for seed := range uint64(16) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

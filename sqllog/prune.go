@@ -18,11 +18,11 @@ const (
 )
 
 // Prune frees the entries that compactions have made unreachable, and returns how many it removed from the log. It works in
-// slices, and calls pause between them. One Prune runs at a time. The steps are:
+// slices, and calls pause() between them. One Prune runs at a time. The steps are:
 //
 //  1. hashCompactions hashes the new compactions, while their entries still exist.
 //  2. survey rebuilds the backlog (the list of entries to scrub) from the log, if the backlog may be incomplete.
-//  3. pruneIndex moves superseded entries from the index to the backlog. They stay there until they are due (retain.go).
+//  3. pruneIndex moves superseded entries from the index to the backlog. They become due when their retention ends (retain.go).
 //  4. waitForReaders waits until no read and no other server needs them.
 //  5. scrub deletes the due entries from the log. The order is ascending, so a version never outlives the tombstone after it.
 //
@@ -48,8 +48,8 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 	s.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
 	if s.opts.Peers != nil && !s.opts.Peers.Keeper() {
-		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete first: the commit loop
-		// may still prune the index after this call is cancelled.
+		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete first (rule S1 in
+		// survey.go). Even if this call is cancelled, the commit loop may still prune entries that the backlog does not record.
 		s.backlog.complete = false
 		err := s.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
 		if err == nil {
@@ -117,7 +117,7 @@ func (s *Store) waitForReaders(ctx context.Context) error {
 	return s.opts.Peers.Reached(ctx, s.index.Load().End.Position)
 }
 
-// pruneIndex removes the freed entries from the index and passes them to fn. fn runs in the commit loop.
+// pruneIndex removes the freed entries from the index and passes them to the callback, which runs in the commit loop.
 func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) error, fn func([]mvcc.Freed)) error {
 	rev := s.freeing
 	for from, more := "", rev > 0; more; {
@@ -189,8 +189,8 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	return removed, err
 }
 
-// remove deletes entries from the log. If other servers write too, it first checks that the database has lost no earlier scrub, as can
-// happen in a failover (rule S2 in survey.go).
+// remove deletes entries from the log. On a log that other servers write too, a failover can undo an earlier scrub. In that case the
+// call fails and deletes nothing (rule S2 in survey.go).
 func (s *Store) remove(ctx context.Context, positions []int64) error {
 	if s.followed == nil {
 		return s.log.Scrub(ctx, positions)

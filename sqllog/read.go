@@ -19,7 +19,8 @@ func (s *Store) snapshot(ctx context.Context, serializable bool) (*mvcc.Index, e
 	return s.Linearizable(ctx)
 }
 
-// read calls fn with the current index. Prune waits until fn returns. If a value is scrubbed anyway, fn runs again on a newer index.
+// read calls fn with the current index. Prune waits for fn, but only for a limited time. If a value that fn needs is scrubbed, fn runs
+// again on a newer index.
 func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index, mvcc.Values) error) error {
 	for attempt := 0; ; attempt++ {
 		err := s.readOnce(ctx, serializable, fn)
@@ -87,9 +88,9 @@ func (s *Store) ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResp
 }
 
 // RangeStream answers a RangeRequest in chunks of about chunkBytes, all at the same revision. Only the last chunk has Header,
-// More and Count. The request must not ask for another sort order or for bounds on revisions.
+// More and Count. The request must use the default sort order, and must not filter keys by their revisions.
 //
-// Prune does not wait for a stream, so a client that stops reading cannot delay it. Only a compaction above the stream's revision
+// Prune does not wait for a stream, so a client that stops reading cannot delay Prune. Only a compaction above the stream's revision
 // frees the stream's values. Such a compaction ends the stream, as in etcd.
 func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes int, send func(*pb.RangeResponse) error) error {
 	ix, err := s.snapshot(ctx, r.Serializable)
@@ -117,9 +118,9 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 	})
 }
 
-// History calls fn with the events in the revisions [from, ix.Rev], with values, until fn returns false. It never splits a revision
-// between calls. Events freed by a concurrent compaction may be missing. The caller can detect that from Index().Compact. History
-// updates the index before each call of fn, so the index shows the compactions of all servers.
+// History calls fn with the events in the revisions [from, ix.Rev], including their values, until fn returns false. It never splits a
+// revision between calls. Events freed by a concurrent compaction may be missing. The caller can detect that from s.Index().Compact.
+// History updates s.Index() before each call of fn, so that the compactions of other servers show too.
 func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) (err error) {
 	var herr error
 	h := history{ix: ix, from: from, fn: func(events []*mvcc.Event) bool {
@@ -143,7 +144,7 @@ func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func
 	return s.refresh(ctx)
 }
 
-// scan calls fn with the entries and values from a revision up to the end of ix.
+// scan calls fn with the log's entries, including their values. It starts at the given revision and stops at ix.End.
 func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]drivers.Entry) error) error {
 	if ix.End.Position == 0 {
 		return nil // do not scan: UpTo 0 means no limit, and other servers may have appended since

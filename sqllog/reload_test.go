@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestReload: a server behind the scrub mark reloads the log, no matter which operation detects it. It calls Options.Reloaded
-// once, before it answers, and then works normally.
+// TestReload checks that a server behind the scrub mark reloads the log, whichever operation finds that it is behind. The server must
+// call Options.Reloaded once, before it answers, and then work normally.
 func TestReload(t *testing.T) {
 	for name, notice := range map[string]func(*server){
 		"write":     func(s *server) { s.must(put("own", "x")) },
@@ -249,8 +249,8 @@ func TestValuesDuringCompaction(t *testing.T) {
 	}
 }
 
-// TestReadsDuringForeignPrune: another server scrubs without waiting for this server's reads. Reads of the current revision return
-// all keys. Reads of a fixed revision return all keys or ErrCompacted.
+// TestReadsDuringForeignPrune checks that reads miss no key while another server scrubs without waiting for them. A read of the
+// current revision must succeed. A read of a fixed revision may fail with ErrCompacted.
 func TestReadsDuringForeignPrune(t *testing.T) {
 	mem := memory.NewStore()
 	s, other := start(t, mem, func(o *Options) { o.CacheBytes = 1 }), start(t, mem)

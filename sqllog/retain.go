@@ -16,8 +16,8 @@ import (
 
 // Retention
 //
-// With Options.Retain, entries freed by a compaction stay in the log for a while, for Changes and Rewound. Only the scrub is
-// delayed. The index is pruned as usual, so reads, HashKV, snapshots and the index's memory do not change.
+// With Options.Retain, entries freed by a compaction stay in the log for a while, so that Changes and Rewound can read them.
+// Only the scrub is delayed. The index is pruned as usual, so reads, HashKV, snapshots and the index's memory are not affected.
 //
 // Freed entries wait in the scrubQueue. Each Prune calls scrubBound to turn the retention period into a log position, the bound.
 // It then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By).
@@ -35,7 +35,7 @@ import (
 //	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
 //	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due, counting evicted entries.
 //	T6  Leases, renewals, compactions and barriers are retained too, although Changes never shows them. Scrubbing them would raise
-//	    the scrub mark, and Extent could not tell where the complete history starts. Also, load needs the compactions to drop
+//	    the scrub mark, and Extent could not tell where the complete history starts. Also, Store.load needs the compactions to drop
 //	    superseded entries as it reads, and Rewound needs the revocations to find ended leases.
 //
 // On a shared log only one server (the keeper) scrubs, so its setting applies. Each Raft member scrubs its own log. Give all servers
@@ -56,7 +56,7 @@ type retention struct {
 	samples []sample // ascending
 }
 
-// sample records that the log had reached a position at a time. The time is by the local clock, and may be before the process started.
+// sample records that the log had reached a position by a certain time on the local clock. That time may predate this process.
 type sample struct {
 	position int64
 	at       time.Time
@@ -111,7 +111,7 @@ func (r *retention) begin(stamps []stamp) {
 	r.samples = samples
 }
 
-// loadTimes samples the batch times in the log: first at equal distances, then more densely where the times are far apart.
+// loadTimes reads some of the log's batch times: first at evenly spaced positions, then more densely where the times are far apart.
 func (s *Store) loadTimes(ctx context.Context) error {
 	bounds, err := s.log.ReadIndex(ctx)
 	if err != nil {
@@ -177,7 +177,7 @@ func (r *timeSampler) refine(a, b stamp) error {
 	return r.refine(a, m)
 }
 
-// firstScanEntries is the size of the first scan of changeAfter and writtenAfter. Each further scan is twice as large.
+// firstScanEntries is how many entries changeAfter and writtenAfter read in their first scan. Each further scan is twice as large.
 const firstScanEntries = 256
 
 // writtenAfter returns the time of the first batch that ends after a position, or 0 if there is none.

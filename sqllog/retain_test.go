@@ -391,8 +391,8 @@ func TestLoadWithManyRetainedEntries(t *testing.T) {
 	}
 }
 
-// TestScrubOrderAfterEviction: the scrub queue drops an old version of a key from memory. That version must still be scrubbed before
-// the key's newer versions and its tombstone.
+// TestScrubOrderAfterEviction checks that an old version of a key is scrubbed before the key's newer versions and its tombstone. This
+// must hold even if the scrub queue has dropped the old version from memory.
 func TestScrubOrderAfterEviction(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
@@ -436,7 +436,8 @@ func TestScrubOrderAfterEviction(t *testing.T) {
 	}
 }
 
-// A reload keeps most retained entries out of the index. Prune must find them in the log before it scrubs newer ones.
+// TestReloadWithManyRetainedEntries checks that, after a reload, Prune still scrubs older entries before newer ones. A reload keeps
+// most retained entries out of the index, so Prune must find them in the log.
 func TestReloadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		for _, during := range []bool{false, true} {

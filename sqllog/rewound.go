@@ -13,7 +13,7 @@ import (
 // Rewound is a key that has changed since a revision.
 type Rewound struct {
 	Key string
-	// These are the key's version at that revision, and its current version. A missing key has a tombstone or the zero Version.
+	// The key's version at that revision, and its current version. A tombstone or the zero Version means that the key is absent.
 	Then, Now mvcc.Version
 	Value     []byte // at the revision
 	// Same is set if the two versions have the same value and lease.
@@ -30,9 +30,9 @@ const MaxRewoundKeys = 1 << 20
 // ErrTooMany means that more than MaxRewoundKeys keys have changed.
 var ErrTooMany = fmt.Errorf("more than %d keys have changed since then", MaxRewoundKeys)
 
-// Rewound calls fn with the state at rev of each key that has changed since, in key order. fn may keep the slices. Only keys that
-// match w and that the caller may read are included. Keys that were created and deleted after rev are left out. Rewound returns
-// ErrNotKept if the log no longer has a version that it needs.
+// Rewound reports the old state, at revision rev, of each key that has changed after rev. It passes the keys to fn in sorted order,
+// and fn may keep the slices. It includes only keys that match w and that the caller may read. It leaves out keys that were both
+// created and deleted after rev. It returns ErrNotKept if the log no longer has a version that it needs.
 func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn func([]Rewound) error) error {
 	if err := e.Has(rev); err != nil {
 		return err
@@ -176,8 +176,8 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 			if k == nil || k.known || k.then.Main > 0 {
 				continue
 			}
-			// Accept c only if it is the version directly before k.first. For a put, k.first.Count reveals a missing version. A tombstone needs
-			// no check: older versions are scrubbed first, so all versions after c still exist.
+			// Accept c only if it is the version directly before k.first. If k.first is a put, a gap in the Count fields reveals a missing
+			// version. If k.first is a tombstone, no check is needed: older versions are scrubbed first, so none after c is missing.
 			k.then, k.written = c.Version, c.Written
 			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
 				unknown--

@@ -33,7 +33,7 @@ type block struct {
 	data        []byte
 }
 
-// add queues the freed entries. It modifies the slice. A delete of many keys may be listed many times, but counts as one entry.
+// add queues the freed entries, and modifies the slice. An entry that deleted many keys may be listed many times, but is queued once.
 func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
 	slices.SortFunc(freed, func(a, b mvcc.Freed) int {
 		return cmp.Or(cmp.Compare(a.By, b.By), cmp.Compare(a.Position, b.Position))
@@ -85,7 +85,7 @@ func (q *scrubQueue) insert(b block) {
 	q.inMemory.add(b.kept)
 }
 
-// shrink evicts the most recently superseded entries until the queue fits in limit bytes. All entries with By < evictedFrom stay.
+// shrink evicts the most recently superseded entries until the queue fits the byte limit. All entries with By < evictedFrom stay.
 func (q *scrubQueue) shrink(limit int) {
 	for q.bytes > limit && len(q.blocks) > 0 {
 		q.evictedFrom = q.blocks[len(q.blocks)-1].first

@@ -28,8 +28,9 @@ func (h *stallingLog) Halted() <-chan struct{} { return *h.stalled.Load() }
 
 func (h *stallingLog) resume() { h.stalled.Store(new(make(chan struct{}))) }
 
-// TestStalledReplica: when a server stalls, requests that are already queued or running fail at once with ErrStalled. The server still
-// commits them when it resumes. All other requests fail with ErrNotLeader.
+// TestStalledReplica checks that a stalled server answers all requests at once. Requests that are already queued or running get
+// ErrStalled, which means that the outcome is unknown. Here they are committed when the server resumes. All other requests get
+// ErrNotLeader and are never committed.
 func TestStalledReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h *stallingLog

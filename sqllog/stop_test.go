@@ -49,7 +49,8 @@ func testStop(t *testing.T, start starter) {
 	}
 }
 
-// TestStopInDoubt: an append has an unknown outcome, and the log hangs as it does without a quorum. The store still stops at once.
+// TestStopInDoubt checks that the store stops at once, even while the outcome of an append is unknown. The test makes the log hang, as
+// a log does without a quorum.
 func TestStopInDoubt(t *testing.T) { bothWays(t, testStopInDoubt) }
 
 func testStopInDoubt(t *testing.T, start starter) {

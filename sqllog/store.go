@@ -175,7 +175,7 @@ func (s *Store) Failure() error {
 	return nil
 }
 
-// readFailed records a read error for the health checks, and returns the error for the caller. It returns nil if err is nil.
+// readFailed records a read error for the health checks. It returns the error that the request should get, or nil if err is nil.
 func (s *Store) readFailed(ctx context.Context, err error) error {
 	if err == nil || errors.Is(err, drivers.ErrScrubbed) || isLeaderError(err) || ctx.Err() != nil {
 		return err // not a storage failure

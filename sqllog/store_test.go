@@ -152,8 +152,8 @@ func testConflictIsDecidedAgain(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// Requests that append nothing must still see the latest writes of other servers. The test uses a
-// failed compare, a refused revocation and a read-only transaction.
+// A server must read the latest writes of other servers before it answers without an append. On a stale index, the revocation below
+// would be refused, the compare would fail, and the read-only transaction would return an old value.
 func TestAnswerWithoutAppendSeesLatestWrites(t *testing.T) {
 	mem := memory.NewStore()
 	s := start(t, mem)

@@ -10,16 +10,16 @@ import (
 
 // Surveys
 //
-// Suppose that a key is put at p1 and p2, and deleted at p3. If p2 and p3 are scrubbed but p1 is not, the next load brings the key
-// back. Leases have the same risk. Scrubbing in ascending order prevents this, but only if the backlog has every superseded entry. The
-// backlog may be incomplete if another server was the keeper before. A failover to an asynchronous standby can also bring scrubbed
-// entries back. The keeper then surveys the log: it reads the log again to rebuild the backlog.
+// Suppose that a key is put at positions 1 and 2, and deleted at 3. If 2 and 3 are scrubbed but 1 is not, the next load brings the
+// key back. Leases have the same risk. Scrubbing in ascending order prevents this, but only if the backlog has every superseded entry.
+// The backlog may be incomplete if another server was the keeper before, or if a failover to an asynchronous standby brought scrubbed
+// entries back. In both cases the keeper surveys the log: it reads the log again to rebuild the backlog.
 //
 //	S1  While backlog.complete is set, the backlog and the served index together have every superseded entry (as of backlog.epoch).
-//	    The exception is evicted entries, which are due later than all others (scrubQueue.evictedFrom). Only survey and Open set
+//	    The exception is evicted entries, which are due later than all others (scrubQueue.evictedFrom). Only a survey and Open set
 //	    the flag. Code that prunes the index without adding to the backlog must clear the flag first.
 //	S2  The driver scrubs only if the log is still in backlog.epoch. So a scrub succeeds only if no earlier scrub was lost.
-//	S3  reload discards superseded entries, because they may not fit in memory. It increments Store.dropped before it serves the
+//	S3  A reload discards superseded entries, because they may not fit in memory. It increments Store.dropped before it serves the
 //	    new index. backlog.dropped is that count from before the last survey. S1 holds only while the two are equal. So Prune
 //	    compares them after it prunes the index, and scrubs only if they are equal.
 //

@@ -22,7 +22,7 @@ const (
 
 func backward(lo, hi int64) *windows { return &windows{lo: lo, hi: hi, newest: true} }
 
-// next moves to the next window, and reports whether there is one. found is the number of results in the previous window.
+// next moves to the next window, and reports whether there is one. The argument is the number of results in the previous window.
 func (w *windows) next(found int) bool {
 	switch {
 	case !w.begun:

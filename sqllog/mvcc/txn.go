@@ -106,8 +106,8 @@ func (ev *evaluator) choose(r *pb.TxnRequest) (*branch, error) {
 	return br, nil
 }
 
-// compare reports whether c is true for every key of its range. If the range has no keys, a compare of the value fails. Any other
-// compare then runs against a key whose fields are all zero.
+// compare reports whether c is true for every key of its range. If the range has no keys, a compare of the value is false, and a
+// compare of any other field treats that field as zero.
 func (ev *evaluator) compare(c *pb.Compare) (holds bool, err error) {
 	var effort int64
 	if c.Target == pb.Compare_VALUE {
@@ -221,8 +221,8 @@ type checked struct {
 	bytes int64
 }
 
-// delete records r if its range has no upper bound. checkNestedPut can then detect a later put in that range. Package etcdv3 refuses
-// all other overlaps of a delete and a put. It misses this case because, like etcd, it treats such a range as empty.
+// delete records r if its range has no upper bound, so that checkNestedPut can detect a later put in that range. Package etcdv3
+// refuses all other overlaps of a delete and a put. It misses this one because, like etcd, it treats such a range as empty.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start

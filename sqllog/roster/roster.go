@@ -4,8 +4,8 @@
 // The server that has run longest is the keeper. It does the shared work, such as scrubbing. That work is safe to repeat. So it does
 // no harm if for a moment there are two keepers, or none.
 //
-// The package knows neither SQL nor etcd: a server's description is opaque bytes. Roster.Run is called once. All other methods
-// are safe for concurrent use.
+// The package knows neither SQL nor etcd, so each server describes itself in opaque bytes. Call Roster.Run only once. All other
+// methods are safe for concurrent use.
 package roster
 
 import (
@@ -94,7 +94,7 @@ func (r *Roster) Quit() {
 	}
 }
 
-// Run announces this server until ctx ends or Quit is called. Then it announces that the server leaves. It returns when ctx ends.
+// Run announces this server until ctx ends or Quit is called, and then announces that it leaves. Run returns only when ctx ends.
 func (r *Roster) Run(ctx context.Context) error {
 	ticker := time.NewTicker(announceEvery)
 	defer ticker.Stop()

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// authChange checks that auth revisions never fall (rule I11). The entries of one request may repeat a revision. Scrubs may leave gaps.
+// authChange checks that auth revisions never fall (rule I11). They may repeat within one request, and scrubs may leave gaps.
 func (w *walk) authChange(position int64, c mvcc.AuthChange) {
 	if c.AuthRev < w.authRev {
 		w.report("I11", position, "auth revision %d follows auth revision %d", c.AuthRev, w.authRev)

@@ -6,12 +6,12 @@
 // # Rules
 //
 // Each finding names one of these rules. Rules I1 to I4, I6 and I11 check the invariants of the same number in sqllog/DESIGN.md.
-// Rules I7 and I8 are not the invariants I7 and I8. The rule "storage" is the driver's check of pages, rows and whole batches
-// (I5).
+// Rules I7 and I8 share only their numbers with invariants in that file. The rule "storage" is the driver's check of pages, rows
+// and whole batches (invariant I5).
 //
 //	I1  Positions ascend, without a gap above the scrub mark. The log ends where its bounds say.
-//	I2  Main revisions rise by 1. At or below the compact revision they only ascend, because scrubs leave gaps.
-//	I3  Subs count from 0 in a revision. At or below the compact revision they only ascend.
+//	I2  Main revisions rise by 1. At or below the compact revision they may skip numbers, because scrubs leave gaps.
+//	I3  Sub-revisions count from 0 within a main revision. At or below the compact revision they may skip numbers too.
 //	I4  create_revision and version follow the key's generation. Only existing keys are deleted.
 //	I6  The index that a server loads has the same keys, versions and revisions as the log.
 //	I7  The value of every live key exists and has the recorded length. Compact revisions rise.
@@ -22,5 +22,5 @@
 //	    founder and at least one voter. No two members share a peer URL.
 //
 // The package knows only drivers.Log and the meaning of entries, and never writes. A Walk uses one goroutine, and stops where the
-// log ended at its start. Several walks may run on one log, even while it is served.
+// log ended when the walk began. Several walks may run on one log, even while it is served.
 package verify

@@ -28,12 +28,12 @@ func (f Finding) String() string {
 
 // Summary describes the contents of a log.
 type Summary struct {
-	// Entries is the number of entries present. Position is the log's last position, and Scrubbed the highest deleted position.
+	// Entries counts the entries that are present. Position is the log's last position. Scrubbed is the highest deleted position.
 	Entries  int64 `json:"entries"`
 	Position int64 `json:"position"`
 	Scrubbed int64 `json:"scrubbed"`
-	// Revision is the current revision, and Compact the compact revision (-1 if never compacted). Revisions counts the revisions
-	// that still have changes in the log.
+	// Revision is the current revision. Compact is the compact revision, or -1 if the log was never compacted. Revisions counts the
+	// revisions that still have changes in the log.
 	Revision  int64 `json:"revision"`
 	Compact   int64 `json:"compact_revision"`
 	Revisions int64 `json:"revisions"`
@@ -58,7 +58,7 @@ type Options struct {
 	// Progress is called periodically. Only the ratio of done to total has a meaning. Optional.
 	Progress func(done, total int64)
 
-	// loadAtOnce is the minimum number of entries that load reads before it drops superseded entries from the index.
+	// loadAtOnce is the minimum number of entries that walk.load reads before it drops superseded entries from the index.
 	loadAtOnce int
 }
 

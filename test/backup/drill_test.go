@@ -322,7 +322,8 @@ func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
 	}
 }
 
-// TestDrill kills a busy server during scheduled backups. The server must remove old backups, and each kept backup must be restorable.
+// TestDrill checks that the server removes old backups, and that each kept backup can be restored. It kills the busy server several
+// times during scheduled backups.
 func TestDrill(t *testing.T) {
 	for _, name := range []string{"dir", "s3"} {
 		t.Run(name, func(t *testing.T) {
@@ -516,7 +517,8 @@ func (n node) checkNoSecretsLogged(t *testing.T) {
 func TestWrongCredentials(t *testing.T) {
 	p := bucket(t)
 	file := filepath.Join(t.TempDir(), "credentials")
-	// The file has the real access key, and the real secret with a prefix. So checkNoSecretsLogged also detects a leak of this file.
+	// The secret in this file is wrong, but contains the real one. The access key is real. So checkNoSecretsLogged, which looks for the
+	// real credentials, also detects a leak of this file.
 	text := "[default]\naws_access_key_id = " + s3.AccessKey + "\naws_secret_access_key = not-" + s3.SecretKey + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

@@ -25,6 +25,11 @@
 // test/kube measures a server's memory under kube-apiserver. It writes the figures to .build/bench/memory-kube.json,
 // where report.Results.AddElsewhere reads them.
 //
-// Package load runs the loads, server manages processes, and nullserver shows the upper limit of any server's speed.
-// Package stats does the arithmetic, and report has the tables and floors. report imports load, and load imports server and stats.
+// The subpackages are:
+//
+//	report      has the tables and floors; imports package load
+//	load        runs the loads; imports packages server and stats
+//	server      manages processes
+//	stats       does the arithmetic
+//	nullserver  shows the upper limit of any server's speed
 package main

@@ -166,8 +166,8 @@ func logAttrs(l load.Load, figures load.Figures, took time.Duration) []any {
 	return append(out, "took", took.Round(100*time.Millisecond))
 }
 
-// finish writes the results. It returns an error if a run of Keelson or of the reference server failed.
-// A missed performance target is only reported.
+// finish writes the results. It returns an error if a run of Keelson, its released version or the reference server failed. A missed
+// performance target is only reported.
 func (s *session) finish() error {
 	for _, l := range s.table.Loads {
 		if l.Elsewhere() {

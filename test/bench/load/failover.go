@@ -129,7 +129,7 @@ func (f *failoverRun) createOne(ctx context.Context, client, i int) error {
 	}
 }
 
-// try makes one attempt to create a key. In a retry (again is true), an earlier attempt may have written the key already.
+// try makes one attempt to create a key. The last argument marks a retry, where an earlier attempt may have written the key already.
 func try(ctx context.Context, c *clientv3.Client, k known, again bool) error {
 	ctx, cancel := context.WithTimeout(ctx, failoverAttempt)
 	defer cancel()

@@ -13,7 +13,8 @@ const (
 	killedPuts = 30_000
 )
 
-// killed measures the start after a crash. It kills a server with a million keys while clients write. Later rounds reuse the data.
+// killed measures how long a server with a million keys takes to start after a crash. It kills the server while clients write. The
+// first round puts the keys, and later rounds reuse the data.
 func killed(ctx context.Context, r *Run) (Figures, error) {
 	total, err := r.filled(ctx)
 	if err != nil {
@@ -38,8 +39,8 @@ func killed(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"killed.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, r.verifyBig(ctx, n, total)
 }
 
-// killUnderLoad starts the server on the data in r.Keep. It kills the server while clients put the same keys and values again.
-// It returns the revision that the acknowledged puts have reached.
+// killUnderLoad starts the server on the data in r.Keep, and kills it while clients write. The clients overwrite existing keys with
+// unchanged values. killUnderLoad returns the revision that the acknowledged puts have reached.
 func (r *Run) killUnderLoad(ctx context.Context, total int) (int64, error) {
 	n, err := r.startBig(ctx, total)
 	if err != nil {

@@ -35,8 +35,8 @@ func Large() []Load {
 	}}}
 }
 
-// large writes many objects of 10 kB twice, and restarts the server.
-// Then it measures the latency of puts during a compaction, a defragmentation and a snapshot.
+// large measures the latency of puts during a compaction, a defragmentation and a snapshot of a large store. To prepare, it creates
+// many objects of 10 kB, overwrites each once, and restarts the server.
 func large(ctx context.Context, r *Run) (Figures, error) {
 	total := r.number(largeKeys/largeWriters, 1) * largeWriters
 	figures := Figures{}

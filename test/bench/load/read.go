@@ -123,7 +123,8 @@ func (l *lister) count(ctx context.Context, w *worker) error {
 	return nil
 }
 
-// check verifies a list's length, order and value sizes. It checks all keys of a client's first list, and a sample of later lists.
+// check verifies a list's length, order and value sizes. In a client's first list it checks every key. In later lists it checks only a
+// sample of the keys.
 func (l *lister) check(w *worker, resp *clientv3.GetResponse, size int) error {
 	if len(resp.Kvs) != l.total || resp.Count != int64(l.total) || resp.More {
 		return fmt.Errorf("%w: a list of %d keys, count %d, want %d", ErrWrong, len(resp.Kvs), resp.Count, l.total)

@@ -104,8 +104,8 @@ func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Evict the binary, which the strip command has read into the page cache. The kernel maps cached pages before a process needs
-	// them. That would raise the server's resident memory in the next round.
+	// Evict the binary, which the strip command has read into the page cache. Otherwise the server's resident memory would be higher in
+	// the next round, because the kernel maps cached pages before a process needs them.
 	return Figures{"binary.stripped": float64(info.Size())}, r.Spec.Uncache()
 }
 

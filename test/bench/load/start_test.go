@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// The start loads must return figures for every server. In-memory servers must leave no files, and the others must leave some.
+// TestStart checks that the loads listed by Start return figures for every server. In-memory servers must leave no files, and the
+// others must leave some.
 func TestStart(t *testing.T) {
 	bin := filepath.Dir(etcdCluster(t).Spec.Binary)
 	for _, spec := range server.StartSpecs(bin) {

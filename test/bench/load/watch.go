@@ -82,9 +82,9 @@ func (w *watcher) record(ev *clientv3.Event) error {
 	return nil
 }
 
-// watchUpdates runs 100 clients that update 1,000 keys. Ten watchers with prev_kv follow them on separate connections.
-// The rate counts all delivered events, from the first write to the last delivery.
-// With several servers, the writers use one server (the leader, in a cluster) and the watchers use another.
+// watchUpdates measures the rate of delivered watch events, from the first write to the last delivery. It runs 100 clients that update
+// 1,000 keys, and ten watchers with prev_kv on separate connections. With several servers, the writers use one server (the leader, in
+// a cluster) and the watchers use another.
 func watchUpdates(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {

@@ -17,8 +17,8 @@ const (
 	slowSmall   = 300 // the size of a small value in bytes
 )
 
-// metered is a new server whose disk writes are counted until it has stopped. The count includes the shutdown, because a server
-// may defer writes until after the load has ended. A clean shutdown completes them.
+// metered is a freshly started server whose disk writes are counted. The count includes the shutdown, because a server may defer
+// writes beyond the end of the load. A clean shutdown completes those writes.
 type metered struct {
 	*node
 	begin server.IO
@@ -99,10 +99,12 @@ type trickle struct {
 	worker worker
 }
 
-// writtenSlowly measures the bytes written to disk and the processor time per put, at 20 puts a second.
-// Each of the two value sizes has its own server. The puts alternate between the servers, which halves the duration of the load.
-// The bytes written by a shutdown would distort the result of so few puts. So they are measured on an unused server and subtracted.
-// The figures whose IDs end in "-running" count only until the last put, so they leave out deferred writes.
+// writtenSlowly measures the bytes written to disk and the processor time per put, at 20 puts a second. It tests two value sizes, each
+// on its own server. The puts alternate between the servers, which halves the duration of the load.
+//
+// The byte count includes the shutdown, so that it covers deferred writes. But a shutdown also has a fixed cost, which would distort
+// the result of so few puts. That cost is measured on an unused server and subtracted. The figures whose IDs end in "-running" are
+// taken after the last put, so they leave out deferred writes.
 func writtenSlowly(ctx context.Context, r *Run) (Figures, error) {
 	unused, err := r.meter(ctx, "unused")
 	if err != nil {

@@ -31,8 +31,8 @@ func NewCluster(spec Spec) (*Cluster, error) {
 	return c, nil
 }
 
-// Members use ports below Linux's ephemeral range, which starts at 32768.
-// So no outgoing connection takes the port of a stopped member, and a client that dials the port never connects to itself.
+// Members use ports below Linux's ephemeral range, which starts at 32768. Outgoing connections get their local ports from that range.
+// So none of them takes the port of a stopped member, and a client that dials such a port never connects to itself.
 const (
 	lowestPort = 12_000
 	portsAbove = 20_000

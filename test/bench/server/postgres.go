@@ -20,8 +20,8 @@ var ErrNotDurable = errors.New("server: Postgres is not durable")
 // So no run inherits checkpoints, dead rows, recycled WAL segments or pending writes.
 type Postgres struct{ server *pg.Server }
 
-// StartPostgres starts Postgres with its files on disk, which takes a second or two.
-// It raises max_connections, because kine needs more connections. The higher limit does not slow the other servers.
+// StartPostgres starts Postgres with its files on disk, which takes a second or two. It raises max_connections, because the default is
+// too low for kine. The higher limit does not slow the other benchmarked servers.
 func StartPostgres(ctx context.Context) (*Postgres, error) {
 	s, err := pg.Start(ctx, pg.Options{Durable: true, Settings: map[string]string{"max_connections": strconv.Itoa(kineAtMost)}})
 	if err != nil {

@@ -23,7 +23,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestOneConnection mixes health checks and gRPC calls on one connection, as a reverse proxy does. etcd supports this only with TLS.
+// TestOneConnection checks that one connection can carry both health checks and gRPC calls. A reverse proxy mixes them in this way.
+// etcd supports this only with TLS.
 func TestOneConnection(t *testing.T) {
 	each(t, func(t *testing.T, s *server) {
 		for _, secure := range []bool{true, false} {

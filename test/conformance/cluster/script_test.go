@@ -88,8 +88,8 @@ func (c *cluster) addLearner() *pb.Member {
 	learner := added.Member
 	c.record(list("list with it", leader, true))
 	c.record(addLearner("add a second learner", leader, c.freeURL()))
-	// These two calls must fail because of a duplicate peer URL, not because of a duplicate member ID.
-	// The ID is derived from the URLs and the time in seconds, so a second URL makes the ID unique.
+	// The next two calls must fail because of a duplicate peer URL, not because of a duplicate member ID. The ID is derived from the
+	// URLs and the time in seconds. So each call also passes an unused URL, which makes the ID unique.
 	c.record(addLearner("add a second learner of its URL", leader, url, c.freeURL()))
 	c.record(add("add a voter of its URL", follower, url, c.freeURL()))
 	c.record(promote("promote what has not started", leader, learner.ID))
@@ -164,8 +164,8 @@ func (c *cluster) learner(m *pb.Member) {
 	c.record(promote("promote it again", leader, n.id))
 }
 
-// removeLeader asks a follower to remove the leader.
-// If etcd's leader is asked to remove itself, its answer varies between success and "server stopped".
+// removeLeader asks a follower to remove the leader. It does not ask the leader itself, because etcd's answer would then vary between
+// success and "server stopped".
 func (c *cluster) removeLeader() {
 	c.awaitAllConnected()
 	leader, follower := c.awaitLeader()

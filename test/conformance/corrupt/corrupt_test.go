@@ -94,8 +94,8 @@ func TestNoMajority(t *testing.T) {
 	}
 }
 
-// TestDivergedLog changes a member's log hash, as if the member had applied a different command.
-// The cluster must detect this even if the member is the leader and has the same keys as the others.
+// TestDivergedLog checks that the cluster detects a member with a different log, even if that member is the leader and has the same
+// keys as the others. The test changes the member's log hash, as if the member had applied a different command.
 func TestDivergedLog(t *testing.T) {
 	c := newCluster(t)
 	c.put(c.members[0], "k", "v", c.members...)
@@ -119,8 +119,8 @@ func TestDivergedLog(t *testing.T) {
 	c.put(c.members[0], "k", "w", c.members[:2]...)
 }
 
-// TestAlarm raises CORRUPT alarms as a client. A leader with an alarm must end its watches, and must not lead while the alarm is set.
-// An alarm for member ID 0 makes all members stop serving.
+// TestAlarm checks the effect of CORRUPT alarms that a client raises. A leader with an alarm must end its watches, and must not lead
+// while the alarm is set. An alarm for member ID 0 must make all members stop serving.
 func TestAlarm(t *testing.T) {
 	c := newCluster(t)
 	c.put(c.members[0], "k", "v", c.members...)
@@ -144,7 +144,7 @@ func TestAlarm(t *testing.T) {
 	}
 	next, _ := c.leader(others...)
 	c.checkRefuses(leader)
-	// Try to make the member with the alarm the leader again. If it is elected, it must give up the leadership.
+	// Try to move the leadership back to the member that has the alarm. If that member is elected, it must step down.
 	if _, err := next.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: leader.id}); err != nil {
 		t.Logf("MoveLeader: %v", err)
 	}

@@ -65,7 +65,8 @@ func Steps(format string) []Step {
 	return all
 }
 
-// Shared returns a copy of steps for a server on a shared database. In the copy, DiffersShared replaces Differs where it is set.
+// Shared returns a copy of the steps, adapted to a server on a shared database. If a step sets DiffersShared, that value replaces the
+// step's Differs field.
 func Shared(steps []Step) []Step {
 	steps = slices.Clone(steps)
 	for i := range steps {
@@ -142,7 +143,8 @@ func txns() []Step {
 // watches returns the steps for "etcdctl watch", with past and future events.
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
-	// Step.cut removes the last event from the output. "echo PUT" prints a fake last event, so that the real output is kept.
+	// etcdctl runs this script for each event. Step.cut counts events by their "PUT" or "DELETE" lines, and cuts the output at the last
+	// one. So the script prints "PUT" after the event's variables, which keeps them in the output.
 	script := `echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; echo PUT`
 	return []Step{
 		run("watch a --rev=1").until(6).only(watched...),

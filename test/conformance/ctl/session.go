@@ -145,8 +145,8 @@ func (s *Session) raise(ctx context.Context, step Step) error {
 	return err
 }
 
-// input prepares the command's standard input. The caller calls feed after starting the command.
-// The input of a long-running command stays open until the command exits.
+// input prepares the command's standard input. Call the returned function after starting the command. The input of a long-running
+// command stays open until the command exits.
 func (s *Session) input(cmd *exec.Cmd, step Step) (feed func() error, err error) {
 	text := s.names.expand(step.Stdin)
 	if !step.stays() {
@@ -194,8 +194,9 @@ func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) err
 
 var watcherTotal = regexp.MustCompile(`(?m)^etcd_debugging_mvcc_watcher_total (\d+)`)
 
-// awaitWatchers waits until the server's watcher count equals s.watches. It waits only for steps that watch from the current revision.
-// Call it before the command starts, to let old watchers end. Call it again afterwards, to wait for the command's own watcher.
+// awaitWatchers waits until the server's watcher count equals s.watches. It waits only if the step watches from the current revision.
+// Call it before the command starts, to let old watchers end. Call it again once the command has started, to wait for the command's
+// own watcher.
 func (s *Session) awaitWatchers(ctx context.Context, step Step) error {
 	if !step.watchesFromNow() {
 		return nil

@@ -10,15 +10,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Step is one command. Args and Stdin may use the variables $member, $endpoint, $peer, $dir and $lease1, $lease2, and so on.
-// Lease IDs are hexadecimal, and the variables are numbered in the order of the grants.
+// Step is one command. Args and Stdin may use the variables $member, $endpoint, $peer and $dir. They may also use $lease1, $lease2,
+// and so on: the hexadecimal IDs of the leases, in the order in which they were granted.
 type Step struct {
 	Args  []string
 	Stdin string
 	// Formats lists the formats in which the step runs; nil means all.
 	Formats []string
-	// Until is the number of events or election keys after which a long-running command is interrupted.
-	// The interrupt may truncate the last event, so that event is removed from a watch's text output.
+	// Until tells when to interrupt a long-running command: after it has printed this many events or election keys. The interrupt may
+	// truncate the last event, so that event is removed from a watch's text output.
 	Until int
 	// Stays marks a command that runs until it is interrupted and prints nothing.
 	Stays bool

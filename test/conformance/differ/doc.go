@@ -1,5 +1,5 @@
 // Package differ generates random scripts and plays each on real etcd and on a server under test.
-// It compares every answer, and shrinks a script whose answers differ. A script depends only on its seed.
+// It compares every answer, and shrinks a script on which the servers differ. A script depends only on its seed.
 //
 // A script is a list of steps. A step is one or more commands that shrinking must keep together. Most revisions are relative
 // to the newest one, so a step keeps its meaning when earlier steps are removed.

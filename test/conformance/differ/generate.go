@@ -171,8 +171,8 @@ func (g *generator) leaseID() string {
 	return pick(g, "1", "2", "3", "4", "5", "-3", "max", "77", "$g1", "$g2")
 }
 
-// ownLease returns one of a few fixed lease IDs. The lease may not exist.
-// An ID that the server chose must not be attached to a key, because HashKV would then differ between servers.
+// ownLease returns one of a few fixed lease IDs. The lease might not exist. It never returns an ID that the server chose, because a
+// key with such a lease would make HashKV differ between servers.
 func (g *generator) ownLease() string {
 	return pick(g, "1", "2", "1", "2", "3", "4", "5", "-3", "max", "77")
 }

@@ -2,7 +2,8 @@ package differ
 
 import "github.com/keelson-io/keelson/test/conformance/script"
 
-// users and roles return the names that scripts use. The lists are short, so that requests often collide. The empty name is invalid.
+// The next two functions return the user and role names for scripts. The lists are short, so that requests often use the same name.
+// The empty name is invalid.
 func users() []string { return []string{"u", "v", "root", `"\x00"`, `""`} }
 func roles() []string { return []string{"r", "s", "root", "é", `""`} }
 

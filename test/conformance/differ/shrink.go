@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// Shrink shortens a script on which the servers differ, and returns the result of the shortest version.
-// A version counts only if the difference stays at the same kind of command. Shrink removes steps and lines of transactions,
-// and reduces relative revisions. The last argument limits how many versions are played, each on new servers.
+// Shrink shortens a script on which the servers differ, and returns the result of the shortest version. It removes whole steps,
+// removes single lines from transactions, and moves relative revisions closer to the newest one. It accepts a version only if the
+// servers still differ at the same kind of command. The last argument limits how many versions are played, each on new servers.
 func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int) (*Result, error) {
 	s := &shrinker{
 		pair: p, steps: slices.Clone(steps[:found.Step+1]), best: found, left: tries,

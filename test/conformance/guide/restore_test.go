@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// present lists the documentation sections that may restore without --bump-revision. Each restores the current state
-// or starts a separate server. In both cases, no client sees the revision go back.
+// present lists the documentation sections whose restore commands need no --bump-revision. Each of them restores the current state or
+// starts a separate server. In both cases, no client sees the revision go back.
 var present = map[string]bool{
 	"restore.md: Move a store between etcd and Keelson": true, // the snapshot is saved with every kube-apiserver stopped
 	"undo.md: If the history is gone":                   true, // starts a separate server

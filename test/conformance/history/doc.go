@@ -5,7 +5,7 @@
 //
 //   - Revisions rise by one. A key's create_revision and version follow from its earlier values.
 //   - An answered write produces exactly the events of its revision. No two writes share a revision.
-//   - Every answer follows from the state at its header's revision. For a write, the state is one revision earlier.
+//   - Every answer follows from the state at its header's revision. A write's answer follows from the state just before.
 //   - If request B began after A ended, B's revision is at least A's, and higher if B changed something.
 //     Only serializable reads may return older data.
 //   - Every revision comes from an answered write, an unanswered request, or a lease revocation.

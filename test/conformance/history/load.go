@@ -48,8 +48,9 @@ type Load struct {
 	leases   []int64
 }
 
-// Run sends the requests. Each client uses one connection at a time, and stops at a missing answer unless l.Persistent is set.
-// Run calls the callback once, after the given total number of answers. Other requests may be in flight at that time.
+// Run sends the requests. Each client uses one connection at a time, and stops after an unanswered request unless l.Persistent is set.
+// Run calls the callback once, when the clients together have received the given number of answers. Other requests may be in flight at
+// that time.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {

@@ -8,8 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// makers assigns a request to each revision that no answered write explains. A revision may fit several requests,
-// and a request may fit several revisions. This is a bipartite matching problem, solved with augmenting paths.
+// makers finds the request that created each revision, for the revisions that no answered write explains. A revision may fit several
+// requests, and a request may fit several revisions. This is a bipartite matching problem, solved with augmenting paths.
 type makers struct {
 	candidates []*Op
 	could      map[int64][]int // for each revision, the indexes of the candidates that fit
@@ -72,8 +72,9 @@ func (c *checker) couldMake(op *Op, rev int64) bool {
 // known holds lower and upper bounds for the store's revision over time. The bounds come from the answered requests.
 type known struct{ begins, ends []moment }
 
-// knownRevisions computes the bounds, sorted by time. At time T, the lower bound (k.ends) is the highest revision answered by T.
-// The upper bound (k.begins) is the lowest revision answered to a request that began at T or later.
+// knownRevisions computes bounds for the store's revision, sorted by time. At time T, the lower bound (k.ends) is the highest revision
+// in any answer received by then. The upper bound (k.begins) is the lowest revision in the answers to requests that began at T or
+// later. The upper bound ignores serializable reads, because they may return older data.
 func (c *checker) knownRevisions() *known {
 	k := &known{}
 	for _, op := range c.ops {

@@ -61,7 +61,8 @@ func TestMatchUnanswered(t *testing.T) {
 	s.do(put("k2", "c"))
 	second := s.do(wide)
 	dropAnswers(narrow, second)
-	// Put the deletion of the wider range first. A greedy matching would then assign it the revision of the single-key deletion.
+	// Reorder the requests so that a greedy matching would fail. The range deletion now comes first, so it would get the revision that
+	// the single-key deletion needs.
 	narrow.Begin, second.Begin = 1, 0
 	s.ops[1], s.ops[4] = second, narrow
 	if err := Check(s.ops, []*View{s.view}); err != nil {
