@@ -5,14 +5,15 @@
 //
 // The guarantees are etcd's (https://etcd.io/docs/latest/learning/api_guarantees/#watch-apis):
 //   - Ordered, unique and reliable: a watcher gets each of its events exactly once, in order of revision and sub-revision.
-//   - Atomic: a revision is split only if the client asked for fragments. Fragments are marked as such.
+//   - Atomic: the events of a revision come in one response, unless the client asked for fragments.
+//     Fragments are marked as such.
 //   - Resumable: a watch can start at any revision that is not compacted.
-//   - Bookmarkable: a progress response at revision r follows every event up to r.
+//   - Bookmarkable: a progress response at revision r is sent only after all events up to r.
 //
 // # Invariants
 //
 //	W1  A watcher's pending and future events are in order, and begin at the next revision that it needs.
-//	W2  A synced watcher has all events up to Hub.rev: each is pending, or Stream.Next has returned it.
+//	W2  A synced watcher has all events up to Hub.rev: each is pending (queued on its stream), or Stream.Next has returned it.
 //	W3  Hub.rev advances only after the events up to it are pending. So a goroutine that loads Hub.rev
 //	    and then drains a stream has all events up to that revision, for every synced watcher.
 //	W4  The events of a revision are queued together.

@@ -23,7 +23,7 @@ type denied struct {
 }
 
 // Restrict marks the watchers whose clients have lost their permission. They get no events beyond the given revision.
-// The next call of Publish or Reloaded ends them. A lagging watcher ends without catching up.
+// The next call of Publish or Reloaded ends them. If such a watcher is lagging, it ends without catching up.
 func (h *Hub) Restrict(ix *mvcc.Index, at int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

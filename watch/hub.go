@@ -28,10 +28,11 @@ import (
 //
 // A watcher lags if it starts in the past, if its stream is full in step 2, or if the store reloads its index. It is
 // then absent from the tree, and only remembers the next revision that it needs. Draining a full stream wakes Hub.Run,
-// which catches up the watchers whose streams have room:
+// which handles each lagging watcher whose stream has room:
 //
 //  1. If the next revision is compacted, Hub.pick cancels the watcher.
-//  2. If that revision is older than the ring, Hub.catchUp reads the log without Hub.mu. One read serves all such watchers.
+//  2. If that revision is older than the ring, Hub.catchUp reads the log without holding Hub.mu.
+//     One read serves all such watchers.
 //  3. Once the ring has all missing events, Hub.sync queues them and puts the watcher into the tree. It holds Hub.mu for
 //     both actions, so the watcher cannot miss a commit.
 //
@@ -242,7 +243,7 @@ func (h *Hub) Reloaded(ix *mvcc.Index) {
 	h.wake()
 }
 
-// Break fails all current and future streams with err. It is called when the events already sent are no longer valid.
+// Break fails all current and future streams with err. It is called when the log has diverged, so events already sent may be wrong.
 func (h *Hub) Break(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -333,7 +334,7 @@ func (h *Hub) sync(w *watcher, compact int64) {
 }
 
 // catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. A watcher leaves the group
-// if its stream fills up or if it is cancelled. The others get all events up to the revision that the store had at the call.
+// if its stream fills up or if it is cancelled. The others get all events up to the store's revision at the start of the read.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	ix := h.store.Index()
 	group = h.dropCompacted(group, ix.Compact)

@@ -108,8 +108,9 @@ func TestCompactedWhileReading(t *testing.T) {
 	}
 }
 
-// A client reads a commit that is not published yet, and then watches without a start revision. It must not get that commit's
-// events. Every response must have at least that commit's revision.
+// By default, a watch must start after any revision that its client has already read. Here the client reads a commit that is not
+// published yet, and then watches without a start revision. The watch must not get that commit's events, and every response
+// must have at least that commit's revision.
 func TestWatchAfterRead(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	b, _ := mvcc.Evaluate(store.ix, mvcc.Env{}, []any{put("a")})

@@ -2,9 +2,9 @@ package watch
 
 import "github.com/keelson-io/keelson/sqllog/mvcc"
 
-// intervals finds the watchers whose range contains a key. It is a treap (a randomized search tree) ordered by range. Each node
-// stores the highest range end in its subtree. Watchers of the same range share a node; Kubernetes has many of those. Finding m
-// watchers among n ranges costs O(log n + m).
+// intervals finds the watchers whose range contains a key. Finding m watchers among n ranges costs O(log n + m).
+// The structure is a treap (a randomized search tree) ordered by range. Each node stores the highest range end in its subtree.
+// Watchers of the same range, which are common in Kubernetes, share a node.
 type intervals struct {
 	root *interval
 	seed uint64

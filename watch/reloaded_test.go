@@ -146,8 +146,9 @@ func TestBreak(t *testing.T) {
 	})
 }
 
-// A second server deletes log entries before the first server has read them. So the first server must reload its index repeatedly.
-// Every watcher must get its events once and in order, or learn that they were compacted. Progress must never be ahead of the events.
+// Across reloads of the index, every watcher must get its events once and in order, or learn that they were compacted.
+// Progress must never be ahead of the events. To force the reloads, a second server deletes log entries before the watchers'
+// server has read them.
 func TestWatchersAcrossReloads(t *testing.T) {
 	mem := memory.NewStore()
 	logger := slog.New(slog.NewTextHandler(io.Discard, nil))

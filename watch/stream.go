@@ -228,7 +228,7 @@ func (s *Stream) RequestProgress() {
 	}
 }
 
-// Notify schedules a progress notification for each idle watcher with Request.Progress. Idle means no events since the last call.
+// Notify schedules a progress notification for each watcher that has Request.Progress set and got no events since the last call.
 func (s *Stream) Notify() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -375,7 +375,7 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	defer s.mu.Unlock()
 	all := s.progress
 	if rev < s.sent {
-		// Delay the progress responses until the next Publish. The client has already seen a higher revision than rev.
+		// The client has already seen a revision above rev, and progress must not go back. So wait for the next Publish.
 		s.hub.awaitingCommit = append(s.hub.awaitingCommit, s)
 		return out
 	}
@@ -407,9 +407,9 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	return out
 }
 
-// enqueue queues all the events for w, even if they exceed StreamBytes. If the stream is already full, it queues none and returns false.
-// header is the revision for the response header. For past events, pass the hub's current revision, as etcd does.
-// For new events, pass 0: the response then has the revision of its last event. Hub.mu must be held.
+// enqueue queues the events for w. If the stream is already full, it queues none and returns false. Otherwise it queues all,
+// even beyond StreamBytes. Hub.mu must be held. The last argument is the revision for the response header. For past events, pass
+// the hub's current revision, as etcd does. For new events, pass 0: the response then has the revision of its last event.
 func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -489,9 +489,9 @@ func (s *Stream) compacted(w *watcher, compact int64) {
 	s.signal()
 }
 
-// Compacted ends the watcher of r. Call it if r cannot be encoded because a previous value was scrubbed. The second argument holds
-// the responses after r, and Compacted returns those that may still be sent. It drops the watcher's events and all progress responses,
-// because they would imply that r was sent. New progress responses follow the watcher's cancellation.
+// Compacted ends the watcher of r. Call it if r cannot be encoded because a previous value was scrubbed.
+// The second argument holds the unsent responses that follow r. Compacted returns them without this watcher's events and without
+// any progress responses, because both would imply that r was sent. The stream sends new progress responses after the cancellation.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()
@@ -544,8 +544,8 @@ func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
 	return encoded, nil
 }
 
-// PrevValue fetches the value for an event's prev_kv. If the value was scrubbed, ok is false and prev_kv is omitted. If the event
-// itself is compacted too, PrevValue returns drivers.ErrScrubbed, and the caller must call Compacted.
+// PrevValue fetches the value for an event's prev_kv. If the value was scrubbed but the event is not compacted, ok is false and
+// prev_kv is omitted. If the event is compacted too, PrevValue returns drivers.ErrScrubbed, and the caller must call Compacted.
 func (s *Stream) PrevValue(ctx context.Context, e *Event) (value []byte, ok bool, err error) {
 	if e.Prev.Size == 0 {
 		return nil, true, nil
