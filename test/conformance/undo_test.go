@@ -219,8 +219,8 @@ func (u *undo) untilGone(prefix string, rev int64) {
 	}
 }
 
-// undoShared runs two servers with different --history-retention on one log. The server that does the housekeeping decides
-// how much history is kept. Both servers must answer from the log's content, regardless of their own flag.
+// undoShared checks that a rewind depends on the history left in the log, and not on the server's own --history-retention.
+// Two servers with different values of that flag share one log. The server that does the housekeeping decides how much is kept.
 func undoShared(t *testing.T, path string) {
 	first := start(t, path, []string{"--history-retention=1h"})
 	second, err := launch.Start(t.Context(), launch.Options{Binary: path, Dir: t.TempDir(), Name: "second", Flags: first.flags[:2]})
@@ -483,8 +483,8 @@ func (u *undo) conflicting(rev int64, before []*mvccpb.KeyValue) (refused int) {
 	return refused
 }
 
-// notOverwritten uses the history to check a rewind. If another client changed a key after the rewind had listed the keys,
-// the rewind must have skipped that key.
+// notOverwritten checks in the history that a rewind overwrote no concurrent change. If another client changed a key
+// after the rewind had listed the keys, the rewind must have skipped that key.
 func (u *undo) notOverwritten(out string, before []*mvccpb.KeyValue) {
 	u.t.Helper()
 	var prefix string

@@ -196,8 +196,8 @@ func awaitPut(ctx context.Context, client *clientv3.Client, key string) (int64, 
 	}
 }
 
-// TestFullDisk fills the disk and writes until puts fail. The server must recover when space is freed.
-// After two such rounds, the test kills the server while the disk is full.
+// TestFullDisk checks that the server still serves reads on a full disk, and accepts writes again when space is freed.
+// It fills and frees the disk twice. Then it kills the server on a full disk, and checks that no acknowledged write is lost.
 func TestFullDisk(t *testing.T) {
 	if !ownMounts(t) {
 		return

@@ -103,7 +103,8 @@ func TestTerminate(t *testing.T) {
 	}
 }
 
-// crash runs one round. It starts the server, verifies the previous round and starts the load. The callback then stops the server.
+// crash runs one round. It starts the server, verifies the previous round and starts the load.
+// While the load is running, it calls end(), which must stop the server.
 func (c *crasher) crash(ctx context.Context, end func() error) error {
 	if err := c.startAndVerify(ctx); err != nil {
 		return err

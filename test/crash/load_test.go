@@ -84,8 +84,8 @@ func (l *load) failed(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// saw checks that revisions do not go back, and raises l.floor to an answer's revision rev.
-// The second argument is the value that l.floor had when the request was sent.
+// saw checks that an answer's revision rev is at least the highest revision answered before the request was sent.
+// The second argument is that earlier revision, taken from l.floor. Then saw raises l.floor to rev.
 func (l *load) saw(rev, before int64) error {
 	if rev < before {
 		return fmt.Errorf("header revision %d, but %d was answered before it was asked", rev, before)

@@ -99,7 +99,8 @@ func TestVersionsInCluster(t *testing.T) {
 	}
 }
 
-// addKeys checks that the server has exactly the keys from the given number of earlier calls. Then it adds more keys.
+// addKeys checks that the server has exactly the keys that earlier calls of addKeys wrote. Then it adds more keys.
+// The last argument is the number of earlier calls.
 func addKeys(t *testing.T, s *server, calls int) {
 	t.Helper()
 	const each = 50

@@ -66,7 +66,8 @@ func TestSystemdUnit(t *testing.T) {
 	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+opts.BackupDir+"\n") {
 		t.Errorf("%q is read as %+v", backups, opts)
 	}
-	// Each ReadWritePaths needs the prefix "-", also in the docs. Without it, systemd fails the unit if the directory is missing.
+	// Each path in ReadWritePaths needs the prefix "-", or the unit fails to start when that directory is missing.
+	// This also applies to the examples in the docs.
 	guide, err := os.ReadFile("../../docs/install.md")
 	if err != nil {
 		t.Fatal(err)

@@ -118,7 +118,8 @@ func (d Database) Fill(t testing.TB, n int) {
 	}
 }
 
-// Try runs a statement and returns its rows as text. It then disconnects, or Keelson would mistake the connection for a running kine.
+// Try runs a statement and returns its rows as text.
+// It disconnects afterwards, because Keelson would mistake an open connection for a running kine.
 func (d Database) Try(t testing.TB, query string) (string, error) {
 	var db *sql.DB
 	if d.File == "" {

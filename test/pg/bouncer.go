@@ -25,7 +25,7 @@ type BouncerOptions struct {
 	// PoolSize bounds the connections to each database. Zero means 5.
 	PoolSize int
 	// MaxPreparedStatements lets clients prepare statements in transaction mode. Zero disables this.
-	// It must be zero for pgbouncer before 1.21, which would refuse to start.
+	// It must be zero for pgbouncer before 1.21, which does not know the setting and would refuse to start.
 	MaxPreparedStatements int
 	// Settings go into the [pgbouncer] section of the configuration, and override this package's defaults.
 	Settings map[string]string

@@ -10,13 +10,13 @@
 //
 // # Users
 //
-// Postgres refuses to run as root. Under root, the programs run as the user postgres, or as nobody if that user is missing.
-// That user also owns the directories. Otherwise the programs run as the current user.
-// The database superuser is postgres. Its password contains a character that URLs must escape.
+// Postgres refuses to run as root. So if the current user is root, the programs run as the user "postgres", or as "nobody" if
+// "postgres" does not exist. The chosen user also owns the directories. Any user other than root runs the programs directly.
+// The database superuser is "postgres". Its password contains a character that URLs must escape.
 //
 // # Speed
 //
-// initdb takes a second, so each process runs it once to create a template. Every server starts as a copy of the template.
+// initdb takes a second, so each test process runs it once to create a template. Every server starts as a copy of the template.
 // Servers therefore share the system identifier, the password and the TLS keys.
 //
 // # Concurrency

@@ -131,12 +131,12 @@ func (p *Proxy) Delay(d time.Duration) {
 	p.delay = d
 }
 
-// CutAt cuts the first connection that executes a statement with pattern in its text or arguments, ignoring case.
+// CutAt cuts the first connection that executes a statement whose text or arguments contain the pattern, ignoring case.
 // Statements that were prepared earlier also match. The returned channel is closed after the cut.
 // Only one cut can be pending: a second call replaces it.
 //
-// BeforeAnswer drops the server's output, and cuts when the answer is complete. So the client must end its request with Sync.
-// A client that sends Flush instead, and waits for a partial answer, blocks forever.
+// With BeforeAnswer, the proxy drops the server's output and cuts when the answer is complete. So the client must end
+// its request with a Sync message. A client that sends Flush instead, and waits for a partial answer, blocks forever.
 func (p *Proxy) CutAt(pattern string, when Moment) <-chan struct{} {
 	fired := make(chan struct{})
 	p.mu.Lock()

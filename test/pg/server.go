@@ -132,7 +132,7 @@ func (s *Server) startOnFreePort(ctx context.Context) error {
 }
 
 // start starts the server and waits until it accepts connections.
-// The addresses go on the command line, because a standby copies the configuration files of its primary.
+// The addresses go on the command line. In a configuration file they would be copied to a standby, which needs its own.
 func (s *Server) start(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Free picks ports below the kernel's ephemeral range. Within that range, an outgoing connection or a listener on
-// port 0 could take the port of a stopped server. A client that dials an ephemeral port can even connect to itself.
+// Free picks ports below the kernel's ephemeral range, because ephemeral ports are unsafe. While a server is stopped, an outgoing
+// connection or a listener on port 0 could take its port. A client that dials an ephemeral port can even connect to itself.
 const (
 	first = 20000
 	last  = 32000

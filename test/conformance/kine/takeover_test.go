@@ -110,8 +110,8 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	kt.Equal(t, d.Rows(t), rows)
 }
 
-// TestKilledDuringTakeover kills Keelson twice: while it copies kine's rows, and while it puts the finished copy in place.
-// The kills may miss these moments. The data must be correct in any case.
+// TestKilledDuringTakeover checks that a takeover of kine's data survives a crash. It kills Keelson while it copies kine's rows,
+// and again while it puts the finished copy in place. The kills may miss these moments, but the data must still be correct.
 func TestKilledDuringTakeover(t *testing.T) {
 	kt.Each(t, func(t *testing.T, d kt.Database) {
 		const keys = 30_000

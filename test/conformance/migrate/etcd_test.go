@@ -102,8 +102,8 @@ func (s *server) compare(want *server, e extent) {
 	}
 }
 
-// TestEtcd migrates a running etcd to Keelson, and back to etcd through a snapshot and etcdutl.
-// All three servers must agree at every retained revision.
+// TestEtcd checks that a migration from etcd to Keelson and back keeps the data of every retained revision.
+// The source is a running etcd. The way back goes through a snapshot, which etcdutl restores for a second etcd.
 func TestEtcd(t *testing.T) {
 	etcd := start(t, "etcd", t.TempDir())
 	compact, current := etcd.fill(1)
@@ -219,8 +219,9 @@ func (s *server) awaitLeaseExpiry() {
 	}
 }
 
-// TestShortLeases checks that a slow migration to a running server keeps leases alive, including those already on the target.
-// The migration must also report the leases whose TTL the server raised.
+// TestShortLeases checks that no lease expires during a slow migration to a running server.
+// This includes leases that the target already had.
+// The migration must also report the leases whose TTL the target raised.
 func TestShortLeases(t *testing.T) {
 	source := bigFile(t, 300, etcdfile.Lease{ID: 77, TTL: 2}, etcdfile.Lease{ID: 78, TTL: 1})
 	for _, name := range []string{"etcd", "keelson"} {
@@ -233,8 +234,8 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Stall the migration long enough for a short lease to expire. Stall it between writes, and again during
-				// the verification, after it has read the keys and before it reads the leases.
+				// Stall the migration long enough for a short lease to expire. Stall it between writes, and again when
+				// the verification has read the target's keys but not yet its leases.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
 						steps[step] = true

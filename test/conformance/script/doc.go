@@ -21,14 +21,13 @@
 //	    a=1 create=2 mod=2 version=1
 //
 // The answers in testdata come from real etcd and are never written by hand:
-// the conformance tests rewrite them with -rewrite, and a reviewer reads the
-// difference.
+// the conformance tests rewrite them with -rewrite, and a reviewer reads the diff.
 //
 // # Words
 //
 // Words are separated by blanks. Bytes are written bare (abc), as a Go string
-// ("\x00"), or repeated (x*1000). Revisions are numbers, or relative to the
-// newest revision the script has seen: @, @-2, @+1. min and max are the
+// ("\x00"), or repeated (x*1000). Revisions are absolute, or relative to the
+// newest revision the script has seen: @, @-2, @+1. The words "min" and "max" are the
 // limits of int64. Lease ids are numbers, or $name after "grant 60 as=name".
 //
 // # Commands
@@ -39,21 +38,23 @@
 //	put KEY VALUE [lease= prev_kv ignore_value ignore_lease]
 //	del KEY [END] [prev_kv]
 //	txn, with indented lines:
-//	    if TARGET KEY OP OPERAND [end= union=]   TARGET version create mod value lease or a number;
-//	                                             OP = != < > or a number; union= names another
-//	                                             operand field than the target's, or none
-//	    then COMMAND, else COMMAND               COMMAND range put del txn or empty
+//	    if TARGET KEY OP OPERAND [end= union=]   TARGET is version, create, mod, value, lease or a number.
+//	                                             OP is =, !=, <, > or a number. union=FIELD sends OPERAND in
+//	                                             the field of another target; union=none omits OPERAND.
+//	    then COMMAND, else COMMAND               COMMAND is range, put, del, txn or empty.
 //	compact REVISION [physical]
 //	grant TTL [id= as=]; revoke ID; keepalive ID; ttl ID [keys]; leases
 //	watch NAME KEY [END] [start= id= stream= prev_kv fragment progress_notify filters=0,1]
 //	cancel NAME; cancelid ID [stream=]; closestream STREAM
 //	events                waits for the expected events, and prints the new ones of every watch
-//	progress [STREAM]     requests progress until it is at the newest revision; does not wait if etcd would not answer
+//	progress [STREAM]     repeats a progress request until the answer has the newest revision;
+//	                      does not wait if etcd would not answer
 //	notified NAME         waits for a progress notification of this watch
 //	fragments NAME        prints whether the watch's responses came in fragments, and whether one was over the size limit
 //	await REVISION        waits until the store is at this revision, for example after a lease expires
-//	hashkv [REVISION] [taken]   skips a revision that was passed to compact, unless the word "taken" is given;
-//	                            give it only after a physical compaction or a restart
+//	hashkv [REVISION] [taken]   prints the hash. It skips a revision that a "compact" command named, because etcd may
+//	                            answer with the hash that it took during that compaction. The word "taken" forces
+//	                            the request; use it only after a physical compaction or a restart
 //	snapshot              downloads a snapshot, and prints whether it has data
 //	history               prints the keys and the hash at every revision since the last compaction, and the leases
 //	call SERVICE.METHOD [field=value ...]        any unary method, nested fields as a.b=

@@ -19,8 +19,8 @@ import (
 type Server interface {
 	// Conn returns a connection that survives Restart and has no limit on the response size.
 	Conn() *grpc.ClientConn
-	// Restart ends the server, as a crash does if kill is set, and starts it
-	// again on its data. It returns when the server is ready.
+	// Restart stops the server and starts it again on the same data. If kill is true, the server stops as in a crash.
+	// Restart returns when the server is ready.
 	Restart(ctx context.Context, kill bool) error
 }
 

@@ -110,7 +110,8 @@ func (ws *watchState) create(w *watch) error {
 	return nil
 }
 
-// settle waits until every watch has its expected events. It returns a BREACH line for each watch that times out for the first time.
+// settle waits until every watch has its expected events. It returns a BREACH line for each watch that times out.
+// Later calls skip such a watch.
 func (ws *watchState) settle(_ context.Context, p *Player) string {
 	var late strings.Builder
 	timeout := settleTimeout
@@ -132,9 +133,9 @@ func (ws *watchState) settle(_ context.Context, p *Player) string {
 }
 
 // catchUp waits for watches that are still reading past revisions, so that a compaction will not cancel them.
-// A watch may have no events to wait for, so catchUp waits for a progress response on the watch's stream.
-// Some streams get no such response (see progressIsDue). For these, catchUp creates an extra watch and waits for its first event.
-// etcd sends that event only after the earlier watches have caught up.
+// Waiting for events is not enough, because a watch may have none. So catchUp also waits for a progress response on the
+// watch's stream. Some streams get no such response (see progressIsDue). For these, catchUp creates an extra watch and waits
+// for that watch's first event. etcd sends this event only after the earlier watches have caught up.
 func (ws *watchState) catchUp(ctx context.Context, p *Player) string {
 	late := ws.settle(ctx, p)
 	barrier := false

@@ -59,8 +59,8 @@ func (p *Player) watchCreate(_ context.Context, w *words, _ []string) (string, e
 	return "BREACH: the watch was not created in time\n", nil
 }
 
-// named returns the watch that the next argument names, or nil. An unknown name is no error: package differ may have removed
-// the watch while it shortened the script.
+// named returns the watch whose name is the next argument. For an unknown name it returns nil and no error,
+// because the "differ" package may remove a watch command when it shortens a script.
 func (p *Player) named(w *words) (*watch, error) {
 	name := w.next("name of a watch")
 	return p.watch.byName[name], w.done()

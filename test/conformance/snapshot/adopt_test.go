@@ -52,8 +52,8 @@ func contents(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// TestAdopt starts Keelson in a single etcd's data directory. Keelson must adopt it: serve the data and keep etcd's files unchanged.
-// Afterwards etcd must fail to start there.
+// TestAdopt checks that Keelson adopts the data directory of a one-member etcd: it serves the data and keeps etcd's files unchanged.
+// Afterwards etcd must fail to start in that directory.
 func TestAdopt(t *testing.T) {
 	dir, from := stoppedEtcd(t, 71)
 	aside := filepath.Join(dir, "data", "member.etcd")
@@ -326,7 +326,7 @@ func TestAdoptKilled(t *testing.T) {
 	}
 }
 
-// intruder is a log handler that makes the removal of dir fail. It creates a file in dir as soon as dir/member exists.
+// intruder is a log handler that makes the removal of dir fail. Once dir/member exists, each log call writes an extra file to dir.
 type intruder struct {
 	slog.Handler
 	dir string

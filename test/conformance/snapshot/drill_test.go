@@ -105,8 +105,8 @@ func TestDrill(t *testing.T) {
 	}
 }
 
-// TestDrillBumped checks that --bump-revision has the same effect in etcdutl and keelson.
-// Later snapshots of both servers must keep the raised revision.
+// TestDrillBumped checks that a restore with --bump-revision has the same effect in etcdutl and in keelson.
+// Later snapshots of the two restored servers must keep the raised revision.
 func TestDrillBumped(t *testing.T) {
 	original, _ := filledEtcd(t, 21)
 	saved, at := original.save(), original.revision()
@@ -228,8 +228,8 @@ func (s *server) add(url string) {
 	}
 }
 
-// TestDrillCluster checks that three restored members form a cluster with the same data, and accept writes and a new member.
-// A member's snapshot must contain that data, even without a leader.
+// TestDrillCluster checks that three members restored from one snapshot form a cluster that has the snapshot's data.
+// The cluster must accept writes and a new member. A member must deliver a complete snapshot even when there is no leader.
 func TestDrillCluster(t *testing.T) {
 	original, from := filledEtcd(t, 41)
 	members, initial := cluster(t, original.save())
@@ -312,8 +312,8 @@ func TestDrillWrites(t *testing.T) {
 	})
 }
 
-// consistentUnder writes to one member and takes snapshots of another. Each write increments three counters.
-// In every snapshot the counters must be equal and match the revision.
+// consistentUnder checks that snapshots taken during writes are consistent. Each write increments three counters in one transaction.
+// So in every snapshot the counters must be equal and match the revision.
 func consistentUnder(t *testing.T, writer, from *server) {
 	t.Helper()
 	base := writer.revision()

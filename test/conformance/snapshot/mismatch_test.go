@@ -105,9 +105,9 @@ const (
 	before    = "has already been bootstrapped"
 )
 
-// TestMismatchedRestore starts a member that was restored from another snapshot, with other flags, or not at all.
-// The member and the majority must reject each other, and the majority keeps serving.
-// A member that is restored again after it has served must also be refused.
+// TestMismatchedRestore checks that a restored cluster and a member with different data reject each other, and that the cluster
+// keeps serving. The member is restored from another snapshot, restored with other flags, or started with no data.
+// The cluster must also reject a member that has already served and is then restored again.
 func TestMismatchedRestore(t *testing.T) {
 	original, from := filledEtcd(t, 91)
 	saved := original.save()

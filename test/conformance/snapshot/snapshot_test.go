@@ -107,7 +107,8 @@ func checkSame(t *testing.T, a, b *server, from int64) {
 	}
 }
 
-// TestRewriteEtcdSnapshot reads and rewrites a snapshot of real etcd. An etcd restored from it must equal the original.
+// TestRewriteEtcdSnapshot checks that etcdfile can read a snapshot of real etcd and write it again without loss.
+// An etcd restored from the new file must have the same data as the original server.
 // The data includes history, tombstones, leases, users, roles, an alarm and a compaction.
 func TestRewriteEtcdSnapshot(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -215,7 +216,8 @@ func TestEtcdServesWrittenFile(t *testing.T) {
 			history[main] = append(history[main], kv.String())
 		}
 	}
-	// Write only the rows that a compaction would keep: keys live at the compact revision, its tombstones, and all later rows.
+	// Write only the rows that a compaction would keep: the keys that exist at the compact revision,
+	// the tombstones of that revision, and all later rows.
 	newest := map[string]int{}
 	for i, v := range versions {
 		if v.row.Main <= compact {

@@ -16,8 +16,8 @@ import (
 // shortTTL is the TTL, in seconds, of leases that are never renewed.
 const shortTTL = 2
 
-// TestClocks changes the members' wall clocks, but not their monotonic clocks.
-// Renewed leases must stay alive, and other leases must expire on time. The test needs the binary that `make clock-server` builds.
+// TestClocks checks that jumps of the wall clock do not affect leases: renewed leases stay alive, and the others expire on time.
+// The members' monotonic clocks do not jump. The test needs the binary that `make clock-server` builds.
 func TestClocks(t *testing.T) {
 	d := newDrill(t, 3)
 	for _, m := range d.members {

@@ -16,6 +16,6 @@
 // the responses in revision order, and linear.Check checks linearizability. The members' hashes and member lists must agree.
 // [goesBack] checks that a running member's revision never decreases.
 //
-// [TestClocks] needs servers built with the patched package time of cmd/clock. Go reads the time without the C library,
+// [TestClocks] needs servers built with a patched "time" package (see test/crash/cmd/clock). Go reads the time without the C library,
 // so one process's wall clock cannot be changed from outside.
 package cluster

@@ -68,8 +68,8 @@ func (k *keeper) ended() error {
 	return k.over
 }
 
-// renew sends one renewal. The lease may have expired correctly, because no renewal succeeded for a whole TTL.
-// In that case renew records an unanswered revocation, so that the checks accept the deletion of the lease's key.
+// renew sends one renewal. A lease is allowed to expire if no renewal succeeded for a whole TTL. After such an expiry,
+// renew adds a fake LeaseRevoke with an unknown outcome to the history, so that the checks accept the deletion of the lease's key.
 func (d *drill) renew(k *keeper, n int) error {
 	ctx, cancel := context.WithTimeout(d.ctx, 2*time.Second)
 	defer cancel()

@@ -39,8 +39,8 @@ func TestMembership(t *testing.T) {
 	d.finish()
 }
 
-// TestLeaderLeaves removes the leader of four members while a follower is down.
-// Three members remain. Two of them run, so the cluster must keep serving.
+// TestLeaderLeaves checks that a cluster of four keeps serving if its leader is removed while a follower is down.
+// Two of the three remaining members are running, which is a majority.
 func TestLeaderLeaves(t *testing.T) {
 	d := newDrill(t, 4)
 	d.form(4)

@@ -109,7 +109,7 @@ func (n *network) heal() error {
 	return errors.Join(errs...)
 }
 
-// slow delays the hosts' packets and drops some. It returns the tc queueing discipline that it used, or "" if the kernel has none.
+// slow delays the hosts' packets and drops some. It tries two tc queueing disciplines, and returns the first that the kernel accepts.
 func (n *network) slow() (string, error) {
 	var last error
 	for _, how := range []string{"netem delay 40ms 20ms loss 3%", "tbf rate 3mbit burst 8kb latency 150ms"} {

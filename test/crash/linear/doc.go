@@ -2,8 +2,8 @@
 // in which a single, sequential etcd would give the same answers. Each request must take effect between its call and return.
 //
 // The model is etcd's whole state: the revision, the keys with their metadata, the leases and the compact revision.
-// Each change gets the next revision, and each response header carries the current one. So the search has few choices,
-// and can check tens of thousands of requests without splitting the history by key.
+// Each change gets the next revision, and each response header carries the current one. So porcupine has few orders
+// to try, and can check tens of thousands of requests without splitting the history by key.
 //
 // An unanswered request may have taken effect at any time after its call, or never:
 //
@@ -13,8 +13,9 @@
 //     shows whether it took effect. The check loses no precision, because nothing else depends on these requests.
 //   - A read is ignored.
 //
-// Like etcd, a server fills in the header of a lease or compaction response after it has executed the request. So that
-// header counts as a separate read of the revision. Watches and serializable (possibly stale) reads are left to package history.
+// Like etcd, a server fills in the header of a lease or compaction response after it has executed the request.
+// The revision may have risen in between, so the model treats the header as a separate read of the revision.
+// Watches and serializable (possibly stale) reads are checked by history.Check instead.
 //
 // The check uses only the recorded data.
 package linear

@@ -181,8 +181,9 @@ func (f *fake) staleRead(request proto.Message) proto.Message {
 	return nil
 }
 
-// staleTxn evaluates the compares at an old revision. It returns nil if the fault does not occur now.
-// The fault staleCompare executes the wrongly chosen branch. The fault staleRefusal answers without changing anything.
+// staleTxn injects a fault that evaluates txn's compares at an old revision. It returns nil if no fault is injected this time.
+// With staleCompare, the wrongly chosen branch is executed on the current state.
+// With staleRefusal, the whole response comes from the old revision, and nothing changes.
 func (f *fake) staleTxn(txn *pb.TxnRequest) (proto.Message, error) {
 	_, is := f.states[f.rev].Branch(txn)
 	switch f.fault {

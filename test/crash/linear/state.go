@@ -102,7 +102,7 @@ func (s *state) perhapsCompacted(seed maphash.Seed, rev int64) *state {
 	return &next
 }
 
-// assumeLeases returns a state like s, in which all the given leases certainly exist. It returns nil if s rules that out.
+// assumeLeases returns s, updated with the fact that all the given leases exist. It returns nil if that is impossible in s.
 func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if id == 0 {
@@ -120,7 +120,7 @@ func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	return s
 }
 
-// assumeLeaseMissing returns a state like s that explains a "lease not found" error for one of the leases, or nil if none does.
+// assumeLeaseMissing returns s, updated to explain a "lease not found" error for one of the leases. It returns nil if they all exist.
 func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if l, ok := s.leases[id]; id != 0 && (!ok || l.unsure) {
@@ -136,8 +136,8 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	return nil
 }
 
-// assumeCompacted returns a state like s, in which the compact revision is above rev. It returns nil if s rules that out.
-// If the last argument is true, the compact revision may also equal rev.
+// assumeCompacted returns s, updated with the fact that the compact revision is above rev (or at least rev, if the last
+// argument is true). It returns nil if that is impossible in s.
 func (s *state) assumeCompacted(rev int64, including bool) *state {
 	gone := func(compacted int64) bool { return rev < compacted || including && rev == compacted }
 	if gone(s.compacted) {

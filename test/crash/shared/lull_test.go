@@ -11,9 +11,9 @@ import (
 // changesAlone is the number of consecutive writes after which a server might assume that it is the only writer.
 const changesAlone = 40
 
-// lull checks that a server does not answer from stale state. A single client sends many writes to server A, and one to server B.
-// Then the client sends a request to server A. The correct answer depends on the write to server B.
-// The other clients must be stopped, because their write conflicts would keep every server up to date.
+// lull checks that a server does not answer from stale state. A single client sends many writes to server A, so that A might assume
+// that it is the only writer. The client then writes once to server B, and sends A a request whose answer depends on that write.
+// The other clients must be stopped: their writes would cause conflicts, and a conflict brings a server up to date.
 func (d *drill) lull() {
 	if len(d.servers) < 2 {
 		return

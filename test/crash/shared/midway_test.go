@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestStoppedMidway pauses a server in the middle of sending a write to Postgres. The write is too large for the socket buffers.
-// The write's transaction holds a lock at that time, but the other server must still be able to write.
-// The paused server must report success only if its write was committed.
+// TestStoppedMidway checks that a paused server cannot block another server's writes for long by holding a lock in Postgres.
+// The server is paused in the middle of sending a write that is too large to fit in the socket buffers.
+// After it resumes, that server must report success only if its write was committed.
 func TestStoppedMidway(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	line := newValve(t, db.Address())
@@ -69,7 +69,8 @@ func TestStoppedMidway(t *testing.T) {
 		if rerr != nil {
 			t.Fatal(rerr)
 		}
-		// The large write can succeed only by a retry, after the other server's write. So it must be the last value if it succeeded.
+		// The large write can succeed only by a retry, which comes after the other server's write.
+		// So the key must have the large value if and only if that write succeeded.
 		if kv := resp.Kvs[0]; (len(kv.Value) == len(large)) != (err == nil) || kv.Version != int64(2+len(kv.Value)/len(large)) {
 			t.Errorf("server %d has a value of %d bytes, version %d", i, len(kv.Value), kv.Version)
 		}

@@ -31,8 +31,8 @@ const (
 	// nodeGrace is how long a node may be silent before it counts as lost. It is long because nodes are not under test.
 	// kwok sends a heartbeat only every 20 to 25 seconds, resets that timer when it restarts, and does not retry failures.
 	nodeGrace = 10 * time.Minute
-	// advertised is kube-apiserver's --advertise-address. Loopback is not allowed as the endpoint of the service "kubernetes".
-	// This address is reserved for documentation (RFC 5737), and nothing connects to it.
+	// advertised is kube-apiserver's --advertise-address. It becomes the endpoint of the service "kubernetes", so it must not be
+	// a loopback address. 192.0.2.1 is reserved for documentation (RFC 5737), and nothing connects to it.
 	advertised = "192.0.2.1"
 )
 

@@ -17,7 +17,8 @@ import (
 
 // TestMigrated migrates a control plane from kine's SQLite, as k3s uses it, to Keelson and back.
 // The objects must stay the same, and the controllers must keep working. Only the first migration keeps the revisions.
-// The migration back must renumber them: kine allows one change per revision, but several Kubernetes events expire in one.
+// The migration back must renumber them: kine allows one change per revision, but Keelson deletes
+// several expired Kubernetes events in one revision.
 func TestMigrated(t *testing.T) {
 	h := emptyHarness(t)
 	first := filepath.Join(h.dir, "state.db")

@@ -71,8 +71,9 @@ func (h *harness) restore(t *testing.T, file string) {
 	}
 }
 
-// testRestored restores a snapshot under a running control plane. Lists and watches must show exactly the snapshot's objects, at
-// revisions above all earlier ones. Controllers must act on the restored objects and on later changes.
+// testRestored checks that a running control plane recovers when its storage is restored from a snapshot.
+// Lists and watches must show exactly the snapshot's objects, at a revision higher than any before the restore.
+// Controllers must act on the restored objects and on later changes.
 func testRestored(t *testing.T, h *harness) {
 	const namespace = "restored"
 	h.createNamespace(t, namespace)

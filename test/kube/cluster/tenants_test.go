@@ -33,7 +33,7 @@ const (
 	tenantPause = 50 * time.Millisecond
 )
 
-// TestTenants runs two kube-apiservers, the tenants, on one storage server.
+// TestTenants checks that two kube-apiservers (the tenants) can share a storage server without access to each other's data.
 // Each tenant has its own key prefix, its own certificate, and a role that is limited to its prefix.
 func TestTenants(t *testing.T) {
 	red, blue, root := newTenants(t, "red", "blue")

@@ -164,7 +164,8 @@ func slowly(order func([]string)) func(from, to string) error {
 	}
 }
 
-// TestRollback backs up the data directory of a server under load. Like kubeadm, it restores the backup while the server still runs.
+// TestRollback checks that a copy of the data directory is a usable backup, even if it was taken under load.
+// Like kubeadm, the test restores the copy while the server still runs.
 func TestRollback(t *testing.T) {
 	for name, copyDir := range map[string]func(from, to string) error{
 		"kubeadm":        kubeadmfiles.CopyDir,

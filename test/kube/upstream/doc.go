@@ -1,6 +1,6 @@
 // Package upstream runs k8s.io/apiserver's own tests of the etcd3 store, the watch cache and the storage factory.
-// Package testserver replaces their embedded etcd.
+// These tests normally embed etcd. Here, test/kube/testserver starts the server under test instead.
 //
-// Package store calls only the exported test functions of k8s.io/apiserver. This package also runs the internal tests, which cover
+// Unlike test/kube/store, which calls only exported test functions, this package also runs the internal tests. They cover
 // the paged and streamed reads at the start of a watch, compaction by two servers, and metric keys.
 package upstream

@@ -1,4 +1,4 @@
-// Command clock writes a build overlay that lets tests shift a program's wall clock. The overlay patches package time.
+// Command clock writes a build overlay that lets tests shift a program's wall clock. The overlay patches the "time" package.
 // This is necessary because Go reads the time without the C library, so the call cannot be intercepted from outside.
 //
 //	go run ./cmd/clock DIR

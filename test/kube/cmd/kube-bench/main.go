@@ -1,7 +1,7 @@
 // Command kube-bench measures a storage server under a Kubernetes control plane, and prints the figures as JSON for test/bench.
 //
-// It creates the nodes and pods, if any, and waits until kwok runs all pods. With -idle it then measures the idle server.
-// Otherwise it reports the cost of creating the pods, and the time to restart after a kill.
+// It creates the nodes and pods that -nodes and -pods ask for, and waits until all pods run. With -idle it then measures
+// the idle server. Without -idle it reports the cost of creating the pods, and the time to restart after a kill.
 package main
 
 import (
