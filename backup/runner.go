@@ -96,8 +96,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// probe logs whether this server can use the target, so that a follower's problem shows before it becomes the leader.
-// It does nothing on the leader, because r.step lists the target anyway.
+// probe tries to list the target's backups, and logs whether that works. So the operator sees a problem before this server
+// becomes the leader. On the leader, probe does nothing, because r.step already lists the backups.
 func (r *Runner) probe(ctx context.Context) {
 	if r.o.Leads() {
 		return

@@ -165,8 +165,8 @@ func (l *Lessor) Counting() bool {
 	return l.countingLocked()
 }
 
-// countingLocked is Counting for a caller that holds mu. It asks Options.Lead, because l.idle may be out of date. Demote, which sets
-// that field, may be called late. It may even be skipped if this server loses the leadership and wins it again.
+// countingLocked is like Counting, but the caller must hold mu. It also checks Options.Lead, because l.idle may be out of date.
+// Demote sets l.idle, but may be called late. After a short loss of the leadership, Demote may not be called at all.
 func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Lead == nil {
 		return !l.idle

@@ -36,7 +36,7 @@ type Target struct {
 	Peer string
 	// Dir is an existing directory for the files that commands write.
 	Dir string
-	// Conn is a connection to the server. The session uses it to look up IDs.
+	// Conn is a connection to the server. The session uses it to look up IDs and to activate alarms.
 	Conn *grpc.ClientConn
 }
 

@@ -68,7 +68,7 @@ var ErrBroken = errors.New("the Raft log must be opened again before it can be w
 type WAL struct {
 	o Options
 
-	// writing serializes writers and guards the fields above w.mu. A goroutine that holds it may read w.state without w.mu.
+	// This mutex serializes writers. It guards the fields from w.current to w.metas. A writer may read w.state without locking w.mu.
 	writing sync.Mutex
 	current *segment // the segment being written
 	// seq and end are the sequence number and the offset of the next frame.
