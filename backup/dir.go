@@ -40,13 +40,13 @@ const (
 func NewWriteDir(path string) *Dir { return &Dir{path: path, puts: true} }
 
 // OpenDir creates the directory and checks that it is writable.
-// It does not create parent directories, because a missing parent may mean that a disk is not mounted.
+// OpenDir does not create parent directories, because a missing parent may mean that a disk is not mounted.
 func OpenDir(path string) (*Dir, error) {
 	d := NewWriteDir(path)
 	return d, d.ready()
 }
 
-// ready creates the directory and checks that it is writable. It does nothing if d was made by NewReadDir.
+// ready creates the directory and checks that it is writable. Both steps are skipped if d was made by NewReadDir.
 func (d *Dir) ready() error {
 	if !d.puts {
 		return nil
@@ -192,7 +192,7 @@ func removeProbe(path string) error {
 // tryLock locks a file. It fails with EWOULDBLOCK if another process holds the lock.
 func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
-// removeUnlocked removes a file unless it is locked. It opens the file for writing, because NFS requires that for an exclusive lock.
+// removeUnlocked removes a file unless it is locked. The file is opened for writing, as NFS requires for an exclusive lock.
 func removeUnlocked(path string, lock func(*os.File) error) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -304,8 +304,8 @@ func (r *Runner) callAsLeader(ctx context.Context, do func(context.Context) erro
 	return r.callWhile(ctx, r.o.Leads, do)
 }
 
-// callWhile runs do() in a goroutine and waits for it. It cancels do() if ctx ends, if holds() returns false, or if the target hangs.
-// After cancelling, it waits no longer than the grace period. Until the cancelled do() returns, new calls fail with errBusy.
+// callWhile runs do() in a goroutine and waits. The call of do() is cancelled if ctx ends, holds() returns false, or the target hangs.
+// After cancelling, callWhile waits no longer than the grace period. Until the cancelled do() returns, new calls fail with errBusy.
 func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(context.Context) error) error {
 	select {
 	case r.slot <- struct{}{}:

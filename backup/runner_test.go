@@ -222,7 +222,7 @@ func TestLeaderChange(t *testing.T) {
 	})
 }
 
-// TestLeaderChangeDuringVerify checks that the new leader verifies the stored backup, and that the old leader does not remove it.
+// TestLeaderChangeDuringVerify checks that the stored backup is verified by the new leader, and is not removed by the old leader.
 func TestLeaderChangeDuringVerify(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		target := (&fake{}).with(7, "1999-12-31T02:00:00Z")

@@ -36,7 +36,7 @@ type S3Options struct {
 	//  3. the role from AWS_WEB_IDENTITY_TOKEN_FILE or AWS_CONTAINER_CREDENTIALS_…
 	//  4. the EC2 instance's IAM role, for Amazon's endpoints only
 	CredentialsFile string
-	// CAFile holds CAs to trust in addition to the system's. It is reread for every request.
+	// CAFile holds CAs to trust in addition to the system's CAs. The file is reread for every request.
 	CAFile string
 	// Getenv looks up an environment variable. The default is os.Getenv.
 	Getenv func(name string) string
@@ -84,7 +84,7 @@ func OpenS3(o S3Options) (*S3, error) {
 // String implements Target.
 func (s *S3) String() string { return "s3://" + s.o.Bucket + "/" + s.o.Prefix }
 
-// with() runs the callback on a new client. It adds the target's name to errors.
+// with() runs the callback on a new client, and adds the target's name to errors.
 func (s *S3) with(do func(*minio.Client) error) error {
 	c, err := s.client()
 	if err == nil {
@@ -148,7 +148,7 @@ func (s *S3) List(ctx context.Context) (all []Backup, err error) {
 	return all, err
 }
 
-// Remove implements Target. In a versioned bucket it only adds a delete marker, and the data stay until a lifecycle rule removes
+// Remove implements Target. In a versioned bucket Remove only adds a delete marker, and the data stay until a lifecycle rule removes
 // them. Buckets with Object Lock are always versioned.
 func (s *S3) Remove(ctx context.Context, name string) error {
 	return s.with(func(c *minio.Client) error {
@@ -164,7 +164,7 @@ func (s *S3) Remove(ctx context.Context, name string) error {
 }
 
 // refusedByLock reports whether a lock or a retention period prevented a removal. S3 servers have no common error code for this,
-// so it matches their messages: "protected by object lock" (Amazon, versitygw, Ceph), "WORM protected" (MinIO),
+// so the function matches their messages: "protected by object lock" (Amazon, versitygw, Ceph), "WORM protected" (MinIO),
 // "subject to bucket's retention policy" and "under active … hold" (Google).
 func refusedByLock(err error) bool {
 	refusal := minio.ToErrorResponse(err)

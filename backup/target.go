@@ -19,7 +19,7 @@ type Target interface {
 	Remove(ctx context.Context, name string) error
 	// Sweep removes the partial data that interrupted Puts of this cluster left behind.
 	Sweep(ctx context.Context, cluster uint64) error
-	// String returns the target's path or URL, ending in a slash. Append a backup's name to get its full location.
+	// String returns the target's path or URL, ending in a slash. Append a backup's name to get the backup's full location.
 	String() string
 }
 
@@ -28,7 +28,7 @@ var (
 	ErrAltered = errors.New("backup: the stored backup differs from the snapshot that was sent")
 	// ErrShort means that a snapshot was shorter than its Size.
 	ErrShort = errors.New("backup: the snapshot ended early")
-	// ErrFutureBackups means that some backups have a higher revision than the new backup, or a future time. They are retained.
+	// ErrFutureBackups means that some backups have a higher revision than the new backup, or a future time. Such backups are retained.
 	// A higher revision occurs after a restore, or if two clusters with the same ID share a target.
 	ErrFutureBackups = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this place too, or the clock was wrong")
 	// ErrLocked means that a lock, a retention period or a legal hold prevents the removal of a backup.

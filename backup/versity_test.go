@@ -29,7 +29,7 @@ import (
 // versity starts a real S3 server with a bucket.
 func versity(t *testing.T) *s3.Server { return versityWith(t, s3.Options{}) }
 
-// versityWith starts an S3 server (versitygw) with a bucket. It overrides o.Binary and o.Dir.
+// versityWith starts an S3 server (versitygw) with a bucket. The function overrides o.Binary and o.Dir.
 func versityWith(t *testing.T, o s3.Options) *s3.Server {
 	t.Helper()
 	binary, err := filepath.Abs("../.build/bin/versitygw")
@@ -377,7 +377,7 @@ func TestS3Lock(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// With versioning, a delete marker hides an old backup. Without it, old backups stay and their removal is retried.
+			// With versioning, a delete marker hides an old backup. Otherwise old backups stay and their removal is retried.
 			removed, locked, there := min(1, max(0, i-1)), 0, min(2, i+1)
 			if !versions {
 				removed, locked, there = 0, max(0, i-1), i+1

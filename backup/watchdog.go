@@ -42,7 +42,7 @@ func (p *watchdog) start() {
 // beat records progress.
 func (p *watchdog) beat() { p.at.Store(int64(time.Since(p.began))) }
 
-// suspend turns off stall detection until p.beat is called. Use it before work that does not involve the target.
+// suspend turns off stall detection until p.beat is called. Call suspend before work that does not involve the target.
 func (p *watchdog) suspend() { p.at.Store(math.MaxInt64) }
 
 // expect sets the deadline for a transfer of size bytes.

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// TestHanging checks that a hanging Put is cancelled. If Put ignores the cancellation, no other operation may start until it returns.
+// TestHanging checks that a hanging Put is cancelled. If Put ignores the cancellation, no other operation may start until Put returns.
 func TestHanging(t *testing.T) {
 	for name, deaf := range map[string]bool{"hears": false, "deaf": true} {
 		t.Run(name, func(t *testing.T) {

@@ -55,7 +55,7 @@ const (
 	retryEvery    = 30 * time.Second
 )
 
-// Compactor runs automatic compactions. After every compaction, automatic or requested, it scrubs: it deletes the freed entries.
+// Compactor runs automatic compactions, and scrubs (deletes the freed entries) after every compaction, automatic or requested.
 type Compactor struct {
 	opts  Options
 	work  chan struct{}
@@ -65,7 +65,7 @@ type Compactor struct {
 // New returns a compactor.
 func New(opts Options) *Compactor {
 	c := &Compactor{opts: opts, work: make(chan struct{}, 1)}
-	c.Compacted() // schedule a scrub at startup, because a crash may have interrupted the last one
+	c.Compacted() // schedule a scrub at startup, because a crash may have interrupted the last scrub
 	return c
 }
 
@@ -212,7 +212,7 @@ func (h *history) add(now time.Time, rev int64) {
 	h.seen = append(h.seen, sample{now, rev})
 }
 
-// before returns the revision that was current one period ago, or 0 if that is not known yet. It drops the older samples.
+// before returns the revision that was current one period ago, or 0 if that is not known yet. Older samples are dropped.
 func (h *history) before(now time.Time) int64 {
 	i := 0
 	for i < len(h.seen) && !h.seen[i].at.After(now.Add(-h.period)) {

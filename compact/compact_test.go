@@ -139,8 +139,9 @@ func writeEvery(t *testing.T, s *fakeStore, d time.Duration, n int) {
 	synctest.Wait()
 }
 
-// TestPeriodic checks that periodic compactions follow etcd's schedule. The first one comes after one period, and compacts to the
-// revision that was current when Run started. Later ones come once per period, or once per hour if the period is longer than an hour.
+// TestPeriodic checks that periodic compactions follow etcd's schedule.
+// The first compaction comes after one period, and compacts to the revision that was current when Run started.
+// Later compactions come once per period, or once per hour if the period is longer than an hour.
 func TestPeriodic(t *testing.T) {
 	for _, period := range []time.Duration{5 * time.Second, 10 * time.Minute, time.Hour, 3 * time.Hour} {
 		t.Run(period.String(), func(t *testing.T) {

@@ -1,16 +1,16 @@
 // Package drivers is the contract between Keelson and the databases that store its log. A driver is a compare-and-append log.
 //
-// The log is a sequence of entries at positions 1, 2, 3, … The writer passes Append the log's end as it last saw it. The append
+// The log is a sequence of entries at positions 1, 2, 3, … The writer calls Append with the last known end of the log. The append
 // succeeds only if the log still ends there, so a successful writer has seen every earlier entry. This one check keeps revisions
 // free of gaps, lets several equal servers share one database, and rejects stale writers.
 //
-// Drivers know nothing of etcd: to them, Entry.Kind is only a number, and Entry.Meta and Entry.Value are only bytes. They must not
+// Drivers know nothing of etcd: to them, Entry.Kind is only a number, and Entry.Meta and Entry.Value are only bytes. Drivers must not
 // import the packages that interpret entries.
 //
 // # Rules for every driver
 //
 // D1. The end of a log is the pair (position, batch ID), never a position alone. A standby database may be promoted without its
-// primary's last commits. It then reuses positions, but never a batch ID.
+// primary's last commits. The standby then reuses positions, but never a batch ID.
 //
 // D2. A batch is in the log completely or not at all. Its positions are contiguous, and directly follow the previous end.
 //
@@ -27,7 +27,7 @@
 // # Concurrency
 //
 // All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. Only the commit loop calls
-// Append. Cancelling a context stops waits and reads. It does not cancel an Append that has begun to commit.
+// Append. Cancelling a context stops waits and reads, but does not cancel an Append that has begun to commit.
 //
 // # Ownership of bytes
 //

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// BatchID identifies a batch, even across servers and across logs that have diverged. It is random.
+// BatchID identifies a batch, even across servers and across logs that have diverged. The ID is random.
 type BatchID [16]byte
 
 // End is the position of a log's last entry, and the ID of that entry's batch. An empty log has the zero End.
@@ -22,13 +22,13 @@ type Entry struct {
 	Position int64
 	// Kind identifies the format of Meta. It is opaque to drivers.
 	Kind uint8
-	// Meta is the small part of an entry, which a server reads when it loads the log. It is never empty.
+	// Meta is the small part of an entry, which a server reads when it loads the log. Meta is never empty.
 	Meta []byte
 	// Value is fetched only on demand, and is nil in entries read without values. Drivers do not distinguish nil from empty,
 	// and may return either.
 	Value []byte
-	// Written is Batch.Time in Unix milliseconds. Only a scan with ScanOptions.Times sets it, and only on a batch's last entry.
-	// Append ignores it.
+	// Written is Batch.Time in Unix milliseconds. Only a scan with ScanOptions.Times sets this field, and only on a batch's last entry.
+	// Append ignores the field.
 	Written int64
 }
 
@@ -39,8 +39,8 @@ type Batch struct {
 	Time time.Time
 	// Server is the member id of the server that wrote the batch.
 	Server uint64
-	// Term is the leader's term when it evaluated the batch. In any other term, Append returns ErrNotLeader. 0 matches every
-	// term. Term is not stored, and only matters to drivers with a leader.
+	// Term is the term in which the leader evaluated the batch. In any other term, Append returns ErrNotLeader.
+	// 0 matches every term. Term is not stored, and only matters to drivers with a leader.
 	Term    uint64
 	Entries []Entry
 }
@@ -71,7 +71,7 @@ type ScanOptions struct {
 	After int64
 	// UpTo is the last position wanted. 0 means the end of the log when the scan starts.
 	UpTo int64
-	// Values makes the scan return the entries' values too. If it is false, the driver must avoid reading them from disk where possible.
+	// Values, if set, makes the scan return values too. Otherwise the driver must avoid reading values from disk where possible.
 	Values bool
 	// Times asks for Entry.Written.
 	Times bool
@@ -91,15 +91,15 @@ type Log interface {
 	// never will be.
 	ReadIndex(ctx context.Context) (Bounds, error)
 
-	// Scan passes every entry in (After, UpTo] to fn, in order, using bounded memory. It holds locks and snapshots only
+	// Scan passes every entry in (After, UpTo] to fn, in order, using bounded memory. Scan holds locks and snapshots only
 	// briefly, so a slow fn blocks neither writers nor the database's housekeeping. Entries that are scrubbed during the scan
 	// may be missing.
 	//
-	// The slice passed to fn is valid only until fn returns, but fn may keep Meta and Value. If fn fails, Scan returns its error.
+	// The slice passed to fn is valid only until fn returns, but fn may keep Meta and Value. If fn fails, Scan returns fn's error.
 	Scan(ctx context.Context, opts ScanOptions, fn func([]Entry) error) error
 
-	// Follow passes every batch after the given end to fn: whole, with values, in order and once. It then waits for more
-	// batches until ctx ends. It uses the database's notifications if there are any.
+	// Follow passes every batch after the given end to fn: whole, with values, in order and once. Follow then waits for more
+	// batches until ctx ends. Follow uses the database's notifications if there are any.
 	//
 	// Errors:
 	//   - ErrScrubbed: the scrub mark is above after.Position, or the entry at after.Position was scrubbed. This can also happen
@@ -124,7 +124,7 @@ type Log interface {
 
 // Sizer is a Log that knows its size on disk.
 type Sizer interface {
-	// Size returns the database's size on disk, and how much of that is in use. It is cheap: it does not scan.
+	// Size returns the database's size on disk, and how much of that is in use. The call is cheap: it does not scan.
 	Size(ctx context.Context) (total, inUse int64, err error)
 }
 
@@ -147,7 +147,7 @@ type Checker interface {
 	Check(ctx context.Context, report func(finding string)) error
 }
 
-// Drivers wrap these errors with the operation and, if possible, advice for the operator. Compare them with errors.Is.
+// Drivers wrap these errors with the operation and, if possible, advice for the operator. Compare errors with errors.Is.
 var (
 	// ErrConflict: the log does not end where the caller expected. Nothing was appended.
 	ErrConflict = errors.New("the end of the log has moved")

@@ -1,7 +1,8 @@
 // Keelson-kube decodes Kubernetes objects for `keelson history`. It is a separate program, so that the server does not link the
 // Kubernetes types and their dependencies.
 //
-// It reads stored values until its input ends, and answers each with YAML. A request is a 4-byte big-endian length and the value.
+// Keelson-kube reads stored values until its input ends, and answers each with YAML.
+// A request is a 4-byte big-endian length and the value.
 // A response is a status byte, a length and a text. The text is YAML if the status is 0, and an error message if it is 1.
 package main
 

@@ -48,7 +48,7 @@ func TestBackupList(t *testing.T) {
 	if o.code != 0 || len(lines) != 3 || !strings.HasPrefix(lines[0], filepath.Join(dir, names[0])+"   revision 98   7 bytes  of 2026-11-2") {
 		t.Errorf("unexpected result: %+v", o)
 	}
-	// Another program may have set ETCD_BACKUP_* variables. A flag or a KEELSON_* variable must override them.
+	// Another program may have set ETCD_BACKUP_* variables. A flag or a KEELSON_* variable must take precedence.
 	foreign := []string{"ETCD_BACKUP_KEEP=7d", "ETCD_BACKUP_S3_BUCKET=b"}
 	for _, other := range []output{
 		run(t, foreign, "backup", "list", "--backup-dir", dir),

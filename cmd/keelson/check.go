@@ -131,7 +131,7 @@ func (o *checkOutput) finding(f verify.Finding) {
 	}
 }
 
-// summary prints the last line. The number of findings replaces the verdict, if there are any.
+// summary prints the last line. If there are findings, their number replaces the verdict.
 func (o *checkOutput) summary(verdict string, s verify.Summary) {
 	if more := o.shown - maxShown; more > 0 && !o.json {
 		o.print(nil, fmt.Sprintf("... and %d more", more))

@@ -154,8 +154,8 @@ func (o *clientOptions) explain(ctx, dctx context.Context, err error) error {
 	return plainError(err)
 }
 
-// target returns the gRPC target of an endpoint, and whether to use TLS. That depends on the URL's scheme.
-// If the endpoint has no scheme, it depends on the TLS flags, as in etcdctl.
+// target returns the gRPC target of an endpoint, and whether to use TLS. The URL's scheme decides whether TLS is used.
+// If the endpoint has no scheme, the TLS flags decide, as in etcdctl.
 func (o *clientOptions) target(endpoint string) (target string, secure bool, err error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {

@@ -31,7 +31,7 @@ const (
 	// decodeTimeout limits the time for one value. The largest values take less than a second.
 	decodeTimeout = 30 * time.Second
 	exitTimeout   = 2 * time.Second
-	// After maxCrashes crashes in a row, the helper is disabled. One crash is not enough, because a single bad value may cause it.
+	// After maxCrashes crashes in a row, the helper is disabled. One crash is not enough, because the cause may be a single bad value.
 	maxCrashes = 3
 )
 
@@ -88,7 +88,7 @@ func (d *decoder) decode(ctx context.Context, value []byte) (string, error) {
 		d.crashes = 0
 		return text, err
 	}
-	// The helper has crashed or hangs, so stop it. The next call restarts it, unless it has failed maxCrashes times in a row.
+	// The helper has crashed or hangs, so stop it. The next call restarts the helper, except after maxCrashes failures in a row.
 	d.close()
 	if d.crashes++; d.crashes == maxCrashes {
 		d.path = ""
@@ -113,7 +113,7 @@ func (d *decoder) start(ctx context.Context) error {
 	return nil
 }
 
-// errNotDecoded means that keelson-kube answered with an error, for example because it does not know the value's type.
+// errNotDecoded means that keelson-kube answered with an error, for example because the value's type is unknown.
 var errNotDecoded = errors.New("not decoded")
 
 // maxAnswer limits the size of the helper's answer.

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/grpclog"
 )
 
-// logGRPC sends the messages of gRPC and its gateway to logger. By default they would appear on stderr as plain text, between the
-// JSON lines.
+// logGRPC sends the messages of gRPC and its gateway to logger. By default the messages would appear on stderr as plain text,
+// between the JSON lines.
 func logGRPC(logger *slog.Logger) { grpclog.SetLoggerV2(grpcLog{logger}) }
 
 // grpcLog lowers the level of gRPC's messages, because they report ordinary events. For example, gRPC logs a warning for each client

@@ -257,7 +257,7 @@ func (c *historyCommand) print(text string) error {
 	return err
 }
 
-// buffer implements --limit N for --diff. It keeps the last N texts, which c.flush prints. With no limit it prints each text at once.
+// buffer implements --limit N for --diff. It keeps the last N texts, which c.flush prints. With no limit, texts are printed at once.
 func (c *historyCommand) buffer(text string) error {
 	if c.limit == 0 {
 		return c.print(text)

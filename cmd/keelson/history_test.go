@@ -201,7 +201,7 @@ func TestDecoderFails(t *testing.T) {
 // TestDecoderDies checks that the helper is restarted after it crashes on one value.
 func TestDecoderDies(t *testing.T) {
 	path := filepath.Join(t.TempDir(), decoderName)
-	// The script answers "a" to each 5-byte value that ends in a dot. It exits on other values.
+	// The script answers "a" to each 5-byte value that ends in a dot, and exits on other values.
 	script := "#!/bin/sh\nwhile read=$(head -c 9 | tail -c 1) && [ \"$read\" = . ]; do printf '\\0\\0\\0\\0\\2a\\n'; done\nexit 3\n"
 	if err := os.WriteFile(path, []byte(script), 0o700); err != nil {
 		t.Fatal(err)

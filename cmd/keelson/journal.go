@@ -27,7 +27,7 @@ func openJournal(socket string, stderr io.Writer) (*journal, error) {
 	return &journal{conn: conn, stderr: stderr}, nil
 }
 
-// handler returns a handler that sends each line to the journal, with the priority of its level.
+// handler returns a handler that sends each line to the journal, with a priority that matches the line's level.
 func (j *journal) handler(format func(io.Writer) slog.Handler) slog.Handler {
 	const debug, info, warning, failure = 7, 6, 4, 3 // syslog priorities
 	h := make(byLevel, 0, 4)

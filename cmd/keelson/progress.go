@@ -29,7 +29,7 @@ func newProgressLine(w io.Writer) *progressLine {
 
 func (l *progressLine) terminal() bool { return l.w != nil }
 
-// due reports whether the line needs an update. If so, it starts the next interval.
+// due reports whether the line needs an update. If so, the call also starts the next interval.
 func (l *progressLine) due() bool {
 	if l.w == nil || time.Now().Before(l.next) {
 		return false

@@ -197,7 +197,7 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 	return err
 }
 
-// hint warns if a selected key was deleted exactly at the target revision. To restore it, the user must rewind one revision further.
+// hint warns if a selected key was deleted exactly at the target revision. To restore the key, rewind one revision further.
 func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.ClientConn, revision int64) {
 	if revision < 2 {
 		return
@@ -226,7 +226,7 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	}
 }
 
-// request builds the request for the keys' earlier state. With --namespace it asks the server to filter keys by substring, because
+// request builds the request for the keys' earlier state. With --namespace the server is asked to filter keys by substring, because
 // other namespaces may have very many keys. The filter is not exact, so c.run drops the matches that are outside the namespace.
 func (c *rewindCommand) request(keys *historypb.Range) *historypb.RewoundRequest {
 	r := &historypb.RewoundRequest{Keys: keys, Except: c.except.ranges(), To: c.to}
@@ -386,7 +386,7 @@ func explainTxn(err error) error {
 	return fmt.Errorf("%s (this transaction may or may not have been committed)", s.Message())
 }
 
-// txnBytes limits the size of a transaction. It is below the default of --max-request-bytes.
+// txnBytes limits the size of a transaction. The limit is below the default of --max-request-bytes.
 const txnBytes = 1 << 20
 
 // chunk returns how many steps of c.plan.steps[from:] fit into the next transaction.
@@ -403,7 +403,7 @@ func (c *rewindCommand) chunk(from int) (n int) {
 }
 
 // txn builds one transaction for the given steps. If a key has changed since the plan was made, the transaction writes nothing.
-// It reads the keys instead, so that the conflict can be reported. With --force it always writes.
+// It reads the keys instead, so that the conflict can be reported. With --force the transaction always writes.
 func (c *rewindCommand) txn(steps []*rewindStep) *pb.TxnRequest {
 	txn := new(pb.TxnRequest)
 	for _, s := range steps {

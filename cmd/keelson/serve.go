@@ -70,7 +70,7 @@ func (p *program) serve(ctx context.Context) int {
 	return 0
 }
 
-// open opens the server. It first converts the data directory if etcd wrote it.
+// open opens the server. If etcd wrote the data directory, that directory is converted first.
 func open(ctx context.Context, opts config.Options, logger *slog.Logger) (*server.Node, error) {
 	err := server.AwaitUnused(ctx, logger, "the data directory "+opts.DataDir, func() error {
 		err := restore.Adopt(ctx, &opts, logger)

@@ -173,7 +173,7 @@ func createPart(path string) (*os.File, error) {
 	}
 }
 
-// lockPart locks file and reports whether its path still refers to it. The previous lock holder may have renamed or removed the file.
+// lockPart locks the file and reports whether it is still at its path. The previous lock holder may have renamed or removed the file.
 func lockPart(file *os.File) (hasName bool, err error) {
 	switch err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
 	case errors.Is(err, syscall.EWOULDBLOCK):

@@ -3,12 +3,12 @@ package main
 // This file saves processor time on machines with one or two processors. It raises the timer slack: how late Linux may end a sleep.
 //
 // Go's scheduler polls with sleeps of a few microseconds while a request waits for the disk. These wake-ups take about a fifth of
-// the processor time of a single write. More slack makes them rare. It does not delay a wake-up by the network or the disk.
+// the processor time of a single write. More slack makes them rare, and does not delay a wake-up by the network or the disk.
 //
 // Larger machines keep the default. Longer sleeps could leave their processors idle, because the scheduler starts no other thread
 // during some of these sleeps.
 //
-// A thread inherits its slack from the thread that creates it. Go creates threads before main runs, so main would be too late.
+// A thread inherits its slack from the parent thread. Go creates threads before main runs, so main would be too late.
 // The code is therefore a C constructor, which runs before Go starts.
 
 /*

@@ -72,7 +72,7 @@ func envelope(value []byte) (string, bool) {
 	return fmt.Sprintf("%s# The rest is not shown: %d bytes of protobuf, which %s decodes if it is beside keelson or in PATH.\n", text, len(object), decoderName), err == nil
 }
 
-// field returns a protobuf message's field by its number. Its wire type must be "bytes". If it is repeated, the last value wins.
+// field finds a protobuf field by number. The wire type must be "bytes". If the field is repeated, the last value wins.
 func field(message []byte, number protowire.Number) (value []byte, ok bool) {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)

@@ -105,7 +105,7 @@ func (f *fixture) conflicts(ends ...drivers.End) {
 	}
 }
 
-// An append that names a stale end must conflict, even if a scrub has emptied the positions that it would fill.
+// An append that names a stale end must conflict, even if a scrub has emptied the positions that the append would fill.
 // A driver that relies only on a primary key would accept such an append.
 func testConflictOverHoles(f *fixture) {
 	f.grow(1, 4)
@@ -200,8 +200,8 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a cancelled context. It tests that ReadIndex reports the cancellation even if its result is ready too.
-// The Done method delays the ReadIndex under test until a second ReadIndex has returned. By then the first one's result is ready.
+// belated is a cancelled context. It tests that ReadIndex reports the cancellation even if the read's result is ready too.
+// The Done method delays the ReadIndex under test until a second ReadIndex has returned. By then the first call's result is ready.
 type belated struct {
 	context.Context
 	f *fixture

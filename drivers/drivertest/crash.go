@@ -48,7 +48,7 @@ func testCrash(t *testing.T, h Harness) {
 	f.finish()
 }
 
-// runAndKill starts a child process, kills it after it has printed the given number of reports, and returns all its reports.
+// runAndKill starts a child process, kills the child after the given number of reports, and returns all reports that were printed.
 func (f *fixture) runAndKill(after int) []string {
 	f.Helper()
 	// The child runs only the test function that called Run.
@@ -95,7 +95,7 @@ func (f *fixture) runAndKill(after int) []string {
 	return lines
 }
 
-// replay applies the child's reports to the model. Where several outcomes are valid, it picks the one that the log has.
+// replay applies the child's reports to the model. Where several outcomes are valid, the model takes the outcome that the log has.
 func (f *fixture) replay(lines []string) {
 	f.Helper()
 	switch {
@@ -122,7 +122,7 @@ func (f *fixture) replay(lines []string) {
 	f.apply(&f.want, doing)
 }
 
-// replayLazy applies the child's reports up to the last save. It then applies more of them until the model matches the log.
+// replayLazy applies the child's reports up to the last save, and then further reports until the model matches the log.
 func (f *fixture) replayLazy(lines []string) {
 	f.Helper()
 	saved := 0

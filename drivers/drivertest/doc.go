@@ -5,7 +5,7 @@
 //	}
 //
 // After each test, the log must hold exactly the acknowledged entries, before and after it is reopened. All read methods must
-// agree. If the driver has a Check method, it must report no problem.
+// agree. If the driver has a Check method, Check must report no problem.
 //
 // No test depends on timing. Kills and concurrent scrubs happen at random moments, and a correct driver always passes.
 package drivertest

@@ -60,7 +60,7 @@ func testFollowCallback(f *fixture) {
 	f.wantError("follow", err, context.Canceled)
 }
 
-// Concurrent Follow calls each get all batches, even while entries that they have already read are scrubbed.
+// Concurrent Follow calls each get all batches, even while entries that the calls have already read are scrubbed.
 func testFollowDuringAppends(f *fixture) {
 	const followers, batches = 4, 200
 	todo := make([]*drivers.Batch, batches)
@@ -148,8 +148,8 @@ func testFollowBelowTheMark(f *fixture) {
 	f.want.compareFollow(f, f.want.endOf(7))
 }
 
-// Follow must fail with ErrScrubbed if the scrub mark moves beyond its position.
-// Before it fails, it may still deliver the whole batches that it has already read.
+// Follow must fail with ErrScrubbed if the scrub mark moves beyond the position that Follow has reached.
+// Before failing, Follow may still deliver the whole batches that it has already read.
 func testFollowOvertaken(f *fixture) {
 	for range 300 {
 		f.append(f.batch(20, 3000))

@@ -22,8 +22,8 @@ type Harness struct {
 	// New creates a place for an empty log, such as a directory or a schema. The place is removed when the test ends.
 	New func(t *testing.T) (place string)
 
-	// Open opens the log at a place, and starts its background work. Close must stop that work. If Durable is set, the child processes
-	// of the crash test also call Open.
+	// Open opens the log at a place, and starts the log's background work. Close must stop that work.
+	// If Durable is set, the child processes of the crash test also call Open.
 	Open func(place string) (Log, error)
 
 	// Doubt makes the next Append or Scrub return ErrUncertain. The suite makes that call immediately afterwards.
@@ -58,7 +58,7 @@ type Doubt struct {
 	Done bool
 }
 
-// Run tests the contract. The test function must call Run before it does other work, because the crash test reruns that function in
+// Run tests the contract. The test function must call Run before doing other work, because the crash test reruns that function in
 // child processes.
 func Run(t *testing.T, h Harness) {
 	if place := os.Getenv(childEnv); place != "" {

@@ -13,8 +13,8 @@ import (
 // errRefused stands for any error without a special meaning in the contract.
 var errRefused = errors.New("refused")
 
-// asRefusal lets a test expect any ordinary error: it maps such errors to errRefused.
-// It returns the special errors listed below unchanged. For nil it returns an error with the text "accepted".
+// asRefusal maps every ordinary error to errRefused, so that a test can expect any such error.
+// The special errors listed below stay unchanged. Nil becomes an error with the text "accepted".
 func asRefusal(err error) error {
 	if err == nil {
 		return errors.New("accepted")
@@ -66,7 +66,7 @@ func (f *fixture) scrubSome(upTo int64, n int) {
 	}
 }
 
-// A scan's callback may be slow and may use the log. It blocks no other call.
+// A scan's callback may be slow and may use the log. A running callback blocks no other call.
 func testScanCallback(f *fixture) {
 	f.grow(20, 500)
 	want := f.want.entries(drivers.ScanOptions{})

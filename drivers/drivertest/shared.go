@@ -277,7 +277,7 @@ func testHoldInTurns(f *fixture) {
 	}
 }
 
-// Moved returns when another server appends. The caller's own appends do not wake it.
+// Moved returns when another server appends. The caller's own appends do not wake Moved.
 func testMoved(f *fixture) {
 	f.grow(1, 3)
 	l, other := f.shared(f.l), f.second()

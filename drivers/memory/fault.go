@@ -17,13 +17,13 @@ const (
 	OpAnnounce
 )
 
-// Fault changes the behaviour of one call. Its fields are optional, and take effect in order.
+// Fault changes the behaviour of one call. All fields are optional, and take effect in order.
 type Fault struct {
 	// Entered is closed when the call begins.
 	Entered chan<- struct{}
 	// Hold blocks the call until the channel is closed. If the context ends first, the call fails without effect.
 	Hold <-chan struct{}
-	// Before runs before the call does its work. For example, it can append another batch to cause a conflict.
+	// Before runs before the call does its work. For example, the function can append another batch to cause a conflict.
 	Before func()
 	// Apply makes the call do its work and still return Err. With ErrUncertain, this simulates a lost response.
 	// Apply is ignored if Err is nil.
@@ -31,7 +31,7 @@ type Fault struct {
 	// Late delays an append until the next ReadIndex, like a COMMIT that arrives after the connection broke. The delayed append may
 	// get a conflict. Set Err to ErrUncertain, and do not set Apply.
 	Late bool
-	// Err replaces the call's result. For Append it must be an error of package drivers.
+	// Err replaces the call's result. For Append, Err must be an error of package drivers.
 	Err error
 }
 

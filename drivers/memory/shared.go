@@ -56,7 +56,7 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	})
 }
 
-// turn is the sole right to append. Only one Log of a Store holds it at a time.
+// turn is the sole right to append. Only one Log of a Store holds this right at a time.
 type turn struct {
 	log    *Log
 	bounds drivers.Bounds

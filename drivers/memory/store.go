@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Store holds a log. Its methods may be called from any number of goroutines.
+// Store holds a log. A Store's methods may be called from any number of goroutines.
 type Store struct {
 	mu sync.Mutex
 	// records is sorted by position. The last record is never scrubbed (rule D5).
@@ -26,7 +26,7 @@ type Store struct {
 	epoch  uint64
 	// moved is closed and replaced whenever the log grows or is scrubbed.
 	moved chan struct{}
-	// turns is a semaphore, held during an append or a turn. Acquire it before mu.
+	// turns is a semaphore, held during an append or a turn. Acquire the semaphore before mu.
 	turns   chan struct{}
 	servers []present
 }
@@ -106,7 +106,7 @@ func (s *Store) Scrubs() (n int) {
 	return n
 }
 
-// Unscrub undoes up to n of the latest scrubs. It simulates a failover that loses them.
+// Unscrub undoes up to n of the latest scrubs, to simulate a failover that loses them.
 func (s *Store) Unscrub(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -16,7 +16,7 @@ const (
 	// beginSQL forces READ COMMITTED, even if the role has another default. Each statement must see all earlier commits (rule P1).
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
-	// insertSQL appends one part of a batch. Only large batches have several parts. It inserts nothing unless $1, $2 and $10 match.
+	// insertSQL appends one part of a batch. Only large batches have several parts. Nothing is inserted unless $1, $2 and $10 match.
 	// These checks run before the first row is inserted. They use primary keys, regardless of the planner's statistics.
 	//   - $1, $2: the expected position and batch ID of the log's last row. $2 is NULL for all parts but the first (rule P2).
 	//   - $3: the index (from 1) of the entry that ends the batch, or 0 if this is not the last part.
@@ -140,7 +140,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 	}
 }
 
-// withoutTurn appends without an earlier Hold, so it locks the head row itself. It returns that row's fence (rule P3).
+// withoutTurn appends without an earlier Hold, and so must lock the head row. The result is that row's fence (rule P3).
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)

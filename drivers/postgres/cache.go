@@ -20,7 +20,7 @@ type tailCache struct {
 	end, own drivers.End
 	scrubbed int64
 	// version detects stale query results. It increases with each append by this log and each notification from another server.
-	// A result is stale if the version changed during the query, and the query found no end beyond the cached one.
+	// A result is stale if the version changed during the query, and the query found no end beyond the cached end.
 	version uint64
 	// tail holds the consecutive whole batches from tailFrom to tailEnd.
 	tail              []*drivers.Batch
@@ -32,7 +32,7 @@ type tailCache struct {
 
 func (s *tailCache) init() { s.changed = make(chan struct{}) }
 
-// snapshot returns the end of the cached batches and the cache's version. A headQuery starts from them.
+// snapshot returns the end of the cached batches and the cache's version. A headQuery starts from these two values.
 func (s *tailCache) snapshot() (known drivers.End, version uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,7 +141,7 @@ func size(b *drivers.Batch) (n int) {
 	return n
 }
 
-// next returns the batch that follows the given end, if that batch is cached. Otherwise it returns a channel to wait on, and
+// next returns the batch that follows the given end, if that batch is cached. Otherwise the method returns a channel to wait on, and
 // reports whether the caller should query the database before waiting.
 func (s *tailCache) next(after drivers.End) (b *drivers.Batch, changed <-chan struct{}, news bool) {
 	s.mu.Lock()

@@ -20,7 +20,7 @@ const checkSQL = `SELECT count(*) FILTER (WHERE l.position > h.scrubbed), coales
 	(SELECT count(*) FROM {schema}.head)
 FROM {schema}.head h LEFT JOIN {schema}.log l ON true`
 
-// Check implements drivers.Checker. It checks the rules that SQL can verify. To check the database's files, use its own tools
+// Check implements drivers.Checker. It checks the rules that SQL can verify. To check the database's files, use Postgres's tools
 // (pg_amcheck, checksums).
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {

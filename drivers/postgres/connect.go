@@ -20,7 +20,7 @@ import (
 const tcpUserTimeout = 10 * time.Second
 
 // connecting is a context key that helps to block cancel requests. Such a request would end a commit's wait for a synchronous
-// standby, and so make an unconfirmed commit visible. When pgconn abandons a connection, it dials again to send a cancel request.
+// standby, and so make an unconfirmed commit visible. After abandoning a connection, pgconn dials again to send a cancel request.
 // The driver marks its own dials with this key, and noCancels refuses every unmarked dial.
 type connecting struct{}
 
@@ -125,7 +125,7 @@ func takeWarning(c *pgconn.PgConn) string {
 	return w
 }
 
-// acquire gets a connection from the pool, and retries for up to Options.Patience. If it fails, nothing was sent.
+// acquire gets a connection from the pool, and retries for up to Options.Patience. An error means that nothing was sent.
 func (l *Log) acquire(ctx context.Context) (*pooled, error) {
 	for t := l.newRetrier(); ; {
 		if err := l.usable(ctx); err != nil {
@@ -158,7 +158,7 @@ type retrier struct {
 
 func (l *Log) newRetrier() *retrier { return &retrier{log: l, begun: time.Now(), wait: firstWait} }
 
-// again reports whether the call should be retried after err. If so, it waits first.
+// again reports whether the call should be retried after err. If so, the method waits before returning.
 func (t *retrier) again(ctx context.Context, err error) bool {
 	l := t.log
 	if ctx.Err() != nil || !isTransient(err) {
@@ -216,7 +216,7 @@ func (l *Log) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgC
 func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, *pgconn.PgConn) error) error {
 	defer c.Release()
 	pc := c.pg
-	// Ignore the caller's cancellation, because it would close the connection. fn is short, so the caller does not wait long.
+	// Ignore the caller's cancellation, which would close the connection. fn is short, so the caller does not wait long.
 	fctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
 	l.setUpSession(fctx, pc)
@@ -244,7 +244,7 @@ func (l *Log) setUpSession(ctx context.Context, c *pgconn.PgConn) {
 	own := l.privateSessions.Load()
 	p.used = own && l.cache.position() >= prepareThreshold
 	if own && !p.tuned {
-		// Apply the settings only outside a transaction. If the connection is broken, the next statement reports it.
+		// Apply the settings only outside a transaction. If the connection is broken, the next statement reports the error.
 		own = c.TxStatus() == 'I' && run(ctx, c, tuneSessionSQL) == nil
 	}
 	p.tuned = own
@@ -261,7 +261,7 @@ func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 		// Stop using prepared statements. These errors mean that a pooler now shares the sessions.
 		l.privateSessions.Store(false)
 	case code(err) == codeReadOnlyTransaction:
-		// The database server is no longer the primary, so drop all connections to it.
+		// The database server is no longer the primary, so drop all connections to that server.
 		_ = c.Close(context.Background())
 		l.pool.Reset()
 	}

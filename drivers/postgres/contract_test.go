@@ -159,7 +159,7 @@ type fault struct {
 	forward bool // deliver that write, but drop the response
 }
 
-// faults is a dialer. After a call of arm, one of its connections fails.
+// faults is a dialer. After a call of arm(), one of the dialed connections fails.
 type faults struct{ next atomic.Pointer[fault] }
 
 func (f *faults) arm(next fault) { f.next.Store(&next) }
@@ -178,7 +178,7 @@ type faultyConn struct {
 	cut    atomic.Bool
 }
 
-// Read fails after the fault. Otherwise pgconn could get the response, because it starts to read while a slow Write still runs.
+// Read fails after the fault. Otherwise pgconn could get the response, because pgconn starts to read during a slow Write.
 func (c *faultyConn) Read(b []byte) (int, error) {
 	if c.cut.Load() {
 		return 0, net.ErrClosed

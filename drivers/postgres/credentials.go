@@ -47,7 +47,7 @@ func (l *Log) connConfig() *pgconn.Config {
 // errNoPassword means that the password has disappeared from its file.
 var errNoPassword = errors.New("the password is gone")
 
-// keepPassword reads Options.PasswordFile, if set. If the password is now missing, it keeps the previous one.
+// keepPassword reads Options.PasswordFile, if set. If the password is now missing, the previous password stays in use.
 func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 	if l.opts.PasswordFile != "" {
 		fresh.Password, err = l.opts.password()

@@ -18,7 +18,7 @@ const (
 )
 
 // Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without blocking.
-// It then runs VACUUM FULL if enough space is still free (minFreePercent and minFreeBytes), unless a pooler may share the sessions.
+// VACUUM FULL follows if enough space is still free (minFreePercent and minFreeBytes), unless a pooler may share the sessions.
 // VACUUM FULL blocks reads and appends for about one second per 100 MB of live data.
 func (l *Log) Defragment(ctx context.Context) error {
 	// Use the caller's ctx: vacuuming takes longer than Options.Answer.

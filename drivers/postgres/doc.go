@@ -1,17 +1,17 @@
-// Package postgres stores a log in a PostgreSQL database. Several servers may have it open at once.
+// Package postgres stores a log in a PostgreSQL database. Several servers may have the log open at once.
 //
 // The package knows nothing of etcd. Package drivers has the contract, and DESIGN.md explains the design.
 //
 // # Rules
 //
-// P1. A transaction appends only while it holds the lock on the head row, the only row of the table "head". After it has the lock,
+// P1. A transaction appends only while it holds the lock on the head row, the only row of the table "head". Once the lock is held,
 // a separate statement must verify that the log ends where the append expects.
 //
 // P2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Rows of an incomplete batch are
 // uncommitted, so other transactions cannot see them.
 //
 // P3. Every write checks the fence, a counter in the head row. After an unknown outcome, the server durably increments the
-// fence. If the uncertain write arrives later, it fails this check. So it is either in the log already or never will be.
+// fence. If the uncertain write arrives later, it fails this check. So the write is either in the log already or never will be.
 //
 // P4. Every write sets synchronous_commit, and sets client_min_messages so that warnings arrive. A warning that a standby did
 // not confirm the commit makes the outcome unknown. The driver never cancels a write.
@@ -20,13 +20,13 @@
 // among these rows are at or below the mark.
 //
 // P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
-// applies its own settings. To detect a pooler, the driver sends a notification to itself. If it arrives, the sessions are private: no
-// pooler shares them. Only then does the driver use LISTEN and prepared statements.
+// applies its own settings. To detect a pooler, the driver sends a notification to itself. If the notification arrives, the sessions
+// are private: no pooler shares them. Only then does the driver use LISTEN and prepared statements.
 // A statement's name is derived from its SQL text, so one name always means the same statement.
 //
 // # Concurrency
 //
 // The rules of package drivers apply. At most [Options.Connections] connections are open. Append or Hold uses one, and all
 // callers of ReadIndex share another. Values, Scan and Follow share the rest. Log.Run listens, polls and notifies. Without
-// Run, the log notices other servers' appends only when it is read.
+// Run, the log notices other servers' appends only during a read.
 package postgres

@@ -34,9 +34,9 @@ type Draft struct {
 // draftSuffix ends the name of a draft's schema. No log can have such a name, because a log's name cannot contain a dot.
 const draftSuffix = ".restoring"
 
-// claimSQL begins the transaction that reserves a draft's name. The transaction stays open, but never delays vacuum, because it has
-// no snapshot and no transaction ID. A session lock could not reserve the name: between transactions, a pooler in transaction mode
-// may move a client to another session.
+// claimSQL begins the transaction that reserves a draft's name. The transaction stays open, but has no snapshot and no
+// transaction ID, and so never delays vacuum. A session lock could not reserve the name: between transactions, a pooler in
+// transaction mode may move a client to another session.
 var claimSQL = beginSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL + "; SELECT set_config('lock_timeout', '10s', true)"
 
 // NewDraft starts a log for Options.Name. No log with that name may exist yet. The caller must call Discard, even after Publish.
@@ -64,7 +64,7 @@ func NewDraft(ctx context.Context, opts Options) (*Draft, error) {
 	return d, nil
 }
 
-// begin reserves the name, checks that no log has it, and removes any old draft.
+// begin reserves the name, checks that no log has that name, and removes any old draft.
 func (d *Draft) begin(ctx context.Context) (err error) {
 	if d.claim, err = d.target.acquire(ctx); err != nil {
 		return err
@@ -96,7 +96,7 @@ func (d *Draft) lock() string {
 	return fmt.Sprintf("%d, hashtext(%s)", migrationLock, quoteLiteral(d.target.opts.Name))
 }
 
-// countTablesSQL counts the tables of a log in a schema. It uses the catalogue's name indexes.
+// countTablesSQL counts the tables of a log in a schema. The query uses the catalogue's name indexes.
 const countTablesSQL = "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relname IN ('log', 'head', 'servers') AND n.nspname = "
 
 // checkVacant returns ErrExists if the target schema has any table of a log.
@@ -157,8 +157,8 @@ DROP SCHEMA {draft};
 COMMIT`
 
 // Publish moves the draft to its final name, in one transaction. If a server has created a log there meanwhile, Publish
-// leaves that log alone and returns ErrExists. Publish cannot race with Log.migrate, because each takes migrationLock before it looks
-// for a log.
+// leaves that log alone and returns ErrExists. Publish cannot race with Log.migrate, because both functions take migrationLock before
+// looking for a log.
 func (d *Draft) Publish(ctx context.Context) error {
 	err := d.publish(ctx)
 	if err != nil && !errors.Is(err, ErrExists) && !aborted(err) {
@@ -192,7 +192,7 @@ func (d *Draft) publish(ctx context.Context) error {
 		return err
 	}
 	return d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Create the schema only if it is missing, because that needs an extra privilege.
+		// Create the schema only if it is missing, because CREATE SCHEMA needs an extra privilege.
 		row, err := queryRow(ctx, c, "SELECT count(*)::text FROM pg_namespace WHERE nspname = "+quoteLiteral(d.target.opts.Name))
 		if err == nil && row[0] == "0" {
 			err = run(ctx, c, d.target.q("CREATE SCHEMA {schema}"))
@@ -223,10 +223,10 @@ func (d *Draft) readLastRow(ctx context.Context) error {
 }
 
 // published reports whether a Publish with an unknown outcome has committed. Finding a log with the final name is no proof, because
-// another process may have created it. The log's end may also differ from the draft's, because a server may have appended since.
+// another process may have created that log. The log's end may also differ from the draft's: a server may have appended since.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Wait until the transaction on d.claim has ended. To do so, take the advisory lock with which it reserves the name.
+		// Wait until the transaction on d.claim has ended. To do so, take the advisory lock that this transaction holds on the name.
 		if err := run(ctx, c, claimSQL+"; SELECT pg_advisory_xact_lock("+d.lock()+")"); err != nil {
 			return err
 		}

@@ -54,7 +54,7 @@ func schemas(t *testing.T, o Options) string {
 	return strings.ReplaceAll(strings.ReplaceAll(got, o.Name, "X"), "\n", " ")
 }
 
-// A draft stays in its own schema until Publish. Afterwards it is an ordinary log.
+// A draft stays in its own schema until Publish. Afterwards the draft is an ordinary log.
 func TestDraft(t *testing.T) { testDraft(t, place(t)) }
 
 func TestDraftBouncer(t *testing.T) {
@@ -194,7 +194,7 @@ func TestPublishRacesWithOpen(t *testing.T) {
 	}
 }
 
-// A draft can use a schema that the operator has created. It leaves a schema with another program's tables alone.
+// A draft can use a schema that the operator has created. A schema with another program's tables is left alone.
 func TestDraftWithExistingSchemas(t *testing.T) {
 	query := func(sql string) {
 		t.Helper()
@@ -231,7 +231,7 @@ func TestDraftWithExistingSchemas(t *testing.T) {
 	}
 }
 
-// Draft.published recognizes its draft even after a server has appended to it. It does not mistake another log for the draft.
+// Draft.published recognizes its draft even after a server has appended to it, and does not mistake another log for the draft.
 func TestDraftIsRecognized(t *testing.T) {
 	for _, own := range []bool{false, true} {
 		o := place(t)

@@ -58,8 +58,8 @@ func (l *Log) Epoch() uint64 {
 	return n
 }
 
-// validate refuses a read-only database server, and records the timeline of a writable one. It is called for each new connection,
-// because a host name may point to another server after a failover.
+// validate refuses a read-only database server, and records the timeline of a writable server. Each new connection is
+// validated, because a host name may point to another server after a failover.
 func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	row, err := queryRow(ctx, c, stateSQL)
 	switch {

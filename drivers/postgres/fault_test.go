@@ -313,7 +313,7 @@ func TestUnconfirmed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer standby.Close()
-	// Only a warning reveals an unconfirmed commit. The driver must get it even if the role hides warnings.
+	// Only a warning reveals an unconfirmed commit. The driver must get the warning even if the role hides warnings.
 	if _, err := s.Query(t.Context(), "ALTER ROLE postgres SET client_min_messages = error"); err != nil {
 		t.Fatal(err)
 	}

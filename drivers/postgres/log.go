@@ -46,7 +46,7 @@ type Log struct {
 	appending chan struct{}
 	turn      atomic.Pointer[turn]
 	// uncertainCount numbers the writes with an unknown outcome: 1, 2, 3, …
-	// The field "unresolved" holds the number given to the latest such write, or 0 once its outcome is known.
+	// The field "unresolved" holds the number given to the latest such write, or 0 once that write's outcome is known.
 	unresolved, uncertainCount atomic.Int64
 	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
 	// fence is the last known value of the head row's fence (rule P3).
@@ -72,7 +72,7 @@ type Log struct {
 	closing   sync.RWMutex   // keeps new calls from racing with Close
 }
 
-// Open opens the log in Options.Name, and creates it if needed. It starts only the pool's goroutines: call Run for the
+// Open opens the log in Options.Name, and creates it if needed. Open starts only the pool's goroutines: call Run for the
 // background work.
 //
 // Errors: drivers.ErrReadOnly (a standby, missing privileges), ErrForeign, ErrNewer, ErrCorrupt, or a connection error. No
@@ -132,7 +132,7 @@ func (l *Log) markUncertain(why error) error {
 	return fmt.Errorf("%w: %w", drivers.ErrUncertain, why)
 }
 
-// begin registers a call that Close must wait for. On success the caller must call end.
+// begin registers a call that Close must wait for. On success the caller must call l.end.
 func (l *Log) begin(ctx context.Context) error {
 	l.closing.RLock()
 	defer l.closing.RUnlock()

@@ -34,7 +34,7 @@ func TestFailuresAreLoggedAgain(t *testing.T) {
 	})
 }
 
-// A malformed notification is ignored. Payloads cannot be trusted, because every role of the database may send one.
+// A malformed notification is ignored. Payloads cannot be trusted, because every role of the database may run NOTIFY.
 func TestMalformedNotificationIsIgnored(t *testing.T) {
 	for _, digits := range []int{0, 30, 33, 34} {
 		var l Log

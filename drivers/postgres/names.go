@@ -11,7 +11,7 @@ import (
 )
 
 // Rename renames a log. It returns drivers.ErrLocked while a live server has the log open. Rename may not notice a server that is
-// disconnected. That is safe: when the server reconnects, its tables are gone, so it cannot write.
+// disconnected. That is safe: after reconnecting, that server finds its tables gone and cannot write.
 func Rename(ctx context.Context, opts Options, to string) error {
 	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
 		row, err := queryRow(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))

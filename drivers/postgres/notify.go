@@ -28,8 +28,8 @@ const (
 	reconnect = 250 * time.Millisecond
 )
 
-// Run listens for other servers' appends, and notifies them of this log's appends. It also polls, in case notifications are
-// lost or unavailable. It returns when ctx ends or the log is closed.
+// Run listens for other servers' appends, and notifies those servers of this log's appends. Run also polls, in case notifications are
+// lost or unavailable. Run returns when ctx ends or the log is closed.
 func (l *Log) Run(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		<-ctx.Done()
@@ -184,7 +184,7 @@ func (l *Log) notified(payload string, echo chan<- struct{}) {
 }
 
 // notifySQL sends a notification, and commits without waiting for the disk. Committing a NOTIFY takes a lock that is global to the
-// Postgres instance. The append must not hold that lock, so notifySQL runs after it, in a separate transaction.
+// Postgres instance. The append must not hold that lock, so notifySQL runs after the append, in a separate transaction.
 const notifySQL = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)"
 
 // sendNotification announces this log's latest append.

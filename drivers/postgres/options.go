@@ -23,7 +23,7 @@ type Options struct {
 	// rereads the named files and PasswordFile, so they can be rotated without a restart.
 	URL string
 
-	// PasswordFile contains only the password and an optional final newline. It overrides a password in URL.
+	// PasswordFile contains only the password and an optional final newline. The file overrides a password in URL.
 	PasswordFile string
 
 	// Name is the log's schema, which is created if needed. Each log has its own schema. Default: keelson.

@@ -80,8 +80,8 @@ func (p *pool) get(ctx context.Context) (*pooled, error) {
 	}
 }
 
-// ping reports whether a connection works. If it reports false, the caller no longer owns the connection. The ping continues
-// after ctx ends, because cancelling it would close the connection.
+// ping reports whether a connection works. After a false result, the caller no longer owns the connection. The ping continues
+// after ctx ends, because cancelling the ping would close the connection.
 func (p *pool) ping(ctx context.Context, r *puddle.Resource[session]) bool {
 	works := make(chan bool)
 	go func() {
@@ -135,7 +135,8 @@ type pooled struct {
 	resource *puddle.Resource[session] // nil after Release
 }
 
-// Release returns the connection to the pool, or closes it if it is busy, in a transaction or expired. Further calls do nothing.
+// Release returns the connection to the pool, or closes a connection that is busy, in a transaction or expired.
+// Further calls do nothing.
 func (c *pooled) Release() {
 	r := c.resource
 	c.resource = nil

@@ -66,7 +66,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// after() queries the database for the batches that follow the given end. If there are any, it returns at least one whole batch.
+// after() queries the database for the batches that follow the given end. If there are any, the result has at least one whole batch.
 func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, error) {
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
@@ -100,7 +100,7 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	}
 }
 
-// more() reads the rows after the given position. Start at q.known.Position, and call it again while a batch is incomplete.
+// more() reads the rows after the given position. Start at q.known.Position, and call more() again while a batch is incomplete.
 func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
 	l := q.log
 	q.follows = q.known.Position == 0
@@ -221,7 +221,8 @@ func (s *slice) wanted() (upTo, most int64) {
 }
 
 // advance sets the start (s.next) and the width (s.span) of the next read's range. If the last read reached its row limit, the width
-// becomes the distance that its rows covered. If it returned under half the limit, the width doubles, to cross large holes faster.
+// becomes the distance that its rows covered. If that read returned under half the limit, the width doubles,
+// to cross large holes faster.
 func (s *slice) advance(upTo, most int64) {
 	n := int64(len(s.entries))
 	s.next = upTo

@@ -16,7 +16,7 @@ const (
 	headSQL = `SELECT h.scrubbed, h.fence, l.position, l.batch FROM {schema}.head h
 LEFT JOIN LATERAL (SELECT position, batch FROM {schema}.log ORDER BY position DESC LIMIT 1) l ON true WHERE h.id = 1`
 
-	// sliceSQL reads up to $2 rows after position $1. It stops after the row that brings the total to $3 bytes. It sets no upper
+	// sliceSQL reads up to $2 rows after position $1, and stops after the row that brings the total to $3 bytes. There is no upper
 	// bound on the position, so that the planner uses the primary key. octet_length is cheap, because it does not read the value.
 	sliceSQL = `SELECT position, kind, batch, written, server, meta, value FROM (
 	SELECT *, sum(octet_length(meta) + octet_length(value)) OVER (ORDER BY position) - octet_length(meta) - octet_length(value) AS before
@@ -30,7 +30,7 @@ const (
 	sliceBytes = 2 << 20
 )
 
-// headQuery reads the log's bounds. If the field "entries" is set, it also reads the entries after known.Position.
+// headQuery reads the log's bounds. If the field "entries" is set, the query also reads the entries after known.Position.
 type headQuery struct {
 	log     *Log
 	entries bool
@@ -129,7 +129,7 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	return f.bounds, nil
 }
 
-// flights groups the calls of ReadIndex. While one query runs, new callers join the next one.
+// flights groups the calls of ReadIndex. While one query runs, new callers join the next query.
 type flights struct {
 	mu      sync.Mutex
 	next    *flight
@@ -205,7 +205,7 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 }
 
 // resolve increments the fence in the head row, so that no uncertain write can take effect later (rule P3). The update is durable.
-// A synchronous standby that confirms it also confirms all earlier commits, including an uncertain write that did commit.
+// A synchronous standby that confirms the update also confirms all earlier commits, including an uncertain write that did commit.
 func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx)()
 	doubt := l.unresolved.Load()

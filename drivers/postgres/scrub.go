@@ -16,7 +16,7 @@ import (
 //   - The fence is $3 (rule P3), and the timeline is $6.
 //   - The log ends after $2.
 //
-// It returns whether it scrubbed, the number of deleted rows, the fence, the last position and the timeline.
+// scrubSQL returns whether it scrubbed, the number of deleted rows, the fence, the last position and the timeline.
 const scrubSQL = `WITH mark AS (
 	UPDATE {schema}.head SET scrubbed = greatest(scrubbed, $2) WHERE id = 1 AND fence = $3
 	AND $2 < (SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1)
@@ -28,7 +28,7 @@ const scrubSQL = `WITH mark AS (
 SELECT (SELECT count(*) FROM mark), (SELECT count(*) FROM gone), (SELECT fence FROM {schema}.head WHERE id = 1),
 	(SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1), {timeline}`
 
-// Scrub implements drivers.Log. It locks the head row, so appends wait until it ends.
+// Scrub implements drivers.Log. It locks the head row, so appends wait until the scrub ends.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	return l.scrubWhere(ctx, positions, func() (string, error) { return "", nil })
 }

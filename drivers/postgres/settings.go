@@ -18,13 +18,13 @@ var settings = [...]struct{ name, value string }{
 	// Acknowledged commits must be durable, and the warning about an unconfirmed commit must arrive (rule P4).
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},
 	{"client_min_messages", "'warning'"},
-	// A timeout would interrupt a commit that waits for a standby, and leave it unconfirmed. So these timeouts are off.
+	// A timeout would interrupt a commit that waits for a standby, and leave the commit unconfirmed. So these timeouts are off.
 	// The driver uses its own timeout, Options.Answer.
 	{"statement_timeout", "'0'"},
 	{"transaction_timeout", "'0'"},
 	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
 	// Disconnect an idle or vanished client, so that it cannot keep a lock; see also Log.unblock. lock_timeout is off, because reads
-	// must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns it on for writes.
+	// must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns lock_timeout on for writes.
 	{"lock_timeout", "'0'"},
 	{"idle_in_transaction_session_timeout", "'2s'"},
 	{"tcp_keepalives_idle", "'5'"},
@@ -41,9 +41,9 @@ var settings = [...]struct{ name, value string }{
 	{"jit", "'off'"},
 }
 
-// conditions maps a setting to an SQL test of whether the server supports it. idle_session_timeout needs Postgres 14, and
-// transaction_timeout needs Postgres 17. tcp_user_timeout needs Linux; elsewhere the server would log a complaint in every
-// transaction.
+// conditions maps a setting to an SQL test of whether the server supports that setting.
+// idle_session_timeout needs Postgres 14, and transaction_timeout needs Postgres 17.
+// tcp_user_timeout needs Linux; elsewhere the server would log a complaint in every transaction.
 var conditions = map[string]string{
 	"idle_session_timeout": "pg_catalog.current_setting('idle_session_timeout', true) IS NOT NULL",
 	"transaction_timeout":  "pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL",
@@ -58,7 +58,7 @@ var (
 	tuneSessionSQL = setSQL("false")
 )
 
-// noIdleTimeoutSQL turns off the idle timeout, for a transaction that may pause between statements. Run it after tuneSQL.
+// noIdleTimeoutSQL turns off the idle timeout, for a transaction that may pause between statements. Run tuneSQL first.
 const noIdleTimeoutSQL = "SELECT set_config('idle_in_transaction_session_timeout', '0', true)"
 
 // setSQL returns the statement that applies the settings. The parameter is passed to set_config as is_local. Function names are

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// stoppedAfter is how long the holder of the head row's lock may take for one message or response. After that it counts as frozen.
-	// The time must be enough to send insertBytes on a slow network. It must be below the writers' lock_timeout.
+	// stoppedAfter is how long the holder of the head row's lock may take for one message or response. A slower holder counts as
+	// frozen. The time must be enough to send insertBytes on a slow network, and must be below the writers' lock_timeout.
 	stoppedAfter = 3 * time.Second
 	// probeInterval is the time between probes (runs of unblockSQL). A connection is terminated only if two probes see no progress.
 	probeInterval = 300 * time.Millisecond
@@ -18,11 +18,12 @@ const (
 	// role (ALTER ROLE … SET role), which lacks that right.
 	ownRoleSQL = "SELECT set_config('role', 'none', true)"
 
-	// unblockSQL finds a connection that holds the head row's lock, blocks another transaction, and waits for its client. Its state
-	// must be over $1 ms old. It is terminated if the previous probe found the same process ($2) at the same message ($3).
+	// unblockSQL finds a connection that holds the head row's lock, blocks another transaction, and waits for its client.
+	// The connection's state must be over $1 ms old. The query terminates the connection if the previous probe found the same
+	// process ($2) at the same message ($3).
 	//
-	// The row's xmax is the transaction that locked or updated it last. A commit that waits for a synchronous standby never
-	// matches, because it does not wait for its client.
+	// The row's xmax is the transaction that last locked or updated the row. A commit that waits for a synchronous standby never
+	// matches, because such a commit does not wait for its client.
 	unblockSQL = `SELECT a.pid::bigint, a.state_change, CASE WHEN a.pid = $2 AND a.state_change = $3 THEN pg_terminate_backend(a.pid) ELSE false END
 FROM {schema}.head h
 JOIN pg_locks l ON l.locktype = 'transactionid' AND l.transactionid = h.xmax AND l.mode = 'ExclusiveLock' AND l.granted
@@ -36,7 +37,7 @@ AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.tran
 // timeouts applies in the middle of a pipeline. So after a long wait, watchLockHolder terminates the frozen server's connection.
 // That server's append is rolled back, and the server learns this when it resumes (rule P3).
 //
-// Call watchLockHolder before any database call that waits for the lock. When that call returns, call stop and then cancel ctx soon:
+// Call watchLockHolder before any database call that waits for the lock. When that call returns, call stop() and then cancel ctx soon:
 // once probing has started, it continues until ctx ends.
 func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {
 	return time.AfterFunc(stoppedAfter-probeInterval, func() {
