@@ -13,17 +13,16 @@ const PresenceTTL = 15 * time.Second
 type Followed interface {
 	Log
 
-	// Load passes every entry of one snapshot of the log to fn, as Scan does, and returns the snapshot's bounds. Unlike Scan,
-	// it sees a concurrent scrub completely or not at all. If Epoch is the same before and after Load, the snapshot belongs
-	// to that epoch.
+	// Load passes every entry of one snapshot of the log to fn, as Scan does, and returns the snapshot's bounds. Unlike Scan, Load sees
+	// a concurrent scrub completely or not at all. If Epoch is the same before and after Load, the snapshot belongs to that epoch.
 	Load(ctx context.Context, values bool, fn func([]Entry) error) (Bounds, error)
 
-	// Epoch returns a counter. It increases when the Log learns that a failover or a similar event may have lost appends or scrubs.
-	// Epoch does not query the database, so it may be stale. Rely on ScrubIn for safety.
+	// Epoch returns a counter that increases when the Log learns that a failover or a similar event may have lost appends or scrubs.
+	// Epoch does not query the database, so the result may be stale. Rely on ScrubIn for safety.
 	Epoch() uint64
 
-	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, it removes
-	// nothing and returns ErrEpoch. Success proves that no earlier scrub of this epoch was lost.
+	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, ScrubIn removes nothing
+	// and returns ErrEpoch. Success proves that no earlier scrub of this epoch was lost.
 	ScrubIn(ctx context.Context, epoch uint64, positions []int64) error
 
 	// Moved waits until the log's end differs from the given end. This Log's own appends do not count. Moved returns when the
@@ -41,7 +40,7 @@ type Replica interface {
 
 	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only if it
 	// exceeds the timeout of the other servers. Requests to this server then block, and another server may become leader. After the
-	// stall Halted returns a new channel. It returns nil before the log has started.
+	// stall Halted returns a new channel. Halted returns nil before the log has started.
 	Halted() <-chan struct{}
 }
 
@@ -57,8 +56,8 @@ type Shared interface {
 	// ErrConflict and ErrUncertain.
 	Hold(ctx context.Context) (Turn, error)
 
-	// Announce records that this server is alive or leaving. It returns the live servers, oldest first, including this server unless
-	// Leaving is set. A server is alive for PresenceTTL after its last announcement, by the database's clock.
+	// Announce records that this server is alive or leaving. Announce returns the live servers, oldest first, including this server
+	// unless Leaving is set. A server is alive for PresenceTTL after its last announcement, by the database's clock.
 	Announce(ctx context.Context, self Server) ([]Server, error)
 }
 

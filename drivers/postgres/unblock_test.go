@@ -100,8 +100,8 @@ CREATE ROLE acting LOGIN PASSWORD 'acting' IN ROLE owning; ALTER ROLE acting SET
 	return u.String()
 }
 
-// A server that freezes in the middle of a message must not block other writers, even though it holds the head row's lock.
-// When it resumes, it must learn that its append failed.
+// A server that freezes in the middle of a message must not block other writers, even while holding the head row's lock. When the
+// server resumes, it must learn that its append failed.
 func TestStoppedHolder(t *testing.T) {
 	big := &drivers.Batch{ID: drivers.BatchID{99}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m"), Value: make([]byte, 20<<20)}}}
 	bouncer, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{})

@@ -158,9 +158,9 @@ func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]b
 	return err
 }
 
-// pipeline sends statements in one round trip, and returns the number of rows that each one affected. Without a BEGIN they form one
-// transaction. fn receives each row, with the index of its statement. A new transaction first applies the driver's settings. A read
-// skips this step if its session already has the settings.
+// pipeline sends statements in one round trip, and returns the number of rows that each statement affected. Without a BEGIN the
+// statements form one transaction. fn receives each row, with the index of its statement. A new transaction first applies the driver's
+// settings. A read skips this step if its session already has the settings.
 func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn func(i int, row [][]byte) error) ([]int64, error) {
 	tune := -1 // the index of the statement that applies the settings
 	p, _ := c.CustomData()[preparedKey].(*prepared)

@@ -158,7 +158,7 @@ const copySuffix = ".copy"
 type fetched struct {
 	// header is nil until the copy is complete.
 	header *CopyHeader
-	// snap is the marker to install with the copy. A newer marker replaces it if the copy covers the newer one too.
+	// snap is the marker to install with the copy. If the copy also covers a newer marker, that marker replaces snap.
 	snap *raftpb.Snapshot
 	// later is the newest marker that a leader offered during the fetch.
 	later *raftpb.Snapshot
@@ -190,8 +190,8 @@ func (f *fetched) arrived(header *CopyHeader) {
 	}
 }
 
-// covers reports whether the copy has all batches up to the marker snap. If both end at the same batch, their hashes must match. The
-// marker's Raft index may then be higher than the copy's, because some Raft entries append no batch.
+// covers reports whether the copy has all batches up to the marker snap. If the copy and the marker end at the same batch, their hashes
+// must match. The marker's Raft index may then be higher than the copy's, because some Raft entries append no batch.
 func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {
@@ -200,7 +200,7 @@ func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	entry, hash := decodeMark(s.Mark)
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if s.End == markerEnd {
-		// Accept a copy that records no Raft entry (index 0). Its rows are older than the Raft log, so it has no hash to compare.
+		// Accept a copy that records no Raft entry (index 0). Such a copy has no hash, because its rows are older than the Raft log.
 		return entry.index == 0 || entry.index <= index && entry.term <= term && hash == chained
 	}
 	return s.End.Position > markerEnd.Position && entry.index > index && entry.term >= term
@@ -222,8 +222,8 @@ func (n *node) handleSnapshot(m *raftpb.Message) {
 	}
 }
 
-// resendSnapshotAck acknowledges this member's marker again, in case the first acknowledgement was lost. It does so only once. If
-// the leader needs a later marker, its next offer starts a fetch.
+// resendSnapshotAck acknowledges this member's marker again, in case the first acknowledgement was lost. The member resends only once.
+// If the leader needs a later marker, the next offer starts a fetch.
 func (n *node) resendSnapshotAck(m *raftpb.Message) {
 	n.unackedMarker = 0
 	own, err := n.wal.Snapshot()
@@ -256,7 +256,7 @@ func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
 	})
 }
 
-// giveCopy passes the marker of a complete copy to Raft, as if the current leader had sent it. Without a leader it does nothing.
+// giveCopy passes the marker of a complete copy to Raft, as a message from the current leader. Without a leader, nothing happens.
 func (n *node) giveCopy() {
 	f := n.fetched
 	if f == nil || f.header == nil || f.given {

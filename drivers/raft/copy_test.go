@@ -67,7 +67,7 @@ func TestInstallCanBeRetried(t *testing.T) {
 	}
 }
 
-// A member must shut down cleanly even while it has no open database. Here the old one is closed, and the copy fails to install.
+// A member must shut down cleanly even while it has no open database. Here the old database is closed, and the copy fails to install.
 func TestStopDuringReplace(t *testing.T) {
 	c, n, snap := joining(t)
 	if err := os.Remove(n.log.opts.Database.Path + copySuffix); err != nil {
@@ -328,15 +328,15 @@ func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	return begun, hold, copies
 }
 
-// behind isolates one of three members until the other two have removed the Raft entries that it needs. It then reconnects the member,
-// and waits until the member starts to fetch a copy.
+// behind isolates one of three members until the other two have removed the Raft entries that this member needs. The helper then
+// reconnects the member, and waits until the member starts to fetch a copy.
 func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 	c.t.Helper()
 	leader, l := c.leader(0)
 	behind = leader%3 + 1
 	c.await(l, behind, func(p Progress) bool { return p.Active })
 	c.fabric.isolate(behind, true)
-	// Wait until the member counts as inactive. Until then the leader retains Raft entries for it.
+	// Wait until the member counts as inactive. Until then the leader retains Raft entries for the member.
 	c.await(l, behind, func(p Progress) bool { return !p.Active })
 	end := c.fill(l)
 	other := 6 - leader - behind
@@ -406,7 +406,7 @@ func TestSnapshotLostWhileFetched(t *testing.T) {
 	}
 }
 
-// If the acknowledgement of an installed copy is lost, the member repeats it and fetches no second copy.
+// If the acknowledgement of an installed copy is lost, the member repeats the acknowledgement and fetches no second copy.
 func TestLostSnapshotAckIsRepeated(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
@@ -426,7 +426,7 @@ func TestLostSnapshotAckIsRepeated(t *testing.T) {
 	}
 }
 
-// A copy that completes while no leader is known is kept. The member installs it once it knows a leader.
+// A copy that completes while no leader is known is kept. The member installs the copy once a leader is known.
 func TestCopyWithoutLeader(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()

@@ -52,7 +52,7 @@ func (n *node) cut() {
 
 // moveMarker advances the marker to the end of the saved database, and returns the new index. It returns 0 if the marker cannot move.
 //
-// A marker records the configuration and the log's end as they were at its index. So it cannot move if either is unknown:
+// A marker records the configuration and the log's end as they were at its index. So the marker cannot move if either is unknown:
 //   - The configuration is unknown for an index below n.confIndex.
 //   - The log's end is unknown while the database is ahead of the applied index. That can happen after a start or node.install.
 func (n *node) moveMarker() (uint64, error) {
@@ -104,7 +104,7 @@ func (n *node) keepFrom(marked uint64) uint64 {
 				// Retain all entries. The member may be fetching from the previous leader, whose copy may end before our marker.
 				index = 0
 			case pr.State == tracker.StateSnapshot:
-				// Retain the entries that follow the member's database copy. Without them it would have to fetch another copy.
+				// Retain the entries that follow the member's database copy. Without them the member would have to fetch another copy.
 				index = min(index, pr.PendingSnapshot)
 			default:
 				index = min(index, pr.Match)

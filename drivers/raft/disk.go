@@ -6,16 +6,16 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// disk tracks write failures of the Raft log or of the database. The two may be on different file systems, and different goroutines
-// write them.
+// disk tracks write failures of the Raft log or of the database. The two are written by different goroutines, and may be on different
+// file systems.
 type disk struct {
 	has      string
 	failure  atomic.Pointer[error] // nil if the last write succeeded
 	reminder reminder.Reminder
 }
 
-// setDiskError records the result of a write to d. When a failure begins or ends, it closes the channel from Log.Leader. This wakes
-// the server, so that a leader that cannot write can transfer the leadership.
+// setDiskError records the result of a write to d. When a failure begins or ends, setDiskError closes the channel from Log.Leader. This
+// wakes the server, so that a leader that cannot write can transfer the leadership.
 func (l *Log) setDiskError(d *disk, err error) {
 	old := d.failure.Load()
 	switch {

@@ -8,7 +8,7 @@ import (
 )
 
 // Logs can diverge: members that lost their data may bootstrap the cluster again while a member with the old log is down. Raft does not
-// notice when that member returns, because it assumes that committed entries are equal everywhere. The leader notices if the member
+// notice when that member returns, because Raft assumes that committed entries are equal everywhere. The leader notices if the member
 // acknowledges entries that the leader lacks (isDivergent). The member notices if a command does not fit its log (applyToTail).
 
 // isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.

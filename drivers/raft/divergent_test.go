@@ -9,7 +9,7 @@ import (
 )
 
 // A member with the only copy of the data must not join a cluster that was bootstrapped again, and --force-new-cluster must still
-// recover its data. In this test, two of three members lose their data and bootstrap again while the third is down.
+// recover that data. In this test, two of three members lose their data and bootstrap again while the third is down.
 func TestRefoundedCluster(t *testing.T) {
 	for name, more := range map[string]int{"shorter": 3, "longer": 100} {
 		t.Run(name, func(t *testing.T) {

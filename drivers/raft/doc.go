@@ -11,8 +11,8 @@
 //   - persist: write and sync the Raft log.
 //   - flush: move batches from the tail into the database, which keeps them in memory.
 //   - save: write the database to its file. The database decides when. Log.flusher also asks for a save after a delay.
-//   - mark: the index and term of a batch's Raft entry, and the hash of the log. It is stored in the database.
-//   - marker: Raft's snapshot, without data. The Raft entries up to it may be removed.
+//   - mark: the index and term of a batch's Raft entry, and the hash of the log. The database stores the mark.
+//   - marker: Raft's snapshot, without data. The Raft entries up to the marker may be removed.
 //   - alone: there is no other member. In contrast, a cluster with an "only voter" may also have learners.
 //
 // # The path of a write
@@ -22,7 +22,7 @@
 //
 //  1. Log.Append checks the batch, and node.append proposes it. If Batch.Term is set, the batch is proposed only in that term.
 //  2. node.persist syncs the command to the Raft log. Once a majority has done so, the command is committed and durable.
-//  3. node.applyCommand adds the batch to the tail if the log ends where the command expects. Otherwise it skips the command. All
+//  3. node.applyCommand adds the batch to the tail if the log ends where the command expects. Otherwise the command is skipped. All
 //     members decide alike. Readers now see the batch, and Append returns.
 //  4. Log.flusher moves the tail into the database, many batches in one transaction. The database is saved later.
 //  5. node.cut removes the saved entries from the Raft log.
@@ -34,7 +34,7 @@
 //
 // R2. There is no gap between the saved database and the Raft log. The Raft log is cut only up to a marker, and a marker covers only
 // saved batches. A mark is saved before the first write is acknowledged. So a later start can detect a lost Raft log:
-// the mark proves that one existed.
+// the mark proves that a Raft log existed.
 //
 // R3. Applying a command a second time changes nothing. A command always expects an end that the log has already reached. After the
 // first time, the log is past that end, so a replay skips the command.
@@ -47,11 +47,11 @@
 // R6. A fetched copy may be newer than the marker that is installed with it, but never older. The copy replaces the database before
 // the Raft log is reset. A crash in between leaves the database ahead, which is safe by R3.
 //
-// R7. A scrub changes only this member's database. It never runs during ServeCopy or Load. It is refused if the database was
+// R7. A scrub changes only this member's database, and never runs during ServeCopy or Load. A scrub is refused if the database was
 // replaced after the caller read it (Epoch).
 //
 // R8. All members of a cluster start from the same log, and so have the same Identity.Origin. A founding member publishes its client
-// URLs only after it has applied its first Raft entry. So if it has published URLs but still awaits that entry, it has lost its data.
+// URLs only after it has applied its first Raft entry. So a member with published URLs that still awaits that entry has lost its data.
 // The network (server/peer) must keep such a member out, and also any member with a different Origin. This package only reports
 // Origin and AwaitsFirstEntry.
 package raft

@@ -82,7 +82,7 @@ func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 	return nil
 }
 
-// awaitFlush waits until a flush is due. If delay is nil, it starts a timer of flushDelay once a batch is pending.
+// awaitFlush waits until a flush is due. If delay is nil, a timer of flushDelay starts once a batch is pending.
 func (l *Log) awaitFlush(ctx context.Context, delay <-chan time.Time) flushReason {
 	for {
 		filled := l.tail.filled.Next()

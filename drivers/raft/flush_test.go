@@ -136,7 +136,7 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 }
 
 // A single server can stop while its disk is full. An append that does not fit in the Raft log is refused. An append that is in the
-// Raft log, but waits for room in the database, returns ErrUncertain. Its batch is present after a restart.
+// Raft log, but waits for room in the database, returns ErrUncertain. That append's batch is present after a restart.
 func TestStopWithoutRoom(t *testing.T) {
 	const raftLog, database = "for the Raft log", "for the database"
 	for full, want := range map[string]error{raftLog: drivers.ErrNoSpace, database: drivers.ErrUncertain} {

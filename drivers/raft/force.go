@@ -15,12 +15,12 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// ForceNew makes this member the only member of its cluster, after the majority is permanently lost. It treats every Raft entry as
-// committed, because the entry may have been acknowledged. Call it before Start. It changes nothing if the callback returns an
+// ForceNew makes this member the only member of its cluster, after the majority is permanently lost. Every Raft entry is treated as
+// committed, because the entry may have been acknowledged. Call ForceNew before Start. Nothing changes if the callback returns an
 // error, or if the Raft log shows that the member was removed (ErrRemoved).
 //
 // If the process ends before it calls EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe: the log
-// still lists the other members, but the database may have batches that they never committed.
+// still lists the other members, but the database may have batches that those members never committed.
 func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	id := l.wal.Identity()
 	if l.known.removed {
@@ -57,7 +57,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	return l.openRaftLog(ctx)
 }
 
-// EndForcing completes ForceNew or ForceNewFromDatabase. Call it once the log lists no other members.
+// EndForcing completes ForceNew or ForceNewFromDatabase. Call EndForcing once the log lists no other members.
 func (l *Log) EndForcing() error {
 	if err := os.Remove(l.forcing()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -77,7 +77,7 @@ func (l *Log) LostRaftLog() bool {
 	return !there && l.HadRaftLog()
 }
 
-// ForceNewFromDatabase is like ForceNew for a member that has lost its Raft log. It keeps the data of the database.
+// ForceNewFromDatabase is like ForceNew for a member that has lost its Raft log. The data in the database is kept.
 func (l *Log) ForceNewFromDatabase(id Identity) error {
 	end, _ := l.fileEnd()
 	l.logger.Warn("this member has lost its Raft log; it becomes the only member of its cluster, with the data of its database", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)

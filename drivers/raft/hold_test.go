@@ -91,8 +91,8 @@ func TestOldRaftLog(t *testing.T) {
 	c.opensAt(1, end)
 }
 
-// The data directory must stay safe to copy while another program has one of its files open. The server must not save the database
-// or delete a file, and each write must make the Raft log larger.
+// The data directory must stay safe to copy while another program has one of the directory's files open. The server must not save the
+// database or delete a file, and each write must make the Raft log larger.
 func TestHold(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -180,7 +180,7 @@ func TestFailedSaveIsRepeated(t *testing.T) {
 	}
 }
 
-// kubeadm replaces the data directory with a backup before it stops the server. The server must not change those files.
+// kubeadm replaces the data directory with a backup before stopping the server. The server must not change the restored files.
 func TestBackupUnderRunningServer(t *testing.T) {
 	c := newCluster(t)
 	c.dirs[1] = t.TempDir()

@@ -16,7 +16,7 @@ const (
 	inboxBytes = 2 * maxInflightBytes
 )
 
-// inbox queues messages from other members for the loop. It never blocks. When full it drops messages, which Raft tolerates.
+// inbox queues messages from other members for the loop, and never blocks. A full inbox drops messages, which Raft tolerates.
 type inbox struct {
 	wake chan struct{} // signaled after a push
 
@@ -42,7 +42,7 @@ func (b *inbox) push(m *raftpb.Message) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.messages) >= inboxSize || len(b.messages) > 0 && b.bytes+size > inboxBytes {
-		// Report the drop only for entries and snapshots, because the sender assumes that they arrive. It repeats other messages anyway.
+		// The sender assumes that entries and snapshots arrive, so report their loss. The sender repeats other messages anyway.
 		if len(m.GetEntries()) > 0 || m.GetType() == raftpb.MsgSnap {
 			return ErrBusy
 		}

@@ -65,7 +65,7 @@ func (l *Log) Transfer(ctx context.Context, to uint64) error {
 }
 
 // Resign transfers the leadership to the most up-to-date voter that the callback accepts. Active voters are preferred. Unlike
-// RotateLeadership, Resign tries only one voter. It does nothing on a follower, or if the callback accepts no voter.
+// RotateLeadership, Resign tries only one voter. Resign does nothing on a follower, or if the callback accepts no voter.
 func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {
@@ -87,9 +87,9 @@ func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	return l.Transfer(ctx, to)
 }
 
-// RotateLeadership transfers the leadership to the next voter, in ID order, that the callback accepts. If the transfer times out, it
-// tries the following voter. On a follower it does nothing. Use it for a problem that other members may share, such as a full disk.
-// Repeated calls give every voter a turn, whereas Resign could alternate between two voters.
+// RotateLeadership transfers the leadership to the next voter, in ID order, that the callback accepts. If the transfer times out, the
+// following voter is tried. On a follower nothing happens. Use this method for a problem that other members may share, such as a full
+// disk. Repeated calls give every voter a turn, whereas Resign could alternate between two voters.
 func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {
@@ -106,7 +106,7 @@ func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) er
 	return err
 }
 
-// ring returns the other voters in cyclic order, starting after this member. It omits voters that need a copy: they cannot lead.
+// ring returns the other voters in cyclic order, starting after this member. Voters that need a copy cannot lead, and are omitted.
 func ring(s Status) []uint64 {
 	var after, before []uint64
 	for _, m := range s.Members {

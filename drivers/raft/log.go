@@ -36,7 +36,7 @@ type Log struct {
 	wal   *wal.WAL
 	known recovered
 	tail  *tail
-	// marked is set once the saved database has a mark (R2). After Start only the loop uses it.
+	// marked is set once the saved database has a mark (R2). After Start only the loop uses this field.
 	marked   bool
 	identity atomic.Pointer[Identity] // the cluster and member that own the Raft log
 	growing  sync.RWMutex             // only for deprecated.go
@@ -64,7 +64,7 @@ type Log struct {
 	forced     bool        // ForceNew or ForceNewFromDatabase was called; not used after Start
 	unbegun    atomic.Bool // see AwaitsFirstEntry; set by Start before it creates the network
 
-	// outsiders detects other programs that copy the data directory. Log.holding is its last result, so that each copy is logged once.
+	// outsiders detects other programs that copy the data directory. Log.holding is the last result, so that each copy is logged once.
 	outsiders copywatch.Watcher
 	holding   atomic.Bool
 
@@ -78,7 +78,7 @@ type Log struct {
 	closeErr       error
 }
 
-// withFile calls fn with the database. Use it for slow operations: fn's context is canceled when the database is about to be replaced.
+// withFile calls fn with the database, and is for slow operations: fn's context is canceled when the database is about to be replaced.
 func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
@@ -99,7 +99,7 @@ func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log
 	return err
 }
 
-// withFileLocked calls fn with the database. Use it only for quick operations: a replacement of the database waits until fn returns.
+// withFileLocked calls fn with the database, and is only for quick operations: a replacement of the database waits until fn returns.
 func (l *Log) withFileLocked(fn func(*sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
@@ -120,8 +120,8 @@ func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	return func() { l.release(1) }, nil
 }
 
-// lockForScrub waits until no ServeCopy or Load is running, and then blocks both until release is called. It retries TryAcquire,
-// because a waiting Acquire would already block new calls of ServeCopy and Load, until the slowest running one has ended.
+// lockForScrub waits until no ServeCopy or Load is running, and then blocks both until release is called. TryAcquire is retried,
+// because a waiting Acquire would already block new calls of ServeCopy and Load, until the slowest running call has ended.
 func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()
@@ -359,7 +359,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// followFile passes batches to fn up to the current end of the database. It returns the end that it reached.
+// followFile passes batches to fn up to the current end of the database, and returns the end that was reached.
 func (l *Log) followFile(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) (drivers.End, error) {
 	at := after
 	var ended error

@@ -77,8 +77,8 @@ func (n *node) status() Status {
 	return s
 }
 
-// countSilence counts the ticks for which each member has been inactive (n.silent). Raft's RecentActive flag is not enough, because Raft
-// clears it after every election timeout.
+// countSilence counts the ticks for which each member has been inactive (n.silent). Raft's RecentActive flag is not enough, because
+// Raft clears the flag after every election timeout.
 func (n *node) countSilence() {
 	if n.state != raft.StateLeader {
 		clear(n.silent)
@@ -143,13 +143,13 @@ func (l *Log) Failed() <-chan struct{} {
 	return nil
 }
 
-// Configured reports whether a member is in Raft's applied configuration. If so, Raft may need its vote, even to commit its removal.
+// Configured reports whether a member is in Raft's applied configuration. Such a member may have to vote, even on its own removal.
 func (l *Log) Configured(id uint64) bool {
 	n := l.node.Load()
 	return n != nil && isMember(n.conf.Load(), id)
 }
 
-// ConfigMatches reports whether the applied configuration already matches want. It asks no other member.
+// ConfigMatches reports whether the applied configuration already matches the wanted members, without asking any other member.
 func (l *Log) ConfigMatches(want []Member) bool {
 	n := l.node.Load()
 	return n != nil && nextChange(n.conf.Load(), n.id, want) == nil
@@ -166,11 +166,11 @@ func (l *Log) Failure() error {
 	return l.unwritable()
 }
 
-// Configure changes Raft's configuration to the given members, one member at a time. It waits until this member has applied the
-// changes. On a follower it returns drivers.ErrNotLeader.
+// Configure changes Raft's configuration to the given members, one member at a time, and waits until this member has applied the
+// changes. On a follower Configure returns drivers.ErrNotLeader.
 //
-// A leader does not remove itself. It makes the other changes, and then transfers the leadership. Otherwise it could leave before
-// the others learn that its removal is committed. They would still count it as a voter, and might lack a majority.
+// A leader does not remove itself. It makes the other changes, and then transfers the leadership. Otherwise the leader could leave
+// before the others learn that its removal is committed. They would still count the old leader as a voter, and might lack a majority.
 func (l *Log) Configure(ctx context.Context, want []Member) error {
 	_, term, _, _ := l.Leader()
 	return l.ConfigureIn(ctx, term, want)
@@ -215,7 +215,7 @@ func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error
 
 const configureRetryDelay = 500 * time.Millisecond
 
-// errLeaves means that the only remaining change removes the leader. The next leader must make it.
+// errLeaves means that the only remaining change removes the leader. The next leader must make that change.
 var errLeaves = errors.New("raft: the leader is to leave")
 
 // change proposes one change that brings the configuration closer to the wanted members. It returns true if no change is needed.
@@ -237,7 +237,7 @@ func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	return false, err
 }
 
-// nextChange returns the next change that brings conf closer to the wanted members, or nil if they match. It removes this member last.
+// nextChange returns the next change that brings conf closer to the wanted members, or nil if they match. This member leaves last.
 func nextChange(conf *raftpb.ConfState, self uint64, want []Member) *raftpb.ConfChange {
 	have := members(conf)
 	for _, m := range want {
@@ -267,7 +267,7 @@ func confChange(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChange {
 	return &raftpb.ConfChange{Type: &t, NodeId: &id}
 }
 
-// Deliver queues a message from another member, and never blocks. If the inbox is full, it drops the message; see ErrBusy.
+// Deliver queues a message from another member, and never blocks. If the inbox is full, the message is dropped; see ErrBusy.
 func (l *Log) Deliver(m *raftpb.Message) error {
 	n := l.node.Load()
 	if n == nil {

@@ -21,7 +21,7 @@ import (
 type Network interface {
 	// Send sends messages, in order for each recipient. It must not block, and may drop messages.
 	Send([]*raftpb.Message)
-	// Copy calls ServeCopy on another member. It passes each part of the copy to the callback.
+	// Copy calls ServeCopy on another member, and passes each part of the copy to the callback.
 	Copy(ctx context.Context, from uint64, receive func(Part) error) error
 }
 
@@ -81,8 +81,8 @@ type node struct {
 	// placed is the index of the marker whose copy has replaced the database, so that a retry of node.install can skip that step.
 	// It returns to 0 once the Raft log is reset.
 	placed uint64
-	// unackedMarker is the index of this member's marker while the leader may not know that this member has it. It is set at startup
-	// and by node.install. resendSnapshotAck sets it to 0.
+	// unackedMarker is the index of this member's marker while the leader may not know that this member has the marker. The field is
+	// set at startup and by node.install. resendSnapshotAck resets the field to 0.
 	unackedMarker uint64
 	counts        counts
 }
@@ -155,7 +155,7 @@ func (n *node) run(ctx context.Context) error {
 		}
 		n.dropCopy()
 		n.updateTicker(tick)
-		// Wait only after the work above. A single server has already started its election, and must finish it without a tick.
+		// Wait only after the work above. A single server has already started its election, which must finish without a tick.
 		select {
 		case <-ctx.Done():
 			return n.persistCommitIndex()

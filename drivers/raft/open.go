@@ -36,14 +36,14 @@ func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 }
 
 // Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. The last
-// argument is the end of the log in the member's database. It is zero except after a restore. Bootstrap derives id.Origin from it.
+// argument is the end of the log in the member's database. That end is zero except after a restore, and determines id.Origin.
 func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	id.Origin = origin(end)
 	return create(o.withDefaults(), id, beginning(voters, end, 0))
 }
 
-// origin identifies a cluster's initial log, and is 0 for an empty one. It uses the ID of the last batch. After a restore, that ID is
-// a hash of all data before the batch.
+// origin identifies a cluster's initial log, and is 0 for an empty log. The result comes from the ID of the last batch. After a
+// restore, that ID is a hash of all data before the batch.
 func origin(end drivers.End) uint64 {
 	if end == (drivers.End{}) {
 		return 0
@@ -51,7 +51,7 @@ func origin(end drivers.End) uint64 {
 	return max(binary.BigEndian.Uint64(end.Batch[:]), 1)
 }
 
-// Join creates the empty Raft log of an added member. id must have the cluster's origin, or the other members refuse its calls.
+// Join creates the empty Raft log of an added member. id must have the cluster's origin, or the others refuse the new member.
 func Join(o Options, id Identity) error {
 	return create(o.withDefaults(), id, new(raftpb.Snapshot))
 }
@@ -61,12 +61,12 @@ func beginning(voters []uint64, end drivers.End, chain uint64) *raftpb.Snapshot 
 	return marker(entryID{1, 1}, &raftpb.ConfState{Voters: voters}, end, chain)
 }
 
-// Open opens the database and, if it exists, the Raft log. It replays the committed entries. On a single server these include every
-// acknowledged write. The log is read-only until Start. The caller must close it.
+// Open opens the database, and the Raft log if there is one. Open replays the committed entries. On a single server these include
+// every acknowledged write. The log is read-only until Start. The caller must close the log.
 //
 // With Database.ReadOnly nothing on the disk changes, and Start is not possible.
 //
-// Open returns the errors of sqlite.Open. It also returns ErrCorrupt if the Raft log is damaged or begins after the database ends.
+// Open returns the errors of sqlite.Open, and also ErrCorrupt if the Raft log is damaged or begins after the database ends.
 func Open(ctx context.Context, o Options) (*Log, error) {
 	l := &Log{opts: o.withDefaults(), nonce: rand.Uint64(), saveRequests: make(chan struct{}, 1), copying: semaphore.NewWeighted(allCopies)}
 	l.logger = l.opts.Logger
@@ -111,14 +111,14 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	return err
 }
 
-// Found creates a new cluster with this server as the only member. It creates a Raft log for the open database. Call it before Start.
-// If dir is not "", it overrides Options.Dir.
+// Found creates a new cluster with this server as the only member, and creates a Raft log for the open database. Call Found before
+// Start. If dir is not "", it overrides Options.Dir.
 func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	l.opts.Dir = cmp.Or(dir, l.opts.Dir)
 	end, mark := l.fileEnd()
 	snap := beginning([]uint64{id.Member}, end, 0)
 	if entry, hash := decodeMark(mark); entry.index > 0 {
-		// The database was used with an earlier Raft log. Begin the new one after the last Raft entry that the database has.
+		// The database was used with an earlier Raft log. Begin the new Raft log after the last Raft entry that the database has.
 		snap = marker(entryID{entry.index, entry.term + 1}, snap.GetMetadata().GetConfState(), end, hash)
 	}
 	if err := create(l.opts, id, snap); err != nil {
@@ -127,8 +127,8 @@ func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	return l.openRaftLog(ctx)
 }
 
-// Start starts Raft on the network that net returns. If this member is the only voter, Start waits until it leads or its disk fails.
-// Start returns ErrRemoved if the Raft log records the member's removal.
+// Start starts Raft on the network that net returns. If this member is the only voter, Start waits until the member leads or its disk
+// fails. Start returns ErrRemoved if the Raft log records the member's removal.
 func (l *Log) Start(net func(Identity) (Network, error)) error {
 	if _, err := os.Stat(l.forcing()); !l.forced && !errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(errForcing, err)

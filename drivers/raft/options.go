@@ -16,7 +16,7 @@ type Options struct {
 	// Dir is the directory of the Raft log. Its parent must exist.
 	Dir string
 	// HeartbeatInterval is the time between a leader's heartbeats. ElectionTimeout is how long a follower waits for a heartbeat before
-	// it starts an election. Defaults, as in etcd: 100 ms and 1 s.
+	// starting an election. Defaults, as in etcd: 100 ms and 1 s.
 	HeartbeatInterval, ElectionTimeout time.Duration
 	// PreVote makes a member check that it could win before it starts an election.
 	PreVote bool
@@ -30,7 +30,7 @@ type Options struct {
 	// Synced is called after each fsync of the Raft log, and Flushed after each database save. Optional; they must not block.
 	Synced, Flushed func(took time.Duration)
 	// Written receives the size and duration of each write to the Raft log. Marked receives the time taken to record a Raft snapshot
-	// (marker). Copied receives the time taken to fetch a database copy and store it on disk. Optional; they must not block.
+	// (marker). Copied receives the time taken to fetch a database copy and store it on disk. Optional; the callbacks must not block.
 	Written        func(bytes int, took time.Duration)
 	Marked, Copied func(took time.Duration)
 	// Logger receives messages for operators. Default: slog.Default().

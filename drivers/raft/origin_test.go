@@ -48,8 +48,8 @@ func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	return unbegun
 }
 
-// AwaitsFirstEntry is true for a founding member until it persists an entry, even after restarts and votes. It is always false for
-// joining members and single servers.
+// AwaitsFirstEntry is true for a founding member until it persists an entry, even after restarts and votes. The result is always false
+// for joining members and single servers.
 func TestAwaitsFirstEntry(t *testing.T) {
 	c := newCluster(t)
 	c.restored(3)

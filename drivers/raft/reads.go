@@ -19,14 +19,14 @@ import (
 // Reads in a cluster
 //
 // A linearizable read must see every write that was acknowledged before the read began. A member cannot tell by itself whether it
-// has them all: a follower may lag, and a leader may have been replaced. So Log.ReadIndex uses Raft's read index
+// has all those writes: a follower may lag, and a leader may have been replaced. So Log.ReadIndex uses Raft's read index
 // (Ongaro's thesis, 6.4):
 //
 //  1. The caller joins the queue for the next round (readIndex). The first caller in the queue wakes the loop.
 //  2. The loop starts a round: one request to the leader for all queued readers (reads.send). One round runs at a time. A later reader
-//     waits for the next round, because the running one may miss a write that this reader must see.
-//  3. The leader notes its commit index. It confirms by heartbeats that a majority still follows it, and returns the index.
-//  4. The loop records the index (reads.confirmed) and starts the next round. Under load it first pauses briefly (scheduleNext).
+//     waits for the next round, because the running round may miss a write that this reader must see.
+//  3. The leader notes its commit index, confirms by heartbeats that a majority still follows, and returns the index.
+//  4. The loop records the index (reads.confirmed) and starts the next round. Under load a short pause comes first (scheduleNext).
 //  5. Once this member has applied that index, the round's readers get the bounds of the log (reads.applied).
 //
 // A round is repeated if it gets no answer or the leader changes (reads.retry). No step trusts a clock, so reads stay correct
@@ -93,7 +93,7 @@ func (r *reads) beginIfIdle(n *node) {
 	}
 }
 
-// These constants delay the next read round under load, so that more readers share the cost of its messages. The delay is roundPause for
+// These constants delay the next read round under load, so that more readers share the cost of one round. The delay is roundPause for
 // every roundCrowd readers of the previous round, up to maxPause. Fewer than roundCrowd readers cause no delay.
 const (
 	roundPause = 500 * time.Microsecond
@@ -143,7 +143,7 @@ func termAsked(m *raftpb.Message) uint64 {
 	return binary.BigEndian.Uint64(m.GetEntries()[0].GetData()[2*8:])
 }
 
-// answerDirectly answers a follower's read request without heartbeats, if that is safe. It reports whether it answered.
+// answerDirectly answers a follower's read request without heartbeats, if that is safe, and reports whether it did so.
 func (n *node) answerDirectly(m *raftpb.Message) bool {
 	status := n.rn.BasicStatus()
 	term := status.GetTerm()

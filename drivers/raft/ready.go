@@ -80,7 +80,8 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 		}
 	}
 	if len(rd.Entries) == 0 && !rd.MustSync {
-		// Skip the write: only the commit index can have changed. The next write includes it, and after a crash Raft learns it again.
+		// Skip the write: only the commit index can have changed. The next write includes that index.
+		// After a crash, Raft learns the index again.
 		return nil
 	}
 	return n.retryWrite(ctx, func() error {
@@ -126,8 +127,8 @@ func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 	}
 }
 
-// retryable reports whether a failed write may be retried. Every member retries on a full disk. A single server has no other member
-// to take over, so it also retries after other errors, if the write certainly changed nothing.
+// retryable reports whether a failed write may be retried. Every member retries on a full disk. A single server has no other member to
+// take over, and so also retries after other errors, if the write certainly changed nothing.
 func (n *node) retryable(err error) bool {
 	certain := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
 	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
@@ -205,8 +206,8 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 }
 
 // applyToTail is Raft's state machine. It appends the command's batch if the log ends where the command expects. If the log is already
-// longer, it returns drivers.ErrConflict. This also skips the commands that an installed copy contains (R3). Any other mismatch
-// returns drivers.ErrDiverged.
+// longer, applyToTail returns drivers.ErrConflict. This also skips the commands that an installed copy contains (R3). Any other
+// mismatch returns drivers.ErrDiverged.
 func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
 	c, err := decodeCommand(e.Data)
 	if err != nil {

@@ -26,8 +26,8 @@ type recovered struct {
 	diverged error
 }
 
-// recoverState replays the Raft log up to the persisted commit index. While this member is the only voter, it also replays later
-// entries, because they were committed as soon as they were persisted.
+// recoverState replays the Raft log up to the persisted commit index. While this member is the only voter, recoverState also replays
+// later entries, because they were committed as soon as they were persisted.
 func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 	snap, err := l.wal.Snapshot()
 	if err != nil {

@@ -67,7 +67,7 @@ func (n *node) runWatchdog() {
 	}
 }
 
-// stallDetector has the last observed progress count, and the number of ticks since it changed.
+// stallDetector has the last observed progress count, and the number of ticks since that count changed.
 type stallDetector struct {
 	seen   uint64
 	missed int

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A leader whose disk hangs is replaced, reports the stall and refuses reads. It resumes when the disk works again.
+// A leader whose disk hangs is replaced, reports the stall and refuses reads. The member resumes when the disk works again.
 func TestStalledLeader(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -78,7 +78,8 @@ func TestStalledLeader(t *testing.T) {
 	}
 }
 
-// A blocked Raft loop counts as stalled only if the other members can continue without this one. A slow loop never counts as stalled.
+// A blocked Raft loop counts as stalled only if the other members can continue without this member. A slow loop never counts as
+// stalled.
 func TestStallTicks(t *testing.T) {
 	for name, test := range map[string]struct {
 		voters        int

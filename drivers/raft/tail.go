@@ -98,8 +98,8 @@ func (t *tail) ends() (drivers.End, uint64) {
 	return t.end, t.chain
 }
 
-// unflushed returns the oldest unflushed batches that fit in the byte limit, but at least one. It also returns the total size of all
-// unflushed batches.
+// unflushed returns the oldest unflushed batches that fit in the byte limit, but at least one batch. The second result is the total
+// size of all unflushed batches.
 func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -147,8 +147,8 @@ func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
 	return nil
 }
 
-// undoAppend deletes the rows after a position, because their save failed. It deletes them only in memory. If the process crashes, the
-// journal undoes the partial save on disk.
+// undoAppend deletes the rows after a position, because their save failed. The rows are deleted only in memory. If the process crashes,
+// the journal undoes the partial save on disk.
 func (l *Log) undoAppend(after int64, why error) error {
 	if errors.Is(why, errUndecided) {
 		return l.markUncertain(why)
@@ -200,7 +200,7 @@ func (w *writer) insert(after int64, batches []Marked) (markedEnd, error) {
 	return markedEnd{End: end, mark: last.Mark}, w.inserter.flush()
 }
 
-// beginClean begins a transaction. If an earlier rollback failed, it retries the rollback first.
+// beginClean begins a transaction. If an earlier rollback failed, beginClean retries the rollback first.
 func (w *writer) beginClean() error {
 	if err := w.conn.rollback(); err != nil {
 		return err

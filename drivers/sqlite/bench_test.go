@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// These benchmarks justify the defaults; DESIGN.md has the results. They count the bytes written to the database and its
+// These benchmarks justify the defaults; DESIGN.md has the results. The benchmarks count the bytes written to the database and its
 // journal.
 //
 //	go test ./drivers/sqlite -run '^$' -bench . -benchtime 50000x
@@ -124,7 +124,7 @@ func BenchmarkAppendAll(b *testing.B) {
 	}
 }
 
-// BenchmarkChurn simulates a long-running cluster. It updates a fixed set of keys at random, and periodically scrubs old
+// BenchmarkChurn simulates a long-running cluster. The benchmark updates a fixed set of keys at random, and periodically scrubs old
 // rows.
 func BenchmarkChurn(b *testing.B) {
 	const keys, rows, value, scrubEvery = 20000, 100, 1024, 20000

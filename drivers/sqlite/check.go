@@ -15,8 +15,8 @@ import (
 var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
 // Check implements drivers.Checker. It checks the rows range by range, and then runs SQLite's page check. The page check reads one
-// snapshot, and no save can run meanwhile. So it is interrupted if too many unsaved changes accumulate or Save is called. Check
-// returns an interruption as an error, and does not report it as a finding.
+// snapshot, and no save can run meanwhile. So the page check is interrupted if too many unsaved changes accumulate or Save is called.
+// Check returns an interruption as an error, and does not report it as a finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	c := rowCheck{report: report, after: math.MinInt64}
 	for !c.done {
@@ -118,7 +118,7 @@ func (c *rowCheck) add(row []driver.Value, scrubbed int64) error {
 	return nil
 }
 
-// checkPages runs SQLite's check on a separate connection, so that it blocks no reads. Only one check runs at a time.
+// checkPages runs SQLite's check on a separate connection, so that no reads are blocked. Only one check runs at a time.
 func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -133,7 +133,7 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	// Close and saves have to wait until the check ends, so let them cancel it.
+	// Close and saves have to wait until the check ends, so let them cancel the check.
 	done := make(chan struct{})
 	defer close(done)
 	go func() {

@@ -87,7 +87,7 @@ func (c *conn) exec(sql string) error {
 	return err
 }
 
-// get returns the first row of a query, or io.EOF. Do not use it on hot paths.
+// get returns the first row of a query, or io.EOF. Do not use this method on hot paths.
 func (c *conn) get(sql string, columns int) ([]driver.Value, error) {
 	rows, err := c.c.Query(sql, nil)
 	if err != nil {
@@ -237,7 +237,7 @@ func (s *stmt) queryRow(args ...driver.Value) (ok bool, err error) {
 
 func (s *stmt) start() (driver.Rows, error) {
 	// Use context.Background: a cancellable context would cost a goroutine per statement, and could interrupt a COMMIT. Statements are
-	// short, and callers check their context between them.
+	// short, and callers check their context between statements.
 	rows, err := s.s.QueryContext(context.Background(), s.args)
 	// Drop the references to the caller's bytes.
 	for i := range s.args {

@@ -18,7 +18,7 @@ const (
 	copySync = 32 << 20
 )
 
-// Copy builds a new log file from the rows of another log. Open refuses an unfinished copy with ErrForeign: it requires WAL mode in
+// Copy builds a new log file from the rows of another log. Open refuses an unfinished copy with ErrForeign: Open requires WAL mode in
 // the file's header, and only Finish sets that mode. A Copy is not safe for concurrent use.
 //
 // The file has no journal: each page is written once, and an interrupted copy is discarded.
@@ -38,8 +38,8 @@ type Copy struct {
 	ended    bool    // Finish has succeeded, or Abort was called
 }
 
-// NewCopy starts a copy at path, ignoring opts.Path and opts.ReadOnly. It treats an existing file as an abandoned copy, and
-// removes it as RemoveCopy does. It returns ErrLocked if that file is open.
+// NewCopy starts a copy at path, ignoring opts.Path and opts.ReadOnly. An existing file counts as an abandoned copy, and is removed as
+// in RemoveCopy. NewCopy returns ErrLocked if that file is open.
 func NewCopy(path string, opts Options) (*Copy, error) {
 	c, err := newCopy(path, opts)
 	if err != nil {
@@ -89,8 +89,8 @@ func (c *Copy) open(opts Options) error {
 	return c.inserter.prepare(c.conn)
 }
 
-// RemoveCopy removes a finished or unfinished copy, if it exists, with its -wal, -journal and -shm files. It returns
-// ErrLocked if the copy is open.
+// RemoveCopy removes a finished or unfinished copy, if it exists, with its -wal, -journal and -shm files. RemoveCopy returns ErrLocked
+// if the copy is open.
 func RemoveCopy(path string) error {
 	if err := removeCopy(path); err != nil {
 		return fmt.Errorf("remove the copy %s: %w", path, classify(err))
@@ -281,7 +281,7 @@ func (c *Copy) check(scrubbed int64, end drivers.End) error {
 	return nil
 }
 
-// checkComplete checks that the file is a log, and that no -wal or -journal file lies beside it.
+// checkComplete checks that the file is a log, and that no -wal or -journal file lies beside the log.
 func checkComplete(f *os.File, path string) error {
 	if err := checkHeader(f); err != nil {
 		return err
@@ -293,7 +293,7 @@ func checkComplete(f *os.File, path string) error {
 	return err
 }
 
-// Abort removes the copy. After a Finish that succeeded, or another Abort, it does nothing.
+// Abort removes the copy. Abort does nothing after a successful Finish or an earlier Abort.
 func (c *Copy) Abort() error {
 	if c.ended {
 		return nil

@@ -300,7 +300,7 @@ func TestCopyReplacesLeftovers(t *testing.T) {
 	if err := open.Abort(); err != nil {
 		t.Error(err)
 	}
-	// NewCopy also removes a -wal file that has no database. In the second round, it replaces a finished copy.
+	// NewCopy also removes a -wal file that has no database. In the second round, NewCopy replaces a finished copy.
 	if err := os.WriteFile(path+"-wal", []byte("incomplete copy"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -357,8 +357,8 @@ func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.E
 	return err
 }
 
-// TestCopyWithOneFault checks that a power loss during a copy leaves a whole log or no log, and that a finished copy survives it. Each
-// round makes a different disk operation fail, and simulates a power loss at that point.
+// TestCopyWithOneFault checks that a power loss during a copy leaves a whole log or no log, and that a finished copy survives a power
+// loss. Each round makes a different disk operation fail, and simulates a power loss at that point.
 func TestCopyWithOneFault(t *testing.T) {
 	if err := faultfs.Register(); err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@ import (
 
 // create creates an empty log, unless the path exists.
 //
-// It builds the file under a temporary name, and then hard-links it to the path. So even a crash never leaves a partial database
+// The file is built under a temporary name, and then hard-linked to the path. So even a crash never leaves a partial database
 // there. A link never replaces a file, so two racing processes end up with the same file.
 func create(o Options) error {
 	if _, err := os.Lstat(o.Path); err == nil || !errors.Is(err, fs.ErrNotExist) {

@@ -135,7 +135,7 @@ func TestInvalidFilesStayUnchanged(t *testing.T) {
 	}
 }
 
-// If a database is too damaged to open, its -wal is not copied into it.
+// If a database is too damaged to open, the -wal file is not copied into the database.
 func TestDamagedLogKeepsItsWAL(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log.db")
 	leaveWAL(t, path)

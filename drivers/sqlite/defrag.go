@@ -90,8 +90,8 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	return n, err
 }
 
-// mayBeSparse reports whether rewriting the rows of r may free pages. It returns false if r has no holes, because such rows are already
-// packed. It also returns false for large rows, because they fill most of their pages alone.
+// mayBeSparse reports whether rewriting the rows of r may free pages. The result is false if r has no holes, because such rows are
+// already packed. The result is also false for large rows, because they fill most of their pages alone.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }
@@ -119,7 +119,7 @@ func (l *Log) packRun(ctx context.Context, r run) error {
 	return nil
 }
 
-// rewrite begins a transaction and rewrites the rows of r. It returns how many pages it freed and how many bytes it inserted.
+// rewrite begins a transaction and rewrites the rows of r. The results are the numbers of freed pages and of inserted bytes.
 func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err := w.beginClean(); err != nil {
 		return 0, 0, err

@@ -21,7 +21,7 @@
 //
 // S3. Only the last row of each batch has the batch column set. The log ends with such a row.
 //
-// S4. A file appears at the log's path only when it is complete. Its header identifies it as Keelson's.
+// S4. Only a complete file appears at the log's path. The header identifies the file as Keelson's.
 //
 // S5. Before a save overwrites a page in use, the old content is in the journal. The journal and its directory entry are durable by
 // then.
@@ -35,8 +35,8 @@
 //
 // S9. No read transaction stays open during a callback or a wait. So a save waits only briefly for readers.
 //
-// S10. A save writes its stamp (a sequence number) twice: first into the file's trailer, before it writes any page, and then into
-// the header, after it has written all pages.
+// S10. A save writes its stamp (a sequence number) twice: first into the file's trailer, before writing any page, and then into
+// the header, after writing all pages.
 //
 // # Concurrency
 //

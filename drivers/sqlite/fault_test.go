@@ -164,7 +164,7 @@ func (g *ledger) compareFiles(t *testing.T, path string) error {
 	return compareFiles(t, path, g, g.with())
 }
 
-// work is a random workload of appends, scrubs and defragmentations. It keeps the expected content in a ledger. After a failure it
+// work is a random workload of appends, scrubs and defragmentations. A ledger has the expected content. After a failure the workload
 // retries ReadIndex a few times, because faults are temporary.
 type work struct {
 	t      *testing.T
@@ -362,7 +362,7 @@ func (w *work) finish() {
 	}
 }
 
-// image holds the files after a power loss, and the states of the log that they may contain.
+// image holds the files after a power loss, and the states of the log that these files may contain.
 type image struct {
 	dir     string
 	ledgers []*ledger

@@ -107,7 +107,7 @@ func (f *follower) deliver(ctx context.Context, upTo int64) error {
 	return f.deliverBatches(ctx)
 }
 
-// hole returns the error for a missing position: ErrScrubbed if the scrub mark has passed it, and otherwise ErrCorrupt.
+// hole returns the error for a missing position: ErrScrubbed if the scrub mark has passed that position, and otherwise ErrCorrupt.
 func (f *follower) hole(position, upTo int64) error {
 	if _, err := f.log.checkHoles(f.position, upTo, &f.slice); err != nil {
 		return fmt.Errorf("follow after %d: %w", f.position, err)

@@ -57,7 +57,7 @@ func (w *Watcher) Add(dir string, match func(name string) bool) (err error) {
 	return err
 }
 
-// Active reports whether a copy is under way: a file is open, or was closed less than Pause ago. It costs one system call.
+// Active reports whether a copy is under way: a file is open, or was closed less than Pause ago. The check costs one system call.
 func (w *Watcher) Active() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

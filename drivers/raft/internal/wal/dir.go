@@ -28,8 +28,8 @@ func exists(fsys fsys, dir string) (bool, error) {
 	return false, nil
 }
 
-// Create atomically and durably creates a log that begins after snap. It fails if a log exists. A nil snapshot, or one with index 0,
-// means an empty log. The first hard state has the snapshot's term and index, and no vote.
+// Create atomically and durably creates a log that begins after snap. Create fails if a log exists. A nil snapshot, or one with index
+// 0, means an empty log. The first hard state has the snapshot's term and index, and no vote.
 func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	o = o.withDefaults()
 	there, err := exists(o.fs, o.Dir)

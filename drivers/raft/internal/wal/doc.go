@@ -1,6 +1,6 @@
 // Package wal stores a member's Raft log on disk, and implements raft.Storage. In this package "log" means the Raft log.
 //
-// It does not interpret entries or know the state machine. A snapshot is a small marker, and the caller stores the actual data.
+// The package does not interpret entries or know the state machine. A snapshot is a small marker, and the caller stores the data.
 //
 // # On disk
 //
@@ -42,21 +42,21 @@
 //
 // W9. After every frame, the indexes satisfy compacted ≤ snapshot ≤ commit ≤ last. So Raft can restart from any frame.
 //
-// W10. A log's directory gets its final name only when it is complete. Replace durably renames the old log to .old, durably renames
+// W10. A log's directory must be complete before it gets its final name. Replace durably renames the old log to .old, durably renames
 // the new log, and deletes the old one. While the final name is missing, .old is the log.
 //
 // W11. The file of a garbage segment may be reused, once it has no readers and is durably renamed. Its old frames have a different
 // salt, so they are ignored.
 //
 // W12. While another program copies the log, frames are only appended at the end of a file, never into preallocated space. Otherwise
-// the program could read a range before it is filled, and then read later frames. Its copy would have a hole, which is an error (W7).
+// the program could read a range before it is filled, and then read later frames. The copy would have a hole, which is an error (W7).
 //
 // # Failure model
 //
-// A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each is atomic. After a
-// failed fsync the data is marked clean. It may or may not be on disk, and reads may return the old or the new bytes. Metadata (file
-// lengths, directories) is different: a file system stops if it cannot write metadata. So a later successful fsync covers the
-// metadata.
+// A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each of these is atomic.
+// After a failed fsync the data is marked clean. It may or may not be on disk, and reads may return the old or the new bytes.
+// Metadata (file lengths, directories) is different: a file system stops if it cannot write metadata. So a later successful fsync
+// covers the metadata.
 //
 // # Concurrency
 //

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// fsys is the file system that the log uses. It returns the errors of package os.
+// fsys is the file system that the log uses. The methods return the errors of package os.
 type fsys interface {
 	// open opens a file for reading and writing.
 	open(path string) (file, error)

@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// model is the expected state of a log. Its slices are never modified in place.
+// model is the expected state of a log. A model's slices are never modified in place.
 type model struct {
 	id                  Identity
 	term, vote, commit  uint64

@@ -18,8 +18,8 @@ import (
 
 // Open opens the log, repairs the effects of a crash, and syncs the result.
 //
-// If the log is damaged, Open changes nothing and returns ErrCorrupt with the file and offset. If there is no log, it returns
-// fs.ErrNotExist. It may also return ErrNewer, ErrReadOnly, ErrNoSpace or a file system error.
+// If the log is damaged, Open changes nothing and returns ErrCorrupt with the file and offset. If there is no log, Open returns
+// fs.ErrNotExist. Open may also return ErrNewer, ErrReadOnly, ErrNoSpace or a file system error.
 func Open(o Options) (*WAL, error) {
 	o = o.withDefaults()
 	if o.Written != nil {

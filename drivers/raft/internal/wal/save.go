@@ -86,10 +86,10 @@ func (s *state) checkHardState(hard *raftpb.HardState) error {
 	return nil
 }
 
-// SetSnapshot durably records that the state machine has saved everything up to the snapshot's index. It raises the commit index to
-// that index if needed, and removes no entries.
+// SetSnapshot durably records that the state machine has saved everything up to the snapshot's index. The commit index is raised to
+// that index if needed. No entries are removed.
 //
-// It returns Save's errors, raft.ErrSnapOutOfDate if the snapshot is not newer, and raft.ErrUnavailable if its index exceeds LastIndex.
+// The errors are Save's, raft.ErrSnapOutOfDate if the snapshot is not newer, and raft.ErrUnavailable if its index exceeds LastIndex.
 func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -163,7 +163,7 @@ func (w *WAL) Compact(index uint64) error {
 // Install atomically replaces all entries with a snapshot from another member. FirstIndex becomes the snapshot's index+1. If hs is
 // nil or empty, the current hard state is used. In both cases the commit index and term are raised to at least the snapshot's.
 //
-// It returns Save's errors, and raft.ErrSnapOutOfDate if the index is below the current snapshot's.
+// Install returns Save's errors, and raft.ErrSnapOutOfDate if the index is below the current snapshot's.
 func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()

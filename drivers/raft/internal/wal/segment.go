@@ -122,8 +122,8 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 	return nil, err
 }
 
-// overwrite writes the image into the file of an old segment (W11), which makes later syncs cheaper. The file's blocks already exist, so
-// a sync changes no metadata. On most file systems it then costs one disk write instead of two or three.
+// overwrite writes the image into the file of an old segment (W11), which makes later syncs cheaper. The file's blocks already exist,
+// so a sync changes no metadata. On most file systems a sync then costs one disk write instead of two or three.
 func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	// The rename must be durable before the content changes.
 	if err := fsys.syncDir(dir); err != nil {

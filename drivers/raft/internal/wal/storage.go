@@ -85,7 +85,7 @@ type readPlan struct {
 	cached   []*raftpb.Entry // the rest of the range, from the cache
 }
 
-// plan returns the readPlan for a range. Its segments stay open until it is released.
+// plan returns the readPlan for a range. The plan keeps its segments open until the plan is released.
 func (w *WAL) plan(lo, hi, maxSize uint64) (*readPlan, error) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()

@@ -23,7 +23,7 @@ type Options struct {
 	Synced func(took time.Duration)
 	// Written is called after each write to a segment, with the log locked. Optional.
 	Written func(bytes int, took time.Duration)
-	// Held reports whether another program is copying the log (W12). It is called before writes. Optional.
+	// Held reports whether another program is copying the log (W12). Held is called before writes. Optional.
 	Held func() bool
 	// Logger receives messages about failures and repairs. Optional.
 	Logger *slog.Logger

@@ -13,8 +13,8 @@ import (
 // maxPending limits the unsynced bytes, because they stay in memory for a possible rewrite (W4).
 const maxPending = 1 << 20
 
-// write writes one frame. It starts a new segment if the current one would exceed the given size. It returns the locations of the
-// entries, in a slice that is valid until the next write. For the state after an error, see W3 in doc.go.
+// write writes one frame, and returns the locations of the entries, in a slice that is valid until the next write. A new segment is
+// started if the current segment would exceed the given size. For the state after an error, see W3 in doc.go.
 func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	size := b.size()
 	if size > maxRecords {
@@ -67,8 +67,8 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 // blockBytes is the smallest unit that a file system writes.
 const blockBytes = 4096
 
-// wholeBlocks avoids a disk read: before it writes part of a block, the kernel would fetch the block's old content. So if the frame
-// ends in a new block, wholeBlocks appends zeros up to the end of that block.
+// wholeBlocks avoids a disk read: before writing part of a block, the kernel would fetch the block's old content. So if the frame ends
+// in a new block, wholeBlocks appends zeros up to the end of that block.
 func (w *WAL) wholeBlocks(frame []byte) []byte {
 	end := w.end + int64(len(frame))
 	rest := -end & (blockBytes - 1)
@@ -124,7 +124,7 @@ func (w *WAL) syncPending() error {
 	return nil
 }
 
-// rollback undoes a failed write or fsync, and returns the error for the caller. It truncates the segment after the last good frame,
+// rollback undoes a failed write or fsync, and returns the error to report. rollback truncates the segment after the last good frame,
 // rewrites the unproven frames (W4), and syncs. If that also fails, the outcome is unknown and the log is broken.
 //
 // The next frame starts a new segment (W5): this segment has lost its preallocated space, and the truncated bytes might reappear.
@@ -218,7 +218,7 @@ func (w *WAL) dropBefore(number uint64) {
 	w.collect(whole)
 }
 
-// sparePath returns the path of the file that is kept for reuse. Open deletes it with the other temporary files.
+// sparePath returns the path of the file that is kept for reuse. Open deletes this file with the other temporary files.
 func (w *WAL) sparePath() string { return filepath.Join(w.o.Dir, spareName) }
 
 // collect deletes the unneeded segments, but keeps one file for reuse. A failed deletion is retried by the next call, or by Open.
