@@ -7,7 +7,7 @@
 //	defer srv.Close()
 //	client, err := clientv3.New(srv.ClientConfig())
 //
-// The server listens on one address. It does not touch GOMAXPROCS, signals, flags or the garbage collector.
+// The server listens on one address. The server does not touch GOMAXPROCS, signals, flags or the garbage collector.
 // A process may run any number of servers.
 //
 // Later versions keep every exported name and its meaning. They may add fields, so use keyed struct literals.
@@ -33,9 +33,9 @@ import (
 
 // Config describes a server. Exactly one of Dir, Postgres and Memory must be set.
 type Config struct {
-	// Dir is the data directory. Start creates it if needed. If it contains kine's state.db, the server takes over kine's data.
+	// Dir is the data directory, which Start creates if needed. If Dir contains kine's state.db, the server takes over kine's data.
 	Dir string
-	// Postgres is the URL of a database. Several servers may share it. If it has kine's table, the server takes over that data.
+	// Postgres is the URL of a database that servers may share. If the database has kine's table, the server takes over kine's data.
 	Postgres string
 	// Memory keeps all data in memory. The data are lost when the server stops.
 	Memory bool
@@ -72,8 +72,8 @@ type Server struct {
 	clientTLS *tls.Config
 }
 
-// Start starts a server, and returns once it is ready for clients. The server runs until ctx ends or Close is called.
-// If another server uses the directory or the address, Start waits up to 30 seconds for it to stop.
+// Start starts a server, and returns once the server is ready for clients. The server runs until ctx ends or Close is called.
+// If another server uses the directory or the address, Start waits up to 30 seconds for the other server to stop.
 func Start(ctx context.Context, c Config) (*Server, error) {
 	s, err := start(ctx, c)
 	if err != nil {

@@ -36,7 +36,8 @@ func start(t *testing.T, c embed.Config) (*embed.Server, *clientv3.Client) {
 	return s, kt.Client(t, s.ClientConfig())
 }
 
-// stop closes the server and waits for it. It ignores the first Close's error, which may be a timeout on a slow machine.
+// stop closes the server and waits until the server has stopped. The first Close may time out on a slow machine, so that error is
+// ignored.
 func stop(t *testing.T, s *embed.Server) {
 	_ = s.Close()
 	<-s.Done()

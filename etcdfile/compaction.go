@@ -4,7 +4,7 @@ package etcdfile
 //
 // Up to the compact revision, etcd keeps only the last row of each key. Tombstones are special. A tombstone below the compact
 // revision is dropped. A tombstone exactly at the compact revision is kept, instead of the key's later rows in that revision. A
-// tombstone of an already deleted key is dropped, because etcd's index ignores it.
+// tombstone of an already deleted key is dropped, because etcd's index ignores such a tombstone.
 type compaction struct {
 	at   int64
 	keys map[string]candidate

@@ -68,7 +68,7 @@ func TestCompactionOfAlreadyCompactedKey(t *testing.T) {
 	// etcd's index ignores a tombstone of an already deleted key.
 	compacted(t, []Row{alone, again, other}, 6, []Row{other})
 	compacted(t, []Row{alone, again, other}, 5, []Row{alone, again, other})
-	// One request deletes the key and puts it again. A compaction at that revision keeps the tombstone. A later one keeps the put.
+	// One request deletes the key and puts it again. A compaction at that revision keeps the tombstone. A later compaction keeps the put.
 	put5 := put(t, 5, 1, "a", nil)
 	compacted(t, []Row{alone, put5, other}, 5, []Row{alone, other})
 	compacted(t, []Row{alone, put5, other}, 6, []Row{put5, other})
@@ -106,7 +106,7 @@ func TestBumpedRevisionKeepsLastMarker(t *testing.T) {
 	}
 }
 
-// An empty file of etcd 3.4 can be read. It has no term, conf state, storage version or cluster version.
+// An empty file of etcd 3.4 can be read. The file has no term, conf state, storage version or cluster version.
 func TestOldFile(t *testing.T) {
 	path := t.TempDir() + "/db"
 	alter(t, path, func(tx *bbolt.Tx) error {

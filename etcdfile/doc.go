@@ -10,32 +10,32 @@
 //	main revision, 8 bytes | _ | sub, 8 bytes | t if it is a tombstone   →   mvccpb.KeyValue
 //
 // Other buckets hold the leases, alarms, members, users and roles. The bucket "meta" describes the whole file. A snapshot is a
-// database followed by its sha256. A database is a multiple of 512 bytes long, so the file's length shows whether it has a hash.
+// database followed by its sha256. A database is a multiple of 512 bytes long, so the file's length shows whether a hash follows.
 //
 // etcdutl snapshot restore --bump-revision raises the revision with an empty row (a "bump marker"), and schedules a compaction there.
-// etcd treats that row as a version of the empty key, and never shows it.
+// etcd never shows that row, which counts as a version of the empty key.
 //
 // # Writing
 //
-// A [Writer] uses bbolt. It writes rows in ascending order and in batches, so its memory is bounded. It writes the bucket "meta"
-// last, after a sync. A file left unfinished by a crash or a power failure lacks that bucket, so etcd and [Open] refuse it.
+// A [Writer] uses bbolt. The Writer adds rows in ascending order and in batches, so its memory is bounded. It writes the bucket "meta"
+// last, after a sync. A file left unfinished by a crash or a power failure lacks that bucket, so etcd and [Open] refuse the file.
 //
 // # Reading
 //
-// bbolt trusts its file: a damaged file can make it panic, fault or recurse forever. So [Open] does not use bbolt, and reads the pages
-// through ReadAt. It checks every offset, length and reference, and visits each page once. No content can make it exceed its memory
-// limit. Open checks the whole file before it returns.
+// bbolt trusts its file: a damaged file can make bbolt panic, fault or recurse forever. So [Open] does not use bbolt, and reads the
+// pages through ReadAt. Open checks every offset, length and reference, and visits each page once. No content can make Open exceed its
+// memory limit. Open checks the whole file before it returns.
 //
 // A file may have a compaction that is scheduled but unfinished. etcd would finish it before serving clients, so [File.Rows] omits the
 // rows that this compaction would free.
 //
-// Open unpacks a gzip file to a temporary file. It refuses other packed formats, and its error names the format and the command
-// that unpacks it. Only packed.go knows these formats.
+// Open unpacks a gzip file to a temporary file. Open refuses other packed formats, and its error names the format and the command
+// that unpacks the file. Only packed.go knows these formats.
 //
 // Without a sha256, damage can go unnoticed, because bbolt has checksums only for its two meta pages. Open requires both to be
 // valid. bbolt would accept just one, and could lose the last transaction.
 //
-// Open never writes to the file. It refuses a file that an etcd has open.
+// Open never writes to the file. Open also refuses a file that an etcd has open.
 //
 // # Concurrency
 //

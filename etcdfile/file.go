@@ -25,14 +25,14 @@ type File struct {
 	buckets []bucket
 	meta    Meta
 
-	// compacting is the revision of an unfinished compaction, or 0 if there is none. The map below has the rows that survive it.
+	// compacting is the revision of an unfinished compaction, or 0 for none. The map below has the rows that the compaction keeps.
 	compacting int64
 	kept       map[Revision]struct{}
 }
 
 // Open opens and checks a snapshot or a database. It reads the file up to three times: for the hash, for the structure and the
 // rows, and for an unfinished compaction. That last pass holds all keys in memory. Open also keeps the Meta and one bit per page in
-// memory. For each tree level it buffers one page with its overflow pages. It refuses the file if these buffers exceed 1 GiB.
+// memory. For each tree level Open buffers one page with its overflow pages, and refuses the file if these buffers exceed 1 GiB.
 //
 // A gzip file is first unpacked to a temporary file in TMPDIR. Close frees that file. For other packed formats Open returns ErrPacked.
 func Open(path string, opts Options) (*File, error) {
@@ -88,7 +88,7 @@ func (f *File) Close() error { return f.file.Close() }
 // Hashed reports whether the file ends with a hash. A snapshot does; a member's database does not.
 func (f *File) Hashed() bool { return f.hashed }
 
-// Meta returns the file's content other than rows. The caller must not modify it.
+// Meta returns the file's content other than rows. The caller must not modify the result.
 func (f *File) Meta() *Meta { return &f.meta }
 
 // load checks a file of the given size and reads its Meta.
@@ -167,7 +167,7 @@ func (f *File) settle(s *state) error {
 	return err
 }
 
-// Rows yields the rows in revision order. A row's bytes are valid until the next row. An error ends the sequence; it means that the
+// Rows yields the rows in revision order. A row's bytes are valid until the next row. An error ends the sequence, and means that the
 // file has become unreadable or has changed since Open.
 func (f *File) Rows() iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {

@@ -6,8 +6,8 @@ import (
 )
 
 // StorageVersion is the storage version to write if it is unknown which etcd will read the file. etcd 3.6 refuses any newer version.
-// etcd 3.7 accepts 3.6.0, and upgrades it once the whole cluster runs 3.7. Meta.ClusterVersion should be 3.6.0 too, or empty, because
-// etcd does not start on the file of a newer cluster.
+// etcd 3.7 accepts 3.6.0, and upgrades the file once the whole cluster runs 3.7. Meta.ClusterVersion should be 3.6.0 too, or empty,
+// because etcd does not start on the file of a newer cluster.
 const StorageVersion = "3.6.0"
 
 // Meta is a file's content other than rows.

@@ -74,8 +74,9 @@ func (f *form) adviceFor(path string) string {
 	return strings.ReplaceAll(f.advice, "FILE", path)
 }
 
-// unpacked returns a file that holds the plain database. For a gzip file, that is a new temporary file, written with bounded memory.
-// It is unlinked, so it disappears when closed. A plain database file is returned as it is. After an error, the original stays open.
+// unpacked returns a file that holds the plain database. For a gzip file, the result is a new temporary file, written with bounded
+// memory. That file is unlinked, so it disappears when closed. A plain file is returned unchanged. After an error, the original stays
+// open.
 func unpacked(file *os.File) (*os.File, error) {
 	head, err := io.ReadAll(io.NewSectionReader(file, 0, headSize))
 	if err != nil {

@@ -77,7 +77,7 @@ func TestOpenGzip(t *testing.T) {
 	}
 }
 
-// The error for a packed file names its format and the command to unpack it. A damaged file is reported as damaged.
+// The error for a packed file names the format and the command to unpack the file. A damaged file is reported as damaged.
 func TestOpenPacked(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	plain := snapshotBytes(t)

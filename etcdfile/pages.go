@@ -42,7 +42,7 @@ type element struct {
 	end        uint64 // offset in the page at which the element's bytes end
 }
 
-// ends returns the offset at which an element's bytes end, counted from its header.
+// ends returns the offset at which an element's bytes end, counted from the element's header.
 func (p page) ends(header []byte) uint64 {
 	n := uint64(binary.LittleEndian.Uint32(header)) + uint64(binary.LittleEndian.Uint32(header[4:])) // branch: position + key size
 	if p.flags() == leafFlag {

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A written file reads back unchanged and passes bbolt's check. Writing its content again produces the same bytes.
+// A written file reads back unchanged and passes bbolt's check. Writing the same content again produces the same bytes.
 func TestRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for _, n := range []int{0, 1, 2, 100, batchRows, 3*batchRows + 7} {
@@ -224,7 +224,7 @@ func TestWriterCopiesRowBytes(t *testing.T) {
 	sameRows(t, got, rows)
 }
 
-// A Stream returns the file and its hash for any read size. It fails if the file shrinks.
+// A Stream returns the file and its hash for any read size. Reading fails if the file shrinks.
 func TestStream(t *testing.T) {
 	path := write(t, history(t, rand.New(rand.NewPCG(5, 5)), 300), full())
 	database := read(t, path)

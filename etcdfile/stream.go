@@ -104,7 +104,7 @@ func (s *Stream) readTail(b []byte) (int, error) {
 // Close closes the file.
 func (s *Stream) Close() error { return s.file.Close() }
 
-// AppendHash turns a database file into a snapshot, and syncs it. Open detects a partly written hash from the file's length.
+// AppendHash turns a database into a snapshot, and syncs the file. Open detects a partly written hash from the file's length.
 func AppendHash(path string) (err error) {
 	s, err := OpenStream(path)
 	if err != nil {

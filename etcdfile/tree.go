@@ -9,8 +9,8 @@ import (
 const maxDepth = 64
 
 // maxRead limits the memory of a walk, which holds one page and its overflow pages per tree level. A large page has at most four
-// elements, or bbolt would split it. Each element comes from one etcd request, so maxRead is enough for requests of 200 MiB. etcd
-// allows 1.5 MiB by default, and warns if it is set to allow more than 10 MiB.
+// elements, or bbolt would split the page. Each element comes from one etcd request, so maxRead is enough for requests of 200 MiB. etcd
+// allows 1.5 MiB by default, and warns about a request limit above 10 MiB.
 const maxRead = 1 << 30
 
 // walk traverses and checks the trees of an image. References must lead to pages of the right kind, no page may appear twice, and
@@ -71,7 +71,7 @@ func (w *walk) subtree(id uint64, at place, visit func(element) error) error {
 	return nil
 }
 
-// leaf visits the elements of a leaf. Only a root may be empty, and then all bytes after its header must be zero.
+// leaf visits the elements of a leaf. Only a root may be empty, and then all bytes after the page header must be zero.
 func (p page) leaf(at place, visit func(element) error) error {
 	if p.count() == 0 && (at.level > 0 || len(bytes.Trim(p[pageHeader:], "\x00")) > 0) {
 		return damaged("page %d is empty", p.id())

@@ -19,8 +19,8 @@ import (
 // WAL summarizes the write-ahead log of an etcd member.
 //
 // etcd commits its database every 100 ms, and replays newer entries from the log at a restart. After a clean stop, Meta.Index equals
-// WAL.Last. After a kill, the database may lack acknowledged writes. The log alone does not show whether the cluster committed its
-// last entries.
+// WAL.Last. After a kill, the database may lack acknowledged writes. The log alone does not show whether the cluster committed the
+// log's last entries.
 type WAL struct {
 	Member  uint64 // id of the member that wrote the log
 	Cluster uint64

@@ -35,8 +35,8 @@ const (
 // EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. The estimate is too high, by a
 // factor of up to three for tiny rows.
 //
-// It includes wasted space: a row that does not fit into the current page starts a new one. This wastes at most the row's size, and at
-// most half a page. Batches of few rows waste more, because each batch rewrites the last page of the previous one.
+// The estimate includes wasted space: a row that does not fit into the current page starts a new page. This wastes at most the row's
+// size, and at most half a page. Batches of few rows waste more, because each batch rewrites the last page of the previous batch.
 func EstimateSize(rows, bytes int64) int64 {
 	wasted := min(bytes, rows*pageSize/2)
 	if bytes > rows*(batchBytes/64) {

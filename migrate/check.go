@@ -50,7 +50,7 @@ type Comparison struct {
 }
 
 // Check compares o.From, the source of an earlier migration, with o.To, the resulting store. The store may have changed since.
-// Check only reads, and it reads a damaged source as far as possible. If it cannot prove that every key arrived, it returns
+// Check only reads, and it reads a damaged source as far as possible. If Check cannot prove that every key arrived, it returns
 // ErrDiffers or ErrInconclusive.
 func Check(ctx context.Context, o Options) (c Comparison, err error) {
 	if o.Progress == nil {
@@ -175,7 +175,7 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	})
 }
 
-// matchAt updates c.found from one row of the store. It is used if the migration kept the revisions.
+// matchAt updates c.found from one row of the store. matchAt is used if the migration kept the revisions.
 // The result comes from the key's newest row at or before the source's last revision. If compaction has removed that row,
 // the create revision of a later row still shows whether the key was copied.
 func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {

@@ -67,7 +67,7 @@ func (c Client) explain(scheme string, err error) error {
 	return said
 }
 
-// handshake logs in as user. If user is empty, it only checks that the server answers.
+// handshake logs in as user. If user is empty, handshake only checks that the server answers.
 func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 	if user == "" {
 		_, err := pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{})
@@ -81,7 +81,7 @@ func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 }
 
 // download saves a server's snapshot at path. It returns the revision that the cluster had before the download, so that the caller
-// can detect a stale snapshot. If m.LostQuorum is set, it returns 0.
+// can detect a stale snapshot. If m.LostQuorum is set, download returns 0.
 func (m *migration) download(ctx context.Context, p Place, path string) (acknowledged int64, err error) {
 	conn, err := m.Client.dial(ctx, p.Where)
 	if err != nil {

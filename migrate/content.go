@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// Content summarizes a store's data. The plan of a migration is based on it.
+// Content summarizes a store's data. The plan of a migration is based on this summary.
 type Content struct {
 	Revision int64 `json:"revision"`
 	Compact  int64 `json:"compact"` // -1 if never compacted

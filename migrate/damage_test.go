@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// run executes statements on an SQLite file. Each gets a new connection, because open connections miss edits of sqlite_schema.
+// run executes statements on an SQLite file. Each statement gets a new connection: open connections miss edits of sqlite_schema.
 func run(t *testing.T, path string, statements ...string) {
 	t.Helper()
 	for _, s := range statements {
@@ -44,7 +44,7 @@ func unindexed(t *testing.T) (path string) {
 	return path
 }
 
-// withForeignWAL creates a database that was restored from a backup, with a newer WAL left next to it.
+// withForeignWAL creates a database that was restored from a backup, with a newer WAL left next to the database.
 func withForeignWAL(t *testing.T) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "state.db")

@@ -4,7 +4,7 @@
 //
 // Every source is first read as an etcd database file ([etcdfile]). This is etcd's own file, or a temporary file made from a
 // running server, a Keelson log or kine's table. The file holds the retained history, leases, alarms, users and roles. Before
-// writing, Run examines the file to find the data that the target cannot keep. Afterwards it compares the target with the file. So
+// writing, Run examines the file to find the data that the target cannot keep. Afterwards Run compares the target with the file. So
 // n kinds of stores need only n readers and n writers.
 //
 // # Targets
@@ -15,8 +15,8 @@
 //
 // # Proof
 //
-// Run finally reads the target back and compares hashes. If the target keeps revisions, the hash covers the whole file. Otherwise
-// it covers the data that the target can hold. A conversion from or to kine gets a second, independent check: both sides must show
+// Run finally reads the target back and compares hashes. If the target keeps revisions, the hash covers the whole file. Otherwise the
+// hash covers the data that the target can hold. A conversion from or to kine gets a second, independent check: both sides must show
 // clients the same events.
 //
 // # kine

@@ -97,7 +97,7 @@ func (k *fakeTarget) start(t *testing.T) (url string) {
 }
 
 // The user must learn early that a lease has a different TTL in the target. If the target already has the lease, the plan must list
-// the difference. If the migration grants the lease, it must report the difference before it writes the first key.
+// the difference. If the migration grants the lease, the difference must be reported before the first key is written.
 func TestLeaseTTLs(t *testing.T) {
 	from := Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, []kine.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v"), Lease: 60}})}
 	for _, c := range []struct {

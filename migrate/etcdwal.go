@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// ErrBehind means that a server's write-ahead log may have newer data than its database.
+// ErrBehind means that a server may have newer data in its write-ahead log than in its database.
 var ErrBehind = errors.New("the write-ahead log has, or may have, more than the database")
 
 // checkWAL returns an error unless etcd's write-ahead log in dir ends at the database's consistent index.

@@ -36,7 +36,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	})
 }
 
-// checkKine returns an error for a damaged table. If m.allowDamage is set, it records the damage in m.damage and m.hidden instead.
+// checkKine returns an error for a damaged table. If m.allowDamage is set, the damage is recorded in m.damage and m.hidden instead.
 func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 	m.Progress("looking for damage", 0, 0)
 	err := v.Check(ctx)
@@ -68,7 +68,7 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writ
 	return meta, err
 }
 
-// witness computes an independent checksum, m.seen, which the converted file must match. To do so, it reads the table again, backward.
+// witness reads the table again, backward, to compute m.seen: an independent checksum that the converted file must match.
 func (m *migration) witness(ctx context.Context, v *kine.View) error {
 	m.seen = kineconv.NewWitness(v.State().Compact)
 	var n int64

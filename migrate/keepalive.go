@@ -22,8 +22,8 @@ const (
 	renewBatch = 100
 )
 
-// leaseKeeper renews the leases of a running target, because a migration may take longer than their TTLs. It owns the connection
-// and one goroutine until stop is called.
+// leaseKeeper renews the leases of a running target, because a migration may take longer than the leases' TTLs. The keeper owns the
+// connection and one goroutine until stop is called.
 type leaseKeeper struct {
 	conn   *etcdclient.Conn
 	cancel context.CancelFunc

@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// table returns a random kine table with changes, gaps, compact_rev_key and deletes of missing keys. It is usually compacted.
+// table returns a random kine table with changes, gaps, compact_rev_key and deletes of missing keys. The table is usually compacted.
 func table(r *rand.Rand, n int) (rows []kine.Change, compact int64) {
 	keys, last := map[string]*kine.Change{}, map[string]int64{}
 	id := int64(1)

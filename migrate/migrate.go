@@ -22,7 +22,7 @@ type Options struct {
 	From, To Place
 	// Client is used to connect to a server at From, and TargetClient to a server at To.
 	Client, TargetClient Client
-	// Member holds the server flags for a Keelson store: name, cluster and datastore password. They are used both to create a target
+	// Member holds the server flags for a Keelson store: name, cluster and datastore password. The flags are used both to create a target
 	// and to open a source. Member.DataDir is ignored.
 	Member config.Options
 
@@ -33,10 +33,10 @@ type Options struct {
 	Accept bool
 	// DryRun stops the migration before anything is written.
 	DryRun bool
-	// IgnoreWAL copies only the source's database, so changes that are only in its write-ahead log are lost.
-	// Set it to accept that loss if the source's server was not stopped cleanly.
+	// IgnoreWAL copies only the source's database, so changes that are only in the write-ahead log are lost.
+	// Set IgnoreWAL to accept that loss if the source's server was not stopped cleanly.
 	IgnoreWAL bool
-	// LostQuorum copies a running server's local data, which may lack acknowledged writes. Set it if the server has no leader.
+	// LostQuorum copies a running server's local data, which may lack acknowledged writes. Set LostQuorum if the server has no leader.
 	LostQuorum bool
 	// Merge allows the target to be a running server that already has keys.
 	Merge bool
@@ -87,7 +87,7 @@ type Proof struct {
 	Others int64 `json:"others,omitempty"`
 }
 
-// Digest summarizes the source or the target. It covers only data that both can hold.
+// Digest summarizes the source or the target. A Digest covers only data that both stores can hold.
 type Digest struct {
 	Revision int64  `json:"revision"`
 	Rows     int64  `json:"rows"` // number of changes; for a running target, number of keys

@@ -63,7 +63,7 @@ func ParseSource(text string) (Place, error) {
 	case p.Kind == 0 || p.Kind == KeelsonDir:
 		p, err := detect(path)
 		if errors.Is(err, fs.ErrNotExist) && strings.Contains(text, "@") {
-			// The text may be a DSN with a password, so the error does not show it.
+			// The text may be a DSN with a password, so the error does not show the text.
 			return Place{}, noPlace("there is no such file, and the form is unknown: kine's database is kine+postgres://… or kine+mysql://…, Keelson's is postgres://…")
 		}
 		if _, port, split := net.SplitHostPort(text); errors.Is(err, fs.ErrNotExist) && text == path && split == nil && port != "" {

@@ -109,7 +109,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	return maker.Write(ctx, path)
 }
 
-// verifyLog refuses a log that fails "keelson check". The final comparison cannot find such damage, because the copy would have it too.
+// verifyLog refuses a log that fails "keelson check". The final comparison cannot find such damage, which the copy would have too.
 func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	var first verify.Finding
 	sum, err := verify.Walk(ctx, log, verify.Options{
@@ -128,7 +128,7 @@ func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 }
 
 // refuseStale handles a source that may be stale, because other members or a separate Raft log may have newer data.
-// It returns ErrBehind. With Options.IgnoreWAL, it adds a note to the plan instead.
+// refuseStale returns ErrBehind for such a source. With Options.IgnoreWAL, refuseStale adds a note to the plan instead.
 func (m *migration) refuseStale(p Place, several bool, log server.Datastore) error {
 	there := false
 	if l, ok := log.(*raft.Log); ok {

@@ -23,8 +23,8 @@ import (
 // caller must allow this with Options.Renumber.
 //
 // kine's row compact_rev_key gets id 1, because etcd has no change at revision 1.
-// A gap row raises kine's revision without changing a key. One is added for each bump marker (see etcdfile.Row.Marker) above the
-// compact revision. One is also added at the end if the current revision has no change.
+// A gap row raises kine's revision without changing a key. A gap row is added for each bump marker (see etcdfile.Row.Marker) above the
+// compact revision. Another gap row is added at the end if the current revision has no change.
 //
 // kine stores a TTL instead of a lease ID. So a key with a lease gets the TTL that the lease was granted with.
 type toKine struct {
@@ -47,7 +47,7 @@ func newToKine(c *Content, add func(*kine.Change) error) *toKine {
 	return &toKine{add: add, leases: c.leases, compact: c.Compact, last: 1, keys: map[string]kineRow{}}
 }
 
-// toKine.all converts every change in f and passes it to k.add. The caller must first add kine's compact_rev_key row.
+// toKine.all converts every change in f and passes the result to k.add. The caller must first add kine's compact_rev_key row.
 func (k *toKine) all(f *etcdfile.File, each func() error) error {
 	for row, err := range f.Rows() {
 		if err == nil {
@@ -213,7 +213,7 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 // prove reads the table back. Its rows must equal the rows that were written, and its events must equal the source's events.
 func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error) {
 	proof := Proof{Of: "all rows: revisions, keys, values and seconds to live", Source: t.sum.digest()}
-	t.sum.keys = nil // free this large map before the read builds another one. Its keys are already counted.
+	t.sum.keys = nil // the keys are already counted, so free this large map before the read builds another one
 	at, err := t.To.source()
 	if err != nil {
 		return proof, err

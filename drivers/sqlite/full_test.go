@@ -173,7 +173,7 @@ func testFullDisk(t *testing.T, l *Log, disk small) {
 	}
 }
 
-// While saves fail, appends succeed up to the memory limit, and are then refused. They succeed again when saves do.
+// While saves fail, appends succeed up to the memory limit, and are then refused. Appends work again once a save succeeds.
 func TestSavesFailForLong(t *testing.T) {
 	const checkpointBytes = 16 << 10
 	failing := true

@@ -10,7 +10,7 @@ import (
 )
 
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
-// of the pages that a save overwrites. After an interrupted save, SQLite restores them when it opens the database.
+// of the pages that a save overwrites. After an interrupted save, SQLite restores that content when it opens the database.
 //
 // Each call of journal.add can append a segment: a header of one sector, and then the pages. The header stays zero until the pages are
 // durable. SQLite stops reading at a header of zeros, so it never restores an incomplete segment.
@@ -57,7 +57,7 @@ func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 }
 
 // add copies the given pages from the database into the journal, and syncs the journal. It skips pages that are already there. After
-// it succeeds, the caller may overwrite the given pages in the database.
+// add succeeds, the caller may overwrite the given pages in the database.
 func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 	var missing []uint32
 	for _, p := range pages {
@@ -96,7 +96,7 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	record := j.pageSize + 8
 	end := j.end + journalSector + int64(len(pages))*record
 	// Extend the file first, so that it never ends with user data. SQLite looks at the end of a journal for the name of a
-	// super-journal (used for commits across databases). It could mistake user data for such a name.
+	// super-journal (used for commits across databases). SQLite could mistake user data for such a name.
 	if err := j.file.Truncate(end); err != nil {
 		return err
 	}

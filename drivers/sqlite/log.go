@@ -44,8 +44,8 @@ type Log struct {
 	gate    sync.RWMutex
 	readers chan *reader
 
-	// checking is a semaphore that keeps a page check (checkPages) and a save from running together. Acquire it after Log.token. A
-	// send on interruptCheck cancels the running page check.
+	// checking is a semaphore that keeps a page check (checkPages) and a save from running together. Acquire the semaphore after
+	// Log.token. A send on interruptCheck cancels the running page check.
 	checking       chan struct{}
 	interruptCheck chan struct{}
 	freed          chan struct{} // signals new free pages; capacity 1
@@ -70,7 +70,7 @@ type Log struct {
 // busyTimeout is how long the writer waits for SQLite's write lock, which readers hold only briefly.
 const busyTimeout = 5 * time.Second
 
-// Open opens the log at Options.Path, and creates it if needed. It starts no goroutine: call Run for the background work.
+// Open opens the log at Options.Path, and creates the log if needed. Open starts no goroutine: call Run for the background work.
 //
 // Errors: drivers.ErrLocked, ErrForeign, ErrNewer, ErrCorrupt, ErrReadOnly, ErrNoSpace, or a file system error.
 func Open(ctx context.Context, opts Options) (*Log, error) {
@@ -224,7 +224,7 @@ func (l *Log) openReaders(o connOptions) error {
 // Path returns the path of the database file. If Options.Path is a symbolic link, Path returns its target.
 func (l *Log) Path() string { return l.opts.Path }
 
-// ReadIndex implements drivers.Log. No other process can append, so it needs I/O only to resolve an uncertain write.
+// ReadIndex implements drivers.Log. No other process can append, so ReadIndex needs I/O only to resolve an uncertain write.
 func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	if err := l.usable(ctx); err != nil {
 		return drivers.Bounds{}, err

@@ -52,7 +52,7 @@ type Options struct {
 	// Logger receives warnings from the background work. Default: slog.Default().
 	Logger *slog.Logger
 
-	// vfs is the SQLite file system of a log that is not ReadOnly. Tests set it. Default: unix-excl.
+	// vfs is the SQLite file system of a log that is not ReadOnly. Tests set this field. Default: unix-excl.
 	vfs string
 	// reserve is the number of bytes that stay free for reserveTime after a scrub.
 	reserve int64

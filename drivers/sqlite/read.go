@@ -123,10 +123,10 @@ type positions interface {
 	more() bool // reports whether more rows may follow
 }
 
-// checkHoles returns ErrCorrupt if a slice lacks a row above the scrub mark. Otherwise it returns the last position that the
+// checkHoles returns ErrCorrupt if a slice lacks a row above the scrub mark. Otherwise checkHoles returns the last position that the
 // slice covers, which is upTo for the final slice.
 func (l *Log) checkHoles(after, upTo int64, rows positions) (int64, error) {
-	// This scrub mark covers every hole in rows, because Scrub raises the mark before its holes become visible (S7).
+	// This scrub mark covers every hole in rows, because Scrub raises the mark before the new holes become visible (S7).
 	scrubbed := l.state.Load().scrubbed
 	for i := range rows.len() {
 		p := rows.position(i)
@@ -151,7 +151,7 @@ func missing(from, to int64) error {
 // scanSlice holds entries that were read from one snapshot.
 type scanSlice struct {
 	entries []drivers.Entry
-	// closings lists the entries that end a batch. Only scans with values or times fill it.
+	// closings lists the entries that end a batch. Only scans with values or times fill this list.
 	closings []closingAt
 	bytes    int
 	times    bool // whether to set Entry.Written

@@ -77,7 +77,7 @@ func newSaver(l *Log) (*saver, error) {
 // OnSave registers fn to receive the duration of each save that writes something. fn must not block.
 func (l *Log) OnSave(fn func(took time.Duration)) { l.saving.Store(&fn) }
 
-// Save makes all earlier commits durable. If Check is checking the pages, Save interrupts it, and Check returns an error.
+// Save makes all earlier commits durable. If Check is checking the pages, Save interrupts Check, which then returns an error.
 func (l *Log) Save(ctx context.Context) error { return l.save(ctx, never) }
 
 // HoldWhile pauses the saves of a Lazy log while the callback returns true, so that another program can copy the files. Changes
@@ -111,7 +111,7 @@ func (l *Log) save(ctx context.Context, held func() bool) error {
 	return nil
 }
 
-// Saved returns the durable end of the log, and its Mark. After a crash the log ends there or later.
+// Saved returns the durable end of the log, and the Mark at that end. After a crash the log ends there or later.
 func (l *Log) Saved() (drivers.End, Mark) {
 	if !l.opts.Lazy || l.saver == nil {
 		return l.LastMark()
@@ -365,7 +365,7 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// ensureRoom saves if too many changes are in memory. If it returns an error, the caller must refuse the write.
+// ensureRoom saves if too many changes are in memory. If ensureRoom returns an error, the caller must refuse the write.
 func (s *saver) ensureRoom() error {
 	size, limit := s.size.Load(), stopLimit*s.log.opts.CheckpointBytes
 	if !s.log.opts.Lazy {
@@ -383,7 +383,7 @@ func (s *saver) ensureRoom() error {
 	return nil
 }
 
-// run saves when the unsaved changes reach CheckpointBytes, or when the oldest one has waited for SaveEvery. It stops when ctx ends.
+// run loops until ctx ends. It saves when the unsaved changes reach CheckpointBytes, or the oldest change has waited for SaveEvery.
 func (s *saver) run(ctx context.Context) error {
 	l := s.log
 	var timer <-chan time.Time

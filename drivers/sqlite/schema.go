@@ -12,7 +12,7 @@ const applicationID = 0x4b65656c
 // migrations[n] upgrades user_version n to n+1. There are no downgrades, and a released migration must not change.
 //
 // The table "log" has one row per entry. The position is the rowid, so there is no separate index. The column "value" comes last, so
-// a scan without values skips its overflow pages. Only a batch's last row sets the column "batch":
+// a scan without values skips that column's overflow pages. Only a batch's last row sets the column "batch":
 //
 //	ID (16 bytes) | Unix milliseconds (8, big-endian) | server (8, big-endian) | optional Mark (24, since schema 2)
 //

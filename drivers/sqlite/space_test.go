@@ -242,7 +242,7 @@ func TestSaveInterruptsCheck(t *testing.T) {
 	}
 }
 
-// A small file keeps 16 MiB of free pages for later appends. It releases them when the scrubs have stopped.
+// A small file keeps 16 MiB of free pages for later appends. The log releases those pages when the scrubs have stopped.
 func TestReserveOfFreePages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := openLog(t, Options{Lazy: true})

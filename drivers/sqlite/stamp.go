@@ -15,9 +15,9 @@ import (
 //
 //	| header, with the stamp as SQLite's change counter | pages … | trailer: "keelson save", stamp |
 //
-// A save writes the trailer first and the header last. A program that copies the file reads them in the opposite order. So a
-// copy's two stamps are equal only if no page changed while it was read. SQLite ignores the trailer, and cuts it off when it
-// writes the file itself.
+// A save writes the trailer first and the header last. A program that copies the file reads the header first. So a copy's two stamps
+// are equal only if no page changed while the file was read. SQLite ignores the trailer. When SQLite itself writes the file, the
+// trailer is cut off.
 const (
 	trailerMagic = "keelson save"
 	trailerBytes = 16
@@ -35,8 +35,8 @@ func (s *saver) writeTrailer(pages uint32) error {
 	return writeAt(s.file, binary.BigEndian.AppendUint32([]byte(trailerMagic), s.journal.stamp), int64(pages)*s.pageSize)
 }
 
-// stampEnd writes the trailer before any page is saved. If the file grows, it writes a trailer at both the old and the new end. A
-// program such as tar might stop reading at the old end, because it takes the file's size before it copies.
+// stampEnd writes the trailer before any page is saved. If the file grows, stampEnd writes a trailer at both the old and the new end. A
+// program such as tar might stop reading at the old end, because tar takes the file's size before copying.
 func (s *saver) stampEnd(pages uint32) error {
 	if err := s.writeTrailer(s.length); err != nil || pages <= s.length {
 		return err
@@ -138,7 +138,7 @@ func readUndo(path string) (u undo, _ error) {
 	}
 	defer f.Close()
 	for at := int64(0); ; u.saves++ {
-		// The journal's first record follows its header. It has a page number (4 bytes) and then page 1, which holds the old stamp.
+		// After the journal's header comes the first record: a page number (4 bytes) and then page 1, which holds the old stamp.
 		const page = journalSector + 4
 		var b [page + 100]byte
 		if _, err := f.ReadAt(b[:], at); err != nil && !errors.Is(err, io.EOF) {

@@ -71,7 +71,7 @@ func TestWALIsBounded(t *testing.T) {
 	}
 }
 
-// As soon as a reader can see a hole, ReadIndex returns a scrub mark that covers it.
+// As soon as a reader can see a hole, ReadIndex returns a scrub mark that covers the hole.
 func TestScrubMarkRisesBeforeRowsDisappear(t *testing.T) {
 	var once sync.Once
 	committed, looked := make(chan struct{}), make(chan struct{})

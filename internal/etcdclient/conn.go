@@ -40,7 +40,7 @@ func New(target string, config *tls.Config, opts ...grpc.DialOption) (*Conn, err
 	return c, nil
 }
 
-// First returns a connection to the first of the comma-separated endpoints that it can dial. If all fail, it returns all errors.
+// First returns a connection to the first of the comma-separated endpoints that can be dialed. If all fail, First returns all errors.
 func First(endpoints string, dial func(endpoint string) (*Conn, error)) (*Conn, error) {
 	var errs []error
 	for endpoint := range strings.SplitSeq(endpoints, ",") {

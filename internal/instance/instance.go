@@ -1,4 +1,4 @@
-// Package instance runs one server in the background, on one address. Package embed and the replacement of kine are built on it.
+// Package instance runs one server in the background, on one address. Package embed and kine's replacement use this package.
 package instance
 
 import (
@@ -80,7 +80,7 @@ func Configure(o *config.Options, address string) error {
 // MaxSocketPath is the maximum length of a Unix socket's path on Linux.
 const MaxSocketPath = 107
 
-// Start starts a server, and returns once it is ready for clients. The server runs until ctx ends or Close is called.
+// Start starts a server, and returns once the server is ready for clients. The server runs until ctx ends or Close is called.
 func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -144,7 +144,7 @@ func (in *Instance) Register(r prometheus.Registerer) error {
 // Done returns a channel that is closed when the server has stopped and has closed its store.
 func (in *Instance) Done() <-chan struct{} { return in.done }
 
-// Close stops the server, and returns its failure if there was one. It is safe to call Close more than once.
+// Close stops the server, and returns the server's failure, if any. It is safe to call Close more than once.
 func (in *Instance) Close() error {
 	in.stop()
 	select {

@@ -21,9 +21,9 @@ const APIRow = "compact_rev_key_apiserver"
 //
 // A row's id is its revision. Some ids change no key: they are gaps, or belong to kine's internal row compact_rev_key. The revision
 // must still advance over them. So the converter emits an empty row at the end of each sequence of such ids, as etcdutl does to raise
-// the revision. It does so only above the compact revision.
+// the revision. Such rows appear only above the compact revision.
 //
-// kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, it counts from 2.
+// kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, the count starts at 2.
 //
 // kine's lease ID is the TTL in seconds. A key expires that long after its last change, or after kine's start. Each distinct TTL
 // becomes one etcd lease, whose ID equals the TTL. So keys expire as they would after a restart of kine.
@@ -79,7 +79,7 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	k.checkPredecessor(c, before, lives)
 	if c.Deleted {
 		if !lives {
-			return nil // skip the delete of a missing key: kine writes a row for it, but etcd does not
+			return nil // skip the delete of a missing key: kine writes a row for such a delete, but etcd does not
 		}
 		delete(k.keys, name)
 		k.buf = mvcc.AppendKeyValue(k.buf[:0], name, &mvcc.Version{}, nil)
@@ -99,9 +99,9 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	return k.row(c.ID, false)
 }
 
-// checkPredecessor counts c as broken if the key's previous change is missing from the table. A change of a live key must point to
-// the previous change, and must not be a create. The prev_revision of a create is ignored, because in older kine versions it points to
-// an unrelated row.
+// checkPredecessor counts c as broken if the key's previous change is missing from the table. A change of a live key must point to the
+// previous change, and must not be a create. The prev_revision of a create is ignored, because in older kine versions that field
+// points to an unrelated row.
 func (k *Converter) checkPredecessor(c *kinetable.Change, before kineKey, lives bool) {
 	if c.ID <= k.compact || !lives && (c.Created || c.PrevRevision == 0) || lives && !c.Created && c.PrevRevision == before.last {
 		return

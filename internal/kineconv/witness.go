@@ -50,8 +50,8 @@ func EventOf(c *kinetable.Change) Event {
 	return e
 }
 
-// Witness computes a checksum of the events in kine's table, to verify a copy. It receives all rows, newest first, and works out
-// which rows survive compaction. On purpose, it shares no query and no logic with Converter. So if either of them misses a row, the
+// Witness computes a checksum of the events in kine's table, to verify a copy. Witness receives all rows, newest first, and works out
+// which rows survive compaction. On purpose, Witness shares no query and no logic with Converter. So if either type misses a row, the
 // checksums differ.
 type Witness struct {
 	compact int64

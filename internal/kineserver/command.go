@@ -94,7 +94,7 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 	return s.Close()
 }
 
-// serveMetrics serves /metrics until the server stops. As in kine, it asks for no client certificate.
+// serveMetrics serves /metrics until the server stops. As in kine, the endpoint asks for no client certificate.
 func (c *commandLine) serveMetrics(s *instance.Instance) error {
 	if c.metricsAddress == "0" {
 		return nil

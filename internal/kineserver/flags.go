@@ -98,7 +98,7 @@ func (c *commandLine) parse(args, environ []string) error {
 	return nil
 }
 
-// ParseConfig parses kine's flags and environment variables. If one is invalid, Start returns the error later.
+// ParseConfig parses kine's flags and environment variables. If a setting is invalid, Start returns the error later.
 func ParseConfig(args, environ []string) Config {
 	c := newCommandLine()
 	c.parseErr = c.parse(args, environ)

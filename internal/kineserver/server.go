@@ -1,6 +1,6 @@
 // Package kineserver runs Keelson with kine's configuration and command line. It follows kine 0.17.
 //
-// The packages under embed/kine and the command "keelson kine" are thin layers over it.
+// The packages under embed/kine and the command "keelson kine" are thin layers over this package.
 package kineserver
 
 import (
@@ -73,7 +73,7 @@ type Config struct {
 	parseErr error // set by ParseConfig, returned by Start
 }
 
-// maxRequestBytes is kine's limit on the size of a request. Keelson uses it too, because kine's table may have objects that large.
+// maxRequestBytes is kine's limit on request size. Keelson uses the same limit, because kine's table may have objects that large.
 const maxRequestBytes = 2 << 20
 
 // Start takes over kine's data and starts a server. It returns once the server is ready for clients.

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// A "block" makes the database refuse all writes to kine's table. It consists of triggers and the table keelson_takeover.
+// A "block" makes the database refuse all writes to kine's table. A block consists of triggers and the table keelson_takeover.
 // One transaction creates or removes all of them. kine's rows do not change.
 
 // Phase is the progress of a takeover.
@@ -47,7 +47,7 @@ func blockSQL(d Dialect) []string {
 		fmt.Sprintf(`INSERT INTO keelson_takeover SELECT %d, COALESCE(MAX(id), 0) FROM kine`, Copying),
 	}
 	if d == Postgres {
-		// CREATE TRIGGER waits for running writes to finish. It comes first, so that the revision in keelson_takeover includes them.
+		// CREATE TRIGGER waits for running writes. It comes first, so that the revision in keelson_takeover includes those writes.
 		return append([]string{
 			`CREATE OR REPLACE FUNCTION keelson_block() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION ` + blockedText + `; END $$`,
 			`CREATE TRIGGER keelson_block BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON kine FOR EACH STATEMENT EXECUTE FUNCTION keelson_block()`,

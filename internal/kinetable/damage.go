@@ -13,14 +13,14 @@ import (
 // ErrDamaged means that the table or its file is damaged.
 var ErrDamaged = errors.New("the database is damaged")
 
-// Check returns ErrDamaged for damage that a normal read would not notice. In SQLite it scans the whole file and compares each
+// Check returns ErrDamaged for damage that a normal read would not notice. In SQLite, Check scans the whole file and compares each
 // index with its table. That needs PRAGMA integrity_check; quick_check skips the comparison. For other databases Check does nothing,
 // because their checks are unsafe on a server in use.
 func (v *View) Check(ctx context.Context) error {
 	if v.dialect != SQLite {
 		return nil
 	}
-	// Raise the cache to 128 MiB. The check looks up each row in each index, so with the default 2 MB it would reread most pages often.
+	// Raise the cache to 128 MiB. The check looks up each row in each index, and would reread most pages often with the default 2 MB.
 	if err := exec(ctx, v.tx, `PRAGMA cache_size = -131072`); err != nil {
 		return err
 	}

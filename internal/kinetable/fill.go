@@ -29,7 +29,8 @@ const (
 	insertPostgres = `INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`
 	insertMySQL    = `INSERT INTO kine_migrating (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
 
-	// oldValues copies each key's previous value to old_value. Like kine, it skips rows that follow a delete. It joins by primary key.
+	// oldValues copies each key's previous value to old_value. Like kine, the statement skips rows that follow a delete. The join uses
+	// the primary key.
 	oldValues      = `UPDATE kine SET old_value = p.value FROM kine AS p WHERE p.id = kine.prev_revision AND kine.prev_revision <> 0 AND p.deleted = 0`
 	oldValuesMySQL = `UPDATE kine_migrating AS k JOIN kine_migrating AS p ON p.id = k.prev_revision SET k.old_value = p.value
 		WHERE k.prev_revision <> 0 AND p.deleted = 0`
@@ -78,7 +79,7 @@ func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	return errors.Join(d.vacant(ctx), d.Close())
 }
 
-// vacantFile is Vacant for SQLite. It also refuses leftover journal files, because SQLite would apply them to the new database.
+// vacantFile implements Vacant for SQLite. It also refuses leftover journal files, which SQLite would apply to the new database.
 func vacantFile(path string) error {
 	for _, suffix := range []string{"", "-wal", "-journal", "-shm"} {
 		switch _, err := os.Lstat(path + suffix); {
@@ -128,7 +129,7 @@ func Fill(ctx context.Context, dialect Dialect, source string, fill func(add fun
 	return nil
 }
 
-// fillFile writes an SQLite file under a temporary name, and renames it to path.
+// fillFile writes an SQLite file under a temporary name, and renames the file to path.
 func fillFile(ctx context.Context, path string, fill func(add func(*Change) error) error) error {
 	work := path + unfinished
 	if err := os.Remove(work); err != nil && !errors.Is(err, fs.ErrNotExist) {

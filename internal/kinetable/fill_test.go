@@ -55,8 +55,8 @@ func TestFailedFillLeavesNoFiles(t *testing.T) {
 	}
 }
 
-// TestReadLeavesDatabaseUsable checks that kine can still open a database in WAL mode after Keelson has read it. The remaining files
-// must belong to the database's owner, and the WAL must be empty.
+// TestReadLeavesDatabaseUsable checks that kine can still open a database in WAL mode after Keelson has read the database. The
+// remaining files must belong to the database's owner, and the WAL must be empty.
 func TestReadLeavesDatabaseUsable(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	if err := Fill(t.Context(), SQLite, path, oneRow); err != nil {

@@ -13,12 +13,12 @@ import (
 // takeoverLock is the first key of TryLock's advisory lock. The second key is a hash of the schema name.
 const takeoverLock = 0x6b696e65
 
-// disableTimeouts turns off the timeouts that would end a long transaction. It skips those that an older Postgres lacks.
+// disableTimeouts turns off the timeouts that would end a long transaction. It skips timeouts that an older Postgres lacks.
 const disableTimeouts = `SELECT set_config(name, '0', true) FROM pg_settings
 	WHERE name IN ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')`
 
-// TryLock takes the takeover lock of a Postgres database, and returns a function that releases it. The function is nil if another
-// process holds the lock. The lock stays held after ctx ends. It belongs to a transaction, so it works through a connection pooler.
+// TryLock takes the takeover lock of a Postgres database, and returns the unlock function. That function is nil if another process
+// holds the lock. The lock stays held after ctx ends. The lock belongs to a transaction, and so works through a connection pooler.
 func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 	held, release := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, release)()

@@ -21,7 +21,7 @@ const observeFor = 1500 * time.Millisecond
 // ownQuery marks Keelson's queries, so that probeSessions does not mistake them for kine's.
 const ownQuery = "/* keelson */"
 
-// Unused returns ErrInUse if it finds a running kine. It may miss an idle one. That is safe, because Block makes kine's writes fail.
+// Unused returns ErrInUse if it finds a running kine. It may miss an idle kine. That is safe, because Block makes kine's writes fail.
 func (d *DB) Unused(ctx context.Context) error {
 	before, err := d.Status(ctx)
 	if err != nil {
@@ -80,8 +80,8 @@ func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err 
 	return false, err
 }
 
-// probeSessions looks for recent queries on the table. It sees only queries made by its own Postgres role. It reports nothing if
-// several schemas have a table named kine, because the text of a query does not show the schema.
+// probeSessions looks for recent queries on the table. The probe sees only queries by this connection's Postgres role. The probe
+// reports nothing if several schemas have a table named kine, because the text of a query does not show the schema.
 func (d *DB) probeSessions(ctx context.Context, within time.Duration) (certain bool, err error) {
 	var found bool
 	err = d.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM pg_tables WHERE tablename = 'kine') = 1 AND EXISTS (SELECT FROM pg_stat_activity

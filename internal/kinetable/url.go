@@ -17,7 +17,7 @@ import (
 // DefaultDatabase is the database that kine uses if none is named.
 const DefaultDatabase = "kubernetes"
 
-// ErrURL means that the database URL is invalid. It replaces the parser's error, which may show a password.
+// ErrURL means that the database URL is invalid. ErrURL replaces the parser's error, which may show a password.
 var ErrURL = errors.New("kine: the database's URL must be postgres://user@host:port/database?parameter=value (it is not shown, because it may have a password); special characters in it must be escaped with %")
 
 // PostgresURL normalizes the URL as kine does. It lowercases the database name, or uses DefaultDatabase if the URL has none.

@@ -1,7 +1,7 @@
 // Package locks serves etcd's lock and election services, using etcd's code.
 //
 // Both services are clients of the API: a lock or a candidate is a key with a lease.
-// So they only need a connection to their own server. Locks are valid on every server and survive leader changes.
+// So the services only need a connection to their own server. Locks are valid on every server and survive leader changes.
 //
 // A client may wait for a lock forever. When a server stops, it cancels each such wait and deletes the waiting client's key.
 // Otherwise the next client would have to wait until that key's lease expires.

@@ -13,8 +13,8 @@ type trust struct {
 	Against []asn1.ObjectIdentifier `asn1:"optional,omitempty,tag:0"`
 }
 
-// splitTrust returns a block's certificate without its trust data, and reports whether it is trusted for the given use.
-// As in OpenSSL, a list of allowed uses excludes all others.
+// splitTrust returns a block's certificate without its trust data, and reports whether the certificate is trusted for the given use.
+// As in OpenSSL, a list of allowed uses excludes all other uses.
 func splitTrust(block *pem.Block, use x509.ExtKeyUsage) (der []byte, trusted bool) {
 	if block.Type != "TRUSTED CERTIFICATE" {
 		return block.Bytes, true

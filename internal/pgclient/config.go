@@ -10,7 +10,7 @@ import (
 )
 
 // Parse parses a URL, or libpq's key=value pairs. It returns pgx's own parameters, such as pool_max_conns, in a separate map,
-// because Postgres would refuse them. The returned error may contain the password.
+// because Postgres would refuse those parameters. The returned error may contain the password.
 func Parse(source string) (_ *pgconn.Config, client map[string]string, err error) {
 	config, err := pgconn.ParseConfig(source)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// OpenDB returns a sql.DB that supports only booleans, integers, text and bytes. It prepares no named statements, so it works through
-// a connection pooler.
+// OpenDB returns a sql.DB that supports only booleans, integers, text and bytes. The DB prepares no named statements, so it works
+// through a connection pooler.
 func OpenDB(config *pgconn.Config) *sql.DB { return sql.OpenDB(connector{config}) }
 
 // The types below implement the interfaces of database/sql/driver.

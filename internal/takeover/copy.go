@@ -26,7 +26,7 @@ const (
 
 const progressEvery = 2 * time.Second
 
-// copier copies kine's table into a draft, which is a store under a temporary name. Then it verifies the copy.
+// copier copies kine's table into a draft, which is a store under a temporary name. Then the copier verifies the copy.
 type copier struct {
 	*site
 	state   kinetable.State

@@ -87,7 +87,7 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	}
 	own := newSchema(s.Options, s.status.Schema)
 	if slices.Contains(s.status.Searched, own.name()) {
-		// A store is a schema, and it would hide kine's table if its name were in the search path. That is the case here, for example
+		// A store is a schema, and would hide kine's table if the search path named that schema. That is the case here, for example
 		// because the role is named keelson. So a new store gets the hashed name. An existing store keeps its name.
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err

@@ -123,7 +123,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 }
 
 func (d directory) setAside(ctx context.Context) (string, error) {
-	// Hold the database open, so that no server starts on it. Continue if it is damaged, so that the user can always go back to kine.
+	// Hold the database open, so that no server starts on it. Ignore damage to the file, so that the user can always go back to kine.
 	log, err := openLog(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
 	switch {
 	case err == nil:

@@ -32,7 +32,7 @@ type store interface {
 	exists(ctx context.Context) (bool, error)
 	// create calls fill to write the store under a temporary name. If fill succeeds, the store gets its final name.
 	create(ctx context.Context, fill func(opener) error) error
-	// setAside renames the store, unless a server runs on it. It returns the new name.
+	// setAside renames the store and returns the new name, unless a server runs on the store.
 	setAside(ctx context.Context) (string, error)
 }
 
@@ -54,7 +54,7 @@ type site struct {
 }
 
 // Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
-// --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, it returns "".
+// --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, Run returns "".
 func Run(ctx context.Context, o Options) (name string, err error) {
 	err = o.locked(ctx, func(s *site) error {
 		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {
@@ -173,7 +173,7 @@ func (o Options) locked(ctx context.Context, fn func(*site) error) error {
 	return fn(s)
 }
 
-// await calls try until it returns true or an error. It logs one message if it has to wait.
+// await repeats the callback until the result is true or an error. If await has to wait, it logs one message.
 func (s *site) await(ctx context.Context, what string, try func() (ok bool, err error)) error {
 	for first := true; ; first = false {
 		if ok, err := try(); ok || err != nil {
@@ -195,7 +195,7 @@ const otherServer = "another server, which is taking over kine's data"
 // releasedSuffix is the time layout of the suffix that Release appends to a store's name.
 const releasedSuffix = "-released-20060102-150405"
 
-// releasedName appends the current time to a store's name. While that name is taken, it adds one second to the time.
+// releasedName appends the current time to a store's name. While that name is taken, the time advances by one second.
 func releasedName(store string, taken func(name string) (bool, error)) (string, error) {
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
 		name := store + at.Format(releasedSuffix)

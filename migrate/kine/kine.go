@@ -1,7 +1,7 @@
 // Package kine reads and fills the table in which kine keeps its keys: in SQLite, Postgres, MySQL and MariaDB.
 //
-// Package internal/kinetable does the work, and describes the table. This package adds MySQL's driver. The two are separate because
-// an embedded server does not need that driver.
+// Package internal/kinetable does the work, and describes the table. This package adds MySQL's driver. The two packages are separate
+// because an embedded server does not need that driver.
 package kine
 
 import (
@@ -54,7 +54,7 @@ func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
 	return v.View.Kept(ctx, adapt(fn))
 }
 
-// Backward calls fn with every row, the newest first. Kept must not be called after it.
+// Backward calls fn with every row, the newest first. Kept must not be called after Backward.
 func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 	return v.View.Backward(ctx, adapt(fn))
 }
@@ -89,7 +89,7 @@ func Open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 	return &DB{db}, nil
 }
 
-// Vacant returns nil if Fill may create a table, and ErrExists if there is one.
+// Vacant returns nil if Fill may create a table, and ErrExists if the table already exists.
 func Vacant(ctx context.Context, dialect Dialect, source string) error {
 	source, err := complete(dialect, source)
 	if err != nil {

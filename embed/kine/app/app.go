@@ -12,10 +12,10 @@ import (
 	"github.com/keelson-io/keelson/server"
 )
 
-// Config parses kine's flags and the KINE_ environment variables. If one is invalid, endpoint.Listen returns the error later.
+// Config parses kine's flags and the KINE_ environment variables. If a setting is invalid, endpoint.Listen returns the error later.
 func Config(args []string) endpoint.Config { return kineserver.ParseConfig(args, os.Environ()) }
 
-// App is the kine command. Unlike kine's, it is not a cli.App: it can only be run.
+// App is the kine command. It can only be run, whereas kine provides a full cli.App.
 type App struct{}
 
 // New returns the command.

@@ -27,7 +27,7 @@ type Client interface {
 	// List returns the keys that have the given prefix, at revision rev. Revision 0 is the current one.
 	List(ctx context.Context, key string, rev int) ([]Value, error)
 	Get(ctx context.Context, key string) (Value, error)
-	// Put changes an existing key. As in kine, it returns ErrNotFound for a missing one.
+	// Put changes an existing key. As in kine, Put returns ErrNotFound for a missing key.
 	Put(ctx context.Context, key string, value []byte) error
 	// Create fails if the key exists.
 	Create(ctx context.Context, key string, value []byte) error
@@ -97,7 +97,7 @@ func (c client) Delete(ctx context.Context, key string, revision int64) error {
 	return c.change(ctx, revision, clientv3.OpDelete(key))
 }
 
-// change runs op if the key was last changed at the given revision. The Else branch is there only because kine's server needs it.
+// change runs op if the key was last changed at the given revision. Only kine's server needs the Else branch.
 func (c client) change(ctx context.Context, revision int64, op clientv3.Op) error {
 	key := string(op.KeyBytes())
 	return commit(c.ifAt(ctx, key, revision).Then(op).Else(clientv3.OpGet(key)), fmt.Errorf("revision %d doesnt match", revision))

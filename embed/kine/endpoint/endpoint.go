@@ -32,7 +32,7 @@ type ETCDConfig struct {
 	LeaderElect bool
 }
 
-// Listen starts a server, and returns once it is ready for clients. The server runs until ctx ends.
+// Listen starts a server, and returns once the server is ready for clients. The server runs until ctx ends.
 // If config.Endpoint has the URLs of an etcd, Listen starts nothing and returns those URLs.
 func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	if config.Remote() {

@@ -22,7 +22,7 @@ import (
 
 var registering sync.Mutex
 
-// Register registers a VFS that wraps parent, once per process, and returns its name.
+// Register registers a VFS that wraps parent, once per process, and returns the new VFS's name.
 func Register(parent string) (string, error) {
 	registering.Lock()
 	defer registering.Unlock()
@@ -35,7 +35,7 @@ func Register(parent string) (string, error) {
 	return C.GoString(name), nil
 }
 
-// WAL is the write-ahead log of one database. Connections select it with Param in their URI.
+// WAL is the write-ahead log of one database. Connections select the WAL with Param in their URI.
 type WAL struct {
 	wal *C.memwal
 	id  int64
@@ -55,7 +55,7 @@ func New() (*WAL, error) {
 	return w, nil
 }
 
-// Prefetch sets the database's file descriptor for read-ahead hints to the kernel. Call it before the first connection.
+// Prefetch sets the database's file descriptor for read-ahead hints to the kernel. Call Prefetch before the first connection.
 func (w *WAL) Prefetch(fd uintptr) { C.memwal_prefetch(w.wal, C.int(fd)) }
 
 // ID returns the value for Param.
