@@ -34,7 +34,8 @@ type peerLocation struct {
 // maxClaims limits the size of addresses.claims, because anybody who reaches the peer port can claim to be a member.
 const maxClaims = 64
 
-// recordClaim stores the URLs that a member reports for itself, if they are newer than the known URLs. It reports whether they differ.
+// recordClaim stores the URLs that a member reports for itself, if they are newer than the known URLs.
+// It reports whether the member's URLs changed.
 //
 // A member's URLs may have changed while this server was down. Without the claim, this server would reply to the old URLs, and would
 // never receive the entry with the new URLs. The member may even have joined in that time, and may now be the leader.

@@ -37,7 +37,7 @@ type cluster struct {
 	closed     bool
 	// founders is the request that records the initial members. The first leader commits it if the log lists no members.
 	founders *mvcc.Bootstrap
-	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces it.
+	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces the channel.
 	noLeader chan struct{}
 	// corrupted points to a channel that is closed while a CORRUPT alarm names this member. Hold mu to close or replace the channel.
 	corrupted atomic.Pointer[chan struct{}]
@@ -89,7 +89,7 @@ func RaftDir(o config.Options) string {
 
 // FindRaftDir returns the directory of an existing store's Raft log. Usually that is RaftDir(o). The exception is a store that was
 // created without a Raft log and got one later: its Raft log is in the data directory, even if --wal-dir is set.
-// The flag never had an effect on such a store, so it might name a disk that is only temporary.
+// Such a store never used --wal-dir, so the flag might name a disk that is only temporary.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.Clustered(dir)
@@ -103,7 +103,7 @@ func FindRaftDir(o config.Options) (string, error) {
 	return dir, err
 }
 
-// raftDefaults gives the Raft snapshot options their default values if they are 0. It logs each change, as etcd does.
+// raftDefaults sets each Raft snapshot option that is 0 to its default value, and logs the change, as etcd does.
 func (n *Node) raftDefaults() {
 	usual := config.Default()
 	if o := &n.opts; o.SnapshotCount == 0 {
@@ -139,7 +139,7 @@ func (n *Node) lockWALDir() error {
 	return err
 }
 
-// openCluster opens the log in the data directory. If the directory is new, it first founds or joins a cluster.
+// openCluster opens the log in the data directory. If the directory is new, openCluster first founds or joins a cluster.
 func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	path, err := DatabasePath(n.opts.DataDir)
 	if err != nil {

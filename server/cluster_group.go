@@ -56,7 +56,7 @@ func (c *cluster) wireMetrics(s *metrics.Sources) {
 	}
 }
 
-// identify implements group. For a single server that is already the leader, it also calls assumeLeadership.
+// identify implements group. It also calls assumeLeadership if this is a single server that is already the leader.
 // A single server that cannot write to its disk does not become the leader, and serves only reads.
 func (c *cluster) identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
@@ -84,7 +84,7 @@ func (c *cluster) announce(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// awaitStop waits for the request to stop. Then it transfers the leadership while the server still accepts requests.
+// awaitStop waits for the request to stop, and then transfers the leadership while the server still accepts requests.
 // So requests that arrive during the shutdown reach the next leader.
 func (c *cluster) awaitStop(ctx context.Context, stop <-chan struct{}) error {
 	select {

@@ -188,7 +188,7 @@ func TestRemoveLeader(t *testing.T) {
 	}
 }
 
-// A member must not stop at once when the leader reports its removal. Its Raft log needs time to record the removal.
+// A removed member must not stop as soon as the leader reports the removal. The member's Raft log needs time to record the removal.
 func TestRemovedMemberWaitsBeforeStopping(t *testing.T) {
 	nodes, _ := newMembers(t, 2).start(t)
 	until(t, func() bool { return nodes[0].group.inCharge() || nodes[1].group.inCharge() })
@@ -206,8 +206,8 @@ func TestRemovedMemberWaitsBeforeStopping(t *testing.T) {
 	until(t, func() bool { return errors.Is(other.ended(), errRemoved) })
 }
 
-// A removed member must not start under the identity of another member. In this test it has lost its Raft log, and its database
-// lists only the remaining member.
+// A removed member must not start under the identity of another member. In this test the removed member has lost its Raft log,
+// and its database lists only the remaining member.
 func TestForceRefusesOtherMembersIdentity(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.start(t)
@@ -316,7 +316,7 @@ func TestForceKeepsMembersAddedLater(t *testing.T) {
 	}
 }
 
-// remove removes the first of two members, and waits until that member has learned of it.
+// remove removes the first of two members, and waits until that member has learned of the removal.
 func (m members) remove(t *testing.T, nodes []*Node) {
 	t.Helper()
 	id := nodes[0].cluster().self()
@@ -380,7 +380,7 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	})
 }
 
-// A new member without data must keep asking for the member list, because no leader can be elected without its vote.
+// A new member without data must keep asking for the member list, because no leader can be elected without this member's vote.
 // In this test both members are down, and the new member restarts first.
 func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 	m := newMembers(t, 2)

@@ -14,8 +14,8 @@ const databaseName = "keelson.db"
 // Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
 const Restoring = "restoring"
 
-// DatabasePath returns the path of the database and creates its directory. It refuses a data directory that holds etcd's data or an
-// unfinished restore.
+// DatabasePath returns the path of the database and creates the directory for that file.
+// It refuses a data directory that holds etcd's data or an unfinished restore.
 func DatabasePath(dataDir string) (string, error) {
 	dir := filepath.Join(dataDir, "member")
 	if _, err := os.Stat(filepath.Join(dir, databaseName)); err != nil {
@@ -42,8 +42,8 @@ func DatabasePath(dataDir string) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("make the data directory: %w", err)
 	}
-	// Check again, because a restore may have begun meanwhile. The server and the restore each create their own directory before they
-	// look for the other's. So at least one of them notices the conflict.
+	// Check again, because a restore may have begun meanwhile. The server and the restore each create their own directory first,
+	// and then look for the other's directory. So at least one of the two processes notices the conflict.
 	if err := checkNotRestoring(dataDir); err != nil {
 		_ = os.Remove(dir) // removes the directory only if it is empty
 		return "", err

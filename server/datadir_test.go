@@ -20,7 +20,7 @@ func TestDatabasePathOfFile(t *testing.T) {
 	}
 }
 
-// A server must not start with an empty store if its data were copied into a subdirectory of the data directory.
+// A server must not start with an empty store if the server's data were copied into a subdirectory of the data directory.
 // If the data directory has a store in the usual place too, the server ignores the copy.
 func TestNestedCopy(t *testing.T) {
 	dir := t.TempDir()

@@ -45,7 +45,7 @@ func refuseOthers(o config.Options) error {
 	return nil
 }
 
-// OpenDatastore opens the configured log, without contacting other members. With readOnly it creates and changes nothing.
+// OpenDatastore opens the configured log, without contacting other members. With readOnly, nothing is created or changed.
 func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
 	if o.InMemory() {
 		return nil, ErrInMemory

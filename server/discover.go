@@ -13,7 +13,7 @@ import (
 )
 
 // discoveredName is the file in the member directory that holds the result of discovery, in the format of --initial-cluster. A member
-// needs it to restart before the first election: the log lists no members yet, and discovery must not be repeated.
+// needs this file to restart before the first election: the log lists no members yet, and discovery must not be repeated.
 const discoveredName = "discovered"
 
 // discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead.
@@ -48,7 +48,7 @@ func (c *cluster) discover(ctx context.Context, clustered, data bool) error {
 	return nil
 }
 
-// writeDurably writes and syncs a file. A crash before it returns may leave the file incomplete.
+// writeDurably writes and syncs a file. A crash during the call may leave the file incomplete.
 func writeDurably(path, text string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {

@@ -25,7 +25,7 @@ const (
 	hashTime = time.Minute
 )
 
-// compareMembers periodically compares the members' logs while this server is the leader. Optionally, it compares their databases too.
+// compareMembers periodically compares the members' logs, and optionally the members' databases, while this server is the leader.
 func (c *cluster) compareMembers(ctx context.Context) error {
 	select {
 	case <-c.open:
@@ -222,8 +222,8 @@ func formatAnswers[A any](answers map[uint64]A) map[string]string {
 	return out
 }
 
-// initialCheck compares an existing database with those of the other members before Raft starts, as etcd does. It skips members
-// that are unreachable, lag, or have another compact revision.
+// initialCheck compares an existing database with those of the other members before Raft starts, as etcd does.
+// The check skips members that are unreachable, lag, or have another compact revision.
 func (c *cluster) initialCheck(ctx context.Context) error {
 	store := c.node.store
 	if !c.node.opts.FeatureGates.Enabled("InitialCorruptCheck") || len(store.Index().Members()) == 0 {

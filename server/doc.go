@@ -6,7 +6,7 @@
 //
 //  1. In package etcdv3, Server.unary receives the call. Server.route (forward.go) asks leaderFinder for the leader.
 //  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (forward.go in this package).
-//     There service.Answer (peers.go) passes it to [etcdv3.Server.Answer].
+//     There service.Answer (peers.go) passes the request to [etcdv3.Server.Answer].
 //  3. On the leader, a handler such as kvServer.Put checks the request and calls [sqllog.Store.Do].
 //  4. The commit loop, [sqllog.Store.Run], evaluates a batch of requests with [mvcc.Evaluate].
 //  5. [raft.Log.Append] in drivers/raft returns when a majority has persisted the batch. See drivers/raft/DESIGN.md.
@@ -16,13 +16,13 @@
 //
 // # Members that differ
 //
-// Every ten seconds the leader compares the members' hashes of all commands up to a common position. Every --corrupt-check-time it
-// compares their databases, using etcd's HashKV. The feature gate CompactHashCheck also compares the databases after compactions.
+// Every ten seconds the leader compares the members' hashes of all commands up to a common position. Every --corrupt-check-time the
+// leader compares the databases, using etcd's HashKV. The feature gate CompactHashCheck adds such a comparison after compactions.
 //
 // A member that differs from a majority of the voters gets the CORRUPT alarm. If no majority agrees, the alarm names member 0, which
 // means all members. With the gate InitialCorruptCheck, a member refuses to start if its database differs from another member's.
 //
 // In etcd, any CORRUPT alarm makes all members refuse writes. In Keelson, only the members named in the alarm refuse writes.
-// They also refuse reads and watches, and give up leadership.
+// Those members also refuse reads and watches, and give up leadership.
 // Keelson checks the leader like any member, but etcd's periodic check trusts the leader.
 package server

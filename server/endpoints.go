@@ -71,7 +71,7 @@ func (n *Node) open(ctx context.Context, e endpoint, urls []url.URL, tls *listen
 	return nil
 }
 
-// listen serves all endpoints until ctx ends. It runs the callback once it has started to serve.
+// listen serves all endpoints until ctx ends. It runs the callback once the server has started to serve.
 func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(context.Context) error) error {
 	// A watch stream stays open until its client closes it. So a stopping server ends these streams first.
 	streams, endStreams := context.WithCancel(context.WithoutCancel(ctx))

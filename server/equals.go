@@ -75,7 +75,7 @@ func (e *equals) wireMetrics(s *metrics.Sources) {
 func (e *equals) start(context.Context) error { return nil }
 
 // identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
-// The member ID is a hash of the cluster ID, host name, member name and client URLs. So it stays the same across restarts.
+// The member ID is a hash of the cluster ID, host name, member name and client URLs. So the ID stays the same across restarts.
 func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	o := &e.node.opts
 	self := &pb.Member{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: o.AdvertiseClientURLs.Strings()}

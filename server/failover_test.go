@@ -14,7 +14,8 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// If the database loses acknowledged commits, the server refuses requests but passes /livez. It works again after a restart.
+// If the database loses acknowledged commits, the server refuses requests but passes /livez.
+// The server works again after it is restarted.
 func TestFailover(t *testing.T) {
 	primary := pg.Run(t, pg.Options{})
 	proxy, err := pg.StartProxy(primary)

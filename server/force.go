@@ -21,7 +21,7 @@ var errOthersRunning = errors.New("--force-new-cluster requires that no other me
 
 const probeTimeout = 3 * time.Second
 
-// mayForce returns the check that --force-new-cluster runs before it changes anything: all other members must be down.
+// mayForce returns the check that --force-new-cluster runs before any change is made: all other members must be down.
 func (c *cluster) mayForce(ctx context.Context) func(raft.Identity) error {
 	return func(self raft.Identity) error {
 		ix, err := c.loadMembers(ctx)
@@ -108,12 +108,14 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:
 //   - A report from the leader stops this server.
-//   - Reports from other members stop it after a while without a leader. They are needed because leaders disconnect removed members.
-//   - While a leader is connected, reports from other members are ignored. They come from a second cluster (--force-new-cluster).
+//   - Reports from other members stop this server after a while without a leader.
+//     These reports are needed because leaders disconnect removed members.
+//   - While a leader is connected, reports from other members are ignored. Such reports come from a second cluster
+//     (--force-new-cluster).
 //
 // The server stops only after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a restart. The exception
-// is an initial member without Raft entries, which stops at once on any report. It has lost its data, and must not create the cluster
-// again with other empty members.
+// is an initial member without Raft entries, which stops at once on any report. Such a member has lost its data, and must not
+// create the cluster again with other empty members.
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()

@@ -111,7 +111,7 @@ func TestForceIgnoresOtherClusters(t *testing.T) {
 }
 
 // Using --force-new-cluster on one member must not stop the rest of the old cluster. The forced member tells the others that they were
-// removed. They ignore it, because they have their own leader.
+// removed. The others ignore that report, because they have their own leader.
 func TestForceDoesNotStopOldCluster(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -147,7 +147,7 @@ func TestForceDoesNotStopOldCluster(t *testing.T) {
 	}
 }
 
-// A member that was removed while it was down has no leader. It must learn of the removal from any member.
+// A member that was removed while it was down has no leader. So the member must learn of the removal from any other member.
 func TestRemovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)

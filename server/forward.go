@@ -29,8 +29,8 @@ func (l leaderFinder) Leader(ctx context.Context) (etcdv3.Leader, error) {
 	return remoteLeader{l.connections(), id, conn}, nil
 }
 
-// find waits for a reachable leader and returns the connection to it, or nil if this server is the leader. It returns
-// drivers.ErrNoLeader if this member's disk hangs.
+// find waits for a reachable leader and returns the connection to it, or nil if this server is the leader. The error is
+// drivers.ErrNoLeader if this server's disk hangs.
 func (l leaderFinder) find(ctx context.Context) (uint64, *grpc.ClientConn, error) {
 	for {
 		leader, leading, changed := l.leader()

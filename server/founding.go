@@ -28,7 +28,7 @@ import (
 //   - join: the directory is new, and a running cluster has added this member.
 //   - adopt: the directory has a database that never had a Raft log.
 //
-// bootstrap chooses among the first three. The fourth needs the IDs from the database, so it happens later, in cluster.start.
+// bootstrap chooses among the first three. The fourth needs the IDs from the database, and so happens later, in cluster.start.
 
 // bootstrap creates the Raft log of a new server, by founding or joining a cluster.
 func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
@@ -77,7 +77,7 @@ func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 }
 
 // founder returns the IDs for a new cluster of one member, by etcd's formula. With default flags the cluster ID is random instead, so
-// that backups of different stores have different IDs. The log keeps that ID, and added members share it.
+// that backups of different stores have different IDs. The log keeps that ID, and added members use the same cluster ID.
 func founder(o *config.Options) (raft.Identity, error) {
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
 	if err != nil {
@@ -256,8 +256,8 @@ func (c *cluster) seedAddresses(ctx context.Context, cluster uint64) error {
 
 var errNoMemberList = errors.New("the server that answers is not a member of the cluster, or has no data yet")
 
-// pollMembers asks the other members for the member list until this server's log has one. An election may need this server's vote, and
-// voting needs the members' URLs. One answer is not enough, because a member that is added later may become the leader.
+// pollMembers asks the other members for the member list until this server's log lists members. An election may need this server's
+// vote, and voting needs the members' URLs. One answer is not enough, because a member that is added later may become the leader.
 func (c *cluster) pollMembers(ctx context.Context) error {
 	id := c.self()
 	for c.founders == nil && len(c.node.store.Index().Members()) == 0 {

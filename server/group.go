@@ -44,7 +44,7 @@ type lifecycle interface {
 	launch(ctx context.Context, api etcdv3.Options, spawn func(task func(context.Context) error))
 	// announce publishes this server's client URLs to the other servers, and then calls ready. It may keep running until ctx ends.
 	announce(ctx context.Context, ready func()) error
-	// awaitStop returns when stop is closed, ctx ends, or the group stops the server. In the last case it returns the reason.
+	// awaitStop returns when stop is closed, ctx ends, or the group stops the server. In the last case the error says why.
 	awaitStop(ctx context.Context, stop <-chan struct{}) error
 	// close closes the log, and all connections to other servers.
 	close() error

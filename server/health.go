@@ -59,8 +59,8 @@ func explained(err error) error {
 	return errors.New(etcdv3.Explain(err))
 }
 
-// SerializableRead implements httpapi.Health. It is the only check of /livez, and a failing /livez gets the server restarted. So it
-// ignores the failures that a restart does not fix:
+// SerializableRead implements httpapi.Health. It is the only check of /livez, and a failing /livez gets the server restarted.
+// So this check ignores the failures that a restart does not fix:
 //   - a full disk: reads still work, and a restart may fail
 //   - any failure of a --datastore
 //   - a deleted directory: only the running server still has the data
@@ -81,7 +81,7 @@ func (n *Node) failure() error {
 	return n.store.Failure()
 }
 
-// healthy returns the current storage error, or nil. Unlike Node.failure, it first tests whether the storage still fails.
+// healthy returns the current storage error, or nil. Unlike Node.failure, this method first tests whether the storage still fails.
 func (n *Node) healthy(ctx context.Context) error {
 	if err := n.group.diskFailure(); err != nil {
 		return err

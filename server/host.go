@@ -15,14 +15,14 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Host describes the program that a server runs in. It has the settings that are not flags of etcd. Only Logger is required.
+// Host describes the program that a server runs in. A Host has the settings that are not flags of etcd. Only Logger is required.
 //
 // Other programs should use package embed, which builds the Host for them.
 type Host struct {
 	Logger *slog.Logger
 	// OwnsProcess lets the server return memory to the system, report the metrics of the process, and talk to systemd.
 	OwnsProcess bool
-	// OpenBucket opens the S3 bucket for backups. Set it to BackupTarget, or leave it nil to keep the S3 code out of the program.
+	// OpenBucket opens the S3 bucket for backups. Use BackupTarget here, or nil to keep the S3 code out of the program.
 	OpenBucket func(config.Options, func(string) string) (backup.Target, error)
 	// AdvertiseBound advertises the actual addresses of the client sockets. This allows port 0 in a listen URL.
 	AdvertiseBound bool

@@ -20,8 +20,8 @@ const (
 	inUseRetry   = 100 * time.Millisecond
 )
 
-// AwaitUnused retries the callback for up to 30 seconds, as long as it fails because another process holds a resource. It returns at
-// once on any other result, or if ctx ends. The string argument names the resource in messages.
+// AwaitUnused retries the callback for up to 30 seconds, while the callback fails because another process holds a resource.
+// AwaitUnused returns at once on any other result, or if ctx ends. The string argument names the resource in messages.
 func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
 	start := time.Now()
 	for waiting := false; ; waiting = true {
@@ -46,7 +46,8 @@ func inUse(err error) bool {
 	return errors.Is(err, drivers.ErrLocked) || errors.Is(err, etcdfile.ErrInUse) || errors.Is(err, syscall.EADDRINUSE)
 }
 
-// lockDir locks a directory until the returned file is closed or the process ends. If the file system has no locks, it logs a warning.
+// lockDir locks a directory until the returned file is closed or the process ends.
+// If the file system has no locks, lockDir logs a warning.
 func lockDir(dir string, logger *slog.Logger) (*os.File, error) {
 	f, err := os.Open(dir)
 	if err != nil {

@@ -101,7 +101,7 @@ type handoverBackoff struct {
 
 const maxHandoverPause = time.Minute
 
-// over reports whether the current pause has ended. If so, it starts a longer pause.
+// over reports whether the current pause has ended. If so, the method starts a longer pause.
 func (p *handoverBackoff) over(now time.Time) bool {
 	if now.Sub(p.last) < p.pause {
 		return false
@@ -151,8 +151,8 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	}}
 }
 
-// removeOthers removes all other members for --force-new-cluster. Until it has succeeded, the server refuses to restart without that
-// flag, because the unreachable members would become voters again. After a success, further calls do nothing.
+// removeOthers removes all other members for --force-new-cluster. Until the removal has succeeded, the server refuses to restart
+// without that flag, because the unreachable members would become voters again. After a success, further calls do nothing.
 func (c *cluster) removeOthers(ctx context.Context) error {
 	select {
 	case <-c.forceDone:
@@ -211,7 +211,7 @@ func (c *cluster) stalled() bool {
 	}
 }
 
-// abandonOldLeaders fails the forwarded requests that still wait for a former leader. It does so one election timeout after the
+// abandonOldLeaders fails the forwarded requests that still wait for a former leader. This happens one election timeout after the
 // leader change. The delay lets the former leader learn and report the outcome of these requests.
 func (c *cluster) abandonOldLeaders(ctx context.Context) error {
 	grace := time.Duration(c.node.opts.ElectionTimeout) * time.Millisecond
@@ -277,8 +277,8 @@ func (c *cluster) leaderLost() <-chan struct{} {
 	return c.noLeader
 }
 
-// resign checkpoints the leases and transfers the leadership before the server stops. Without a quorum it skips both steps, which
-// would time out.
+// resign checkpoints the leases and transfers the leadership before the server stops. Without a quorum both steps would
+// time out, so they are skipped.
 func (c *cluster) resign(ctx context.Context) {
 	id := c.self()
 	if _, leading, _ := c.leader(); !leading {

@@ -70,7 +70,7 @@ func (f *flags) aliases() {
 	}
 }
 
-// applyAliases copies each alias's value to the flag or gate that replaces it, unless that flag or gate is already set.
+// applyAliases copies each alias's value to the flag or gate that replaces the alias, unless that flag or gate is already set.
 // The map holds the names of the flags that are set. When applyAliases sets a flag, it adds the name to the map.
 func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 	gates := f.Lookup("feature-gates").Value.(Gates)

@@ -24,7 +24,7 @@ func (o *Options) validateBackups() error {
 	return o.ValidateBackupTarget()
 }
 
-// ValidateBackupTarget requires exactly one backup target and valid retention limits. Validate calls it if there is a schedule.
+// ValidateBackupTarget requires exactly one backup target and valid retention limits. It is part of Validate if a schedule is set.
 func (o *Options) ValidateBackupTarget() error {
 	switch {
 	case o.BackupDir == "" && o.BackupS3Bucket == "":

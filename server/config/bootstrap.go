@@ -55,7 +55,7 @@ func (o *Options) Founders() (map[string]URLs, error) {
 	return c, nil
 }
 
-// advertiseMatches returns an error unless this member advertises the same peer URLs that the initial cluster lists for it.
+// advertiseMatches returns an error unless the advertised peer URLs match this member's URLs in the initial cluster.
 func (o *Options) advertiseMatches(ctx context.Context, initial URLs) error {
 	advertised := o.AdvertisePeerURLs.Strings()
 	sort.Strings(advertised)

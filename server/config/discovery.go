@@ -14,7 +14,7 @@ type Discovery struct {
 	// URL and Proxy belong to version 2 of etcd's discovery. Validate refuses them.
 	URL   string
 	Proxy string
-	// Token names the new cluster at the discovery service. It takes the place of InitialClusterToken.
+	// Token names the new cluster at the discovery service, and takes the place of InitialClusterToken.
 	Token string
 	// Endpoints are the client URLs of the discovery service.
 	Endpoints []string
@@ -32,7 +32,7 @@ type Discovery struct {
 	MaxReceiveBytes int
 
 	// CertFile and KeyFile are the client certificate. TrustedCAFile holds the CAs that verify the server.
-	// Setting any of them, or ServerName, turns TLS on.
+	// Setting any of these three fields, or ServerName, turns TLS on.
 	CertFile      string
 	KeyFile       string
 	TrustedCAFile string

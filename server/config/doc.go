@@ -13,5 +13,5 @@
 //   - Names from older releases (aliases.go) are mapped to their successors, with a warning that names the successor.
 //
 // The package must not know what a server does with the options. It opens only the configuration file, and VerifyBootstrap may
-// query DNS. It never logs or exits: it returns Warnings instead. It has no goroutines and no locks.
+// query DNS. The package never logs or exits: it returns Warnings instead. It has no goroutines and no locks.
 package config

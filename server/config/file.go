@@ -51,7 +51,7 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	return append(warnings, inertWarnings(given)...), nil
 }
 
-// unknown returns a warning for each unknown key. etcd ignores them, which hides mistakes like a cert-file in the wrong section.
+// unknown returns a warning for each unknown key. etcd ignores such keys, which hides mistakes like a cert-file in the wrong section.
 func (doc document) unknown() []Warning {
 	warnings := unknownIn(doc, "", fileKeys())
 	for section, fields := range map[string]reflect.Type{

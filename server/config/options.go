@@ -38,12 +38,12 @@ type Options struct {
 	BackupSchedule string `json:"backup-schedule"`
 	// BackupDir is the directory for backups, if no bucket is used.
 	BackupDir string `json:"backup-dir"`
-	// BackupS3Bucket is the bucket for backups. The next three fields are its URL, its region and a folder in it.
+	// BackupS3Bucket is the bucket for backups. The next three fields are its URL, its region and a folder in the bucket.
 	BackupS3Bucket   string `json:"backup-s3-bucket"`
 	BackupS3Endpoint string `json:"backup-s3-endpoint"`
 	BackupS3Region   string `json:"backup-s3-region"`
 	BackupS3Prefix   string `json:"backup-s3-prefix"`
-	// BackupS3CredentialsFile is an AWS credentials file. If it is empty, variables such as AWS_ACCESS_KEY_ID are used.
+	// BackupS3CredentialsFile names an AWS credentials file. If no file is named, variables such as AWS_ACCESS_KEY_ID are used.
 	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
 	// BackupS3CAFile holds additional CAs that verify the S3 server.
 	BackupS3CAFile string `json:"backup-s3-trusted-ca-file"`
@@ -69,7 +69,7 @@ type Options struct {
 	InitialCluster string `json:"initial-cluster"`
 	// ClusterState is ClusterStateNew to create a cluster, or ClusterStateExisting to join one.
 	ClusterState string `json:"initial-cluster-state"`
-	// InitialClusterToken distinguishes clusters that have the same members. The member IDs and the cluster ID derive from it.
+	// InitialClusterToken distinguishes clusters that have the same members. The member IDs and the cluster ID derive from this token.
 	InitialClusterToken string `json:"initial-cluster-token"`
 	// StrictReconfigCheck refuses membership changes that would leave the cluster without a quorum.
 	StrictReconfigCheck bool `json:"strict-reconfig-check"`
@@ -163,7 +163,7 @@ type Options struct {
 	Metrics string `json:"metrics"`
 	// Logger must be "zap", the name of etcd's logger. It has no effect.
 	Logger string `json:"logger"`
-	// LogLevel is the lowest level that is logged, such as "info". The method Level parses it.
+	// LogLevel is the lowest level that is logged, such as "info". The method Level parses this field.
 	LogLevel string `json:"log-level"`
 	// LogFormat is LogJSON or LogConsole.
 	LogFormat string `json:"log-format"`
@@ -192,7 +192,7 @@ type TLS struct {
 	CRLFile string `json:"-"`
 	// AutoTLS creates a self-signed certificate if no certificate is configured.
 	AutoTLS bool `json:"auto-tls"`
-	// AllowedCNs and AllowedHostnames restrict the accepted client certificates. At most one of them may be set.
+	// AllowedCNs and AllowedHostnames restrict the accepted client certificates. At most one of the two fields may be set.
 	AllowedCNs       []string `json:"allowed-cn"`
 	AllowedHostnames []string `json:"allowed-hostname"`
 	// SkipClientSANVerify skips the check that a peer connects from a host named in its certificate.
@@ -304,7 +304,7 @@ func (o *Options) RequestTimeout() time.Duration {
 }
 
 // EnsureDefaults replaces zero values by etcd's defaults. It derives the data directory and the initial cluster from the name.
-// If the server listens on all addresses, it also chooses the host to advertise.
+// If the server listens on all addresses, EnsureDefaults also chooses the host to advertise.
 func (o *Options) EnsureDefaults() {
 	o.advertiseHost()
 	o.discoveryDefaults()

@@ -27,7 +27,7 @@ func etcd(t *testing.T) string {
 	return path
 }
 
-// run runs etcd in a temporary directory for at most 10 s. It returns the exit code and the output.
+// run runs etcd in a temporary directory for at most 10 s, and returns the exit code and the output.
 func run(t *testing.T, args ...string) (int, string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()

@@ -18,7 +18,7 @@ var (
 	ErrUnsetAdvertiseClientURLs = errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly")
 	ErrConflictBootstrapFlags   = errors.New(`multiple discovery or bootstrap flags are set. Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"`)
 	ErrLogRotationOutput        = errors.New("--log-outputs requires a single file path when --log-rotate-config-json is defined")
-	// ErrDiscovery rejects version 2 of etcd's discovery. etcd 3.7 does not support it either.
+	// ErrDiscovery rejects version 2 of etcd's discovery. etcd 3.7 does not support that version either.
 	ErrDiscovery = errors.New("--discovery and --discovery-proxy are not supported: use --discovery-endpoints and --discovery-token, or name the members in --initial-cluster")
 )
 
@@ -57,7 +57,7 @@ func (o *Options) validateHistory() error {
 	return nil
 }
 
-// ValidateDatastore rejects unsupported databases. Validate calls it. Errors omit the URL, which may contain a password.
+// ValidateDatastore rejects unsupported databases. It is part of Validate. Errors omit the URL, which may contain a password.
 func (o *Options) ValidateDatastore() error {
 	if o.InMemory() {
 		return nil

@@ -18,7 +18,7 @@ import (
 type access int
 
 const (
-	// denied: the method has no rule. Nobody may call it, so a new method cannot leak data.
+	// denied: the method has no rule. Nobody may call such a method, so a new method cannot leak data.
 	denied access = iota
 	// open: every client may call the method, even with an invalid token. Methods that do their own access check also use this rule.
 	open

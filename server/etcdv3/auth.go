@@ -25,7 +25,7 @@ type authServer struct {
 
 // current returns a linearizable index for a read request, and the matching header.
 func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.Index, *pb.ResponseHeader, error) {
-	// etcd sends these reads through its Raft log, so the size limit of writes applies to them too.
+	// etcd sends these reads through its Raft log, so the size limit of writes applies to these reads too.
 	if _, err := s.checkSize(request); err != nil {
 		return nil, nil, err
 	}
@@ -111,7 +111,7 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if !right || u == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
-	// The password may have changed during the check. That is safe: the token is based on the old index, so it would be invalid.
+	// The password may have changed during the check. That is safe: the token is based on the old index, so the token would be invalid.
 	token, err := s.opts.Tokens.Issue(ix, u)
 	if err != nil {
 		return nil, status.Error(codes.Unknown, err.Error())

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// caller returns the user of a call, and the index in which it looked up the user. The user is nil if the client has not logged in,
+// caller returns the user of a call, and the index that was used for the lookup. The user is nil if the client has not logged in,
 // or if authentication is off.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()

@@ -108,7 +108,7 @@ func checkCollisions(r *pb.TxnRequest) error {
 // level, and with puts in later nested transactions.
 //
 // Each branch is visited in this order: deletes, nested transactions, puts. A put collides with any change that was visited before
-// and can run together with it. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
+// and can run together with that put. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
 func checkOverlaps(ops []*pb.RequestOp) error {
 	keys := putKeys(nil, ops)
 	slices.Sort(keys)
@@ -209,7 +209,7 @@ func (t *touched) visit(c *changes) bool {
 	return true
 }
 
-// count adds the changes in c to the counts (by = 1), or subtracts them (by = -1).
+// count adds the changes in c to the counts (by = 1), or subtracts these changes (by = -1).
 func (t *touched) count(c *changes, by int) {
 	for _, s := range c.dels {
 		t.delete(s, by)

@@ -279,7 +279,7 @@ func TestCheckTxnMatchesModel(t *testing.T) {
 func TestSmallerBranchComesFirst(t *testing.T) {
 	m := txnMaker{Rand: rand.New(rand.NewPCG(2, 2)), keys: numbers(50)}
 	for round := range 2000 {
-		// Nest a random transaction in the failure branches of other transactions. Each of those has one put in its success branch.
+		// Nest a random transaction in the failure branches of outer transactions. Each outer success branch has one put.
 		r := m.txn(3)
 		for range m.IntN(20) {
 			r = &pb.TxnRequest{Success: []*pb.RequestOp{putOp(&pb.PutRequest{Key: m.key()})}, Failure: []*pb.RequestOp{nestedOp(r)}}

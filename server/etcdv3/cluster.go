@@ -14,7 +14,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// clusterServer implements etcd's Cluster service. If Options.Members is nil, the server has no Raft: it is alone or shares a database.
+// clusterServer implements etcd's Cluster service.
+// If Options.Members is nil, the server has no Raft. Such a server is alone or shares a database.
 type clusterServer struct {
 	*Server
 	pb.UnsafeClusterServer

@@ -105,12 +105,12 @@ func (m *encoded) add(piece []byte) {
 	m.size += len(piece)
 }
 
-// buffer returns an empty pooled buffer of at least this capacity. Pass it to addPooled when it is filled.
+// buffer returns an empty pooled buffer of at least this capacity. Fill the buffer, then pass it to addPooled.
 func (m *encoded) buffer(size int) []byte {
 	return (*mem.DefaultBufferPool().Get(size))[:0]
 }
 
-// addPooled appends a filled buffer, which gRPC returns to its pool when it has been sent.
+// addPooled appends a filled buffer. After sending the data, gRPC returns the buffer to the pool.
 func (m *encoded) addPooled(buf []byte) {
 	m.pieces = append(m.pieces, mem.NewBuffer(&buf, mem.DefaultBufferPool()))
 	m.size += len(buf)

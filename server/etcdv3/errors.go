@@ -23,9 +23,9 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrLeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
 		{mvcc.ErrLeaseExists, rpctypes.ErrGRPCLeaseExist},
 		{mvcc.ErrLeaseTTLTooLong, rpctypes.ErrGRPCLeaseTTLTooLarge},
-		// etcd has no such error: it runs the transaction, and blocks all other clients for minutes.
+		// etcd has no such error. etcd runs the transaction, and blocks all other clients for minutes.
 		{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
-		// etcd has no such error either: it builds the whole response, and then gRPC refuses to send it.
+		// etcd has no such error either. etcd builds the whole response, which gRPC then refuses to send.
 		{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
 		{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 		{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
@@ -35,7 +35,7 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrMemberNotLearner, rpctypes.ErrGRPCMemberNotLearner},
 		{mvcc.ErrPeerURLExists, rpctypes.ErrGRPCPeerURLExist},
 		{mvcc.ErrTooManyLearners, rpctypes.ErrGRPCTooManyLearners},
-		// etcd sends this text with the code Unknown, not with the code that rpctypes defines for it.
+		// etcd sends this text with the code Unknown, not with the code that rpctypes defines for this error.
 		{mvcc.ErrNotEnoughStarted, status.Error(codes.Unknown, rpctypes.ErrMemberNotEnoughStarted.Error())},
 		{errNotReady, rpctypes.ErrGRPCLearnerNotReady},
 		{errUnhealthy, rpctypes.ErrGRPCUnhealthy},

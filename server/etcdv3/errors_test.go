@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Each error must get etcd's code and text, even if it is wrapped. If an error wraps several causes, the most specific cause decides.
+// Each error, wrapped or not, must get etcd's code and text. If an error wraps several causes, the most specific cause decides.
 func TestErrors(t *testing.T) {
 	const (
 		compacted   = "etcdserver: mvcc: required revision has been compacted"

@@ -17,11 +17,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// LeaderFinder finds the server to which requests are forwarded. It must be safe for concurrent use.
+// LeaderFinder finds the server to which requests are forwarded. Implementations must be safe for concurrent use.
 type LeaderFinder interface {
 	// Leader waits for a reachable leader until ctx ends. It returns nil if this server is the leader. It returns drivers.ErrNoLeader
 	// if this server's disk hangs, because the server then cannot learn of a leader. If the leader is already known, the method
-	// should return it even if ctx has ended.
+	// should return that leader even if ctx has ended.
 	Leader(ctx context.Context) (Leader, error)
 }
 
@@ -144,7 +144,7 @@ func reads(method string) bool {
 	return false
 }
 
-// route runs a unary call on this server, or forwards it to the leader.
+// route runs a unary call on this server, or forwards the call to the leader.
 func (s *Server) route(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	if s.opts.Lead == nil {
 		return handler(ctx, req)
@@ -171,7 +171,7 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 }
 
 // answerWithoutLeader is called while no leader is known. It returns the error for a member change that this server can refuse
-// by itself. For all other requests it returns errNotLeading, and the caller then waits for a leader.
+// by itself. For all other requests the method returns errNotLeading, and the caller then waits for a leader.
 func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:
@@ -228,7 +228,7 @@ func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 // withLeader calls fn with the current leader. It retries while fn returns errNotLeading, for up to Options.Timeout.
 func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 	deadline := time.Now().Add(s.opts.Timeout)
-	// Usually the leader is known. Try that first, because a timer for each write is expensive.
+	// Usually the leader is known. So first ask without waiting, because a timer for each write is expensive.
 	if leader, err := s.opts.Lead.Leader(noWait); err == nil {
 		if err := fn(leader); !errors.Is(err, errNotLeading) {
 			return err
@@ -260,7 +260,7 @@ func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 	}
 }
 
-// forward sends a request to the leader. It then waits until the result is applied locally, so that the client can read its write.
+// forward sends a request to the leader, and waits until the result is applied locally, so that the client can read its write.
 func (s *Server) forward(ctx context.Context, leader Leader, method string, req any, resp proto.Message) error {
 	caller, _, err := s.caller(ctx)
 	switch {

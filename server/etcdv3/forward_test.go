@@ -71,7 +71,7 @@ func TestForwardRetriesOnlyIfSafe(t *testing.T) {
 	}
 }
 
-// A server whose disk hangs reports an unknown outcome only for requests that it had accepted.
+// A server whose disk hangs reports an unknown outcome only for requests that the server had accepted.
 func TestStalledServerErrors(t *testing.T) {
 	for _, test := range []struct{ err, want error }{
 		{sqllog.ErrStalled, rpctypes.ErrGRPCTimeoutDueToLeaderFail},

@@ -48,7 +48,7 @@ func (m *marker) mark() string {
 	return string(b)
 }
 
-// messages returns messages of type d with every field set. Together they cover every case of every oneof.
+// messages returns messages of type d with every field set. Together the messages cover every case of every oneof.
 func (m *marker) messages(d protoreflect.MessageDescriptor, depth int) (all []protoreflect.Message) {
 	typ, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName())
 	if err != nil {

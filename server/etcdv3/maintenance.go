@@ -105,7 +105,7 @@ func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 }
 
 // Defragment first waits until the entries of the last compaction are deleted, so that their space can be freed.
-// Scripts rely on that when they compact, defragment, and then disarm the NOSPACE alarm.
+// Scripts rely on this wait when they compact, defragment, and then disarm the NOSPACE alarm.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	s.opts.Logger.Info("starting defragment")
 	if err := s.finishCompaction(ctx); err != nil && ctx.Err() == nil {
@@ -119,7 +119,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 }
 
 // finishCompaction waits until the compacted entries are deleted from the log. A long read or a snapshot can delay the deletion.
-// So it waits for at most half of the time until ctx's deadline, and leaves the other half for defragmenting.
+// So the wait takes at most half of the time until ctx's deadline. The other half is left for defragmenting.
 func (s *maintenanceServer) finishCompaction(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -153,12 +153,12 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	}, nil
 }
 
-// snapshotChunk is the number of snapshot bytes in one message. It is a little less than etcd's 32 KiB, so that the message fits
-// gRPC's 32 KiB buffers. For a larger message, client and server would each zero a buffer of 1 MiB.
+// snapshotChunk is the number of snapshot bytes in one message. The number is a little below etcd's 32 KiB, so that the message
+// fits gRPC's 32 KiB buffers. For a larger message, client and server would each zero a buffer of 1 MiB.
 const snapshotChunk = 31 << 10
 
 const (
-	// maxSnapshots limits concurrent snapshots, since each takes disk space until its client has read it.
+	// maxSnapshots limits concurrent snapshots, since each takes disk space until the client has read the whole snapshot.
 	maxSnapshots = 4
 	// snapshotIdleCheck is how often a snapshot's progress is checked. Two checks in a row without progress end the stream.
 	snapshotIdleCheck = 30 * time.Second

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Members is one server's view of the members of a Raft cluster. It must be safe for concurrent use.
+// Members is one server's view of the members of a Raft cluster. Implementations must be safe for concurrent use.
 type Members interface {
 	// Members returns the members in the log, sorted by ID. The caller must not change them.
 	Members() []*pb.Member
@@ -62,7 +62,7 @@ const (
 //	               † too few others are connected    Unavailable         unhealthy cluster
 //	               the member is removed or unknown  NotFound            member not found
 //	MemberPromote  the leader does not know the id   NotFound            member not found
-//	               it has less than 90 % of the log  FailedPrecondition  can only promote a learner member which is in sync with leader
+//	               learner has < 90 % of the log     FailedPrecondition  can only promote a learner member which is in sync with leader
 //	               † too few voters have started     Unknown             re-configuration failed due to not enough started members
 //	               the member is removed or unknown  NotFound            member not found
 //	               the member is already a voter     FailedPrecondition  can only promote a learner member
@@ -74,8 +74,8 @@ const (
 //
 // Every error text begins with "etcdserver: ". "Connected" means for at least five seconds; this server always counts as connected.
 // A new member's id is computed from its URLs and the time in seconds, so a repeated request can get the same id.
-// Clients may call a follower. The follower forwards a promotion to the leader, which checks it. MemberUpdate also refuses invalid
-// URLs, as MemberAdd does. etcd's MemberUpdate accepts them, and then all other members exit.
+// Clients may call a follower. The follower forwards a promotion, and the leader does the checks. MemberUpdate also refuses invalid
+// URLs, as MemberAdd does. etcd's MemberUpdate accepts such URLs, and then all other members exit.
 
 // peerURLs returns the URLs trimmed and sorted, and reports whether they are valid.
 func peerURLs(given []string) (urls []string, ok bool) {
@@ -116,7 +116,7 @@ func (s *clusterServer) connected() (voters, connected int) {
 }
 
 // mayAdd does the --strict-reconfig-check for MemberAdd. The connected voters must form a quorum even while the new member is down. A
-// cluster with one voter is exempt, because it could otherwise never grow.
+// cluster with one voter is exempt, because such a cluster could otherwise never grow.
 func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	if !r.Strict {
 		return nil
@@ -149,7 +149,7 @@ func (s *clusterServer) mayRemove(r *mvcc.RemoveMember) error {
 	return nil
 }
 
-// mayPromote checks that a learner has caught up. It works only on the leader.
+// mayPromote checks that a learner has caught up. The check works only on the leader.
 func (s *clusterServer) mayPromote(r *mvcc.PromoteMember) error {
 	p, err := s.opts.Members.Progress(r.ID)
 	if err != nil {

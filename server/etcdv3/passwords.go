@@ -70,7 +70,7 @@ func (p *passwords) turn(ctx context.Context, user string, fn func()) error {
 	return nil
 }
 
-// hash returns the hash of a user's new password. Its errors do not contain the password.
+// hash returns the hash of a user's new password. The returned errors do not contain the password.
 func (p *passwords) hash(ctx context.Context, user, password string, cost int) (hashed []byte, err error) {
 	if terr := p.turn(ctx, user, func() { hashed, err = bcrypt.GenerateFromPassword([]byte(password), cost) }); terr != nil {
 		return nil, terr

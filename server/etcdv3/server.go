@@ -29,7 +29,7 @@ type Backend interface {
 
 // Snapshots makes snapshots.
 type Snapshots interface {
-	// Open makes a snapshot that includes every write committed before the call. The caller must close it.
+	// Open makes a snapshot that includes every write committed before the call. The caller must close the stream.
 	Open(ctx context.Context) (*etcdfile.Stream, error)
 }
 
@@ -53,7 +53,7 @@ type Cluster struct {
 	Leader  func() uint64
 	// Update changes this server's peer URLs in the member list.
 	Update func(ctx context.Context, peerURLs []string) error
-	// Raft returns the last and the applied Raft index for Status. If it is nil, the log's position is used for both.
+	// Raft returns the last and the applied Raft index for Status. If the field is nil, both indexes are the log's position.
 	Raft func() (index, applied uint64)
 	// Equal is set if the members are servers that share one database. Such a server joins when it starts, and leaves when it stops.
 	Equal bool
@@ -72,7 +72,7 @@ type Options struct {
 	Cluster   Cluster
 	// Members manages the members of a Raft cluster, and is nil without Raft. It replaces Cluster.Members, Cluster.Update and Cluster.Equal.
 	Members Members
-	// Lead finds the leader for forwarding. If it is nil, this server answers all requests itself.
+	// Lead finds the leader for forwarding. If the field is nil, this server answers all requests itself.
 	Lead LeaderFinder
 	// ForMembers is set for the API on the peer port, which other members of the cluster use.
 	ForMembers bool
@@ -86,7 +86,7 @@ type Options struct {
 	Learner func() bool
 	// Failure returns the last known storage error, or nil. Default: Store.Failure.
 	Failure func() error
-	// Healthy is like Failure, but probes the storage first. If it is nil, AlarmList shows only the alarms in the log.
+	// Healthy is like Failure, but probes the storage first. If Healthy is nil, AlarmList shows only the alarms in the log.
 	Healthy func(ctx context.Context) error
 	// LeaderLost returns a channel that is closed after a long time without a leader (in etcd, three election timeouts). Streams that
 	// require a leader then end. Nil means that there is always a leader.
@@ -118,7 +118,7 @@ type Options struct {
 	ClientCertAuth bool
 	// MayEnableAuth returns an error if another server of the store does not support authentication. Optional.
 	MayEnableAuth func(context.Context) error
-	// Stopping is closed to end the watch and keep-alive streams. Otherwise only their clients end them.
+	// Stopping is closed to end the watch and keep-alive streams. Otherwise only the clients end these streams.
 	Stopping <-chan struct{}
 	// Observe collects the metrics of calls and streams. Optional.
 	Observe Observer
@@ -213,7 +213,7 @@ func (s *Server) Register(extra ...grpc.ServerOption) *grpc.Server {
 	return g
 }
 
-// fill sets the IDs and the term in a header. If the header has no revision, it gets the current revision.
+// fill sets the IDs and the term in a header. A header without a revision gets the current revision.
 func (s *Server) fill(h *pb.ResponseHeader) *pb.ResponseHeader {
 	if h == nil {
 		h = &pb.ResponseHeader{}

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// sampler limits log messages, because a slow disk makes every request slow. Like etcd's logger, it allows the first 100 messages of
-// each second, and then every 100th.
+// sampler limits log messages, because a slow disk makes every request slow. Like etcd's logger, the sampler allows the first 100
+// messages of each second, and then every 100th.
 type sampler struct{ second, count atomic.Int64 }
 
 const sampled = 100
@@ -46,7 +46,7 @@ func (s *Server) logApply(ctx context.Context, req, resp any, err error, took ti
 	s.opts.Logger.LogAttrs(ctx, slog.LevelWarn, "apply request took too long", attrs...)
 }
 
-// formatRequest returns the prefix and the text that etcd logs for a store request. For other requests it returns empty strings.
+// formatRequest returns the prefix and the text that etcd logs for a store request. For other requests both strings are empty.
 func formatRequest(req any) (prefix, request string) {
 	switch r := req.(type) {
 	case *pb.RangeRequest:

@@ -141,7 +141,7 @@ func TestSnapshotStalls(t *testing.T) {
 	})
 }
 
-// If a client stops reading, the server ends its stream and closes the snapshot file, although the connection stays open.
+// If a client stops reading, the server ends that client's stream and closes the snapshot file, although the connection stays open.
 func TestSnapshotUnread(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, 64<<20)); err != nil {
@@ -187,7 +187,7 @@ func TestSnapshotUnread(t *testing.T) {
 	}
 }
 
-// An error in writing the snapshot file is logged, and the client gets its cause. Other errors are translated to etcd's errors.
+// An error in writing the snapshot file is logged, and the client gets the cause. Other errors are translated to etcd's errors.
 func TestSnapshotErrors(t *testing.T) {
 	full := &fs.PathError{Op: "write", Path: "/snapshots/db", Err: syscall.ENOSPC}
 	for _, c := range []struct {

@@ -125,7 +125,7 @@ func (ws *watchStream) create(ctx context.Context, r *pb.WatchCreateRequest) err
 	return nil
 }
 
-// watchGuard allows a watch as long as the caller may read its range. It returns etcd's gRPC errors.
+// watchGuard allows a watch as long as the caller may read the watched range. The guard returns etcd's gRPC errors.
 type watchGuard struct {
 	caller *mvcc.Caller
 	keys   mvcc.Range
@@ -179,7 +179,7 @@ func observeSent(o WatchObserver, r *watch.Response, took time.Duration) {
 	}
 }
 
-// sendResponse sends r. If a value that r needs was deleted from the log, it sends nothing and returns drivers.ErrScrubbed.
+// sendResponse sends r. If a value that r needs was deleted from the log, the method sends nothing and returns drivers.ErrScrubbed.
 func (ws *watchStream) sendResponse(ctx context.Context, r *watch.Response) error {
 	events, err := ws.watches.Encode(ctx, r)
 	if err != nil {

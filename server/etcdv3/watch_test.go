@@ -85,7 +85,7 @@ func (w *watched) sendResponse(r *watch.Response, limit int) []*encoded {
 	return w.sent.messages
 }
 
-// fragmented splits a message as etcd does. Each fragment gets at least one event, and more as long as its size stays below limit.
+// fragmented splits a message as etcd does. Each fragment gets at least one event, and more while the fragment stays below limit.
 func fragmented(m *pb.WatchResponse, limit int) (parts []*pb.WatchResponse) {
 	events := m.Events
 	for {

@@ -10,7 +10,7 @@ import (
 )
 
 // limiter has a fixed number of slots for open calls. A client may stop reading, for example when its output is piped to less. That is
-// harmless, so its call is ended only when another call needs the slot.
+// harmless, so that client's call is ended only when another call needs the slot.
 type limiter struct {
 	slots       int
 	sendTimeout time.Duration
@@ -30,9 +30,11 @@ type call struct {
 }
 
 const (
-	// sendTimeout is how long one send may block before the call can lose its slot. It can be short, because most messages are small.
+	// sendTimeout is how long one send may block before the call can lose its slot.
+	// Most messages are small, so the timeout can be short.
 	sendTimeout = 10 * time.Second
-	// maxWait limits the wait for a slot or for access to the log. It exceeds sendTimeout, so a waiting call can replace a blocked one.
+	// maxWait limits the wait for a slot or for access to the log.
+	// This limit exceeds sendTimeout, so a waiting call can replace a blocked call.
 	maxWait = 15 * time.Second
 	// checkInterval is how often a waiting call tries to take the slot of a blocked call.
 	checkInterval = time.Second
@@ -70,7 +72,7 @@ func (s *limiter) enter(ctx context.Context) (*call, error) {
 }
 
 // tryEnter takes a free slot. If all slots are taken, it returns a channel that is closed when a slot becomes free. To free a slot,
-// it ends the call with the oldest blocked send, if that send is older than sendTimeout.
+// tryEnter ends the call with the oldest blocked send, if that send is older than sendTimeout.
 func (s *limiter) tryEnter() (*call, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,7 +116,7 @@ func (c *call) mark(since time.Time) {
 	c.since = since
 }
 
-// run takes a slot and calls fn. It uses a new goroutine, so that it can return while fn is blocked in a send. gRPC then ends that send.
+// run takes a slot and calls fn in a new goroutine. So the handler can return while fn is blocked in a send. gRPC then ends that send.
 func (s *limiter) run(ctx context.Context, fn func(*call) error) error {
 	c, err := s.enter(ctx)
 	if err != nil {

@@ -127,8 +127,8 @@ func (q question) expect(t *testing.T, resp *http.Response) {
 	}
 }
 
-// same reports whether body matches q.says. In gateway responses it ignores the content of the JSON field "header".
-// In other responses it ignores the order of the lines.
+// same reports whether body matches q.says. In gateway responses the content of the JSON field "header" is ignored.
+// In other responses the order of the lines is ignored.
 func (q question) same(body string) bool {
 	var got, want map[string]any
 	switch {

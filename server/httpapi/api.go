@@ -36,9 +36,9 @@ type Health interface {
 
 // Versions provides the cluster and storage versions for /version.
 type Versions interface {
-	// ClusterVersion returns the lowest minor version among the members, or "" while it is undecided.
+	// ClusterVersion returns the lowest minor version among the members, or "" while that version is undecided.
 	ClusterVersion() string
-	// StorageVersion returns the version of the stored data, or "" if it is unknown.
+	// StorageVersion returns the version of the stored data, or "" if the version is unknown.
 	StorageVersion() string
 }
 

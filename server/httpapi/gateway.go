@@ -30,7 +30,7 @@ type Gateway struct {
 const jsonFactor = 8
 
 // NewGateway returns a Gateway that dials the gRPC server on the first request. maxRequestBytes is that server's request limit. A JSON
-// request far above that limit is rejected early, because decoding it would take several times its size in memory.
+// request far above that limit is rejected early, because decoding would take several times the request's size in memory.
 func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error)) (*Gateway, error) {
 	conn, err := grpc.NewClient("passthrough:///gateway",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),

@@ -101,7 +101,7 @@ func (l *lineWriter) WriteHeader(int)     {}
 // Flush has nothing to do, but without it the gateway refuses to stream.
 func (l *lineWriter) Flush() {}
 
-// Write sends each complete line. It never returns an error, because the gateway would log one for each client that disconnects.
+// Write sends each complete line. It never fails, because the gateway would log an error for each client that disconnects.
 func (l *lineWriter) Write(p []byte) (int, error) {
 	size := len(p)
 	for {

@@ -75,8 +75,8 @@ func TestNoGoroutineLeak(t *testing.T) {
 	}
 }
 
-// TestFirstAnswerKeepsToSettings checks that a response obeys the client's SETTINGS, even if it was ready before they were
-// acknowledged. The SETTINGS reduce the HPACK table size to 0, so the response must announce that size.
+// TestFirstAnswerKeepsToSettings checks that a response obeys the client's SETTINGS, even if the response was ready before
+// the SETTINGS were acknowledged. The SETTINGS reduce the HPACK table size to 0, so the response must announce that size.
 func TestFirstAnswerKeepsToSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("x")) })
@@ -100,7 +100,8 @@ func TestFirstAnswerKeepsToSettings(t *testing.T) {
 	})
 }
 
-// TestNothingIsServedAfterGoAway opens a stream after GOAWAY. The server must refuse it, because the client will retry it elsewhere.
+// TestNothingIsServedAfterGoAway opens a stream after GOAWAY.
+// The server must refuse that stream, because the client will retry the request elsewhere.
 func TestNothingIsServedAfterGoAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { t.Error("served") })

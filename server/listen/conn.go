@@ -77,7 +77,7 @@ func (q *queue) Accept() (net.Conn, error) {
 	}
 }
 
-// offer passes c to Accept. It fails if the queue is closed or ctx ends.
+// offer passes c to Accept, or fails if the queue is closed or ctx ends.
 func (q *queue) offer(ctx context.Context, c net.Conn) error {
 	select {
 	case q.conns <- c:

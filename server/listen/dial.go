@@ -9,7 +9,7 @@ import (
 )
 
 // NewClientTLS returns a function that provides the TLS configuration for dialing other members.
-// The function may be called concurrently. It reloads changed files. If a reload fails, it returns the last good configuration.
+// That function reloads changed files, and returns the last good configuration if a reload fails. Concurrent calls are safe.
 //
 // CertFile and KeyFile are the optional client certificate. The server's certificate is checked against TrustedCAFile, the
 // revocation list and the allowed names. An empty TrustedCAFile means the system's CAs.

@@ -21,10 +21,10 @@ import (
 const maxUnread = 16 << 20
 
 // minUpdate is how many body bytes the handler reads before a window update is sent. This avoids an update for every tiny read.
-// The value is far below the smallest stream window, so it never blocks the client.
+// The value is far below the smallest stream window, so the delayed update never blocks the client.
 const minUpdate = 4 << 10
 
-// exchange is a non-gRPC request on a shared connection, with its response. It implements the request's Body.
+// exchange is a non-gRPC request on a shared connection, with its response. An exchange is also the request's Body.
 type exchange struct {
 	s      *shared
 	stream uint32
@@ -145,7 +145,7 @@ func (r *exchange) serve(req *http.Request) {
 }
 
 // Some clients still send a small request body after the response, and report a stream reset as an error. So if at most restBytes are
-// outstanding, the server waits up to restTime for them before it resets the stream.
+// outstanding, the server waits up to restTime for those bytes before resetting the stream.
 const (
 	restBytes = 32 << 10
 	restTime  = time.Second
@@ -212,7 +212,7 @@ func (r *exchange) finish() {
 	}
 }
 
-// send sends the header fields, if any, and then p. It blocks on flow control. If last is true, it ends the response.
+// send sends the header fields, if any, and then p. The call blocks on flow control. If last is true, the response ends after p.
 func (r *exchange) send(fields []hpack.HeaderField, p []byte, last bool) error {
 	s := r.s
 	s.mu.Lock()

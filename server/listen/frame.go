@@ -26,7 +26,7 @@ func headerOf(p []byte) header {
 	}
 }
 
-// frameSize returns the size of the first frame in p. If p holds less than a frame header, it returns the size of a header.
+// frameSize returns the size of the first frame in p. If p holds less than a frame header, the result is the size of a header.
 func frameSize(p []byte) int {
 	if len(p) < frameHeader {
 		return frameHeader
@@ -54,7 +54,7 @@ func windowFrame(stream uint32, n int) []byte {
 }
 
 // headersFrames encodes a header block that does not use or extend the HPACK table at the receiving end. The last argument is the size
-// of that table. If it is below the default, the block must start with a table size update.
+// of that table. If that size is below the default, the block must start with a table size update.
 func headersFrames(stream uint32, last bool, fields []hpack.HeaderField, table uint32) []byte {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)

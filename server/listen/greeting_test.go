@@ -11,7 +11,7 @@ import (
 )
 
 // TestStopBeforeGreeting checks that an incomplete greeting does not block a stop. The greeting is the HTTP/2 preface plus SETTINGS.
-// The gRPC server would wait for the rest of it, so such a connection must not reach that server.
+// The gRPC server would wait for the rest of the greeting, so such a connection must not reach that server.
 func TestStopBeforeGreeting(t *testing.T) {
 	for _, only := range []bool{true, false} {
 		for _, said := range []string{"", "PRI *", http2.ClientPreface, http2.ClientPreface + "\x00\x00", http2.ClientPreface + "\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00"} {

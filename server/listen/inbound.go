@@ -140,8 +140,8 @@ func (s *shared) demux(b []byte) (same int, err error) {
 	return same, nil
 }
 
-// next returns the size of the first frame in b, and whether it needs inspection. A header block counts as one frame. If b is too short
-// to decide, it returns the length that b must have. A negative size means an invalid header block.
+// next returns the size of the first frame in b, and whether that frame needs inspection. A header block counts as one frame.
+// If b is too short to decide, the size is the length that b must have. A negative size means an invalid header block.
 func (s *shared) next(b []byte) (size int, inspect bool) {
 	if len(b) < frameHeader {
 		return frameHeader, true
@@ -254,7 +254,7 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(frame[:frameHeader]), uint32(more-kept))
 }
 
-// headers passes the header block of a gRPC call to gRPC's transport. Any other block starts an HTTP request or holds its trailers.
+// headers passes the header block of a gRPC call to gRPC's transport. Any other block starts an HTTP request or holds trailers.
 func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in
 	block, err := blockOf(frames)
@@ -283,7 +283,7 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 		return nil, s.begin(h, in.fields)
 	case in.mixed && !opens:
 		// These trailers arrived after their request was answered. gRPC's transport does not support client trailers and would close
-		// the connection. Pass it RST_STREAM instead, which also ends the stream if it is a gRPC call.
+		// the connection. Pass RST_STREAM to the transport instead. If the stream is a gRPC call, that frame also ends the call.
 		reset := resetFrame(h.stream, http2.ErrCodeStreamClosed)
 		return reset, s.reply(reset)
 	case in.mixed:

@@ -62,7 +62,7 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// answerMixed echoes the body. If the query is a number, it sends that many bytes and ignores the body.
+// answerMixed echoes the body. If the query is a number, the handler sends that many bytes and ignores the body.
 func answerMixed(w http.ResponseWriter, r *http.Request) {
 	if size, err := strconv.Atoi(r.URL.RawQuery); err == nil {
 		w.Write(pattern(size))
@@ -123,7 +123,7 @@ func messages(r *rand.Rand, size int) []byte {
 	return b
 }
 
-// exchange sends a request and compares the response with want, unless want is nil. The path /a/call makes it a gRPC call.
+// exchange sends a request and compares the response with want, unless want is nil. The path /a/call selects a gRPC call.
 func (c *mixedClient) exchange(ctx context.Context, method, path string, body, want []byte) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+path, bytes.NewReader(body))
 	if err != nil {

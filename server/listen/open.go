@@ -22,13 +22,13 @@ var ErrNoTLS = errors.New("no TLS key and certificate")
 
 // Options configures Open.
 type Options struct {
-	// TLS is for https and unixs URLs. It may be nil if there are none.
+	// TLS is for https and unixs URLs. It may be nil if there are no such URLs.
 	TLS *TLS
 	// ReusePort and ReuseAddress set SO_REUSEPORT and SO_REUSEADDR.
 	ReusePort, ReuseAddress bool
 }
 
-// Listener is a bound socket. It serves plaintext, TLS or both. With both, a connection's first byte shows whether it uses TLS.
+// Listener is a bound socket. It serves plaintext, TLS or both. With both, the first byte shows whether a connection uses TLS.
 type Listener struct {
 	socket net.Listener
 	tls    *TLS

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// rejections limits the logging of failed TLS handshakes, because anyone who reaches the port can cause them.
-// It allows maxRejections lines per rejectionPeriod. The next line that is logged reports how many lines were suppressed.
+// rejections limits the logging of failed TLS handshakes, because anyone who reaches the port can cause such failures.
+// The limit is maxRejections lines per rejectionPeriod. The next line that is logged reports how many lines were suppressed.
 type rejections struct {
 	mu      sync.Mutex
 	since   time.Time // when the period began

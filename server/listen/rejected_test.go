@@ -27,7 +27,7 @@ func logLines(t *testing.T) (*slog.Logger, func() map[string]any) {
 	}
 }
 
-// TestRejectedConnections checks that rejected connections are logged with etcd's messages. Scripts search for them.
+// TestRejectedConnections checks that rejected connections are logged with etcd's messages. Scripts search for these texts.
 func TestRejectedConnections(t *testing.T) {
 	a := newAuthority(t)
 	a.issue("elsewhere", "192.0.2.1", "nowhere.invalid")

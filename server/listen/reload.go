@@ -53,7 +53,7 @@ func newReloader(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*reloa
 	if f.log == nil {
 		f.log = slog.New(slog.DiscardHandler)
 	}
-	// Record the files' metadata before reading them. If a file changes in between, the next check detects it.
+	// Record the metadata before reading the files. If a file changes in between, the next check detects the change.
 	f.stamps = f.stamp()
 	var err error
 	if f.used, err = f.read(); err != nil {

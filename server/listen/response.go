@@ -11,7 +11,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// response is the http.ResponseWriter of an exchange. Like net/http, it adds default header fields such as Date.
+// response is the http.ResponseWriter of an exchange. Like net/http, the writer adds default header fields such as Date.
 type response struct {
 	r        *exchange
 	head     bool        // the request is HEAD
@@ -51,7 +51,7 @@ func (w *response) Write(p []byte) (int, error) {
 // Flush sends what was written.
 func (w *response) Flush() { w.send(false) }
 
-// send sends what the handler has written. If last is true, it ends the response.
+// send sends what the handler has written. If last is true, the call also ends the response.
 func (w *response) send(last bool) {
 	w.WriteHeader(http.StatusOK)
 	body, begins := w.unsent, !w.sent
