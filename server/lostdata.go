@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// errBootstrapped refuses a member that lost its data. It has forgotten its votes and acknowledgements, so it needs a new ID.
+// errBootstrapped refuses a member that lost its data. The member forgot its votes and acknowledgements, so it needs a new ID.
 var errBootstrapped = errors.New("has already been bootstrapped, but its data are not here: remove it from the cluster (etcdctl member remove), add it again, and start it with an empty data directory and --initial-cluster-state=existing")
 
 // errRemovedFounder refuses to start an initial member that the running cluster has removed.
@@ -45,7 +45,7 @@ func (c *cluster) reportedDataLoss(by uint64) {
 	c.end(fmt.Errorf("member %x %w (as member %x says)", c.memberID(), errBootstrapped, by))
 }
 
-// errNoRaft refuses a member that has its database but no Raft log. It must not run as a single server.
+// errNoRaft refuses a member that has its database but no Raft log. Such a member must not run as a single server.
 var errNoRaft = errors.New("the database belongs to a member of a cluster, but its Raft log is missing: was --wal-dir given before? If the log is lost, remove this member from the cluster, empty its data directory and add it again")
 
 // errLostRaft replaces errNoRaft for the only member of a cluster. No other server has that member's last acknowledged writes.
@@ -55,7 +55,8 @@ var errLostRaft = errors.New("the database belongs to a server with a Raft log, 
 // without its flags, or that member has removed this server.
 var errOtherRaft = errors.New("the database belongs to a server with a Raft log and another name, but that log is missing: were --wal-dir and --name given before?")
 
-// lacksRaft is called if there is no Raft log. It returns an error if the member list or the last batch shows that one existed.
+// lacksRaft returns an error if the member list or the last batch shows that a Raft log existed.
+// The caller has found no Raft log.
 func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	err := errNoRaft
 	switch members := ix.Members(); {
@@ -82,8 +83,8 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	return false
 }
 
-// forceWithoutRaftLog forces a new cluster after the Raft log was lost. Exactly one member must have this server's name; if not, it
-// returns the given error. The name is checked even if only one member is listed: that may be another server, which removed this one.
+// forceWithoutRaftLog forces a new cluster after the Raft log was lost. Exactly one member must have this server's name; if not, the
+// given error is returned. The name is checked even if only one member is listed: that member may have removed this server.
 func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why error) error {
 	members := slices.DeleteFunc(slices.Clone(ix.Members()), func(m *mvcc.Member) bool { return !c.hasOwnName(m) })
 	if len(members) != 1 {
@@ -113,8 +114,8 @@ func (c *cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 	return c.checkFounder(ctx, self, founders)
 }
 
-// checkFounder returns an error if this server has lost its data. It asks the other founders (initial members) whether this server has
-// run before or was removed. A new cluster passes the check: no founder answers, or the answers list no members.
+// checkFounder returns an error if this server has lost its data. The check asks the other founders (initial members) whether this
+// server has run before or was removed. A new cluster passes the check: no founder answers, or the answers list no members.
 func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders map[uint64][]string) error {
 	var asking sync.WaitGroup
 	var mu sync.Mutex
@@ -142,11 +143,11 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 	return nil
 }
 
-// lostData is called when this server starts as an initial member without data. It returns an error if a running cluster already knows
-// the server. It compares peer URLs as well as IDs, because the ID of an added member does not follow from its flags.
+// lostData returns an error if a running cluster already knows this server, which is starting as an initial member without data.
+// Peer URLs are compared as well as IDs, because the ID of an added member does not follow from its flags.
 //
-// A cluster that lists this server's peer URL counts even if it has another cluster ID: it may have grown from a single server. It is
-// ignored only if the operator clearly wants a new cluster, which means one of these:
+// A cluster that lists this server's peer URL counts even if the cluster ID differs: the cluster may have grown from a single server.
+// Such a cluster is ignored only if the operator clearly wants a new cluster, which means one of these:
 //   - This server was restored from a snapshot.
 //   - This server has a new --initial-cluster-token (hasNewToken).
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
@@ -178,8 +179,8 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 }
 
 // hasNewToken reports whether this server and the running cluster certainly have different tokens. The caller has found that the
-// cluster does not list this server's ID, which depends on the token. That proves a different token only if the cluster still has
-// exactly its initial members. In that case the cluster ID equals the hash of the current members' IDs.
+// cluster does not list this server's ID, which depends on the token. The missing ID proves a different token only if the cluster
+// still has exactly its initial members. In that case the cluster ID equals the hash of the current members' IDs.
 func hasNewToken(founder raft.Identity, urls []string, known *peer.ClusterView) bool {
 	if founder.Member == uint64(membership.MemberID(urls, config.Default().InitialClusterToken)) {
 		return false // the operator may have forgotten the flag

@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// serveNode runs a node on a free port until the test ends, and returns its address.
+// serveNode runs a node on a free port until the test ends, and returns the node's address.
 func serveNode(t *testing.T, args ...string) string {
 	t.Helper()
 	args = append(args, "--bcrypt-cost=4", "--data-dir", t.TempDir(), "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")

@@ -11,7 +11,7 @@ import (
 )
 
 // A member catches up even if the leader's peer URL changed while the member was down. The member must learn the new URL from the
-// leader's announcement, because it cannot catch up before it can reply to the leader.
+// leader's announcement, because catching up requires replies to the leader.
 func TestLeaderMovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -61,7 +61,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	})
 }
 
-// A returning member accepts the log from a leader that was added while it was down.
+// A returning member accepts the log from a leader that was added while the returning member was down.
 func TestLeaderAddedWhileAway(t *testing.T) {
 	const id = 0xadded
 	m := newMembers(t, 3)

@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/watch"
 )
 
-// Node is one server: a store on a log, and the API in front of it.
+// Node is one server: a store on a log, and the API in front of the store.
 type Node struct {
 	opts   config.Options
 	host   Host

@@ -34,8 +34,8 @@ func (c *cluster) bindPeers() error {
 	return err
 }
 
-// serve serves the peer URLs once there is another member. With --force-new-cluster it first waits until the old members are removed.
-// Otherwise it would treat them as current members.
+// serve serves the peer URLs once there is another member. With --force-new-cluster, serving starts only after the old members are
+// removed. Otherwise this server would treat them as current members.
 func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	select {
 	case <-c.open:
@@ -162,7 +162,7 @@ func (s service) Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) (
 	return err
 }
 
-// receiveCopy calls service.Copy on another member, and passes each part of that member's database to receive.
+// receiveCopy calls service.Copy on another member, and passes each part of that member's database to the callback.
 func receiveCopy(ctx context.Context, net *peer.Network, from uint64, receive func(raft.Part) error) error {
 	conn, err := net.Conn(from)
 	if err != nil {

@@ -28,7 +28,7 @@ func releaseProgram() {
 			area = m
 			continue
 		}
-		// Drop the mapping if it is read-only and unchanged. Its "Anonymous:" line says how much of it differs from the file.
+		// Drop the mapping if it is read-only and unchanged. The "Anonymous:" line says how much of the mapping differs from the file.
 		if anonymous, ok := strings.CutPrefix(line, "Anonymous:"); ok && area.path == program && area.perms[1] == '-' && strings.TrimSpace(anonymous) == "0 kB" {
 			_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, area.from, area.to-area.from, syscall.MADV_DONTNEED)
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// clientTLS returns the TLS settings for urls. If no URL uses TLS, it returns nil without reading the certificate files, as etcd does.
+// clientTLS returns the TLS settings for urls. If no URL uses TLS, the result is nil and no certificate file is read, as in etcd.
 func (n *Node) clientTLS(urls []url.URL, checkSAN bool) (*listen.TLS, error) {
 	if !slices.ContainsFunc(urls, secure) {
 		return nil, nil
@@ -76,8 +76,8 @@ func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 	return server, client, err
 }
 
-// peerLocalAddr returns the source address for peer connections, or zero to let the system choose. As in etcd, it is the first
-// advertised peer address that other hosts can reach.
+// peerLocalAddr returns the source address for peer connections, or zero to let the system choose. As in etcd, the source is the
+// first advertised peer address that other hosts can reach.
 func (n *Node) peerLocalAddr() netip.Addr {
 	if !n.opts.FeatureGates.Enabled("SetMemberLocalAddr") {
 		return netip.Addr{}

@@ -11,8 +11,8 @@ import (
 const everyone = 0
 
 // verdict returns the members that disagree with a majority of the voters, as etcd's CompactHashCheck does. If the answers differ and
-// no answer has a majority, it returns only the ID 0, which means all members. A voter that did not answer is not returned, but still
-// counts in the size of the cluster. Learners have no vote.
+// no answer has a majority, the result is only the ID 0, which means all members. A voter that did not answer is not returned, but
+// still counts in the size of the cluster. Learners have no vote.
 func verdict[A comparable](answers map[uint64]A, voters []uint64) []uint64 {
 	votes, different := map[A]int{}, map[A]bool{}
 	for id, a := range answers {

@@ -17,7 +17,7 @@ type arrival struct {
 	reached  chan struct{}
 }
 
-// arrived wakes the callers that wait for this position or an earlier one. The commit loop calls it.
+// arrived wakes the callers that wait for this position or an earlier one. The commit loop calls this method.
 func (a *arrivals) arrived(position int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -69,7 +69,7 @@ func (c *cache) get(position int64) ([]byte, bool) {
 	return e.value, true
 }
 
-// put stores the value and takes ownership of it. It skips a value that would fill more than an eighth of its shard.
+// put stores the value and takes ownership of it. A value that would fill more than an eighth of its shard is skipped.
 func (c *cache) put(position int64, value []byte) {
 	s := c.shard(position)
 	cost := len(value) + entryOverhead

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Change is one change of a key in the log. Its revision may be compacted.
+// Change is one change of a key in the log. The change's revision may be compacted.
 type Change struct {
 	Key string
 	mvcc.Version
@@ -42,7 +42,7 @@ type Wanted struct {
 	// KeysOnly leaves out the values.
 	KeysOnly bool
 
-	// readable reports whether the caller may read a key. If it is nil, the caller may read all keys.
+	// readable reports whether the caller may read a key. If nil, the caller may read all keys.
 	readable func(key string) bool
 }
 
@@ -105,7 +105,7 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	return e, nil
 }
 
-// scrubMark returns the highest position that was scrubbed (deleted from the log). It needs no leader.
+// scrubMark returns the highest position that was scrubbed (deleted from the log). The call needs no leader.
 func (s *Store) scrubMark(ctx context.Context) (int64, error) {
 	if s.replica != nil {
 		return s.replica.Known().Scrubbed, nil
@@ -225,7 +225,7 @@ func (s *Store) Hidden(ctx context.Context, keys mvcc.Range) bool {
 }
 
 // Changes calls fn with the changes in the log that match w and that the caller may read. fn may keep the slices. If fn returns
-// an error, Changes stops and returns it.
+// an error, Changes stops and returns that error.
 func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Change) error) error {
 	lo, hi := int64(0), e.end
 	var err error
@@ -267,7 +267,7 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 }
 
 // window returns the changes in the current range of win that match the filter w, oldest first and without values. To limit memory
-// use, it shortens the range when the total size of the changes reaches windowBytes.
+// use, the range is shortened when the total size of the changes reaches windowBytes.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {
@@ -310,7 +310,8 @@ func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []
 	return changes, s.readFailed(ctx, err)
 }
 
-// These limits keep each slice of changes small, so that a client receives it within seconds. A single change may exceed changesBytes.
+// These limits keep each slice of changes small, so that a client receives a slice within seconds.
+// A single change may exceed changesBytes.
 const (
 	changesAtOnce = 500
 	changesBytes  = 128 << 10

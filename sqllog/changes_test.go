@@ -111,7 +111,7 @@ func (k *retainingServer) checkChanges(r *rand.Rand) {
 	}
 }
 
-// checkRewound compares the result of Rewound with the recorded history. It returns false if Rewound returns ErrNotKept.
+// checkRewound compares the result of Rewound with the recorded history. The check returns false on ErrNotKept.
 func (k *retainingServer) checkRewound(rev int64) bool {
 	k.t.Helper()
 	w := Wanted{Keys: mvcc.Range{Start: "k1", End: "k5"}}
@@ -191,7 +191,7 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// written returns the time of the first revision after rev, or now if there is none.
+// written returns the time of the first revision after rev, or the current time if there is no such revision.
 func (k *retainingServer) written(rev int64) time.Time {
 	for _, c := range k.all() {
 		if c.Main > rev {
@@ -339,7 +339,7 @@ func TestChangesOfARestoredLog(t *testing.T) {
 	})
 }
 
-// TestWindowsAreBounded: a scan window with too many changes is shortened. No change is lost, whether it scans forward or backward.
+// TestWindowsAreBounded: a scan window with too many changes is shortened. No change is lost, in a forward or a backward scan.
 func TestWindowsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
@@ -498,7 +498,7 @@ func TestEndedInTracksOnlyGivenLeases(t *testing.T) {
 	})
 }
 
-// TestRewoundLeases: LeaseEnded is set for a revoked lease, even if its ID was reused. It is not set for a renewed lease.
+// TestRewoundLeases: LeaseEnded is set for a revoked lease, even if its ID was reused. The flag is not set for a renewed lease.
 func TestRewoundLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())

@@ -172,7 +172,7 @@ func TestDivergenceIsPermanent(t *testing.T) {
 	s.refusesAll()
 }
 
-// TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log. The positions that it would delete may now hold live entries.
+// TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log. The positions due for deletion may now hold live entries.
 func TestDivergedLogIsNotScrubbed(t *testing.T) {
 	mem := memory.NewStore()
 	p := &peers{keeper: true}

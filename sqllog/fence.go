@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 )
 
-// fence lets Prune wait for the reads that may still need the entries it will scrub. Readers take no lock. There are two epochs, and a
+// fence lets Prune wait for the reads that may still need the entries to be scrubbed. Readers take no lock. There are two epochs, and a
 // reader is counted in the epoch in which it entered. fence.pass switches epochs, and waits until the old epoch has no readers.
 type fence struct {
 	mu      sync.Mutex // serializes calls of fence.pass

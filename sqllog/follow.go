@@ -14,7 +14,8 @@ import (
 const contendedBatches = 32
 
 // doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. The append succeeded
-// (doubt.landed) if its batch comes next in the log. It failed if another batch comes next, or if ReadIndex still reports the old end.
+// (doubt.landed) if its batch comes next in the log. The append failed if another batch comes next, or if ReadIndex still reports
+// the old end.
 type doubt struct {
 	after  drivers.End
 	id     drivers.BatchID
@@ -34,8 +35,8 @@ func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.
 	return b.Index(ix.End), nil
 }
 
-// load builds an index from the whole log. The superseded entries may not all fit in memory, so it periodically removes them from the
-// index and passes them to the callback. The most recently superseded entries stay in the index.
+// load builds an index from the whole log. The superseded entries may not all fit in memory, so they are periodically removed from
+// the index and passed to the callback. The most recently superseded entries stay in the index.
 func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -98,7 +99,7 @@ func (s *Store) Follow(ctx context.Context) error {
 			err = s.applyKnown(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
-			// The error may be temporary, so wait and retry. Do not log it: readFailed or writeFailed has done that.
+			// The error may be temporary, so wait and retry. Do not log the error: readFailed or writeFailed has done that.
 			select {
 			case <-time.After(followAgain):
 			case <-s.stopped:
@@ -208,7 +209,7 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	return err
 }
 
-// reload replaces the index by loading the log again. It is called when entries were scrubbed (deleted) before this server read them.
+// reload replaces the index by loading the log again. This is needed if entries were scrubbed (deleted) before this server read them.
 func (s *Store) reload(ctx context.Context, why error) error {
 	s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", why)
 	old, load := s.index.Load(), s.load

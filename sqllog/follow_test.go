@@ -92,7 +92,7 @@ func TestFollowFails(t *testing.T) {
 	})
 }
 
-// An append succeeds, but returns ErrUncertain. Follow publishes it once the log answers, without a further request.
+// Follow publishes an append that succeeded but returned ErrUncertain. This happens once the log answers, without a further request.
 func TestFollowPublishesUncertainAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()

@@ -19,8 +19,8 @@ type Hash struct {
 	Current  int64 // the current revision at the time of the call
 }
 
-// HashKV returns etcd's HashKV at revision rev (0 means the current one). It reads the whole log. For the revision of an earlier
-// compaction, it returns the hash stored at that time, as etcd does, or mvcc.ErrCompacted if no hash is stored.
+// HashKV returns etcd's HashKV at revision rev (0 means the current one). Hashing reads the whole log. For the revision of an earlier
+// compaction, HashKV returns the hash stored at that time, as etcd does, or mvcc.ErrCompacted if no hash is stored.
 func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, false)
 	if err != nil {
@@ -33,8 +33,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	return s.hash(ctx, ix, rev)
 }
 
-// LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use it to compare their data. It
-// uses a stored hash only if rev is too old to be hashed again, because not all members store the same hashes.
+// LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use the hash to compare their
+// data. A stored hash is used only if rev is too old to be hashed again, because not all members store the same hashes.
 func (s *Store) LocalHashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, true)
 	if err != nil {
@@ -88,7 +88,7 @@ func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause f
 	return h.Sum(), err
 }
 
-// hashes holds the hashes of the latest compactions. As in etcd, they are lost at a restart.
+// hashes holds the hashes of the latest compactions. As in etcd, the hashes are lost at a restart.
 type hashes struct {
 	mu     sync.Mutex
 	stored []Hash            // in the order of their revisions
@@ -126,7 +126,7 @@ func (h *hashes) next(compact int64) (c mvcc.Compaction, ok bool) {
 	return h.due[0], true
 }
 
-// finish removes c from the queue and, if err is nil, stores its hash. It does nothing if dropDue has already removed c.
+// finish removes c from the queue and, if err is nil, stores the hash of c. Nothing happens if dropDue has already removed c.
 func (h *hashes) finish(c mvcc.Compaction, sum uint32, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -151,9 +151,9 @@ func (h *hashes) at(rev int64) (Hash, bool) {
 	return h.stored[i], true
 }
 
-// hashCompactions hashes the compactions up to ix.Compact. Prune calls it first, because the hashes cover entries that Prune deletes.
+// hashCompactions hashes the compactions up to ix.Compact. Prune hashes first, because the hashes cover entries that Prune deletes.
 //
-// It skips a log that is too large. It also skips a shared log, which another server may scrub at any time. HashKV at the compact
+// A log that is too large is not hashed. Neither is a shared log, which another server may scrub at any time. HashKV at the compact
 // revision is then computed on request, as in a restarted etcd.
 func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(context.Context) error) error {
 	if _, due := s.hashes.next(ix.Compact); !due {

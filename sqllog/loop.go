@@ -24,9 +24,9 @@ import (
 //  4. Store.publish replaces the index, and passes the events to the watch hub (I8).
 //  5. Store.commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
-// Step 3 fails if another server appended first. Store.decide then applies the new entries and returns to step 2. On a shared log it
-// first locks the log ("takes a turn"), to prevent a second conflict. If the outcome of an append is unknown, Store.decide looks for
-// the batch in the log. It retries only if the batch is certainly missing.
+// Step 3 fails if another server appended first. Store.decide then applies the new entries and returns to step 2. On a shared log,
+// Store.decide first locks the log ("takes a turn"), to prevent a second conflict. If the outcome of an append is unknown,
+// Store.decide looks for the batch in the log, and retries only if the batch is certainly missing.
 //
 // Between batches the loop runs edits. An edit prunes the index, or applies the entries of other servers (follow.go).
 
@@ -53,7 +53,7 @@ type edit struct {
 // last argument estimates the request's size in the log. The caller must not modify the request afterwards.
 //
 // After drivers.ErrUncertain, ErrTimeout, ErrStalled or the context's error, the request may or may not take effect. After
-// drivers.ErrNotLeader it certainly does not. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
+// drivers.ErrNotLeader the request certainly has no effect. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
 func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	if err := s.divergedErr(); err != nil {
 		return nil, err
@@ -136,7 +136,8 @@ func (s *Store) abandon(c *call) {
 	}()
 }
 
-// batchTimeout has a channel that is closed when a batch exceeds Options.Timeout. Requests share it, to avoid a timer per request.
+// batchTimeout has a channel that is closed when a batch exceeds Options.Timeout. All requests share the channel,
+// to avoid a timer per request.
 type batchTimeout struct{ c chan struct{} }
 
 // withTimeout runs fn. If fn takes too long, the waiting callers get ErrTimeout and the health checks fail.
@@ -152,7 +153,7 @@ func (s *Store) withTimeout(fn func()) {
 	}
 }
 
-// Run is the commit loop. When ctx ends, it answers the current batch and returns.
+// Run is the commit loop. When ctx ends, Run answers the current batch and returns.
 func (s *Store) Run(ctx context.Context) error {
 	defer close(s.stopped)
 	batch := make([]*call, 0, s.opts.MaxBatchRequests)
@@ -204,7 +205,7 @@ func (s *Store) collect(batch []*call) []*call {
 	return batch
 }
 
-// commit runs all steps for one batch. It calls takeTurn first, so requests that arrive during the wait for the lock join the batch.
+// commit runs all steps for one batch. takeTurn comes first, so requests that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	var results []mvcc.Result
 	var err error
@@ -326,8 +327,8 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 // errStale means that another server has scrubbed a value that the evaluation needs.
 var errStale = errors.New("the index is behind the log")
 
-// tryOnce evaluates the batch on the current index and commits it. It returns errStale, to ask for a retry, if another server has
-// scrubbed a needed value. After readAttempts retries, it fails the request that needs the value and commits the others.
+// tryOnce evaluates the batch on the current index and commits the batch. If another server has scrubbed a needed value, tryOnce
+// returns errStale to ask for a retry. After readAttempts retries, only the request that needs the value fails; the others commit.
 func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	var stale error
 	d.term = s.opts.Term()
@@ -387,7 +388,7 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 	return nil
 }
 
-// publish makes the builder's index visible to readers. Then it calls the hooks in Options, which notify the watchers.
+// publish makes the builder's index visible to readers, and then calls the hooks in Options, which notify the watchers.
 func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	events := b.Events()
 	for _, ev := range events {
@@ -487,7 +488,7 @@ func (s *Store) runEdit(ctx context.Context, e edit) error {
 		}
 		return nil
 	}
-	// A replica normally skips catchUp: it applies entries as they arrive, and pruning must not wait for other members.
+	// A replica normally skips catchUp: the replica applies entries as they arrive, and pruning must not wait for other members.
 	if s.replica == nil || s.doubt != nil {
 		if err := s.catchUp(ctx); err != nil {
 			return s.writeFailed(err)

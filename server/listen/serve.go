@@ -23,7 +23,7 @@ import (
 type ServerOptions struct {
 	// Listeners are closed when the Server stops.
 	Listeners []*Listener
-	// GRPC serves the gRPC calls and should use Credentials. The Server stops it. If nil, only HTTP is served.
+	// GRPC serves the gRPC calls and should use Credentials. The Server stops this gRPC server. If nil, only HTTP is served.
 	GRPC *grpc.Server
 	// HTTP serves all other requests, also on connections that carry gRPC calls. If nil, only gRPC is served.
 	HTTP http.Handler
@@ -233,7 +233,7 @@ func isTemporary(err error) bool {
 	return false
 }
 
-// receive detects the protocol of a connection and passes it to the right server. It closes the connection on failure.
+// receive detects a connection's protocol and passes the connection to the right server. On failure, the connection is closed.
 func (s *Server) receive(ctx context.Context, l *Listener, c *conn) {
 	if !s.addPending(c) {
 		c.Close()

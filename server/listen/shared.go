@@ -16,14 +16,14 @@ import (
 
 // shared is an HTTP/2 connection that may carry both gRPC calls and other requests.
 //
-// gRPC's transport serves the connection, because it is faster than net/http. But the transport rejects non-gRPC requests.
+// gRPC's transport is faster than net/http, so it serves the connection. But the transport rejects non-gRPC requests.
 // This type removes them from the transport's input and passes them to an http.Handler. The responses are written between the
 // transport's frames. Pure gRPC traffic stays cheap: only frame headers and changed header blocks are parsed.
 //
 // Invariants ("response" means a response of the http.Handler):
 //
 //  1. The transport sees every client frame, except the HEADERS of non-gRPC requests and the PINGs answered here.
-//     It ignores the other frames of those requests, but refills the connection's receive window for them.
+//     The transport ignores the other frames of those requests, but refills the connection's receive window for them.
 //  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport does not see the
 //     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
 //  3. Responses and the transport together stay within the connection's send window. The transport does not know about
@@ -32,7 +32,7 @@ import (
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport take turns, so neither starves.
 //  6. Write never waits for the client's window, and Read waits only for the client. If Write waited, the transport would
-//     stop reading once its own queue was full. It would then never see the window update.
+//     stop reading once its own queue was full. The transport would then never see the window update.
 type shared struct {
 	*conn
 	o  sharedOptions

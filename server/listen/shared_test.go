@@ -277,7 +277,7 @@ func TestTransportKeepsReading(t *testing.T) {
 	}
 }
 
-// TestLateTrailers sends a request's trailers after the server has answered it. gRPC calls on the connection must still work.
+// TestLateTrailers checks that gRPC calls still work on a connection after the client sends trailers for an already answered request.
 func TestLateTrailers(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, func(o *ServerOptions) { o.HTTP = http.NotFoundHandler() })

@@ -19,7 +19,7 @@ const (
 // errNoGreeting means that a client of a gRPC server did not start with the HTTP/2 preface and SETTINGS.
 var errNoGreeting = errors.New("neither the HTTP/2 preface nor SETTINGS")
 
-// sniff detects the protocol of a connection. The bytes that it reads are replayed later.
+// sniff detects the protocol of a connection. The bytes that sniff reads are replayed later.
 //
 // Some HTTP/2 clients wait for the server's SETTINGS after the preface, so sniff sends an empty SETTINGS frame.
 // gRPC's transport sends its own SETTINGS later, which HTTP/2 allows.
@@ -60,7 +60,7 @@ func hasPreface(c *conn) (bool, error) {
 
 func emptySettings() []byte { return []byte{0, 0, 0, byte(http2.FrameSettings), 0, 0, 0, 0, 0} }
 
-// recorder reads a connection's replay buffer without consuming it. It extends the buffer as needed.
+// recorder reads a connection's replay buffer without consuming it. The recorder extends the buffer as needed.
 type recorder struct {
 	conn *conn
 	at   int

@@ -51,7 +51,7 @@ func TestCertificateReload(t *testing.T) {
 	}
 }
 
-// TestRewrittenInPlace rewrites the TLS files so quickly that their modification times may not change. They must still reload.
+// TestRewrittenInPlace checks that TLS files are reloaded even if a quick rewrite leaves their modification times unchanged.
 func TestRewrittenInPlace(t *testing.T) {
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")

@@ -77,7 +77,7 @@ func TestEtcdSaysSo(t *testing.T) {
 	}
 }
 
-// TestEtcdAddsAMember adds a member to a real etcd. Its ID must match AddedMemberID for some second during the call.
+// TestEtcdAddsAMember adds a member to a real etcd. The member's ID must match AddedMemberID for some second during the call.
 func TestEtcdAddsAMember(t *testing.T) {
 	ready := start(t, func(s started) bool { return strings.HasPrefix(s.Msg, "serving client traffic") }, "--listen-peer-urls", "http://127.0.0.1:0")
 	before := time.Now()

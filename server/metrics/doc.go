@@ -6,7 +6,7 @@
 //
 // # Cost
 //
-// A request costs a few atomic additions and two map lookups (method and client version). It formats no label and takes no lock.
+// A request costs a few atomic additions and two map lookups (method and client version). No label is formatted and no lock is taken.
 // The commit loop adds one lookup and two additions per request (see Applied).
 // Figures from the store, the watch hub and the log are read only at scrape time.
 //

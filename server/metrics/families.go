@@ -25,7 +25,7 @@ type Sources struct {
 	Pending func() int
 	// Journaled returns the bytes written to a write-ahead log other than Raft's. It is nil if the data are not on a local disk.
 	Journaled func() uint64
-	// Reading returns the number of open database reads. It is nil if that is unknown.
+	// Reading returns the number of open database reads. The field is nil if the number is unknown.
 	Reading  func() int
 	Features []Feature
 	// Size returns the allocated and the used bytes of the database.

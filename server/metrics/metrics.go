@@ -81,7 +81,7 @@ func (m *Metrics) Appended(took time.Duration) (slow bool) {
 }
 
 // Synced records the duration of a sync that makes writes durable. Committed records the duration of a database transaction.
-// Without Raft, both are called for each append to the log.
+// Without Raft, both methods are called for each append to the log.
 func (m *Metrics) Synced(took time.Duration)    { m.syncs.observe(int64(took)) }
 func (m *Metrics) Committed(took time.Duration) { m.commits.observe(int64(took)) }
 

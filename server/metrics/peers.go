@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Peer counts the traffic between this member and another one. Its methods may be called concurrently.
+// Peer counts the traffic between this member and another member. A Peer's methods may be called concurrently.
 type Peer struct {
 	sent, received           atomic.Uint64 // bytes
 	sendFailed, receiveFails atomic.Uint64 // messages

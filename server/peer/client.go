@@ -30,7 +30,7 @@ func (n *Network) withUnbegun(who caller) caller {
 }
 
 // checkRefusal converts a refusal by the other member's Guard to an error such as ErrRemoved.
-// For ErrRemoved and ErrBegun, it also schedules the matching callback of NetworkOptions.
+// For ErrRemoved and ErrBegun, checkRefusal also schedules the matching callback of NetworkOptions.
 func (n *Network) checkRefusal(to uint64, err error) error {
 	if err == nil {
 		return nil

@@ -24,7 +24,7 @@ import (
 const (
 	// The backoff stays short, so that a restarted member is found soon even after a long outage.
 	firstBackoff, lastBackoff = 100 * time.Millisecond, time.Second
-	// defaultDialTimeout limits one attempt to connect. It is short, so that members reconnect soon after a network outage.
+	// defaultDialTimeout limits one attempt to connect. The limit is short, so that members reconnect soon after a network outage.
 	// A long attempt would react slowly, because the kernel doubles its pause after each unanswered SYN.
 	defaultDialTimeout = 1500 * time.Millisecond
 	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It is longer than maxSilence, so that a silent
@@ -146,7 +146,7 @@ func (w *deadlineConn) Read(p []byte) (int, error) {
 	return w.Conn.Read(p)
 }
 
-// schemeCredentials uses TLS if the URL's scheme requires it. It fetches the TLS configuration at each handshake.
+// schemeCredentials uses TLS if the URL's scheme requires it. The TLS configuration is fetched at each handshake.
 type schemeCredentials struct{ dialOptions }
 
 func (c schemeCredentials) ClientHandshake(ctx context.Context, name string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {

@@ -1,5 +1,5 @@
-// Package peer connects the members of a cluster. It has the service on each member's peer port, and the client for that service. It
-// must not know what the messages mean, or where rows and leases come from.
+// Package peer connects the members of a cluster. It has the service on each member's peer port, and the client for that service.
+// The package must not know what the messages mean, or where rows and leases come from.
 //
 // A member opens three connections to each other member:
 //
@@ -17,10 +17,10 @@
 // reason for an outage is logged once a minute, in etcd's words (healthlog.go).
 //
 // When a member's URLs change, the old connections are used until they break. Another member may be down and miss the change.
-// It would then reply to the old URLs, and never catch up. So each member announces its own URLs on the "calls" connection, with
-// the log position that set them.
+// That member would then reply to the old URLs, and never catch up. So each member announces its own URLs on the "calls" connection,
+// with the log position that set those URLs.
 //
-// Every call names its cluster, sender and recipient (metadata.go). It also carries the origin, an ID of the cluster's initial log.
+// Every call names its cluster, sender and recipient (metadata.go). A call also carries the origin, an ID of the cluster's initial log.
 // A founding member without any Raft entry marks its calls as "unbegun". The receiver's Guard refuses a call whose metadata contradicts
 // what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
 // Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
@@ -29,6 +29,6 @@
 //
 //  1. Send holds locks only briefly, and never waits for the network.
 //  2. The messages of one connection arrive in order, without gaps until the stream ends.
-//  3. Send, SetPeers and Conn never run a reporting callback. One goroutine of the Network runs them, one at a time.
-//  4. Close stops all goroutines of the Network. It waits for them, except for those that forward calls.
+//  3. Send, SetPeers and Conn never run a reporting callback. One goroutine of the Network runs the callbacks, one at a time.
+//  4. Close stops all goroutines of the Network. Close waits for them, except for the goroutines that forward calls.
 package peer

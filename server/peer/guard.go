@@ -21,8 +21,8 @@ type GuardOptions struct {
 	// Removed reports whether a member was removed from the cluster. It is called concurrently, for every call and message. It must
 	// return false for an unknown member, which may have just been added.
 	Removed func(id uint64) bool
-	// Begun detects a member that has lost its data. It is called when a caller claims to have no Raft entries (NetworkOptions.Unbegun).
-	// It reports whether that caller is known to have had entries earlier. If so, the call is refused with ErrBegun. Optional.
+	// Begun detects a member that has lost its data. When a caller claims to have no Raft entries (NetworkOptions.Unbegun),
+	// Begun reports whether that caller is known to have had entries earlier. If so, the call is refused with ErrBegun. Optional.
 	Begun func(id uint64) bool
 	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter

@@ -19,8 +19,8 @@ const (
 	maxReasons = 8
 )
 
-// healthLog logs why a member is unreachable (once a minute), and when it is back. It uses the same messages as etcd. The three
-// connections to a member share one healthLog, so a reason that affects all three is logged once.
+// healthLog logs why a member is unreachable (once a minute), and when the member is back. The messages are the same as in etcd.
+// The three connections to a member share one healthLog, so a reason that affects all three is logged once.
 type healthLog struct {
 	log    *slog.Logger
 	id     uint64
@@ -60,7 +60,7 @@ func (j *healthLog) failed(stream, message string, err error) {
 	j.log.Warn(message, "remote-peer-id", hex(j.id), "peer-urls", j.urls, "stream", stream, "error", reason)
 }
 
-// streamUp records that a stream works. Once all streams work, it logs that the member is active.
+// streamUp records that a stream works. Once all streams work, streamUp logs that the member is active.
 func (j *healthLog) streamUp(stream string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

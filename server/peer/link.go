@@ -216,7 +216,7 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 }
 
 // begun records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy. Normally
-// it fires at once. After an outage it is delayed by one second, because the new stream may also fail soon.
+// the channel fires at once. After an outage it fires one second later, because the new stream may also fail soon.
 func (l *link) begun() <-chan time.Time {
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())

@@ -29,7 +29,7 @@ type ClusterView struct {
 type Dialing struct {
 	// TLS returns the configuration for https and unixs URLs. It is called at each handshake. Optional.
 	TLS func() *tls.Config
-	// LocalAddr is the source address, which members check against the client certificate. If it is zero, the system chooses.
+	// LocalAddr is the source address, which members check against the client certificate. If zero, the system chooses.
 	LocalAddr netip.Addr
 }
 

@@ -41,10 +41,10 @@ type NetworkOptions struct {
 	// Removed is called whenever another member refuses a call with ErrRemoved. Optional.
 	Removed func(by uint64)
 	// Unbegun reports whether this member is a founding member that has no Raft entry yet. Such a member is new, or has lost its data.
-	// Each outgoing call carries the result, and the receiver checks it with GuardOptions.Begun. Optional.
+	// Each outgoing call carries the result, and the receiver checks that result with GuardOptions.Begun. Optional.
 	Unbegun func() bool
 	// Begun is called when another member refuses a call with ErrBegun, which means that this member has lost its data.
-	// Despite its name, it is not the opposite of Unbegun. Optional.
+	// Despite the name, Begun is not the opposite of Unbegun. Optional.
 	Begun func(by uint64)
 	// DialTimeout bounds one attempt to connect to one address; 0 means 1.5 s.
 	DialTimeout time.Duration
@@ -70,7 +70,7 @@ type Network struct {
 // peer is another member.
 type peer struct {
 	urls []string // sorted
-	// peer.next holds the member's new URLs while the old connections still work, and is nil otherwise. Network.mu guards it.
+	// peer.next holds the member's new URLs while the old connections still work, and is nil otherwise. Network.mu guards the field.
 	next    []string
 	cancel  context.CancelFunc
 	appends *link
@@ -113,7 +113,7 @@ func NewNetwork(o NetworkOptions) *Network {
 }
 
 // SetPeers sets the other members and their URLs, without blocking. Connections to removed members are closed, and calls on them fail.
-// A member listens on new URLs only after a restart, so the connections to its old URLs are kept until all of them are broken.
+// A member listens on new URLs only after a restart, so the connections to its old URLs stay until every connection is broken.
 func (n *Network) SetPeers(urls map[uint64][]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -283,7 +283,8 @@ func (n *Network) Send(messages []*raftpb.Message) {
 	}
 }
 
-// Conn returns the connection for gRPC calls to a member. Do not close it. Calls fail at once while the member is unreachable.
+// Conn returns the connection for gRPC calls to a member. Do not close the connection.
+// Calls fail at once while the member is unreachable.
 func (n *Network) Conn(id uint64) (*grpc.ClientConn, error) {
 	p := n.peer(id)
 	if p == nil {
@@ -302,7 +303,7 @@ func (n *Network) ActiveSince(id uint64) time.Time {
 	return time.Time{}
 }
 
-// Retry reconnects to a member without waiting for the backoff. Call it when the member is known to be up.
+// Retry reconnects to a member without waiting for the backoff. Call Retry when the member is known to be up.
 func (n *Network) Retry(id uint64) {
 	if p := n.peer(id); p != nil {
 		p.retry()

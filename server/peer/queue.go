@@ -15,7 +15,7 @@ const (
 	maxBatchBytes = 1 << 20
 )
 
-// queue holds the outgoing messages of one stream. It never blocks, and drops messages when it is full.
+// queue holds the outgoing messages of one stream. The queue never blocks, and drops messages when it is full.
 type queue struct {
 	wake    chan struct{}      // signaled after a push
 	dropped func(messages int) // counts dropped messages; must not block

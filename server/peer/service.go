@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// Service handles the calls of other members. Its methods are called concurrently. They can get the caller's ID with From(ctx).
+// Service handles the calls of other members. The methods are called concurrently, and can get the caller's ID with From(ctx).
 // Errors are sent to the caller, so they should be gRPC status errors.
 type Service interface {
 	// Deliver takes ownership of one Raft message. The messages of a connection are delivered one at a time, so blocking delays
@@ -40,7 +40,7 @@ type Service interface {
 
 // Locator is an optional interface of a Service. It receives the peer URLs that members announce.
 type Locator interface {
-	// Located receives the caller's URLs and the log position that set them. It must not block.
+	// Located receives the caller's URLs and the log position that set them. Located must not block.
 	// The URLs are well-formed, but may be unreachable.
 	Located(ctx context.Context, urls []string, position int64)
 }

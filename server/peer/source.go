@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// certified returns a connection whose source address is listed in this member's certificate. It dials again from a listed address if
-// necessary. If that fails, it returns the original connection.
+// certified returns a connection whose source address is listed in this member's certificate. If necessary, the function dials again
+// from a listed address. If that fails, it returns the original connection.
 //
 // A machine with several addresses may choose an unlisted one, and the other member then refuses the connection. An etcd cluster still
 // works, because two etcd members need a connection in only one direction. Keelson needs both directions.

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// Counter records metrics of the traffic with one member. Its methods are called concurrently, and must not block.
+// Counter records metrics of the traffic with one member. A Counter's methods are called concurrently, and must not block.
 type Counter interface {
 	// Sent and Received are called for each write and read on a socket.
 	Sent(bytes int)
@@ -28,7 +28,7 @@ type Counter interface {
 	RoundTrip(took time.Duration)
 }
 
-// countedConn counts the bytes of a connection. It reports them once the member at the other end is known.
+// countedConn counts the bytes of a connection. The counts are reported once the member at the other end is known.
 type countedConn struct {
 	net.Conn
 	of             atomic.Pointer[Counter]

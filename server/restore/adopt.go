@@ -198,7 +198,7 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	return f, nil
 }
 
-// checkConvertible checks that the database has every write that etcd acknowledged, and that its cluster matches the options.
+// checkConvertible checks that the database has every write that etcd acknowledged, and that etcd's cluster matches the options.
 func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, self uint64) error {
 	switch {
 	case wal.Last > m.Index:
@@ -218,7 +218,7 @@ func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstr
 	slices.Sort(ids)
 	slices.Sort(initial)
 	// Detect data that "etcdutl snapshot restore" has just written: their write-ahead log has exactly one entry per member. A database
-	// restored by etcd 3.4 lists no members, so use the number of members in the flags if it is higher.
+	// restored by etcd 3.4 lists no members, so use the number of members in the flags if that number is higher.
 	restored := wal.Last == uint64(max(len(ids), len(initial)))
 	switch alone := slices.Equal(ids, []uint64{wal.Member}) && len(initial) == 1; {
 	case alone:

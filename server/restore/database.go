@@ -14,7 +14,7 @@ import (
 // Database restores f to Postgres. The new log gets its final name only when it is complete and verified. An existing log is never
 // touched. No members are restored: the servers that start on the log create a new cluster.
 //
-// A kill may leave a schema with the suffix ".restoring". The next call removes it.
+// A kill may leave a schema with the suffix ".restoring". The next call removes that schema.
 func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (summary Summary, err error) {
 	if opts.InMemory() {
 		return Summary{}, server.ErrInMemory

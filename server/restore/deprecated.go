@@ -4,7 +4,7 @@ import "errors"
 
 // ErrAuth said that a snapshot has authentication enabled.
 //
-// Deprecated: no function returns it. Such snapshots are now restored with authentication enabled.
+// Deprecated: no function returns this error. Such snapshots are now restored with authentication enabled.
 var ErrAuth = errors.New("the snapshot has authentication enabled")
 
 // Stand is the former name of Summary.

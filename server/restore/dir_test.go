@@ -85,7 +85,7 @@ func tree(t *testing.T, dir string) []byte {
 	return b.Bytes()
 }
 
-// A single member is restored without a Raft log. Its directory may exist if it is empty.
+// A single member is restored without a Raft log. The data directory may exist if it is empty.
 func TestDirAlone(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	o := options(t, t.TempDir(), "a")
@@ -200,7 +200,7 @@ func TestDirRefusesConcurrentRestore(t *testing.T) {
 	}
 }
 
-// Dir uses empty directories, symlinks to them and the current directory, without replacing them.
+// Dir uses empty directories, symlinks to them and the current directory, and replaces none of these.
 func TestDirPlaces(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	for name, c := range map[string]struct {

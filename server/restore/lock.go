@@ -15,11 +15,11 @@ import (
 var ErrBusy = errors.New("another restore to it is running")
 
 // lockSuffix turns a directory's path into the path of its lock file. The lock is a file beside the directory because of NFS:
-//   - Other hosts see a lock only on a file that is open for writing. (With the mount options nolock or local_lock, they never do.)
-//   - NFS keeps a removed file under another name while it is open. A lock file inside would block removing the directory.
+//   - Other hosts see a lock only on a file that is open for writing. (With the mount options nolock or local_lock, locks stay local.)
+//   - NFS keeps a removed file under another name while the file is open. A lock file inside would block removing the directory.
 const lockSuffix = ".lock"
 
-// hold creates dir if needed, and locks it until release is called or the process ends. The lock survives renaming the parent.
+// hold creates dir if needed, and locks it until release() is called or the process ends. The lock survives renaming the parent.
 func hold(dir string) (release func(), err error) { return holdBy(dir, flock) }
 
 func flock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }

@@ -44,7 +44,7 @@ func lockDestDir(dir string) (*destDir, error) {
 // leave removes the work directory if it is empty.
 func (p *destDir) leave() { _ = removeHeld(p.work("")) }
 
-// release unlocks p.dir. If the restore created p.dir and left it empty, release also removes it.
+// release unlocks p.dir. If the restore created p.dir and left it empty, the directory is also removed.
 // Unlocking must come first, because NFS keeps the removed lock file in the directory while that file is open.
 func (p *destDir) release() {
 	p.free()
@@ -123,7 +123,7 @@ func lockDestination(opts *config.Options) (*destination, error) {
 		s.wal, err = lockDestDir(t.wal)
 	}
 	// Check again, because a server may have started meanwhile. A server creates the directory "member" and then looks for "restoring".
-	// A restore creates "restoring" and then looks for "member". So at least one of them notices the conflict.
+	// A restore creates "restoring" and then looks for "member". So the server or the restore notices the conflict.
 	if err == nil {
 		err = t.vacant()
 	}
@@ -225,7 +225,7 @@ func (s *destination) removeUnfinished() error {
 	return empty(s.data.work(""))
 }
 
-// rollBackWAL removes the Raft log of an unfinished restore, even if it was already moved into place.
+// rollBackWAL removes the Raft log of an unfinished restore, even if the log was already moved into place.
 func (s *destination) rollBackWAL() error {
 	if hasOrphanedWAL(s.data.dir, s.wal.dir) {
 		if err := errors.Join(os.RemoveAll(s.wal.work(raftName)), os.Rename(s.wal.path(raftName), s.wal.work(raftName))); err != nil {
@@ -258,7 +258,7 @@ func (s *destination) place() error {
 	return nil
 }
 
-// finish removes the work directories and returns err. If the restore failed, it first removes the unfinished files.
+// finish removes the work directories and returns err. If the restore failed, the unfinished files are removed first.
 func (s *destination) finish(err error) error {
 	if err != nil && !errors.Is(err, ErrUnsynced) {
 		err = errors.Join(err, s.removeUnfinished())

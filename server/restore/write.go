@@ -1,8 +1,8 @@
 // Package restore builds a store from an etcd database file: a snapshot of Keelson or etcd, or a member's own file.
 //
-// Dir and Database write the store to a temporary place (Write), verify it (Prove), and move it into place atomically. So a failed or
-// killed restore leaves no store. If two restores to the same place overlap, one is refused. Writing needs memory for one batch;
-// verifying needs memory for the index, as a server does.
+// Dir and Database write the store to a temporary place (Write), verify the store (Prove), and move it into place atomically. So a
+// failed or killed restore leaves no store. If two restores to the same place overlap, one is refused. Writing needs memory for
+// one batch; verifying needs memory for the index, as a server does.
 package restore
 
 import (
@@ -22,7 +22,7 @@ type Options struct {
 	// Bump is added to the file's revision, and the store is compacted at the new revision. This invalidates client caches that are
 	// newer than the snapshot. 0 keeps the revision. See etcdutl's --bump-revision and --mark-compacted.
 	Bump int64
-	// Members are the initial members of the new cluster. If it is nil, the first server started on the store creates the cluster.
+	// Members are the initial members of the new cluster. If nil, the first server started on the store creates the cluster.
 	Members *mvcc.Bootstrap
 	// Progress is called periodically with the number of rows written. Optional.
 	Progress func(rows int64)
@@ -36,7 +36,7 @@ const (
 	batchBytes   = 4 << 20
 )
 
-// Write appends the contents of f to an empty log, and returns the log's end. As in etcd, it omits the old cluster's members. The
+// Write appends the contents of f to an empty log, and returns the log's end. As in etcd, Write omits the old cluster's members. The
 // batches depend only on f and o, so all members restore the same log. After an error the log is unusable.
 func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (drivers.End, error) {
 	m := f.Meta()

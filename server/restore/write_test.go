@@ -114,7 +114,7 @@ func filled(t *testing.T) *sqllog.Store {
 	return s
 }
 
-// without returns a copy of m. It clears the fields that a restore drops or replaces.
+// without returns a copy of m in which the fields that a restore drops or replaces are cleared.
 func without(m *etcdfile.Meta) etcdfile.Meta {
 	c := *m
 	c.Members, c.Removed, c.ConfState, c.Index, c.Term = nil, nil, nil, 0, 0

@@ -33,7 +33,7 @@ type Options struct {
 	Store Store
 	// Dir is the directory for the files. It is created if needed.
 	Dir string
-	// Members returns the members of the cluster. Set it if the log does not list them.
+	// Members returns the members of the cluster. Set this field if the log does not list the members.
 	Members func() []*pb.Member
 	// Raft returns the current term and index, as Status reports them.
 	Raft   func() (term, index uint64)
@@ -63,7 +63,7 @@ func New(o Options) *Maker {
 // Dir returns Options.Dir.
 func (m *Maker) Dir() string { return m.o.Dir }
 
-// Open makes a snapshot that includes every write committed before the call. It waits while another snapshot is being made. The file
+// Open makes a snapshot that includes every write committed before the call. Open waits while another snapshot is being made. The file
 // is already unlinked, so closing the stream frees its disk space.
 func (m *Maker) Open(ctx context.Context) (*etcdfile.Stream, error) {
 	f, err := m.makeUnlinked(ctx)
@@ -73,8 +73,8 @@ func (m *Maker) Open(ctx context.Context) (*etcdfile.Stream, error) {
 // ErrAltered means that a file differs from the data written to it.
 var ErrAltered = errors.New("snapshot: the file differs from what was written")
 
-// Take is like Open, but also reads the file back to verify it, and returns its last revision. The snapshot's sha256 is not enough: it
-// is computed from the file on disk, so it would match a damaged file too.
+// Take is like Open, but also reads the file back to verify it, and returns its last revision. The snapshot's sha256 is not enough:
+// that hash is computed from the file on disk, and so would match a damaged file too.
 func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _ error) {
 	f, err := m.makeUnlinked(ctx)
 	if err != nil {

@@ -33,7 +33,7 @@ func row(main int64) *mvcc.Row {
 	return &mvcc.Row{Main: main, KeyValue: mvcc.AppendKeyValue(nil, fmt.Sprint("k", main), &mvcc.Version{Main: main, Create: main, Count: 1}, []byte("v"))}
 }
 
-// state returns an index with the requests applied. It adds puts until the index reaches revision rev.
+// state returns an index with the requests applied. Puts are added until the index reaches revision rev.
 func state(t *testing.T, rev int64, requests ...any) *mvcc.Index {
 	t.Helper()
 	ix := mvcc.NewIndex()

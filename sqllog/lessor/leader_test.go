@@ -101,9 +101,9 @@ func TestRenewalOfADeposedLeader(t *testing.T) {
 	}
 }
 
-// A renewal of an expired lease waits for the revocation, but must stop waiting when the leader is deposed or stalls. Otherwise it
-// would block its stream, and the other leases on that stream would expire. After the error, the client can go to the next leader,
-// which restarts the TTL.
+// A renewal of an expired lease waits for the revocation, but must stop waiting when the leader is deposed or stalls. Otherwise the
+// renewal would block its stream, and the other leases on that stream would expire. After the error, the client can go to the next
+// leader, which restarts the TTL.
 func TestRenewalStopsWaitingWhenLeaderIsDeposed(t *testing.T) {
 	for what, c := range map[string]struct {
 		happens func(s *member, stalled chan struct{})

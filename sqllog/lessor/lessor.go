@@ -5,7 +5,7 @@
 //  2. Checkpoint. Run periodically writes the remaining time to the log, unless a client keeps the lease alive. A restarted
 //     server or a new leader continues from the checkpoint, or from the full TTL. Downtime does not count.
 //  3. Renewal. Renew moves the deadline, and usually writes nothing. If a checkpoint is in the log or may still reach it, Renew
-//     durably clears the checkpoint before it answers.
+//     durably clears the checkpoint before answering.
 //  4. Expiry. At the deadline, Run revokes the lease with an ordinary request through the log.
 //
 // With Raft, only the leader counts down. With a shared log, every server counts down, and every renewal goes through the log. An
@@ -37,8 +37,8 @@ type Store interface {
 type Options struct {
 	// Logger receives messages for operators. Required.
 	Logger *slog.Logger
-	// Keeper must be set if the log is shared. It reports whether this server is the keeper: the one server that writes checkpoints and
-	// expires leases on time. The other servers expire a lease a moment later, if the lease still exists.
+	// Keeper must be set if the log is shared. The function reports whether this server is the keeper: the one server that writes
+	// checkpoints and expires leases on time. The other servers expire a lease a moment later, if the lease still exists.
 	Keeper func() bool
 	// Lead is set if the servers have a leader. It returns the term, and whether this server is the leader. The lessor counts down
 	// from Promote until the leadership of that term ends. Without Lead, the server acts as the leader of term 0.
@@ -91,7 +91,8 @@ type lease struct {
 	// recording is closed when the running checkpoint of this lease is done. It is nil if none is running.
 	recording <-chan struct{}
 	// doubtful is the latest checkpoint request for this lease that returned an error. That checkpoint may still reach the log, though
-	// never after a later request. So the next renewal overrides it by writing the full TTL. A renewal or a new term resets this field.
+	// never after a later request. So the next renewal overrides the checkpoint by writing the full TTL.
+	// A renewal or a new term resets this field.
 	doubtful *mvcc.Checkpoint
 	at       int // the index in the queue
 }
@@ -123,7 +124,7 @@ func (l *Lessor) Reloaded(ix *mvcc.Index) {
 	l.Changed(ix, ids)
 }
 
-// Promote starts the countdown when this server becomes the leader. It does nothing if the countdown already runs in this term.
+// Promote starts the countdown when this server becomes the leader. Nothing happens if the countdown already runs in this term.
 // Each lease restarts from its checkpoint or its full TTL. Old deadlines are dropped, as other leaders may have renewed leases.
 func (l *Lessor) Promote(term uint64) {
 	l.mu.Lock()
@@ -185,7 +186,7 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 		le, known := l.leases[id]
 		granted := ix.Lease(id)
 		if known && (granted == nil || granted.Grant != le.grant) {
-			// Forget the revoked lease. If the same commit granted a new lease with this ID, the switch below adds that one.
+			// Forget the revoked lease. If the same commit granted a new lease with this ID, the switch below adds the new lease.
 			heap.Remove(&l.queue, le.at)
 			delete(l.leases, id)
 			close(le.gone)
@@ -303,7 +304,7 @@ func (l *Lessor) Run(ctx context.Context) error {
 
 func (l *Lessor) keeper() bool { return l.Counting() && (!l.shared() || l.opts.Keeper()) }
 
-// ping checks that the log is reachable. After an outage it adds the outage's length to all leases, because clients could not renew.
+// ping checks that the log is reachable. After an outage, all leases are extended by the lost time, because clients could not renew.
 func (l *Lessor) ping(ctx context.Context) error {
 	if l.count() == 0 {
 		l.lastAnswer = time.Now()
@@ -397,15 +398,15 @@ func (l *Lessor) expired() (due []*lease, term uint64) {
 	return due, l.term
 }
 
-// Stop checkpoints every lease. Call it before the store stops. On a shared log only the keeper writes the checkpoint.
+// Stop checkpoints every lease. Call Stop before the store stops. On a shared log only the keeper writes the checkpoint.
 func (l *Lessor) Stop(ctx context.Context) {
 	if l.keeper() {
 		l.checkpoint(ctx, true)
 	}
 }
 
-// checkpoint writes the remaining time of leases to the log. It skips a lease whose remaining time is still close to the time last
-// written. If the parameter "all" is false, it also skips the leases that clients keep alive.
+// checkpoint writes the remaining time of leases to the log. A lease is skipped if its remaining time is still close to the time
+// last written. If the parameter "all" is false, the leases that clients keep alive are skipped too.
 func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	for {
 		done := make(chan struct{})
@@ -422,7 +423,7 @@ func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	}
 }
 
-// finishCheckpoint wakes the renewals that wait for c. A failed checkpoint may still reach the log, so lease.doubtful records it.
+// finishCheckpoint wakes the renewals that wait for c. If c failed, c may still reach the log, so lease.doubtful records c.
 func (l *Lessor) finishCheckpoint(c *mvcc.Checkpoint, done chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

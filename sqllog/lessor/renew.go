@@ -9,7 +9,7 @@ import (
 )
 
 // Renew restarts the TTL of a lease, and returns the TTL in seconds. It returns mvcc.ErrLeaseNotFound for an unknown lease. For
-// an expired lease it waits for the revocation, and then returns the same error.
+// an expired lease, Renew waits for the revocation, and then returns the same error.
 func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	if l.shared() {
 		// Write the renewal to the log. If another server expires the lease at the same time, the first of the two entries wins.
@@ -66,7 +66,7 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	return int64(le.ttl / time.Second), l.confirm(ctx, term, nil)
 }
 
-// confirm returns its last argument if this server still leads in the given term. Otherwise it fails, because
+// confirm returns its last argument if this server still leads in the given term. Otherwise the call fails, because
 // another leader may have revoked or granted the lease. A change of leader after this check is safe. The renewal has cleared the
 // checkpoint, so the next leader starts from the full TTL.
 func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
@@ -85,8 +85,8 @@ func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
 	return answer
 }
 
-// clearCheckpoint records in the log that a lease has its full TTL. It first waits for any running checkpoint, so that the checkpoint
-// cannot overwrite the record. A newer lease with the same ID is not affected.
+// clearCheckpoint records in the log that a lease has its full TTL. The method first waits for any running checkpoint, so that the
+// checkpoint cannot overwrite the record. A newer lease with the same ID is not affected.
 func (l *Lessor) clearCheckpoint(ctx context.Context, le *lease, term uint64, recording <-chan struct{}) error {
 	if recording != nil {
 		select {
@@ -101,7 +101,7 @@ func (l *Lessor) clearCheckpoint(ctx context.Context, le *lease, term uint64, re
 	_, err := l.store.Do(ctx, &mvcc.Checkpoint{Term: term, Leases: []mvcc.Remaining{{ID: le.id, Grant: le.grant}}}, 0)
 	if err == nil {
 		l.mu.Lock()
-		// If le.doubtful has changed, keep it. It is then a newer failed checkpoint, which may still reach the log.
+		// If le.doubtful has changed, keep the new value: a newer failed checkpoint, which may still reach the log.
 		if le.doubtful == doubtful {
 			le.doubtful = nil
 		}

@@ -23,7 +23,7 @@ type expiry struct {
 	giveUp   context.CancelFunc // cancels the renewal
 }
 
-// expire sets up an expiry. It must run in a synctest bubble, and the caller must call stop.
+// expire sets up an expiry. This helper must run in a synctest bubble, and the caller must call stop.
 func expire(t *testing.T) (e *expiry, stop func()) {
 	e = &expiry{fakeStore: begin(mvcc.NewIndex()), revoking: make(chan error), renewed: make(chan error, 1)}
 	e.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -201,7 +201,7 @@ func TestRenewalOfEarlierLease(t *testing.T) {
 }
 
 // A renewal clears a checkpoint that timed out but still reaches the log. In the test, that checkpoint arrives just before the next
-// request. The first renewal clears it, and the second writes nothing.
+// request. The first renewal clears the checkpoint, and the second renewal writes nothing.
 func TestRenewalAfterLateCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
@@ -316,7 +316,8 @@ func tryRenewals(t *testing.T, r *rand.Rand) {
 	}
 }
 
-// TestRenewalAtDeadline: a renewal succeeds 1 ns before the deadline. It fails at the deadline, even before the lease is revoked.
+// TestRenewalAtDeadline: a renewal succeeds 1 ns before the deadline.
+// A renewal at the deadline fails, even before the lease is revoked.
 func TestRenewalAtDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())

@@ -217,7 +217,7 @@ func TestKeeperDead(t *testing.T) {
 	})
 }
 
-// TestRenewalAndExpiry: the log orders a renewal and an expiry from different servers. The second of them is refused.
+// TestRenewalAndExpiry: the log orders a renewal and an expiry from different servers. The later request is refused.
 func TestRenewalAndExpiry(t *testing.T) {
 	for _, first := range []string{"renewal", "expiry"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -403,7 +403,8 @@ func TestHangingPingIsOutage(t *testing.T) {
 	})
 }
 
-// TestOutageOfOneServer: a server that cannot reach the log extends only its own deadlines. The others expire and renew leases as usual.
+// TestOutageOfOneServer: a server that cannot reach the log extends only its own deadlines.
+// The other servers expire and renew leases as usual.
 func TestOutageOfOneServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
@@ -427,7 +428,7 @@ func TestOutageOfOneServer(t *testing.T) {
 }
 
 // A process that resumes after SIGSTOP or a suspend must not expire a lease at once. The client may have renewed the lease on another
-// server, or may have had no chance to renew it.
+// server, or may have had no chance to renew.
 func TestStoppedProcess(t *testing.T) {
 	for _, renewed := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {

@@ -283,7 +283,7 @@ func TestAuthRoundTrip(t *testing.T) {
 }
 
 // TestAuthRevisionStays checks invariant I11. After each change, the scrubbed log loads with the same users, roles and auth
-// revision. It holds one entry per user and role, and at most one removal.
+// revision. The log holds one entry per user and role, and at most one removal.
 func TestAuthRevisionStays(t *testing.T) {
 	l, ix := newTestLog(), NewIndex()
 	add := func(user string) any { return &pb.AuthUserAddRequest{Name: user} }
