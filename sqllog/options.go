@@ -45,14 +45,14 @@ type Options struct {
 	// Corrupt reports whether the alarms in an index forbid this server to change data. Default: any CORRUPT alarm does.
 	Corrupt func(*mvcc.Index) bool
 	// Reloaded is called with the new index after this server fell behind the scrub mark and reloaded the log. The commits between
-	// the old index and the new one are not published. It must not block. Optional.
+	// the old index and the new one are not published. Reloaded must not block. Optional.
 	Reloaded func(*mvcc.Index)
 	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
 	// ErrStorage. It must not block. Optional.
 	Diverged func(error)
 	// Compacted is called after a compaction by any server, to signal that Prune has work. It must not block. Optional.
 	Compacted func()
-	// Retain is how long a superseded entry stays in the log, even if a compaction has freed it. See retain.go. Default: 0.
+	// Retain is how long a superseded entry stays in the log, even if a compaction has freed the entry. See retain.go. Default: 0.
 	Retain time.Duration
 	// Pressed reports whether the log is so large that retained entries must be deleted early. It may call needed() to count the indexed
 	// and retained entries, and the bytes of their keys and values. needed() is slow, and is valid only during the call. Optional.

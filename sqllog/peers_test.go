@@ -381,8 +381,8 @@ func TestLosesKeepership(t *testing.T) {
 	f.checkClean()
 }
 
-// TestKeeperDies checks that the next keeper, even a newly started one, finishes an interrupted scrub. It must delete all superseded
-// entries and no live ones. The old keeper dies at each slice of the scrub in turn, before or after deleting the slice.
+// TestKeeperDies checks that the next keeper, even a newly started one, finishes an interrupted scrub. That keeper must delete all
+// superseded entries and no live ones. The old keeper dies at each slice of the scrub in turn, before or after deleting the slice.
 func TestKeeperDies(t *testing.T) {
 	for at := range 5 {
 		for name, fault := range map[string]memory.Fault{

@@ -17,13 +17,13 @@ const (
 	fenceTimeout   = 30 * time.Second
 )
 
-// Prune frees the entries that compactions have made unreachable, and returns how many it removed from the log. It works in
-// slices, and calls pause() between them. One Prune runs at a time. The steps are:
+// Prune frees the entries that compactions have made unreachable, and returns how many it removed from the log. Prune works
+// in slices, and calls pause() between them. One Prune runs at a time. The steps are:
 //
 //  1. hashCompactions hashes the new compactions, while their entries still exist.
 //  2. survey rebuilds the backlog (the list of entries to scrub) from the log, if the backlog may be incomplete.
 //  3. pruneIndex moves superseded entries from the index to the backlog. They become due when their retention ends (retain.go).
-//  4. waitForReaders waits until no read and no other server needs them.
+//  4. waitForReaders waits until no read and no other server needs the due entries.
 //  5. scrub deletes the due entries from the log. The order is ascending, so a version never outlives the tombstone after it.
 //
 // The next Prune finds any unfinished work, even after a crash. On a shared log only the keeper scrubs. The other servers prune
@@ -75,8 +75,8 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 }
 
-// pruneOnce runs steps 2 to 5 of Prune. It scrubs the entries that were superseded at or below the given position. If some of them did
-// not fit in memory, it marks the backlog incomplete.
+// pruneOnce runs steps 2 to 5 of Prune, and scrubs the entries that were superseded at or below the given position. If some of those
+// entries did not fit in memory, pruneOnce marks the backlog incomplete.
 func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
 	if s.backlog.queue.evictedDue(bound) {
 		s.backlog.complete = false

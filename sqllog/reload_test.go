@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestReload checks that a server behind the scrub mark reloads the log, whichever operation finds that it is behind. The server must
-// call Options.Reloaded once, before it answers, and then work normally.
+// TestReload checks that a server behind the scrub mark reloads the log, whichever operation detects the lag. The server must
+// call Options.Reloaded once, before answering, and then work normally.
 func TestReload(t *testing.T) {
 	for name, notice := range map[string]func(*server){
 		"write":     func(s *server) { s.must(put("own", "x")) },

@@ -20,7 +20,7 @@ import (
 // Only the scrub is delayed. The index is pruned as usual, so reads, HashKV, snapshots and the index's memory are not affected.
 //
 // Freed entries wait in the scrubQueue. Each Prune calls scrubBound to turn the retention period into a log position, the bound.
-// It then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By).
+// Prune then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By).
 //
 //	T1  An entry's age counts from when it was superseded, because a value overwritten by mistake may have been written years ago.
 //	    A scrub removes the entries that a compaction at the bound would free. Above the bound the log is complete.
@@ -30,16 +30,17 @@ import (
 //	    times stored in the batches are used. Two rules protect against clocks that jump or differ between servers. A batch never
 //	    counts as newer than a later batch. The gap between two batch times counts as at most 1/24 of the period. So a long time
 //	    without writes is underestimated, and the log then retains more.
-//	T4  The queue takes a few bytes per entry, up to maxQueueBytes. When full, it evicts the entries superseded last, and keeps
-//	    only their totals. A survey finds them again when they are due. A restarted server or a new keeper finds them in the log too.
+//	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the entries superseded last, and keeps
+//	    only their totals. A survey finds the evicted entries again when they are due. A restarted server or a new keeper finds them
+//	    in the log too.
 //	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
 //	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due, counting evicted entries.
 //	T6  Leases, renewals, compactions and barriers are retained too, although Changes never shows them. Scrubbing them would raise
 //	    the scrub mark, and Extent could not tell where the complete history starts. Also, Store.load needs the compactions to drop
 //	    superseded entries as it reads, and Rewound needs the revocations to find ended leases.
 //
-// On a shared log only one server (the keeper) scrubs, so its setting applies. Each Raft member scrubs its own log. Give all servers
-// the same Options.Retain.
+// On a shared log only one server (the keeper) scrubs, so the keeper's setting applies. Each Raft member scrubs its own log. Give all
+// servers the same Options.Retain.
 
 const (
 	initialStamps = 64  // how many batch times loadTimes reads first, at evenly spaced positions
@@ -217,7 +218,7 @@ func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	return bound, false
 }
 
-// Due reports whether the next Prune would scrub retained entries. The caller must call it periodically.
+// Due reports whether the next Prune would scrub retained entries. Call Due periodically.
 func (s *Store) Due(ctx context.Context) bool {
 	if s.opts.Retain <= 0 {
 		return false

@@ -358,7 +358,7 @@ func (k *retainingServer) many() {
 	k.prune()
 }
 
-// Loading keeps most retained entries out of the index, with or without Retain. They are scrubbed when due.
+// Loading keeps most retained entries out of the index, with or without Retain. These entries are scrubbed when due.
 func TestLoadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
@@ -459,7 +459,7 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 	s.must(put("a", "x"))
 	s.must(put("a", "y"))
 	s.must(&pb.CompactionRequest{Revision: s.Index().Rev})
-	// The other server scrubs entries that s has not seen yet, and then writes entries that it retains.
+	// The other server scrubs entries that s has not seen yet, and then writes and retains more entries.
 	behind := func() {
 		others.keeper = true
 		k.many()

@@ -31,8 +31,8 @@ const MaxRewoundKeys = 1 << 20
 var ErrTooMany = fmt.Errorf("more than %d keys have changed since then", MaxRewoundKeys)
 
 // Rewound reports the old state, at revision rev, of each key that has changed after rev. It passes the keys to fn in sorted order,
-// and fn may keep the slices. It includes only keys that match w and that the caller may read. It leaves out keys that were both
-// created and deleted after rev. It returns ErrNotKept if the log no longer has a version that it needs.
+// and fn may keep the slices. A key is included only if it matches w and the caller may read it. Keys that were both created and
+// deleted after rev are left out. Rewound returns ErrNotKept if the log no longer has a needed version.
 func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn func([]Rewound) error) error {
 	if err := e.Has(rev); err != nil {
 		return err

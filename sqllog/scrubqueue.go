@@ -20,8 +20,8 @@ type scrubQueue struct {
 	blocks   []block // sorted by block.first
 	bytes    int
 	inMemory Kept // totals of the entries in blocks
-	// evictedFrom is a log position, or 0 if nothing was evicted. Entries superseded at or after it were dropped to save memory. The
-	// field "evicted" has their totals.
+	// evictedFrom is a log position, or 0 if nothing was evicted. Entries superseded at or after that position were dropped to save
+	// memory. The field "evicted" has their totals.
 	evictedFrom int64
 	evicted     Kept
 }
@@ -154,7 +154,7 @@ func (q *scrubQueue) all() Kept {
 }
 
 // quarter returns the bound at which popDue removes about the oldest quarter of the queue (T5 in retain.go), or 0 for an empty queue.
-// If less than a quarter is in memory, it returns evictedFrom. Prune then searches the log for the evicted entries.
+// If less than a quarter is in memory, the bound is evictedFrom. Prune then searches the log for the evicted entries.
 func (q *scrubQueue) quarter() int64 {
 	left := q.all().weight() / 4
 	for i := range q.blocks {

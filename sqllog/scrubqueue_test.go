@@ -92,7 +92,7 @@ func total(freed []mvcc.Freed) (k Kept) {
 	return k
 }
 
-// TestScrubQueueMergesDelete: a delete of many keys counts as one entry, with the sum of their sizes.
+// TestScrubQueueMergesDelete: a delete of many keys counts as one entry, with the sum of the keys' sizes.
 func TestScrubQueueMergesDelete(t *testing.T) {
 	var w scrubQueue
 	w.add([]mvcc.Freed{{Position: 9, By: 9, Size: 3}, {Position: 5, By: 9, Size: 10}, {Position: 9, By: 9, Size: 3}, {Position: 9, By: 9, Size: 4}, {Position: 8, By: 9}}, defaultQueueBytes)

@@ -17,7 +17,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// workload runs concurrent clients against servers on one log. A request must see every write acknowledged before it started.
+// workload runs concurrent clients against servers on one log. A request must see every write that was acknowledged before
+// the request started.
 type workload struct {
 	t       *testing.T
 	mem     *memory.Store
@@ -128,7 +129,7 @@ func (c *workload) step(r *rand.Rand, id int64) {
 	}
 }
 
-// fresh checks that a read is at least as new as the last write acknowledged before it.
+// fresh checks that a read is at least as new as the last write acknowledged before the read.
 func (c *workload) fresh(what string, kvs []*mvccpb.KeyValue, least int64) {
 	if len(kvs) == 0 && least > 0 || len(kvs) > 0 && kvs[0].ModRevision < least {
 		c.t.Errorf("%s returned %v, want at least the acknowledged revision %d", what, kvs, least)

@@ -144,7 +144,7 @@ func behind(end, seen drivers.End) bool {
 	return end.Position < seen.Position || end.Position == seen.Position && end.Batch != seen.Batch
 }
 
-// divergedErr normally returns nil. Once the log has lost or replaced served entries, it returns the error that all requests get.
+// divergedErr returns the error that all requests get once the log has lost or replaced served entries. Until then the result is nil.
 func (s *Store) divergedErr() error {
 	if p := s.diverged.Load(); p != nil {
 		return *p
@@ -192,7 +192,8 @@ func (s *Store) readFailed(ctx context.Context, err error) error {
 // probeRoom is how many bytes Probe appends. A smaller write might fit on a disk that is too full for the writes of clients.
 const probeRoom = 64 << 10
 
-// Probe tests whether the log works again. It appends an entry that changes no data. If the last read failed, it also reads an entry.
+// Probe tests whether the log works again, by appending an entry that changes no data. If the last read failed, Probe also reads
+// an entry.
 func (s *Store) Probe(ctx context.Context) error {
 	switch _, err := s.Do(ctx, &mvcc.Barrier{Room: probeRoom}, probeRoom); {
 	case errors.Is(err, drivers.ErrNotLeader):

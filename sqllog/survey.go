@@ -19,9 +19,9 @@ import (
 //	    The exception is evicted entries, which are due later than all others (scrubQueue.evictedFrom). Only a survey and Open set
 //	    the flag. Code that prunes the index without adding to the backlog must clear the flag first.
 //	S2  The driver scrubs only if the log is still in backlog.epoch. So a scrub succeeds only if no earlier scrub was lost.
-//	S3  A reload discards superseded entries, because they may not fit in memory. It increments Store.dropped before it serves the
-//	    new index. backlog.dropped is that count from before the last survey. S1 holds only while the two are equal. So Prune
-//	    compares them after it prunes the index, and scrubs only if they are equal.
+//	S3  A reload discards superseded entries, because they may not fit in memory. The reload increments Store.dropped before the
+//	    new index is served. backlog.dropped is that count from before the last survey. S1 holds only while the two counts are equal.
+//	    So Prune compares them after pruning the index, and scrubs only if they are equal.
 //
 // Two keepers at once do no harm. Each keeper's backlog is complete, so it includes every entry that the other keeper scrubs.
 
@@ -42,7 +42,7 @@ const freshEntries = 1 << 20
 func (b *backlog) add(freed []mvcc.Freed) { b.fresh = append(b.fresh, freed...) }
 
 // enqueueFresh moves b.fresh to the queue. Entries pass through the queue even without retention, because the queue keeps scrubs in
-// order. If it has evicted an old version of a key, it holds back the newer versions too.
+// order. After evicting an old version of a key, the queue holds back the newer versions too.
 func (b *backlog) enqueueFresh(limit int) {
 	b.queue.add(b.fresh, limit)
 	b.fresh = nil
@@ -71,7 +71,7 @@ func (s *Store) survey(ctx context.Context, pause func(context.Context) error) e
 	if err := s.pruneIndex(ctx, pause, func([]mvcc.Freed) {}); err != nil {
 		return err
 	}
-	// Wait for the edits of an earlier, cancelled Prune. They remove entries from the index without recording them.
+	// Wait for the edits of an earlier, cancelled Prune. Those edits remove entries from the index but do not add them to the backlog.
 	if err := s.syncLoop(ctx); err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func TestExpiryOfAnEarlierTerm(t *testing.T) {
 	s.must(&mvcc.Expire{ID: 1, Entry: entry, Term: 7})
 }
 
-// TestBatchCarriesItsTerm: a batch carries the term of its evaluation, so the log can refuse it in another term.
+// TestBatchCarriesItsTerm: a batch carries the term of its evaluation, so the log can refuse the batch in another term.
 func TestBatchCarriesItsTerm(t *testing.T) {
 	var term atomic.Uint64
 	term.Store(5)

@@ -63,7 +63,8 @@ func hook(r *hookedLog) func(*Options) {
 	}
 }
 
-// overtake writes, compacts and scrubs on one server. This deletes entries that the other servers have not read, so they must reload.
+// overtake writes, compacts and scrubs on one server. This deletes entries that the other servers have not read, so those
+// servers must reload.
 func overtake(other *server) {
 	for range 5 {
 		other.must(put("overtaken", "x"))
@@ -178,7 +179,8 @@ func TestUncertainAndScrubbed(t *testing.T) {
 	}
 }
 
-// TestUncertainAndReadMeanwhile: after an append with an unknown outcome, a read may find the batch first. It is published only once.
+// TestUncertainAndReadMeanwhile: after an append with an unknown outcome, a read may find the batch first. The batch is
+// published only once.
 func TestUncertainAndReadMeanwhile(t *testing.T) {
 	for name, fault := range map[string]memory.Fault{
 		"landed":     {Apply: true, Err: drivers.ErrUncertain},

@@ -10,7 +10,7 @@ import (
 // Builder derives the next index from an existing one. It applies new entries and loaded entries with the same code (invariant I9).
 // So a writer publishes the same index that a reader of the log would build.
 //
-// A Builder is not safe for concurrent use. It never changes the original index, so it can be dropped if the append fails.
+// A Builder is not safe for concurrent use. It never changes the original index, so the Builder can be dropped if the append fails.
 type Builder struct {
 	ix      Index
 	own     *owner
@@ -156,7 +156,7 @@ func (b *Builder) applyPut(key string, v Version, value []byte) {
 }
 
 func (b *Builder) applyDelete(key string, v Version) {
-	// The key may be unknown because its put was already scrubbed. Keep the tombstone anyway, so that the next prune finds it.
+	// The key may be unknown because its put was already scrubbed. Keep the tombstone anyway, for the next prune to find.
 	old, known := b.ix.keys.get(key)
 	if known && old.Lease != 0 {
 		b.detach(old.Lease, key)

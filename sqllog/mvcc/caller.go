@@ -35,8 +35,8 @@ func (c *Caller) name() string {
 // AuthEnabled reports whether users must log in.
 func (ix *Index) AuthEnabled() bool { return ix.auth != nil }
 
-// TokenKey returns the key that signs the tokens of this store. It is empty if authentication is off, or if no server has served
-// the store since it was restored.
+// TokenKey returns the key that signs the tokens of this store. The key is empty if authentication is off, or if the store was
+// restored and no server has served it yet.
 func (ix *Index) TokenKey() []byte {
 	if !ix.AuthEnabled() {
 		return nil

@@ -26,8 +26,8 @@ const (
 	KindCompaction uint8 = 5
 	// KindAlarm raises or disarms an alarm of a member.
 	KindAlarm uint8 = 6
-	// KindBarrier changes no data. Appending a barrier proves that the log is writable, and confirms where it ends. A barrier whose Meta
-	// holds 1 marks a log restored from a snapshot. Such a log lacks the history up to the snapshot's compact revision.
+	// KindBarrier changes no data. Appending a barrier proves that the log is writable, and confirms where the log ends. A barrier whose
+	// Meta holds 1 marks a log restored from a snapshot. Such a log lacks the history up to the snapshot's compact revision.
 	KindBarrier uint8 = 7
 	// KindMember holds the whole state of the founder, the log's first member. A single server's log has no other member.
 	KindMember uint8 = 8

@@ -56,7 +56,7 @@ func TestTxnValidationTakesLinearTime(t *testing.T) {
 	}
 }
 
-// A put with ignore_value is refused if the transaction has already deleted its key with a range that has no upper bound.
+// A put with ignore_value is refused if the transaction has already deleted the put's key with a range that has no upper bound.
 func TestIgnoreValueAfterUnboundedDelete(t *testing.T) {
 	ix, l := filled(t, 3, []byte("v"))
 	for _, c := range []struct {

@@ -100,7 +100,7 @@ again:
 		ev, before := evaluator{b: b, env: env, begin: b.ix.Rev, caller: env.caller(i)}, len(b.entries)
 		resp, err := ev.evaluate(r)
 		if err != nil && len(b.entries) > before {
-			// The request failed after making changes, for example on an unreadable value. Restart the batch without it.
+			// The request failed after making changes, for example on an unreadable value. Restart the batch without this request.
 			if failed == nil {
 				failed = make(map[int]error)
 			}

@@ -25,7 +25,7 @@ func NewEnableAuth() *EnableAuth {
 // DisableAuth turns authentication off, which invalidates all tokens.
 type DisableAuth struct{}
 
-// auth evaluates a change of users or roles. Each raises the auth revision by 1, even if it only sets the same password again.
+// auth evaluates a change of users or roles. Every change, even setting the same password again, raises the auth revision by 1.
 func (ev *evaluator) auth(request any) (resp any, err error) {
 	switch r := request.(type) {
 	case *EnableAuth:
@@ -88,7 +88,8 @@ func (ev *evaluator) writeAuthentication(a *Authentication) {
 	ev.b.applyAuthentication(a)
 }
 
-// protected reports whether a user or role must not be deleted. While authentication is on, root is needed to turn it off again.
+// protected reports whether a user or role must not be deleted. Root must stay while authentication is on, because root is needed
+// to turn authentication off.
 func (ev *evaluator) protected(name string) bool { return name == RootName && ev.b.ix.AuthEnabled() }
 
 func (ev *evaluator) nextAuth() AuthChange { return AuthChange{AuthRev: ev.b.ix.AuthRev + 1} }
@@ -256,8 +257,8 @@ func (ps byKey) Less(i, j int) bool { return bytes.Compare(ps[i].Key, ps[j].Key)
 func (ps byKey) Swap(i, j int)      { ps[i], ps[j] = ps[j], ps[i] }
 
 // roleGrantPermission copies two quirks of etcd that clients can see. First, it compares the new permission with only one old
-// permission: the first with the same start key. So it may add a duplicate instead of replacing a permission. Second, its sort is
-// unstable.
+// permission: the first with the same start key. So a grant may add a duplicate instead of replacing a permission. Second, the sort
+// of the permissions is unstable.
 func (ev *evaluator) roleGrantPermission(r *pb.AuthRoleGrantPermissionRequest) error {
 	switch {
 	case r.Perm == nil:

@@ -57,7 +57,7 @@ type UpdateMember struct {
 	PeerURLs []string
 }
 
-// PublishMember records a member's name and client URLs after it starts. Nothing is written if they are unchanged.
+// PublishMember records the name and client URLs of a member that has started. Nothing is written if neither has changed.
 type PublishMember struct {
 	ID         uint64
 	Name       string

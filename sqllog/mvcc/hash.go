@@ -7,10 +7,10 @@ import (
 )
 
 // Hasher computes etcd's HashKV from log entries (etcd's server/storage/mvcc/hash.go). The hash is a CRC32 (Castagnoli) of the
-// revisions and KeyValues that etcd holds up to a revision, once its compaction has finished. The index decides which versions the
+// revisions and KeyValues that etcd holds up to a revision, once etcd's compaction has finished. The index decides which versions the
 // compaction keeps, so scrubbing does not affect the hash.
 //
-// etcd has an extra rule for versions at or below the compact revision. It hashes such a version only if it is still the key's live
+// etcd has an extra rule for versions at or below the compact revision. Such a version is hashed only if it is still the key's live
 // version at the hashed revision. The rule does not apply if the store is empty at the hashed revision (Hasher.empty).
 type Hasher struct {
 	ix    *Index

@@ -41,7 +41,7 @@ type Index struct {
 	removed []*Member
 	cluster uint64
 
-	// authRemoval is the position of the newest entry about a user or role, if that entry is a removal. Otherwise it is 0.
+	// authRemoval is the position of the newest entry about a user or role, if that entry is a removal. Otherwise the field is 0.
 	authRemoval int64
 
 	// compactPos is the position of the entry that set Compact.
@@ -209,7 +209,7 @@ func (ix *Index) PrevVersion(key string, main int64) *Version {
 	return ix.Get(key, main-1)
 }
 
-// Before returns a log position shortly before the first change of revision rev. All changes from rev on come after it.
+// Before returns a log position shortly before the first change of revision rev. All changes from rev on come after that position.
 func (ix *Index) Before(rev int64) int64 {
 	i := sort.Search(len(ix.marks), func(i int) bool { return ix.marks[i].rev > rev })
 	if i == 0 {

@@ -92,7 +92,8 @@ func compareLeases(t *testing.T, what string, ix *Index, m leaseModel, scrubbed 
 	}
 }
 
-// Three servers see the same leases at the same positions: one writes the log, one applies its new entries, one loads it after scrubs.
+// Three servers see the same leases at the same positions. The first server writes the log, the second applies the new entries,
+// and the third loads the log after scrubs.
 func TestLeasesOnSeveralServers(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Member is a cluster member as MemberList shows it, with the cluster's id. It is immutable. Both ids are stored in the log, so they
-// stay the same when the server's command-line flags change.
+// Member is a cluster member as MemberList shows it, with the cluster's id. A Member is immutable. Both ids are stored in the log,
+// so they stay the same when the server's command-line flags change.
 type Member struct {
 	ClusterID uint64
 	*pb.Member

@@ -6,8 +6,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Prunable returns the keys that would lose versions in a compaction at rev. It starts at the given key, and the limit counts all keys
-// that it visits. It also returns the key where the next call should start, or "" if no key is left.
+// Prunable returns the keys that would lose versions in a compaction at rev. The scan starts at the given key, and the limit counts
+// every visited key. Prunable also returns the key where the next call should start, or "" if no key is left.
 func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, next string) {
 	seen := 0
 	for k, rec := range ix.keys.all(Range{Start: from}) {
@@ -64,8 +64,8 @@ func (r *record) prunable(rev int64) bool {
 
 // Freed is an entry that is not needed any more.
 type Freed struct {
-	// Freed.Position is the entry's position. Freed.By is the position of the entry that superseded it. For a tombstone they are equal.
-	// From one version of a key to the next, Freed.By never decreases.
+	// Freed.Position is the entry's position. Freed.By is the position of the entry that superseded it. For a tombstone the two
+	// positions are equal. From one version of a key to the next, Freed.By never decreases.
 	Position, By int64
 	// Size is the length of the key plus the value. It is 0 for entries other than puts and deletes.
 	Size int64
@@ -141,8 +141,8 @@ func (b *Builder) TakeGarbage() []Freed {
 // pruneBatch is how many keys TakeSuperseded visits for each call of Prune.
 const pruneBatch = 20_000
 
-// TakeSuperseded saves memory during a load; its argument is the last position loaded. It removes the superseded entries from the
-// builder, which is safe because no later entry depends on them. It returns them unordered, possibly with duplicates.
+// TakeSuperseded saves memory during a load; its argument is the last position loaded. The call removes the superseded entries
+// from the builder, which is safe because no later entry depends on them. They are returned unordered, possibly with duplicates.
 func (b *Builder) TakeSuperseded(position int64) (freed []Freed) {
 	ix := b.Index(drivers.End{Position: position})
 	for from, more := "", ix.Compact > 0; more; {

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A compaction at the revision of a range delete must keep the entry that holds its tombstones. This holds even if the same
+// A compaction at the revision of a range delete must keep the entry that holds the delete's tombstones. This is true even if the same
 // transaction puts one of the deleted keys again, because all the tombstones share that entry.
 func TestPruneKeepsSharedTombstones(t *testing.T) {
 	put := func(k string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(k), Value: []byte("v")} }

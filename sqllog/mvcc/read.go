@@ -49,7 +49,7 @@ func Fetch(fills []Fill, values Values) error {
 	return nil
 }
 
-// CheckRevision validates the revision of a read and returns it. A revision of 0 or below means the current one.
+// CheckRevision validates and returns the revision of a read. A revision of 0 or below means the current one.
 func (ix *Index) CheckRevision(rev int64) (int64, error) {
 	switch {
 	case rev > ix.Rev:
@@ -89,14 +89,14 @@ type Selection struct {
 	r     *pb.RangeRequest
 }
 
-// Select evaluates a RangeRequest without modifying it. It reads values only to sort by them.
+// Select evaluates a RangeRequest without modifying it. Values are read only if the request sorts by value.
 //
-// It copies two quirks of etcd. With sort order NONE, the limit applies before sorting. Revision filters do not change the count.
+// Select copies two quirks of etcd. With sort order NONE, the limit applies before sorting. Revision filters do not change the count.
 func (ix *Index) Select(r *pb.RangeRequest, values Values) (*Selection, error) {
 	return ix.pick(r, values, true)
 }
 
-// pick implements Select. If total is false, it stops counting keys after the limit.
+// pick implements Select. If total is false, pick stops counting keys after the limit.
 func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection, error) {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {
@@ -136,7 +136,7 @@ func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection
 	return sel, nil
 }
 
-// Range answers a RangeRequest without the values. Pass the returned fills to Fetch to add them.
+// Range answers a RangeRequest without the values. To add the values, pass the returned fills to Fetch.
 func (ix *Index) Range(r *pb.RangeRequest, values Values) (*pb.RangeResponse, []Fill, error) {
 	sel, err := ix.Select(r, values)
 	if err != nil {
@@ -151,7 +151,7 @@ func (ix *Index) Range(r *pb.RangeRequest, values Values) (*pb.RangeResponse, []
 // Len is the number of keys selected.
 func (sel *Selection) Len() int { return len(sel.items) }
 
-// Fetch returns the values of the keys selected, or nil if none are asked for.
+// Fetch returns the values of the selected keys, or nil if the request needs no values.
 func (sel *Selection) Fetch(values Values) ([][]byte, error) {
 	if sel.r.KeysOnly || len(sel.items) == 0 {
 		return nil, nil
@@ -239,7 +239,7 @@ type item struct {
 	v   *Version
 }
 
-// keyValues makes the KeyValues of a response, in two allocations, and says which of them need values.
+// keyValues makes the KeyValues of a response, in two allocations. It also returns a Fill for each KeyValue that needs a value.
 func keyValues(items []item, r *pb.RangeRequest) ([]*mvccpb.KeyValue, []Fill) {
 	slab := make([]mvccpb.KeyValue, len(items))
 	kvs := make([]*mvccpb.KeyValue, len(items))

@@ -141,7 +141,7 @@ func TestRestoreRefuses(t *testing.T) {
 	}
 }
 
-// A compaction keeps the last marker up to its revision, as if the markers were versions of one key.
+// A compaction keeps the last marker up to the compact revision, as if the markers were versions of one key.
 func TestMarkers(t *testing.T) {
 	b := NewIndex().Edit(false)
 	for i, rev := range []int64{100, 200, 300} {

@@ -30,7 +30,7 @@ func (r Range) single() bool {
 	return len(r.End) == len(r.Start)+1 && r.End[len(r.Start)] == 0 && r.End[:len(r.Start)] == r.Start
 }
 
-// Version describes one version of a key, without its value. etcd calls this a revision of the key. It is immutable.
+// Version describes one version of a key, without its value. etcd calls this a revision of the key. A Version is immutable.
 type Version struct {
 	// Main is etcd's mod_revision. Sub numbers the changes within that revision, from 0.
 	Main int64
@@ -50,7 +50,7 @@ type Version struct {
 // Tombstone reports whether the key was deleted by this version.
 func (v *Version) Tombstone() bool { return v.Count == 0 }
 
-// Event is one change of a key. It must not be modified after it is published.
+// Event is one change of a key. An Event must not be modified after it is published.
 type Event struct {
 	Key   string
 	Value []byte

@@ -182,7 +182,7 @@ func TestPermitInOrder(t *testing.T) {
 	}
 }
 
-// The log records the user who changed a key. The name does not affect the index.
+// The log records the user who changed a key. The user's name does not affect the index.
 func TestUserOfChange(t *testing.T) {
 	l := newTestLog()
 	b := signedIn(t)

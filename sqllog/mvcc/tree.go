@@ -237,7 +237,7 @@ func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta in
 	return n, right, delta
 }
 
-// split moves the upper half of a full node into a new node. If the item to be inserted belongs at the very end, it moves nothing.
+// split moves the upper half of a full node into a new node. Nothing is moved if the new item belongs at the very end.
 // That way, keys that arrive in ascending order fill their nodes completely.
 func (n *node[V]) split(o *owner, at int) *node[V] {
 	cut := maxItems / 2

@@ -42,7 +42,7 @@ func putsAnything(r *pb.TxnRequest) bool {
 	return false
 }
 
-// branch is the side of a transaction that its compares chose. nested has the branches of its nested transactions, in order.
+// branch is the side of a transaction that the compares chose. branch.nested has the branches of nested transactions, in order.
 type branch struct {
 	succeeded bool
 	ops       []*pb.RequestOp
@@ -222,7 +222,7 @@ type checked struct {
 }
 
 // delete records r if its range has no upper bound, so that checkNestedPut can detect a later put in that range. Package etcdv3
-// refuses all other overlaps of a delete and a put. It misses this one because, like etcd, it treats such a range as empty.
+// refuses all other overlaps of a delete and a put. Like etcd, etcdv3 treats an unbounded range as empty, and so misses this overlap.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start
@@ -272,8 +272,8 @@ func (ev *evaluator) checkNestedPut(r *pb.PutRequest, c *checked) error {
 	return nil
 }
 
-// checkRange checks a range's revision against the state before the transaction. Unlike CheckRevision, it can return ErrCompacted for
-// a negative revision.
+// checkRange checks a range's revision against the state before the transaction. Unlike CheckRevision, checkRange can return
+// ErrCompacted for a negative revision.
 func (ev *evaluator) checkRange(r *pb.RangeRequest) error {
 	switch {
 	case r.Revision > ev.b.ix.Rev:

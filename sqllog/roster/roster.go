@@ -61,7 +61,7 @@ func New(opts Options) *Roster {
 	return &Roster{opts: opts, hurry: make(chan struct{}, 1), quit: make(chan struct{}), updated: make(chan struct{})}
 }
 
-// Join announces this server with its ID and description. Call it before Run, and again when the description changes.
+// Join announces this server with its ID and description. Call Join before Run, and again when the description changes.
 func (r *Roster) Join(ctx context.Context, id uint64, info []byte) error {
 	r.mu.Lock()
 	r.self.ID, r.self.Info = id, info
@@ -94,7 +94,8 @@ func (r *Roster) Quit() {
 	}
 }
 
-// Run announces this server until ctx ends or Quit is called, and then announces that it leaves. Run returns only when ctx ends.
+// Run announces this server until ctx ends or Quit is called, and then announces that the server leaves. Run returns only
+// when ctx ends.
 func (r *Roster) Run(ctx context.Context) error {
 	ticker := time.NewTicker(announceEvery)
 	defer ticker.Stop()
@@ -120,7 +121,7 @@ func (r *Roster) Run(ctx context.Context) error {
 	}
 }
 
-// leave announces that this server is gone. If that fails, the others notice when its announcements stop.
+// leave announces that this server is gone. If that fails, the other servers notice that the announcements have stopped.
 func (r *Roster) leave(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()

@@ -107,8 +107,8 @@ func TestKeeper(t *testing.T) {
 	})
 }
 
-// TestKeeperCannotAnnounce: a keeper that cannot announce itself steps down before another takes over. After it reconnects, there
-// is still only one keeper.
+// TestKeeperCannotAnnounce: a keeper that cannot announce itself steps down before another server takes over. After the old keeper
+// reconnects, there is still only one keeper.
 func TestKeeperCannotAnnounce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()

@@ -1,6 +1,6 @@
 // Package verify checks a whole log for consistency. Operators run it as keelson check, and tests run it on the logs they wrote.
 //
-// It reads the log twice. The first pass loads the index as a server does. The second pass also reads the values, and rebuilds
+// A check reads the log twice. The first pass loads the index as a server does. The second pass also reads the values, and rebuilds
 // the state with independent code. The two results are then compared.
 //
 // # Rules
@@ -22,5 +22,5 @@
 //	    founder and at least one voter. No two members share a peer URL.
 //
 // The package knows only drivers.Log and the meaning of entries, and never writes. A Walk uses one goroutine, and stops where the
-// log ended when the walk began. Several walks may run on one log, even while it is served.
+// log ended when the walk began. Several walks may run on one log, even while a server uses that log.
 package verify

@@ -13,7 +13,7 @@ import (
 
 const module = "github.com/keelson-io/keelson/"
 
-// allowed maps a package path to the project's packages that it may import. An entry also covers subpackages.
+// allowed maps each package to the project's packages that it may import. An entry also covers subpackages.
 // If several entries match a package, the one with the longest path applies.
 func allowed() map[string][]string {
 	api := []string{"server", "sqllog", "watch", "compact", "drivers", "backup"}

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// namespaceEnv is set in the child process of inMountNamespace. Its value is the name of the test.
+// namespaceEnv is set in the child process of inMountNamespace. The variable's value is the name of the test.
 const namespaceEnv = "KEELSON_BACKUP_NAMESPACE"
 
 // inMountNamespace reruns the calling test in a child process with private mounts. It returns true in the child.

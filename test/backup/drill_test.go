@@ -389,7 +389,7 @@ func (n node) restartWithoutBackups(t *testing.T) error {
 	return errors.Join(n.Stop(), n.RestartWith(t.Context()))
 }
 
-// command runs keelson with p's environment variables, and checks that it leaves no temporary files.
+// command runs keelson with p's environment variables, and checks that the command leaves no temporary files.
 func (p place) command(t *testing.T, args ...string) (out string, err error) {
 	t.Helper()
 	temp := t.TempDir()
@@ -517,8 +517,8 @@ func (n node) checkNoSecretsLogged(t *testing.T) {
 func TestWrongCredentials(t *testing.T) {
 	p := bucket(t)
 	file := filepath.Join(t.TempDir(), "credentials")
-	// The secret in this file is wrong, but contains the real one. The access key is real. So checkNoSecretsLogged, which looks for the
-	// real credentials, also detects a leak of this file.
+	// The secret in this file is wrong, but contains the real secret. The access key is real. So checkNoSecretsLogged, which looks for
+	// the real credentials, also detects a leak of this file.
 	text := "[default]\naws_access_key_id = " + s3.AccessKey + "\naws_secret_access_key = not-" + s3.SecretKey + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

@@ -9,7 +9,7 @@
 // There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
 // the cost of durable writes, and the start on an empty store. Each has its own servers, loads and floors.
 //
-// Each run on Postgres starts a new Postgres with durable commits. If two servers share it, the clients are spread over both.
+// Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, clients are spread over both.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.
 //
 //	bench -root ../..                                    everything
@@ -22,7 +22,7 @@
 //	bench -root ../.. -only create-100 -servers etcd,keelson
 //	bench -root ../.. -only list -servers keelson,keelson-postgres -profile /tmp/profiles
 //
-// test/kube measures a server's memory under kube-apiserver. It writes the figures to .build/bench/memory-kube.json,
+// test/kube measures a server's memory under kube-apiserver. That test writes the figures to .build/bench/memory-kube.json,
 // where report.Results.AddElsewhere reads them.
 //
 // The subpackages are:

@@ -53,7 +53,7 @@ func (n *node) first(at int) conn {
 	return n.conns[slices.IndexFunc(n.conns, func(c conn) bool { return c.at == at })]
 }
 
-// leadership is the leader's index and its Raft term. Both are 0 without a cluster.
+// leadership is the leader's index and the Raft term. Both are 0 without a cluster.
 type leadership struct {
 	leader int
 	term   uint64
@@ -135,7 +135,7 @@ func (n *node) checkLeader(ctx context.Context, err error) error {
 
 const maxLeaderAttempts = 3
 
-// runWithStableLeader runs the load. If the leader changes, it runs the load again in a new directory.
+// runWithStableLeader runs the load. If the leader changes, the load runs again in a new directory.
 func (l Load) runWithStableLeader(ctx context.Context, r *Run) (Figures, error) {
 	for try := 1; ; try++ {
 		again := *r

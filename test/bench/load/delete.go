@@ -49,7 +49,7 @@ func (u *updates) deleteAll(ctx context.Context, r *Run, n *node) (*outcome, err
 	return out, nil
 }
 
-// delete is kube-apiserver's transaction: delete the key if it is still at the revision that the client knows.
+// delete runs kube-apiserver's transaction: delete the key if it is still at the revision that the client knows.
 func (u *updates) delete(ctx context.Context, w *worker) error {
 	i := w.done*u.writers + w.id
 	resp, err := w.client.Txn(ctx).

@@ -25,9 +25,9 @@ type diskWrites struct {
 	op      func(*writes, *Values) operation
 }
 
-// disk returns a load that measures the bytes written to disk for each client write. With several servers, it reports their mean. The
-// load reports two figures. The first is taken when the server's disk writes pause. The second is taken after the server has shut
-// down, so it includes deferred writes.
+// disk returns a load that measures the bytes written to disk for each client write. The load reports two figures. The first is taken
+// when the server's disk writes pause. The second is taken after shutdown, and so includes deferred writes. With several servers, each
+// figure is the mean over the servers.
 func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	name, total := fmt.Sprintf("disk-%d.%s", w.clients, w.name), diskPutsOne
 	if w.clients > 1 {

@@ -1,5 +1,5 @@
 // Package load runs the benchmark's loads. A load starts its servers, sends requests with the public etcd client, checks the
-// responses and returns figures. It does not know which servers are compared, how often, or what their targets are.
+// responses and returns figures. The package does not know which servers are compared, how often, or what their targets are.
 //
 // Every load follows these rules:
 //

@@ -32,7 +32,7 @@ type worker struct {
 	hist stats.Histogram
 }
 
-// wrote records an acknowledged write. A client's revisions must rise, because it waits for each write.
+// wrote records an acknowledged write. A client's revisions must rise, because the client waits for each write.
 func (w *worker) wrote(index int, revision int64) error {
 	if revision <= w.last {
 		return fmt.Errorf("%w: a write at revision %d after one at %d", ErrWrong, revision, w.last)

@@ -162,7 +162,7 @@ func pause(ctx context.Context) error {
 	}
 }
 
-// kill kills the leader, and restarts it once the other members accept writes. It returns the time without writes.
+// kill kills the leader, and restarts it once the other members accept writes. The result is the time without writes.
 func (f *failoverRun) kill(ctx context.Context) (time.Duration, error) {
 	if err := f.n.rest(ctx, f.time(failoverRest)); err != nil {
 		return 0, err

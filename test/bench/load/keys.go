@@ -8,7 +8,7 @@ import (
 // poolSize is the size of the random text from which values are cut. It is prime so that offsets do not repeat early.
 const poolSize = 16<<20 + 43
 
-// Values provides the values that the loads write. Each is a slice of a fixed pool of random bytes.
+// Values provides the values that the loads write. Each value is a slice of a fixed pool of random bytes.
 // So a value needs no allocation, and a reader can compute the value that it expects.
 type Values struct{ pool string }
 

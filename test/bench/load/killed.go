@@ -39,8 +39,8 @@ func killed(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"killed.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, r.verifyBig(ctx, n, total)
 }
 
-// killUnderLoad starts the server on the data in r.Keep, and kills it while clients write. The clients overwrite existing keys with
-// unchanged values. killUnderLoad returns the revision that the acknowledged puts have reached.
+// killUnderLoad starts the server on the data in r.Keep, and kills the server while clients write. The clients overwrite existing keys
+// with unchanged values. killUnderLoad returns the revision that the acknowledged puts have reached.
 func (r *Run) killUnderLoad(ctx context.Context, total int) (int64, error) {
 	n, err := r.startBig(ctx, total)
 	if err != nil {

@@ -73,7 +73,7 @@ func kube(program string, c controlPlane) func(context.Context, *Run) (Figures, 
 	}
 }
 
-// figuresOf runs a program of test/kube and returns the figures that it prints. It prefixes their names with the load's name.
+// figuresOf runs a program of test/kube and returns the figures that it prints. Each figure's name is prefixed with the load's name.
 func (r *Run) figuresOf(cmd *exec.Cmd, load string) (Figures, error) {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // lets the program stop its control plane
 	cmd.WaitDelay = time.Minute

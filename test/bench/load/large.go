@@ -35,8 +35,8 @@ func Large() []Load {
 	}}}
 }
 
-// large measures the latency of puts during a compaction, a defragmentation and a snapshot of a large store. To prepare, it creates
-// many objects of 10 kB, overwrites each once, and restarts the server.
+// large measures the latency of puts during a compaction, a defragmentation and a snapshot of a large store. To prepare, the load
+// creates many objects of 10 kB, overwrites each once, and restarts the server.
 func large(ctx context.Context, r *Run) (Figures, error) {
 	total := r.number(largeKeys/largeWriters, 1) * largeWriters
 	figures := Figures{}
@@ -130,7 +130,7 @@ func (n *node) maintain(ctx context.Context, figures Figures) error {
 	return nil
 }
 
-// longestPut puts small values while the callback runs. It returns the longest latency of a put, and the callback's duration.
+// longestPut puts small values while the callback runs, and returns the longest latency of a put and the callback's duration.
 func (n *node) longestPut(ctx context.Context, do func(context.Context) error) (longest, took time.Duration, err error) {
 	writer, err := dial(n.procs[0].Client, n.user)
 	if err != nil {

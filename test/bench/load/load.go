@@ -57,7 +57,7 @@ type Load struct {
 	repeats int
 	// summed makes a round's figure the sum of its runs, instead of their median.
 	summed bool
-	// run performs the load once. It is nil if another program measures the figures (see Elsewhere).
+	// run performs the load once. The field is nil if another program measures the figures (see Elsewhere).
 	run func(ctx context.Context, r *Run) (Figures, error)
 }
 

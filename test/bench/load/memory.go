@@ -34,8 +34,8 @@ func memory(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"memory.10k": rss.largest}, nil
 }
 
-// lifecycle measures the server's memory twice. It measures the resident memory after it has created all keys (see Run.keys). Then it
-// lists, updates and deletes the keys, and measures the anonymous memory (resident memory without mapped files).
+// lifecycle measures the server's memory twice. The load creates all keys (see Run.keys), and measures the resident memory. Then the
+// load lists, updates and deletes the keys, and measures the anonymous memory (resident memory without mapped files).
 func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -67,8 +67,8 @@ func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"lifecycle.created": created.largest, "lifecycle.deleted": float64(anonymous)}, err
 }
 
-// memoryOfMembers measures the members' resident memory after it has created all keys, and again after many updates without a
-// compaction. It verifies the keys last, because reading them would affect the measurement.
+// memoryOfMembers measures the members' resident memory after creating all keys, and again after many updates without a
+// compaction. The keys are verified last, because reading them would affect the measurement.
 func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {

@@ -33,7 +33,7 @@ func Postgres() []Load {
 }
 
 // countConnections samples the servers' database connections during the measurement.
-// The returned function waits for the sampling to end. It returns the highest count of any one server, or 0 without a database.
+// The returned function waits for the sampling to end, and returns the highest count of any one server, or 0 without a database.
 func (n *node) countConnections(ctx context.Context, p plan) func() (int, error) {
 	if n.database == nil {
 		return func() (int, error) { return 0, nil }

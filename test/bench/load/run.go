@@ -49,7 +49,7 @@ type Run struct {
 	user string // the clients log in as this user; "": no login
 }
 
-// Do runs the load within its timeout, and repeats it if the leader changes. It stops all its processes before it returns.
+// Do runs the load within its timeout, and repeats it if the leader changes. All the load's processes stop before Do returns.
 func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
 	figures, err := l.runWithStableLeader(ctx, r)
 	if err != nil {
@@ -68,7 +68,7 @@ func (r *Run) time(d time.Duration) time.Duration { return time.Duration(float64
 // number multiplies n by r.Scale. The second parameter is a lower bound for the result.
 func (r *Run) number(n, least int) int { return max(least, int(float64(n)*r.Scale)) }
 
-// node is the system under test: one running server, or several that serve the same data. It also holds the connections to them.
+// node is the system under test: one running server, or several that serve the same data. A node also holds the connections.
 type node struct {
 	spec       server.Spec
 	procs      []*server.Process
@@ -88,7 +88,7 @@ type conn struct {
 	at int // the server's index
 }
 
-// start starts the server on dir, with a database if it needs one. It waits until a linearizable read of k succeeds.
+// start starts the server on dir, with a database if the server needs one, and waits until a linearizable read of k succeeds.
 func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 	n := &node{spec: r.Spec, log: r.LogFile}
 	err := r.startAll(ctx, n, dir)
@@ -217,7 +217,7 @@ func poll(ctx context.Context, p *server.Process, interval time.Duration, try fu
 	}
 }
 
-// ask opens a connection and reads k.key. If the value equals k.value, it adds the connection to n.conns.
+// ask opens a connection and reads k.key. If the value equals k.value, the connection is added to n.conns.
 func (n *node) ask(ctx context.Context, at int, k known) error {
 	client, err := dial(n.procs[at].Client, n.user)
 	if err != nil {

@@ -38,7 +38,7 @@ func (u *updates) createAll(ctx context.Context, r *Run, n *node) error {
 	return err
 }
 
-// update is kube-apiserver's update transaction. Its compare must succeed, because no other client writes the key.
+// update runs kube-apiserver's update transaction. The compare must succeed, because no other client writes the key.
 func (u *updates) update(ctx context.Context, w *worker) error {
 	i := w.done%(len(u.names)/u.writers)*u.writers + w.id
 	u.times[i]++

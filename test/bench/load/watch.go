@@ -230,7 +230,7 @@ func (ws *writes) endAll(ctx context.Context, r *Run, n *node) error {
 }
 
 // checkDelivered checks that the watchers together received every write. Each watcher has already checked prefix and order.
-// It returns the time from the last write until every watcher had received its end marker.
+// checkDelivered returns the time from the last write until every watcher had received its end marker.
 func checkDelivered(watchers []*watcher, out *outcome, stopped time.Time) (time.Duration, error) {
 	var count int
 	var sum uint64
