@@ -82,7 +82,7 @@ func recordHistory(t *testing.T, name string, seed uint64, kills int) *recording
 	return h
 }
 
-// round runs the clients and the watchers. If kill is set, it kills the server halfway and restarts it.
+// round runs the clients and the watchers. If kill is set, the server is killed halfway and restarted.
 func (h *recording) round(ctx context.Context, load *history.Load, kill bool) error {
 	var conns []grpc.ClientConnInterface
 	for range 4 {

@@ -48,7 +48,7 @@ type rightsOfUser struct {
 func (r *rightsOfUser) wrong() (wrong *use, decided int) {
 	for i := range r.uses {
 		u := &r.uses[i]
-		// Find the last permission change that was answered before request u began. Skip u if a change overlaps it in time.
+		// Find the last permission change that was answered before request u began. Skip u if a change overlaps u in time.
 		last := -1
 		for j, f := range r.flips {
 			if f.from < u.to && (!f.known || f.to > u.from) {

@@ -18,7 +18,7 @@ var (
 	rewrite = flag.Bool("rewrite", false, "write etcd's answers into the corpus")
 )
 
-// binary returns the path of a program, and fails the test if it is missing.
+// binary returns the path of a program, and fails the test if the program is missing.
 func binary(tb testing.TB, name string) string {
 	tb.Helper()
 	path, err := filepath.Abs(filepath.Join(*binDir, name))

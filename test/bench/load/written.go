@@ -24,8 +24,8 @@ type metered struct {
 	begin server.IO
 }
 
-// meter starts a server in the named subdirectory of r.Dir. It makes one put, so that the server creates its files. Only then does it
-// start to count disk writes.
+// meter starts a server in the named subdirectory of r.Dir. It makes one put, so that the server creates its files.
+// Disk writes are counted only after that put.
 func (r *Run) meter(ctx context.Context, name string) (*metered, error) {
 	own := *r
 	own.Dir = filepath.Join(r.Dir, name)

@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// store is the map of keys. A key-value is never changed once it is in the map: a put replaces it.
+// store is the map of keys. A key-value is never changed once it is in the map: a put stores a new key-value.
 type store struct {
 	mu       sync.RWMutex
 	rev      int64

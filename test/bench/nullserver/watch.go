@@ -25,7 +25,7 @@ type watcher struct {
 	stream *stream
 }
 
-// stream is one Watch call. The map holds its unsent events by watch ID.
+// stream is one Watch call. The map holds the stream's unsent events by watch ID.
 type stream struct {
 	mu      sync.Mutex
 	control []*pb.WatchResponse

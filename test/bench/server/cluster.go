@@ -32,7 +32,7 @@ func NewCluster(spec Spec) (*Cluster, error) {
 }
 
 // Members use ports below Linux's ephemeral range, which starts at 32768. Outgoing connections get their local ports from that range.
-// So none of them takes the port of a stopped member, and a client that dials such a port never connects to itself.
+// So no connection takes the port of a stopped member, and a client that dials such a port never connects to itself.
 const (
 	lowestPort = 12_000
 	portsAbove = 20_000

@@ -30,7 +30,7 @@ type Options struct {
 	Pprof bool
 	// Database is the URL of the database for a server that needs one.
 	Database string
-	// Cluster is the process's cluster, or nil for a single server. Member is its index in the cluster.
+	// Cluster is the process's cluster, or nil for a single server. Member is the process's index in the cluster.
 	Cluster *Cluster
 	Member  int
 }
@@ -71,7 +71,7 @@ func Start(spec Spec, opts Options) (*Process, error) {
 	cmd := exec.Command(spec.Binary, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = opts.Dir, logFile, logFile
 	cmd.Env = append(cmd.Environ(), spec.Env...)
-	// The server dies with the benchmark. It has its own process group, so it does not receive Ctrl-C.
+	// The server dies with the benchmark. The server has its own process group, so it does not receive Ctrl-C.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	proc := &Process{Client: p.client, cmd: cmd, exited: make(chan struct{}), log: opts.Log, Exec: time.Now()}
 	if err := cmd.Start(); err != nil {

@@ -14,7 +14,7 @@ const (
 )
 
 // Histogram counts durations in buckets whose width is at most 1.6 % of their value. It is not safe for concurrent
-// use: each client of a load has its own, and they are added up with Merge.
+// use: each client of a load has its own histogram, and the histograms are added up with Merge.
 type Histogram struct {
 	counts [buckets]uint32
 	total  uint64

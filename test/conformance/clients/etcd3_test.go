@@ -12,7 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestEtcd3 runs the JavaScript client node/client.js as a user with few permissions. "make node" installs its dependencies.
+// TestEtcd3 runs the JavaScript client node/client.js as a user with few permissions.
+// "make node" installs the client's dependencies.
 func TestEtcd3(t *testing.T) {
 	const want = `{"get":"hello","watch":"hello","forbidden":"EtcdPermissionDeniedError","locked":"EtcdLockFailedError","leader":"first"}` + "\n"
 	modules, err := filepath.Abs("../../../.build/node/node_modules")

@@ -13,7 +13,7 @@ import (
 )
 
 // TestToPeerTLS moves the peer URLs to https, following "Change from http to https" in docs/tls.md.
-// Every member must accept writes at every step, even between the change of a member's URL and its restart.
+// Every member must accept writes at every step, even between the change of a member's URL and that member's restart.
 func TestToPeerTLS(t *testing.T) {
 	c := newCluster(t)
 	// All members share one self-signed certificate.

@@ -53,7 +53,7 @@ func TestPeriodicCheck(t *testing.T) {
 		for _, o := range others {
 			c.checkServes(o)
 		}
-		// While the databases differ, a disarmed alarm is raised again. It does not matter which member disarmed it.
+		// While the databases differ, a disarmed alarm is raised again. It does not matter which member disarmed the alarm.
 		c.alarm(m, pb.AlarmRequest_DEACTIVATE, m.id)
 		c.awaitAlarms(m, m.id)
 		c.alter(m, replaceValue("BEFORE", "before"))
@@ -167,7 +167,7 @@ func TestAlarm(t *testing.T) {
 	c.put(leader, "k", "y")
 }
 
-// checkRefuses waits until a member refuses all key requests, then checks its health, status and hash responses.
+// checkRefuses waits until a member refuses all key requests, then checks the member's health, status and hash responses.
 func (c *cluster) checkRefuses(m *member) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)

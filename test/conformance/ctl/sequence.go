@@ -51,7 +51,7 @@ func invalid(commands ...string) []Step {
 	return steps
 }
 
-// Steps returns the sequence for one format. Its revision numbers assume that the server starts empty.
+// Steps returns the sequence for one format. The revision numbers in the steps assume that the server starts empty.
 func Steps(format string) []Step {
 	if format == "table" { // use a shorter sequence, because few commands print a table
 		return append(slices.Concat(puts(), cluster(), alarms()), each("endpoint hashkv", "endpoint hashkv --rev=5", "endpoint hashkv --rev=99", "get a", "lease list", "auth status")...)
@@ -144,7 +144,7 @@ func txns() []Step {
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
 	// etcdctl runs this script for each event. Step.cut counts events by their "PUT" or "DELETE" lines, and cuts the output at the last
-	// one. So the script prints "PUT" after the event's variables, which keeps them in the output.
+	// such line. So the script prints "PUT" after the event's variables, which keeps the variables in the output.
 	script := `echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; echo PUT`
 	return []Step{
 		run("watch a --rev=1").until(6).only(watched...),

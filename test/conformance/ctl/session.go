@@ -195,8 +195,8 @@ func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) err
 var watcherTotal = regexp.MustCompile(`(?m)^etcd_debugging_mvcc_watcher_total (\d+)`)
 
 // awaitWatchers waits until the server's watcher count equals s.watches. It waits only if the step watches from the current revision.
-// Call it before the command starts, to let old watchers end. Call it again once the command has started, to wait for the command's
-// own watcher.
+// Call awaitWatchers before the command starts, to let old watchers end. Call it again once the command has started, to wait for
+// the command's own watcher.
 func (s *Session) awaitWatchers(ctx context.Context, step Step) error {
 	if !step.watchesFromNow() {
 		return nil

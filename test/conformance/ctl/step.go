@@ -36,7 +36,7 @@ type Step struct {
 
 func (s Step) String() string { return strings.Join(s.Args, " ") }
 
-// message returns an empty message of the type that the command prints as protobuf, or nil if it prints text.
+// message returns an empty message of the type that the command prints as protobuf, or nil if the command prints text.
 func (s Step) message() proto.Message {
 	messages := []struct {
 		command string

@@ -8,5 +8,5 @@
 // Transactions avoid one case that crashes etcd: deleting an open-ended range and putting a key into that range.
 //
 // Some scripts enable authentication and have several users. They avoid two cases from docs/differences.md:
-// a watch whose user loses the permission for its range, and requests that are both invalid and not permitted.
+// a watch whose user loses the permission for the watched range, and requests that are both invalid and not permitted.
 package differ

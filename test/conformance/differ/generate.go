@@ -171,8 +171,8 @@ func (g *generator) leaseID() string {
 	return pick(g, "1", "2", "3", "4", "5", "-3", "max", "77", "$g1", "$g2")
 }
 
-// ownLease returns one of a few fixed lease IDs. The lease might not exist. It never returns an ID that the server chose, because a
-// key with such a lease would make HashKV differ between servers.
+// ownLease returns one of a few fixed lease IDs. The lease might not exist. ownLease never returns an ID that the server chose,
+// because a key with such a lease would make HashKV differ between servers.
 func (g *generator) ownLease() string {
 	return pick(g, "1", "2", "1", "2", "3", "4", "5", "-3", "max", "77")
 }

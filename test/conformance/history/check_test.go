@@ -89,7 +89,8 @@ type recorded struct {
 	model *Model
 }
 
-// record runs clients against the fake server and returns their history. A fixed seed and a fake clock make it the same each time.
+// record runs clients against the fake server and returns their history.
+// A fixed seed and a fake clock make the history the same each time.
 func record(t *testing.T) *recorded {
 	const seed = 1
 	f := &fake{rng: rand.New(rand.NewPCG(seed, 0)), model: &Model{events: make([][]*mvccpb.Event, 2), states: []State{nil, {}}}, leases: map[int64]bool{}}

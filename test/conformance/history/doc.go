@@ -15,8 +15,9 @@
 //     A revision is never split, and a progress notification is never ahead of an event.
 //   - A lease is refused only if a client may have revoked it. A past revision is refused only if it may be compacted.
 //
-// A request is unanswered if its outcome is unknown, for example after a broken connection. It may take effect until the restarted
-// server is ready. Every other result counts as an answer. If the answer is an error, the request must have changed nothing.
+// A request is unanswered if its outcome is unknown, for example after a broken connection. Such a request may take effect until
+// the restarted server is ready. Every other result counts as an answer.
+// If the answer is an error, the request must have changed nothing.
 //
 // [Check] depends only on the recording. [Recorder], [Load] and [View] are safe for concurrent use where their comments say so.
 // A client's requests depend only on its seed and on the answers it got. The interleaving of clients is not deterministic.

@@ -26,7 +26,7 @@ type Load struct {
 	Roaming int
 	// Requests is the number of requests per client. Zero means that clients continue until Stop is closed.
 	Requests int
-	// Stop ends the load when it is closed. Requests in flight still finish. It may be nil.
+	// Stop is a channel that the caller closes to end the load. Requests in flight still finish. Stop may be nil.
 	Stop <-chan struct{}
 	// Persistent makes clients continue after an unanswered request.
 	Persistent bool
@@ -108,7 +108,7 @@ func (c *client) sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // recover is called after an unanswered request, and reports whether the client should continue.
-// Unless Pinned is set, it usually picks a random connection for the next request.
+// Unless Pinned is set, the client usually picks a random connection for the next request.
 func (c *client) recover(ctx context.Context) bool {
 	if !c.Persistent {
 		return false

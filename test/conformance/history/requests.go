@@ -106,7 +106,7 @@ func (c *client) txn() *pb.TxnRequest {
 }
 
 // guarded returns a transaction like kube-apiserver's. If the key is unchanged since the client last saw it,
-// the transaction writes the key. Otherwise it reads the key.
+// the transaction writes the key. Otherwise the transaction reads the key.
 func (c *client) guarded(key []byte) *pb.TxnRequest {
 	var mod int64
 	if kv := c.known[string(key)]; kv != nil && c.rng.IntN(4) > 0 {

@@ -45,7 +45,7 @@ func checkMetrics(t *testing.T, address string, transport *http.Transport) {
 	kt.OK(t, errors.Join(err, body.Has("etcd_mvcc_put_total"), body.Has("go_goroutines")))
 }
 
-// replace runs a command line with kine, kills it, and runs the same line with Keelson.
+// replace runs a command line with kine, kills kine, and runs the same line with Keelson.
 func replace(t *testing.T, line, socket string) (p *process) {
 	p = spawn(t, binary(t, "kine"), strings.Fields(line)...)
 	p.socket = socket

@@ -24,7 +24,7 @@ func binary(t *testing.T, name string) string {
 	return path
 }
 
-// link creates a symlink named "kine" that points to the keelson binary, and returns its path.
+// link creates a symlink named "kine" that points to the keelson binary, and returns the symlink's path.
 func link(t *testing.T) string {
 	path := kt.Dir(t) + "/kine"
 	kt.OK(t, os.Symlink(binary(t, "keelson"), path))

@@ -11,7 +11,7 @@ import (
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
-// write makes a history of creations, updates and deletions, and compacts half of it.
+// write makes a history of creations, updates and deletions, and compacts half of that history.
 func write(t *testing.T, c *clientv3.Client) (compacted, current int64) {
 	ctx := kt.Context(t)
 	lease, err := c.Grant(ctx, 3600)
@@ -110,8 +110,9 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	kt.Equal(t, d.Rows(t), rows)
 }
 
-// TestKilledDuringTakeover checks that a takeover of kine's data survives a crash. It kills Keelson while it copies kine's rows,
-// and again while it puts the finished copy in place. The kills may miss these moments, but the data must still be correct.
+// TestKilledDuringTakeover checks that a takeover of kine's data survives a crash. The test kills Keelson twice:
+// while Keelson copies kine's rows, and while Keelson puts the finished copy in place.
+// The kills may miss these moments, but the data must still be correct.
 func TestKilledDuringTakeover(t *testing.T) {
 	kt.Each(t, func(t *testing.T, d kt.Database) {
 		const keys = 30_000

@@ -203,7 +203,7 @@ func (p *Process) wait(in *io.PipeWriter) {
 	close(p.exited)
 }
 
-// scanLog copies the server's output to logFile until the pipe closes. When a line contains the string s, it calls texts[s].
+// scanLog copies the server's output to logFile until the pipe closes. When a line contains the string s, scanLog calls texts[s].
 func scanLog(out io.Reader, logFile *os.File, texts map[string]func()) {
 	defer logFile.Close()
 	r := bufio.NewReader(out)

@@ -82,7 +82,7 @@ type extent struct{ from, to int64 }
 // compare checks that two servers have the same history, lease and user.
 func (s *server) compare(want *server, e extent) {
 	s.t.Helper()
-	// Skip the compact revision. For that revision, etcd returns the hash from before the compaction until it restarts.
+	// Skip the compact revision. Until etcd restarts, it returns the hash from before the compaction for that revision.
 	checkSame(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
 	checkSame(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
 	if w, g := want.events("/", "0", e.from+1, e.to, true), s.events("/", "0", e.from+1, e.to, true); w != g {
@@ -234,7 +234,7 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Stall the migration long enough for a short lease to expire. Stall it between writes, and again when
+				// Stall the migration long enough for a short lease to expire. Stall the migration between writes, and again when
 				// the verification has read the target's keys but not yet its leases.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
@@ -258,7 +258,7 @@ func TestShortLeases(t *testing.T) {
 	}
 }
 
-// TestMigrateDuringWrites checks that the copy of a busy server equals its state at one revision.
+// TestMigrateDuringWrites checks that the copy of a busy server equals that server's state at one revision.
 func TestMigrateDuringWrites(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) {

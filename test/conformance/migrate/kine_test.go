@@ -115,8 +115,8 @@ func (k *kube) fill() (compact, current int64) {
 	return compact, k.revision()
 }
 
-// TestKine fills kine through its API, migrates it to Keelson, and then to another kine, on each kind of database.
-// All three must agree at every retained revision. Versions are ignored, because kine has none.
+// TestKine fills kine through its API, migrates the data to Keelson, and then to another kine, on each kind of database.
+// All three servers must agree at every retained revision. Versions are ignored, because kine has none.
 func TestKine(t *testing.T) {
 	for name, database := range map[string]func(*testing.T) (source, target string, skip func()){
 		// These are the options that k3s uses.
@@ -210,7 +210,7 @@ func postgres(t *testing.T) (source, target string, skip func()) {
 	}
 }
 
-// mariadb starts a MariaDB server that listens only on a Unix socket, and returns two databases in it.
+// mariadb starts a MariaDB server that listens only on a Unix socket, and returns two databases on that server.
 func mariadb(t *testing.T) (source, target string, skip func()) {
 	t.Helper()
 	// Avoid t.TempDir, because the path of a socket must be short.

@@ -27,7 +27,7 @@ type Server interface {
 // requestTimeout limits every request, and every wait for an expected response.
 const requestTimeout = 10 * time.Second
 
-// Dial returns a connection for a player. It has no limits on message sizes and reconnects quickly after a restart.
+// Dial returns a connection for a player. The connection has no message size limits and reconnects quickly after a restart.
 func Dial(endpoint string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	quick := backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 200 * time.Millisecond}
 	opts := append([]grpc.DialOption{

@@ -20,7 +20,8 @@ const progressRetry = 50 * time.Millisecond
 
 // watchState holds a player's watches. mu guards the received data. Only the player's goroutine uses the rest.
 type watchState struct {
-	// auditor is the reference watch of all keys, on its own stream. The events expected of other watches are derived from it.
+	// auditor is the reference watch of all keys, on its own stream.
+	// The events expected of other watches are derived from the auditor's events.
 	auditor *watch
 	streams map[string]*stream
 	watches []*watch
@@ -78,7 +79,7 @@ func (ws *watchState) closeAll() {
 	ws.streams, ws.byName, ws.watches = nil, nil, nil
 }
 
-// await waits up to timeout for condition, and reports whether it holds. It calls condition with mu held.
+// await waits up to timeout for condition() to return true, and reports the last result. condition() is called with mu held.
 func (ws *watchState) await(timeout time.Duration, condition func() bool) bool {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()

@@ -52,8 +52,8 @@ func contents(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// TestAdopt checks that Keelson adopts the data directory of a one-member etcd: it serves the data and keeps etcd's files unchanged.
-// Afterwards etcd must fail to start in that directory.
+// TestAdopt checks that Keelson adopts the data directory of a one-member etcd.
+// Keelson must serve the data and keep etcd's files unchanged. Afterwards etcd must fail to start in that directory.
 func TestAdopt(t *testing.T) {
 	dir, from := stoppedEtcd(t, 71)
 	aside := filepath.Join(dir, "data", "member.etcd")

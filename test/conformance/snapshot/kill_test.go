@@ -37,7 +37,7 @@ func largeSnapshot(t *testing.T) (path string) {
 	})
 }
 
-// runAndKill starts a restore and kills it after a random delay of up to 1.5 times its usual duration.
+// runAndKill starts a restore and kills it after a random delay of up to 1.5 times a restore's usual duration.
 // It reports whether the restore finished before the kill.
 func runAndKill(t *testing.T, rng *rand.Rand, takes time.Duration, args []string) (ended bool) {
 	t.Helper()

@@ -17,7 +17,7 @@ const (
 	attemptTimeout = 10 * time.Second
 )
 
-// until polls the given function until it returns nil. After a timeout, the error includes the end of every member's log.
+// until polls the given function until that function returns nil. After a timeout, the error includes the end of every member's log.
 func (d *drill) until(what string, holds func(ctx context.Context) error) error {
 	all, cancel := context.WithTimeout(d.t.Context(), waitTimeout)
 	defer cancel()

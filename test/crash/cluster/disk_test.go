@@ -84,7 +84,8 @@ func fullDisk(t *testing.T, isLeader, separateWAL bool) {
 	d.finish()
 }
 
-// awaitNoLeader waits until member n reports that it has no leader. Its reads and writes must fail with "no leader", not block.
+// awaitNoLeader waits until member n reports that it has no leader.
+// The member's reads and writes must fail with "no leader", not block.
 func (d *drill) awaitNoLeader(n int) error {
 	return d.until("the member to report no leader", func(ctx context.Context) error {
 		s, err := d.status(ctx, n)

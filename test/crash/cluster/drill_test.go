@@ -125,7 +125,7 @@ func (d *drill) close() {
 	}
 }
 
-// dial returns a link to member n that reconnects automatically. Requests fail at once while it is disconnected.
+// dial returns a link to member n. The link reconnects automatically. Requests fail at once while the link is disconnected.
 func (d *drill) dial(n int) *link {
 	connect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, MaxDelay: 200 * time.Millisecond}, MinConnectTimeout: time.Second}
 	conn, err := grpc.NewClient("passthrough:"+d.members[n].host.address()+":2379", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithConnectParams(connect))
@@ -135,7 +135,7 @@ func (d *drill) dial(n int) *link {
 	return &link{ClientConn: conn}
 }
 
-// conn returns the connection to member n for the drill's own requests. It works even while link.closed is set.
+// conn returns the connection to member n for the drill's own requests. This connection works even while link.closed is set.
 func (d *drill) conn(n int) *grpc.ClientConn { return d.links[n].ClientConn }
 
 // admit sets whether the load's clients may send requests to the given members.
@@ -187,7 +187,7 @@ func (d *drill) startCluster(n int) {
 }
 
 // follow watches all keys through a random one of the members, and reconnects when the stream breaks.
-// If maxAge is positive, it also reconnects after a random time below maxAge.
+// If maxAge is positive, the watcher also reconnects after a random time below maxAge.
 func (d *drill) follow(name string, maxAge time.Duration, members ...int) {
 	v := history.NewViewFrom(name, []byte("k"), []byte("l"), 1)
 	d.views = append(d.views, v)
@@ -247,7 +247,7 @@ func (d *drill) load() (stop func()) {
 	})
 }
 
-// during calls inject while the cluster is under load. Then it heals the network and checks that the cluster recovers.
+// during calls inject while the cluster is under load. Then the drill heals the network and checks that the cluster recovers.
 func (d *drill) during(inject func() error) error {
 	stop := d.load()
 	defer stop()

@@ -96,7 +96,7 @@ func (d *drill) renew(k *keeper, n int) error {
 }
 
 var (
-	// errExpired means that a lease expired because no renewal was answered within its TTL. It does not fail the test.
+	// errExpired means that a lease expired because no renewal was answered within its TTL. This error does not fail the test.
 	errExpired = errors.New("the lease was not renewed in time, and has expired")
 	errEarly   = errors.New("the lease has expired before its time")
 )
