@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// client is a simulated client of a stream. It checks each response against its requests.
+// client is a simulated client of a stream. The client checks each response against the requests that it sent.
 type client struct {
 	sim    *simulation
 	stream *Stream
@@ -193,7 +193,7 @@ func (c *client) fail(format string, args ...any) {
 	c.sim.t.Fatalf("with %d steps to go: "+format, append([]any{c.sim.steps}, args...)...)
 }
 
-// read fetches and checks the stream's responses. Unlike Stream.Next, it does not wait. It reports whether the stream was ready.
+// read fetches and checks the stream's responses, and reports whether the stream was ready. Unlike Stream.Next, read does not wait.
 func (c *client) read() bool {
 	if c.reading {
 		return false

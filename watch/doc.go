@@ -1,4 +1,4 @@
-// Package watch delivers the events of each commit to watchers. Its [Hub] is the only publisher of events.
+// Package watch delivers the events of each commit to watchers. [Hub] is the only publisher of events.
 // The comment at the top of hub.go explains the pipeline and its terms.
 //
 // # Guarantees
@@ -12,10 +12,10 @@
 //
 // # Invariants
 //
-//	W1  A watcher's pending and future events are in order, and begin at the next revision that it needs.
-//	W2  A synced watcher has all events up to Hub.rev: each is pending (queued on its stream), or Stream.Next has returned it.
-//	W3  Hub.rev advances only after the events up to it are pending. So a goroutine that loads Hub.rev
-//	    and then drains a stream has all events up to that revision, for every synced watcher.
+//	W1  A watcher's pending and future events are in order, and begin at the next revision that the watcher needs.
+//	W2  A synced watcher has all events up to Hub.rev: each event is pending (queued on a stream) or was returned by Stream.Next.
+//	W3  Hub.rev advances to a revision only after all events up to that revision are pending. So a goroutine that
+//	    loads Hub.rev and then drains a stream has all events up to that revision, for every synced watcher.
 //	W4  The events of a revision are queued together.
 //
 // # Concurrency

@@ -22,8 +22,8 @@ type denied struct {
 	why error
 }
 
-// Restrict marks the watchers whose clients have lost their permission. They get no events beyond the given revision.
-// The next call of Publish or Reloaded ends them. If such a watcher is lagging, it ends without catching up.
+// Restrict marks the watchers whose clients have lost their permission. These watchers get no events beyond the given revision.
+// The next call of Publish or Reloaded ends the marked watchers. If such a watcher is lagging, it ends without catching up.
 func (h *Hub) Restrict(ix *mvcc.Index, at int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -20,23 +20,23 @@ import (
 //
 // An event reaches a synced watcher in three steps:
 //
-//  1. Match. The commit loop calls Hub.Publish, which finds each event's watchers in an interval tree. It does no I/O.
-//  2. Queue. Publish queues the events on the watchers' streams, where they are pending. It also adds them to a ring of
-//     recent events. Only then does it advance Hub.rev (W3).
+//  1. Match. The commit loop calls Hub.Publish, which finds each event's watchers in an interval tree. Publish does no I/O.
+//  2. Queue. Publish queues the events on the watchers' streams, and adds the events to a ring of recent events.
+//     A queued event is called pending. As the last action of this step, Publish advances Hub.rev (W3).
 //  3. Send. The client's goroutine drains its stream with Stream.Next. Stream.Encode then fetches the previous values
 //     and encodes the events, without a lock. All watchers share an event's encoding.
 //
-// A watcher lags if it starts in the past, if its stream is full in step 2, or if the store reloads its index. It is
+// A watcher lags if it starts in the past, if its stream is full in step 2, or if the store reloads its index. The watcher is
 // then absent from the tree, and only remembers the next revision that it needs. Draining a full stream wakes Hub.Run,
 // which handles each lagging watcher whose stream has room:
 //
 //  1. If the next revision is compacted, Hub.pick cancels the watcher.
 //  2. If that revision is older than the ring, Hub.catchUp reads the log without holding Hub.mu.
 //     One read serves all such watchers.
-//  3. Once the ring has all missing events, Hub.sync queues them and puts the watcher into the tree. It holds Hub.mu for
+//  3. Once the ring has all missing events, Hub.sync queues them and puts the watcher into the tree. Hub.mu is held for
 //     both actions, so the watcher cannot miss a commit.
 //
-// A progress response promises that all events up to its revision were sent. So Stream.Next builds it after draining
+// A progress response promises that all events up to its revision were sent. So Stream.Next builds the response after draining
 // the stream, under Hub.mu, and only for synced watchers.
 
 // Store is the part of the store that the hub uses.
@@ -55,7 +55,7 @@ type Options struct {
 	Logger *slog.Logger
 	// RecentBytes limits the ring of recent events. The ring lets watchers catch up without reading the log. Default 4 MiB.
 	RecentBytes int
-	// StreamBytes limits the pending events of one stream. Beyond the limit, its watchers lag. Default 8 MiB.
+	// StreamBytes limits the pending events of one stream. Beyond the limit, the stream's watchers lag. Default 8 MiB.
 	StreamBytes int
 }
 
@@ -92,7 +92,7 @@ type Hub struct {
 	streams        map[*Stream]struct{}
 	broken         error // set by Break, never cleared
 	stats          Stats
-	// Counters of Hub.pause: the events scanned since it last released Hub.mu, and the number of releases.
+	// Counters of Hub.pause: the events scanned since Hub.pause last released Hub.mu, and the number of releases.
 	scanned, pauses int
 }
 
@@ -185,7 +185,7 @@ func (r *recent) since(rev int64) []*Event {
 	return r.events[sort.Search(len(r.events), func(i int) bool { return r.events[i].Main >= rev }):]
 }
 
-// Publish queues the events of one commit: whole revisions, in order, up to ix.Rev. It never waits for a client.
+// Publish queues the events of one commit: whole revisions, in order, up to ix.Rev. Publish never waits for a client.
 func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 	slab := make([]Event, len(changes))
 	events := make([]*Event, len(changes))
@@ -289,8 +289,8 @@ func (h *Hub) Run(ctx context.Context) error {
 	}
 }
 
-// pick returns the lagging watchers that must catch up from the log. It skips watchers whose streams are full.
-// If a watcher can catch up from h.recent alone, pick syncs it at once.
+// pick returns the lagging watchers that must catch up from the log. Watchers whose streams are full are skipped.
+// If a watcher can catch up from h.recent alone, pick syncs that watcher at once.
 func (h *Hub) pick() (group []*watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -334,7 +334,7 @@ func (h *Hub) sync(w *watcher, compact int64) {
 }
 
 // catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. A watcher leaves the group
-// if its stream fills up or if it is cancelled. The others get all events up to the store's revision at the start of the read.
+// if it is cancelled or its stream fills up. The others get all events up to the store's revision at the start of the read.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	ix := h.store.Index()
 	group = h.dropCompacted(group, ix.Compact)
@@ -425,7 +425,7 @@ func (h *Hub) breakStreams(group []*watcher, err error) {
 // prefetchBatch is how many previous values are fetched in one read.
 const prefetchBatch = 256
 
-// prefetch loads the events' previous values into the store's cache in one read. It leaves errors for PrevValue to report.
+// prefetch loads the events' previous values into the store's cache in one read. Errors are left for PrevValue to report.
 func (h *Hub) prefetch(ctx context.Context, events []*Event) {
 	var positions []int64
 	for _, e := range events {

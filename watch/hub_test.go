@@ -75,7 +75,7 @@ func next(t *testing.T, s *Stream) []Response {
 	return got
 }
 
-// A watch below the compact revision is cancelled, even if the ring still has its events.
+// A watch below the compact revision is cancelled, even if the ring still has the requested events.
 func TestWatchBelowCompact(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	store.do(t, h, put("a"), put("a"), put("a"), &pb.CompactionRequest{Revision: 3})
@@ -91,7 +91,7 @@ func TestWatchBelowCompact(t *testing.T) {
 	}
 }
 
-// A watcher is cancelled if its events are scrubbed while the hub reads the log. It must not skip them silently.
+// A watcher is cancelled if its events are scrubbed while the hub reads the log. The hub must not skip those events silently.
 func TestCompactedWhileReading(t *testing.T) {
 	store, h := newScriptedHub(Options{RecentBytes: 1})
 	store.do(t, h, put("a"), put("a"), put("a"))
@@ -133,7 +133,7 @@ func TestWatchAfterRead(t *testing.T) {
 }
 
 // scrubbedPrevKV returns a stream and its responses. The first response has events whose previous values are gone from the log.
-// The last one is a progress response.
+// The last response is a progress response.
 func scrubbedPrevKV(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Response) {
 	t.Helper()
 	s := h.NewStream()
@@ -208,7 +208,7 @@ func TestHeaderRevisionOfPastEvents(t *testing.T) {
 	}
 }
 
-// Watchers with and without prev_kv share a stream. Each gets its events, with prev_kv only if it asked for that.
+// Watchers with and without prev_kv share a stream. Each watcher gets its events, with prev_kv only if it asked for that.
 func TestMixedPrevKV(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s := h.NewStream()

@@ -147,8 +147,8 @@ func TestBreak(t *testing.T) {
 }
 
 // Across reloads of the index, every watcher must get its events once and in order, or learn that they were compacted.
-// Progress must never be ahead of the events. To force the reloads, a second server deletes log entries before the watchers'
-// server has read them.
+// Progress must never be ahead of the events. To force the reloads, a second server deletes log entries that the watchers'
+// server has not read yet.
 func TestWatchersAcrossReloads(t *testing.T) {
 	mem := memory.NewStore()
 	logger := slog.New(slog.NewTextHandler(io.Discard, nil))

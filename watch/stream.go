@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// The errors of streams. Clients see them as cancel reasons, so the "mvcc:" texts must match etcd's.
+// The errors of streams. Clients see these errors as cancel reasons, so the "mvcc:" texts must match etcd's.
 var (
 	ErrEmptyRange  = errors.New("mvcc: watcher range is empty")
 	ErrDuplicateID = errors.New("mvcc: duplicate watch ID provided on the WatchStream")
@@ -121,7 +121,7 @@ func (h *Hub) NewStream() *Stream {
 	return s
 }
 
-// Watch adds a watcher, and queues a response that confirms or refuses it. This response comes before the watcher's events.
+// Watch adds a watcher, and queues a response that confirms or refuses the watcher. This response comes before the watcher's events.
 func (s *Stream) Watch(r Request) {
 	h := s.hub
 	h.mu.Lock()
@@ -210,7 +210,7 @@ func (h *Hub) remove(w *watcher) {
 }
 
 // RequestProgress asks for a response with the revision that all watchers of the stream have reached. The response is sent after the
-// pending events, once no watcher lags. As in etcd, the request is ignored if there is no watcher, or if one starts in the future.
+// pending events, once no watcher lags. As in etcd, the request is ignored if no watcher exists or any watcher starts in the future.
 func (s *Stream) RequestProgress() {
 	rev := s.hub.rev.Load()
 	s.mu.Lock()
@@ -353,7 +353,7 @@ func (s *Stream) drain() ([]Response, error) {
 	return out, nil
 }
 
-// responseBytes is a soft limit on the size of a response. Once it is exceeded, the response ends after the current revision.
+// responseBytes is a soft limit on the size of a response. A response that exceeds the limit ends after the current revision.
 // The limit leaves room for the prev_kv values within gRPC's default message limit of 4 MiB.
 const responseBytes = 1 << 20
 
@@ -407,8 +407,8 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	return out
 }
 
-// enqueue queues the events for w. If the stream is already full, it queues none and returns false. Otherwise it queues all,
-// even beyond StreamBytes. Hub.mu must be held. The last argument is the revision for the response header. For past events, pass
+// enqueue queues all the events for w, even beyond StreamBytes. But if the stream is already full, enqueue queues nothing
+// and returns false. Hub.mu must be held. The last argument is the revision for the response header. For past events, pass
 // the hub's current revision, as etcd does. For new events, pass 0: the response then has the revision of its last event.
 func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	s.mu.Lock()
@@ -433,7 +433,7 @@ func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	return true
 }
 
-// hasRoom reports whether the stream accepts more events. If it does not, the next drain wakes the hub.
+// hasRoom reports whether the stream accepts more events. If the stream is full, the next drain wakes the hub.
 func (s *Stream) hasRoom() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -489,9 +489,9 @@ func (s *Stream) compacted(w *watcher, compact int64) {
 	s.signal()
 }
 
-// Compacted ends the watcher of r. Call it if r cannot be encoded because a previous value was scrubbed.
+// Compacted ends the watcher of r. Call Compacted if r cannot be encoded because a previous value was scrubbed.
 // The second argument holds the unsent responses that follow r. Compacted returns them without this watcher's events and without
-// any progress responses, because both would imply that r was sent. The stream sends new progress responses after the cancellation.
+// any progress responses, because sending those would imply that r was sent. New progress responses follow the cancellation.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()
@@ -525,7 +525,7 @@ func (s *Stream) retryProgress(r Response) bool {
 	return true
 }
 
-// Encode encodes the events of r with Event.Encode. If it returns drivers.ErrScrubbed, the caller must call Compacted.
+// Encode encodes the events of r with Event.Encode. If the error is drivers.ErrScrubbed, the caller must call Compacted.
 func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
 	encoded := make([][]byte, len(r.Events))
 	for i, e := range r.Events {

@@ -23,8 +23,8 @@ import (
 // namespaceEnv holds the name of the test that runs in a private mount namespace.
 const namespaceEnv = "KEELSON_CRASH_NAMESPACE"
 
-// ownMounts reruns the calling test in a child process with a private mount namespace. It needs root or user namespaces.
-// It returns true in the child. In the parent it returns false, and the caller must skip the rest of the test.
+// ownMounts reruns the calling test in a child process with a private mount namespace. This needs root or user namespaces.
+// ownMounts returns true in the child. In the parent it returns false, and the caller must skip the rest of the test.
 func ownMounts(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(namespaceEnv) == t.Name() {

@@ -67,7 +67,7 @@ func TestSecondProcess(t *testing.T) {
 	}
 }
 
-// TestForeignFiles puts unusable files in the data directory. The server must explain its refusal and leave them unchanged.
+// TestForeignFiles puts unusable files in the data directory. The server must explain its refusal and not change the files.
 func TestForeignFiles(t *testing.T) {
 	const database = "member/keelson.db"
 	otherSQLite := make([]byte, 8192)

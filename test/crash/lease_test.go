@@ -138,7 +138,7 @@ func (l *load) revoke(ctx context.Context, le *leaseState) error {
 	return l.tolerateExpiry(le, err)
 }
 
-// ended records that the server stopped. Leases do not count down while it is stopped.
+// ended records that the server stopped. Leases do not count down while the server is stopped.
 func (l *ledger) ended(at time.Time) {
 	for _, le := range l.leases {
 		le.left = min(le.ttl, max(0, le.left-at.Sub(le.at))+checkpointSlack)

@@ -130,7 +130,8 @@ func (l *ledger) settle(history map[int64]*revision, end int64) error {
 	return errors.Join(errs...)
 }
 
-// findRequest checks that a request or a lease expiry explains a revision. It returns the request if it was acknowledged.
+// findRequest checks that a request or a lease expiry explains a revision.
+// If an acknowledged request explains the revision, findRequest returns that request.
 func (l *ledger) findRequest(rev int64, r *revision, fail func(string, ...any)) *op {
 	if o := l.acked[rev]; o != nil {
 		if !matches(o.effects, r.events) {
@@ -157,7 +158,7 @@ func (l *ledger) findRequest(rev int64, r *revision, fail func(string, ...any)) 
 	return nil
 }
 
-// endLease marks a lease as revoked if r deletes its keys. Among the load's requests, only a revocation deletes such keys.
+// endLease marks a lease as revoked if r deletes the lease's keys. Among the load's requests, only a revocation deletes such keys.
 func (l *ledger) endLease(r *revision) {
 	if le := l.leaseOf(r.events); le != nil {
 		le.gone = true

@@ -136,7 +136,7 @@ func writerKeys(writer int) []string {
 	return keys
 }
 
-// writer returns a worker that changes its own set of keys. No other worker writes them, so it knows their revisions.
+// writer returns a worker that changes its own set of keys. No other worker writes them, so this worker knows their revisions.
 func (l *load) writer(id int, rng *rand.Rand) func(context.Context) error {
 	known := map[string]int64{} // the mod revision of each key
 	for _, v := range l.ledger.values(writerKeys(id)) {
@@ -185,7 +185,7 @@ func (l *load) put(ctx context.Context, known map[string]int64, e effect) error 
 	return err
 }
 
-// guarded puts a key in a transaction that compares its mod revision, as kube-apiserver does for a create or an update.
+// guarded puts a key in a transaction that compares the key's mod revision, as kube-apiserver does for a create or an update.
 func (l *load) guarded(ctx context.Context, known map[string]int64, e effect) error {
 	rev, err := l.change([]effect{e}, func() (int64, map[string]*kv, error) {
 		resp, err := l.client.Txn(ctx).

@@ -108,7 +108,7 @@ func (s *server) launch() error {
 	return nil
 }
 
-// copyLog copies the server's output to the log. It closes the ready channel when it sees readyLine.
+// copyLog copies the server's output to the log, and closes the ready channel when readyLine appears.
 func copyLog(out, log *os.File, ready, copied chan struct{}) {
 	defer close(copied)
 	defer log.Close()

@@ -58,7 +58,7 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	}
 }
 
-// TestVersionsWithWALDir upgrades a single server whose --wal-dir is temporary. The way back works without that flag.
+// TestVersionsWithWALDir upgrades a single server whose --wal-dir is temporary. The downgrade works without that flag.
 func TestVersionsWithWALDir(t *testing.T) {
 	s := newServer(t, t.TempDir())
 	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// TestImageRoot assembles the image's files and runs its programs in a chroot that contains nothing else.
+// TestImageRoot assembles the image's files and runs the image's programs in a chroot that contains nothing else.
 func TestImageRoot(t *testing.T) {
 	assemble := exec.Command("sh", "-c", "umask 077 && exec ../../deploy/tools/image --root "+runtime.GOARCH)
 	assemble.Stderr = os.Stderr

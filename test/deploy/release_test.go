@@ -10,7 +10,7 @@ import (
 )
 
 // TestReleaseEnvironment checks which settings from "go env -w" and the environment reach a release build.
-// The build must keep the settings for fetching modules, and drop those that would change the binary.
+// The build must keep the settings for fetching modules, and drop the settings that would change the binary.
 func TestReleaseEnvironment(t *testing.T) {
 	dir := t.TempDir()
 	real, err := exec.LookPath("go")

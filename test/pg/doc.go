@@ -1,12 +1,12 @@
 // Package pg runs real PostgreSQL servers for tests and benchmarks, injects faults, and cleans up afterwards.
 // It knows nothing about the stored data.
 //
-// It needs Linux and PostgreSQL 15 or later, which `make postgres` installs. It guarantees:
+// The package needs Linux and PostgreSQL 15 or later, which `make postgres` installs. The package guarantees:
 //
 //  1. Any number of servers can run at once. Each keeps its own directory and port of 127.0.0.1 until Close.
 //  2. When the parent process exits or is killed, the servers exit, even if paused. Their directories are removed.
 //  3. Signals reach only the intended server. Its processes are found by their working directory (the data directory), not by name.
-//  4. All output of a server goes to one file. Each start appends to it.
+//  4. All output of a server goes to one file. Each start appends to that file.
 //
 // # Users
 //

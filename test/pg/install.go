@@ -20,7 +20,7 @@ var ErrNotInstalled = errors.New("not installed; make postgres installs it, or s
 // minVersion is the oldest major version of PostgreSQL that is accepted.
 const minVersion = 15
 
-// binEnv is the environment variable that names the directory of PostgreSQL's programs. If set, it replaces the search.
+// binEnv is the environment variable that names the directory of PostgreSQL's programs. Setting it turns off the search.
 const binEnv = "KEELSON_PG_BINDIR"
 
 // installation holds the location of the PostgreSQL programs and the user that runs them.
@@ -145,7 +145,7 @@ func (i installation) command(dir, name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a command and returns its standard output. It kills the command when ctx is done.
+// run runs a command and returns its standard output. The command is killed when ctx is done.
 func run(ctx context.Context, cmd *exec.Cmd) (string, error) {
 	var out, errs strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &errs

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Pause simulates a hanging machine. It suspends all processes of the server and waits until they have stopped.
+// Pause simulates a hanging machine. Pause suspends all of the server's processes and waits until they have stopped.
 // Connections stay open and the kernel accepts new ones, but nothing is answered.
 func (s *Server) Pause() error {
 	if !s.proc.running() {

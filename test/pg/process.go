@@ -32,7 +32,7 @@ type process struct {
 	err    error         // the result of Wait; valid once exited is closed
 }
 
-// launch starts a program and appends its output to a log. It returns without waiting.
+// launch starts a program and appends its output to a log. launch does not wait for the program.
 func launch(cmd *exec.Cmd, logPath string) (*process, error) {
 	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -67,7 +67,7 @@ func (p *process) signal(sig syscall.Signal) {
 	_ = p.cmd.Process.Signal(sig) // an error means that the process has exited
 }
 
-// await polls until ready returns true. It fails if the program exits or ctx is done.
+// await polls until the callback returns true. await fails if the program exits or ctx is done.
 func (p *process) await(ctx context.Context, ready func() bool) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()

@@ -34,12 +34,12 @@ var errMessage = errors.New("not a message of Postgres")
 type proxied struct {
 	proxy          *Proxy
 	client, server net.Conn
-	// ctx ends with the connection. It is a field, so that other goroutines can cancel it through c.cut.
+	// ctx ends with the connection. ctx is a field, so that other goroutines can cancel it through c.cut.
 	ctx    context.Context
 	cancel context.CancelFunc
 	abort  sync.Once
 
-	// statements holds the text of each prepared statement, by name. Only readClient's goroutine uses it.
+	// statements holds the text of each prepared statement, by name. Only readClient's goroutine uses this map.
 	statements map[string][]byte
 
 	mu      sync.Mutex
@@ -89,7 +89,7 @@ func (c *proxied) end(reset bool) {
 	})
 }
 
-// serve connects to the server and forwards messages. When the client or the server disconnects, it closes both connections.
+// serve connects to the server and forwards messages. When the client or the server disconnects, serve closes both connections.
 func (c *proxied) serve() {
 	defer c.proxy.removeConn(c)
 	defer c.end(false)
@@ -112,7 +112,7 @@ func (c *proxied) serve() {
 }
 
 // forward copies one direction of the connection, until reading or writing fails. The callback reads and queues the messages.
-// While Proxy.BlackHole is in effect, forward delays closing the connection, just as it delays data.
+// While Proxy.BlackHole is in effect, forward delays both the data and the closing of the connection.
 func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	queue := make(chan message, queueLength)
 	var reading sync.WaitGroup

@@ -133,7 +133,7 @@ func (p *Proxy) Delay(d time.Duration) {
 
 // CutAt cuts the first connection that executes a statement whose text or arguments contain the pattern, ignoring case.
 // Statements that were prepared earlier also match. The returned channel is closed after the cut.
-// Only one cut can be pending: a second call replaces it.
+// Only one cut can be pending: a second call replaces the pending cut.
 //
 // With BeforeAnswer, the proxy drops the server's output and cuts when the answer is complete. So the client must end
 // its request with a Sync message. A client that sends Flush instead, and waits for a partial answer, blocks forever.
@@ -240,7 +240,7 @@ func (p *Proxy) due() time.Time {
 	return time.Now().Add(p.delay)
 }
 
-// claimTrigger returns the pending trigger if it matches. It also removes the trigger, so that only one connection is cut.
+// claimTrigger removes and returns the pending trigger if it matches. The removal ensures that only one connection is cut.
 func (p *Proxy) claimTrigger(matches func(*trigger) bool) *trigger {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -37,7 +37,7 @@ type Server struct {
 	proc      *process // the latest process; nil before the first start
 }
 
-// Start starts a server with an empty database called postgres, and returns when it accepts connections.
+// Start starts a server with an empty database called postgres, and returns when the server accepts connections.
 func Start(ctx context.Context, opts Options) (*Server, error) {
 	w, err := openWorkspace()
 	if err != nil {
@@ -117,7 +117,7 @@ func (s *Server) configure() error {
 		s.workspace.writeFile(filepath.Join(s.data(), "pg_hba.conf"), []byte(access.String())))
 }
 
-// startOnFreePort chooses a port and starts the server on it. It is called only for the first start.
+// startOnFreePort starts the server on a new port. Only the first start uses this method.
 func (s *Server) startOnFreePort(ctx context.Context) error {
 	for try := 0; ; try++ {
 		var err error
@@ -132,7 +132,7 @@ func (s *Server) startOnFreePort(ctx context.Context) error {
 }
 
 // start starts the server and waits until it accepts connections.
-// The addresses go on the command line. In a configuration file they would be copied to a standby, which needs its own.
+// The addresses go on the command line. In a configuration file they would be copied to a standby, which needs other addresses.
 func (s *Server) start(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
@@ -153,7 +153,7 @@ func (s *Server) start(ctx context.Context) error {
 	return fmt.Errorf("%w; its log ends:\n%s", err, s.LogTail())
 }
 
-// ready reports whether the server accepts connections. Like pg_ctl, it reads the last line of the lock file.
+// ready reports whether the server accepts connections. Like pg_ctl, this method reads the last line of the lock file.
 func (s *Server) ready() bool {
 	b, err := os.ReadFile(s.lockFile())
 	if err != nil {
@@ -203,7 +203,7 @@ func (s *Server) SocketURL(database string) string {
 	return clientURL("", url.UserPassword(Superuser, s.Password()), database, query)
 }
 
-// socketDir returns the directory of the Unix socket. If the path would be too long, it returns "" to disable the socket.
+// socketDir returns the directory of the Unix socket. If the path would be too long, the result is "", which disables the socket.
 func (s *Server) socketDir() string {
 	const longest, name = 107, "/.s.PGSQL.12345.lock"
 	if len(s.dir)+len(name) > longest {
@@ -215,12 +215,12 @@ func (s *Server) socketDir() string {
 // Running reports whether the server is running or paused.
 func (s *Server) Running() bool { return s.proc.running() }
 
-// Restart stops the server if needed, starts it on the same data and port, and waits until it accepts connections.
+// Restart stops the server if needed, starts it on the same data and port, and waits until the server accepts connections.
 func (s *Server) Restart(ctx context.Context) error {
 	if err := s.Stop(ctx); err != nil {
 		return err
 	}
-	// Remove the stale lock file. If another process has reused the PID in it, Postgres could refuse to start.
+	// Remove the stale lock file. If another process has reused the file's PID, Postgres could refuse to start.
 	if err := os.Remove(s.lockFile()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("pg: restart: %w", err)
 	}
@@ -230,7 +230,7 @@ func (s *Server) Restart(ctx context.Context) error {
 	return nil
 }
 
-// Stop shuts the server down cleanly, as a service manager does: it disconnects clients and writes a checkpoint.
+// Stop shuts the server down cleanly, as a service manager does: the server disconnects clients and writes a checkpoint.
 // If ctx ends first, Stop kills the server and returns an error.
 func (s *Server) Stop(ctx context.Context) error {
 	if !s.proc.running() {
@@ -262,7 +262,7 @@ func (s *Server) Kill() error {
 		if time.Now().After(deadline) {
 			return errors.New("pg: killed processes do not end")
 		}
-		time.Sleep(pollInterval / 10) // poll, because only the parent can wait for a process, and these are now children of init
+		time.Sleep(pollInterval / 10) // poll, because only the parent can wait for a process, and init is now the parent
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // Query runs statements in the database "postgres" and stops at the first error.
-// It returns the output of psql -At: one line per row, with a vertical bar between columns.
+// The result is the output of psql -At: one line per row, with a vertical bar between columns.
 func (s *Server) Query(ctx context.Context, sql string) (string, error) {
 	return s.QueryIn(ctx, Superuser, sql)
 }

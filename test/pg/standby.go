@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 )
 
-// Standby starts a read-only replica and waits until it streams from s. To make it synchronous, put its Name
+// Standby starts a read-only replica and waits until it streams from s. To make the replica synchronous, put its Name
 // in the synchronous_standby_names of s.
 // The replica inherits all settings except synchronous_standby_names, so after a promotion it waits for no standby.
 func (s *Server) Standby(ctx context.Context) (*Server, error) {

@@ -32,7 +32,7 @@ type TLSFiles struct {
 // TLSFiles returns the files for clients. All servers of a process share them.
 func (s *Server) TLSFiles() TLSFiles { return s.workspace.tls }
 
-// TLSURL returns a URL that connects as TLSUser with a client certificate, and verifies the server. It needs Options.TLS.
+// TLSURL returns a URL that connects as TLSUser with a client certificate, and verifies the server. Options.TLS must be set.
 func (s *Server) TLSURL(database string) string {
 	files := s.workspace.tls
 	return clientURL(s.Address(), url.User(TLSUser), database, url.Values{

@@ -32,7 +32,7 @@ type workspace struct {
 	// dir holds the template data directory and the servers' directories. guardScript removes it.
 	dir      string
 	password string
-	// guard is the pipe to guardScript's stdin. It stays open until this process exits, which starts the script's cleanup.
+	// guard is the pipe to guardScript's stdin. The pipe closes when this process exits, and that starts the script's cleanup.
 	guard io.Closer
 
 	mu   sync.Mutex

@@ -1,4 +1,4 @@
-// Package ports finds free addresses for test servers that need one in advance: cluster members, and servers that restart.
+// Package ports finds free addresses for test servers that need an address in advance: cluster members, and servers that restart.
 package ports
 
 import (
@@ -11,7 +11,8 @@ import (
 )
 
 // Free picks ports below the kernel's ephemeral range, because ephemeral ports are unsafe. While a server is stopped, an outgoing
-// connection or a listener on port 0 could take its port. A client that dials an ephemeral port can even connect to itself.
+// connection or a listener on port 0 could take the server's port.
+// A client that dials an ephemeral port can even connect to itself.
 const (
 	first = 20000
 	last  = 32000

@@ -28,7 +28,7 @@ const (
 // Region is the region of all buckets.
 const Region = "us-east-1"
 
-// waitTimeout limits the wait for a server to start. It is not a speed requirement.
+// waitTimeout limits the wait for a server to start. The limit is not a speed requirement.
 const waitTimeout = time.Minute
 
 // Options configure a server.
@@ -177,7 +177,7 @@ func Environ() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey}
 }
 
-// Pause suspends the server until Resume, and waits until it has stopped. Connections are accepted but not answered.
+// Pause suspends the server until Resume, and waits until the server has stopped. Connections are accepted but not answered.
 func (s *Server) Pause() error {
 	if err := s.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		return err

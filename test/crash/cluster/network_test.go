@@ -124,7 +124,7 @@ func (n *network) slow() (string, error) {
 	return "", last
 }
 
-// inNamespace runs f in h's network namespace, on a thread that exits afterwards. If h is nil, it uses the test's namespace.
+// inNamespace runs f in h's network namespace, on a thread that exits afterwards. If h is nil, f runs in the test's namespace.
 func inNamespace(h *host, f func() error) error {
 	done := make(chan error, 1)
 	go func() {

@@ -143,7 +143,8 @@ func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 // around is how many requests Verdict.Page shows before and after the failure.
 const around = 150
 
-// explain finds the longest valid order of requests and sets v.Page. Its error describes the requests that cannot come next.
+// explain finds the longest valid order of requests and sets v.Page.
+// The returned error describes the requests that cannot come next.
 func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
 	_, info := porcupine.CheckOperationsVerbose(j.model(initial()), calls, explainTimeout)
 	var longest []int

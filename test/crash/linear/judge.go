@@ -151,8 +151,8 @@ func (j *judge) revoke(s *state, op *history.Op) *state {
 	return s
 }
 
-// refuse checks a request that the server refused. It returns nil if op's error is impossible in s.
-// Otherwise it returns the state that the error implies: an error can prove that an unanswered request took effect.
+// refuse checks a request that the server refused. The result is nil if op's error is impossible in s.
+// Otherwise the result is the state that the error implies: an error can prove that an unanswered request took effect.
 func (j *judge) refuse(s *state, op *history.Op) *state {
 	leases, revs := s.requirements(op.Request)
 	compaction, compacts := op.Request.(*pb.CompactionRequest)

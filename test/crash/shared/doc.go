@@ -3,7 +3,7 @@
 // The servers are Keelson processes on one Postgres database, each connected through its own proxy. A run against an etcd cluster
 // validates the tests themselves. Some clients stay with one server, and others switch on every request.
 //
-// Each round injects one fault: kill -9, a paused process, a database outage, or connections that break or hang. Then it checks:
+// Each round injects one fault: kill -9, a paused process, a database outage, or connections that break or hang. Then the test checks:
 //
 //   - Every request ended in time.
 //   - Every server serves again soon after the fault, and none exited unexpectedly.

@@ -88,7 +88,7 @@ func everything(name string, from int64) *history.View {
 }
 
 // follow runs the watcher v on a random one of the servers, and reconnects when the stream breaks.
-// If maxAge is positive, it also reconnects after a random time below maxAge.
+// If maxAge is positive, the watcher also reconnects after a random time below maxAge.
 func (d *drill) follow(v *history.View, maxAge time.Duration, servers ...int) {
 	d.views = append(d.views, v)
 	rng := rand.New(rand.NewPCG(d.seed, uint64(len(d.views))))

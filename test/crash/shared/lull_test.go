@@ -57,7 +57,7 @@ func (d *drill) value(key string) *pb.PutRequest {
 	return &pb.PutRequest{Key: []byte(key), Value: fmt.Appendf(nil, "asked %d", d.asked)}
 }
 
-// ifAt returns a transaction that puts the key if its mod_revision is rev, and otherwise reads it.
+// ifAt returns a transaction that puts the key if its mod_revision is rev, and otherwise reads the key.
 func (d *drill) ifAt(key string, rev int64) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{{Key: []byte(key), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: rev}}},

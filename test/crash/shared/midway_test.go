@@ -16,7 +16,7 @@ import (
 
 // TestStoppedMidway checks that a paused server cannot block another server's writes for long by holding a lock in Postgres.
 // The server is paused in the middle of sending a write that is too large to fit in the socket buffers.
-// After it resumes, that server must report success only if its write was committed.
+// After the pause, that server must report success only if its write was committed.
 func TestStoppedMidway(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	line := newValve(t, db.Address())

@@ -44,7 +44,7 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// TestEtcdCluster validates the checks on etcd. `make test-shared` skips this test, because it sometimes fails:
+// TestEtcdCluster validates the checks on etcd. `make test-shared` skips this test, which sometimes fails:
 // after a watcher switches servers, etcd can send a progress notification ahead of a pending event.
 func TestEtcdCluster(t *testing.T) {
 	faults := serverFaults()

@@ -28,11 +28,11 @@ const (
 
 	serviceRange = "10.96.0.0/16"
 	podRange     = "10.244.0.0/16"
-	// nodeGrace is how long a node may be silent before it counts as lost. It is long because nodes are not under test.
-	// kwok sends a heartbeat only every 20 to 25 seconds, resets that timer when it restarts, and does not retry failures.
+	// nodeGrace is how long a node may be silent before it counts as lost. The time is long because nodes are not under test.
+	// kwok sends a heartbeat only every 20 to 25 seconds, resets that timer on a restart, and does not retry failures.
 	nodeGrace = 10 * time.Minute
-	// advertised is kube-apiserver's --advertise-address. It becomes the endpoint of the service "kubernetes", so it must not be
-	// a loopback address. 192.0.2.1 is reserved for documentation (RFC 5737), and nothing connects to it.
+	// advertised is kube-apiserver's --advertise-address. It must not be a loopback address, because it becomes the endpoint
+	// of the service "kubernetes". 192.0.2.1 is reserved for documentation (RFC 5737), and nothing connects to it.
 	advertised = "192.0.2.1"
 )
 
@@ -68,7 +68,7 @@ type Cluster struct {
 	processes []*process.Process // in the order of their start, kube-apiserver first
 }
 
-// Start starts kube-apiserver on a free port of loopback and returns when it is ready.
+// Start starts kube-apiserver on a free port of loopback and returns when kube-apiserver is ready.
 func Start(ctx context.Context, o Options) (*Cluster, error) {
 	a, err := newAuthority()
 	if err != nil {
@@ -187,7 +187,7 @@ func (c *Cluster) startKwok() error {
 		return fmt.Errorf("start kwok: %w", err)
 	}
 	// Node leases are off because of a race in kwok. kwok lists a node's pods right after it takes the node's lease.
-	// If its watch has not yet reported the lease, kwok skips those pods and never returns to them.
+	// If kwok's watch has not yet reported the lease, kwok skips those pods and never returns to them.
 	_, err := c.run("kwok",
 		"--config="+c.file("stages.yaml"),
 		"--kubeconfig="+c.Kubeconfig("kwok"),

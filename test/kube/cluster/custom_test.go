@@ -83,7 +83,7 @@ func listInPages(t *testing.T, objects dynamic.ResourceInterface, count int) str
 	}
 }
 
-// changeAndWatch changes one object and deletes another. A watch from the earlier resourceVersion must report both.
+// changeAndWatch changes one object and deletes another. A watch from the earlier resourceVersion must report both events.
 func changeAndWatch(t *testing.T, objects dynamic.ResourceInterface, resourceVersion string) {
 	t.Helper()
 	patch := []byte(`{"spec":{"weight":1000}}`)

@@ -55,7 +55,8 @@ type harness struct {
 	leader func(t *testing.T) int
 }
 
-// newHarness starts one storage server per name, and a control plane on them. Several servers share one Postgres database.
+// newHarness starts one storage server per name, and a control plane on those servers.
+// If there are several servers, they share one Postgres database.
 func newHarness(t *testing.T, names ...string) *harness {
 	t.Helper()
 	h := emptyHarness(t)

@@ -28,7 +28,7 @@ type kine struct {
 	process               *process.Process
 }
 
-// kineSQLite returns kine's endpoint for a file, with the parameters that k3s gives it.
+// kineSQLite returns kine's endpoint for a file, with the parameters that k3s uses.
 func kineSQLite(file string) string {
 	return "sqlite://" + file + "?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate"
 }
@@ -157,7 +157,8 @@ type mapChange struct {
 	object *corev1.ConfigMap
 }
 
-// changeMaps updates a config map that writeObjects created. Then it creates two more, and deletes one of those.
+// changeMaps updates a config map that writeObjects created.
+// Then changeMaps creates two new config maps, and deletes one of the two.
 func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	t.Helper()
 	ctx, maps := t.Context(), h.kube.CoreV1().ConfigMaps(kineNamespace)

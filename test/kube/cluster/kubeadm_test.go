@@ -273,7 +273,7 @@ func (h *host) Place() []string {
 
 func (h *host) Kill() { h.process.Kill() }
 
-// Stop sends SIGTERM to the server, if it was started, and waits for it to exit.
+// Stop sends SIGTERM to the server, if it was started, and waits for the server to exit.
 func (h *host) Stop() error {
 	if h.process == nil {
 		return nil

@@ -58,7 +58,7 @@ func leader(t *testing.T, hosts []*host) int {
 	return found
 }
 
-// checkMembers checks that every member lists exactly these hosts as voters, and that their hashes are equal.
+// checkMembers checks that every member lists exactly these hosts as voters, and that the members' hashes are equal.
 func checkMembers(t *testing.T, hosts []*host) {
 	t.Helper()
 	clients := connect(t, hosts)

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
-// TestMigrated migrates a control plane from kine's SQLite, as k3s uses it, to Keelson and back.
+// TestMigrated migrates a control plane from kine on SQLite (the setup of k3s) to Keelson and back.
 // The objects must stay the same, and the controllers must keep working. Only the first migration keeps the revisions.
 // The migration back must renumber them: kine allows one change per revision, but Keelson deletes
 // several expired Kubernetes events in one revision.
@@ -114,7 +114,7 @@ func (h *harness) objects(t *testing.T, namespace string) string {
 }
 
 // resume starts the control plane on the migrated data, and checks that the namespace matches the given YAML.
-// It compares resource versions only if that YAML has any. Then it scales the deployment.
+// Resource versions are compared only if that YAML has any. Afterwards the deployment is scaled.
 func (h *harness) resume(t *testing.T, namespace, objects string, replicas int) {
 	t.Helper()
 	h.startAPI(t, Options{})

@@ -47,7 +47,7 @@ func TestRaftControlPlane(t *testing.T) {
 }
 
 // TestKubeadmJoins runs the etcd steps of `kubeadm init`, and then those of `kubeadm join --control-plane` for two more nodes.
-// Then it removes a member as `kubeadm reset` does, and joins it again. No request to kube-apiserver may fail.
+// Then the test removes a member as `kubeadm reset` does, and adds that member again. No request to kube-apiserver may fail.
 func TestKubeadmJoins(t *testing.T) {
 	const namespace = "grows"
 	h := emptyHarness(t)

@@ -34,7 +34,7 @@ const (
 )
 
 // TestTenants checks that two kube-apiservers (the tenants) can share a storage server without access to each other's data.
-// Each tenant has its own key prefix, its own certificate, and a role that is limited to its prefix.
+// Each tenant has its own key prefix, its own certificate, and a role that is limited to that prefix.
 func TestTenants(t *testing.T) {
 	red, blue, root := newTenants(t, "red", "blue")
 

@@ -68,7 +68,8 @@ func compact(t *testing.T, c *clientv3.Client) {
 	}
 }
 
-// testUndo deletes a namespace, compacts, and restores the namespace with `keelson rewind`. Its objects must be unchanged and usable.
+// testUndo deletes a namespace, compacts, and restores the namespace with `keelson rewind`.
+// The namespace's objects must be unchanged and usable.
 func testUndo(t *testing.T, h *harness) {
 	const namespace = "mistake"
 	h.createNamespace(t, namespace)

@@ -99,7 +99,7 @@ func (b *busy) acknowledged() int64 {
 }
 
 // backUp copies the data directory and stops the load. It returns a revision that the copy must contain.
-// Like kubeadm, it starts over if a file vanishes.
+// Like kubeadm, backUp starts over if a file vanishes.
 func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir string, revision int64) {
 	defer b.stop()
 	for {
@@ -144,7 +144,8 @@ func (b *busy) verify(t *testing.T, least int64) {
 	must(t, err)
 }
 
-// slowly returns a copy function that lists all files first, as rsync does. It copies them in the given order, with pauses.
+// slowly returns a copy function that lists all files first, as rsync does.
+// The function then copies the files in the given order, with pauses.
 func slowly(order func([]string)) func(from, to string) error {
 	return func(from, to string) error {
 		var names []string
@@ -164,7 +165,7 @@ func slowly(order func([]string)) func(from, to string) error {
 	}
 }
 
-// TestRollback checks that a copy of the data directory is a usable backup, even if it was taken under load.
+// TestRollback checks that a copy of the data directory is a usable backup, even if the copy was taken under load.
 // Like kubeadm, the test restores the copy while the server still runs.
 func TestRollback(t *testing.T) {
 	for name, copyDir := range map[string]func(from, to string) error{

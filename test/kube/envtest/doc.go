@@ -4,6 +4,6 @@
 //
 //	TEST_ASSET_ETCD=/path/to/keelson KEELSON_DATASTORE=memory: go test ./...
 //
-// The test sets them itself. It needs keelson and kube-apiserver in .build/bin. The benchmark runs the same controller
+// The test sets both variables, and needs keelson and kube-apiserver in .build/bin. The benchmark runs the same controller
 // through cmd/envtest-bench.
 package envtest

@@ -29,7 +29,7 @@ func NewEnvironment() *envtest.Environment {
 	return e
 }
 
-// Exercise runs the controller on an empty control plane, and checks that it creates, updates and restores a secret.
+// Exercise runs the controller on an empty control plane, and checks that the controller creates, updates and restores a secret.
 // The controller has stopped when Exercise returns.
 func Exercise(ctx context.Context, api *rest.Config) error {
 	manager, err := ctrl.NewManager(api, ctrl.Options{

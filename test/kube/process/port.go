@@ -6,7 +6,7 @@ import (
 )
 
 // FreePorts returns n different unused ports of 127.0.0.1.
-// Another process may take one first, so the caller should retry with new ports if its server cannot listen.
+// Another process may take a port first, so the caller should retry with new ports if its server cannot listen.
 func FreePorts(n int) ([]int, error) {
 	ports := make([]int, 0, n)
 	for range n {

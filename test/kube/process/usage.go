@@ -25,7 +25,7 @@ func Used(pid int) (Usage, error) {
 	if err != nil {
 		return Usage{}, fmt.Errorf("processor time of %d: %w", pid, err)
 	}
-	// The program's name, in parentheses, may have spaces. User and system time are the 12th and 13th field after it.
+	// The program's name, in parentheses, may have spaces. User and system time are the 12th and 13th fields after the name.
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
 	var u Usage
 	for _, i := range []int{11, 12} {

@@ -27,13 +27,14 @@ const (
 type Options struct {
 	// Binary is the path of the server's executable. If it is empty, Start uses the result of the function Binary.
 	Binary string
-	// Dir is the parent of the data directory and of the log file. It must exist.
+	// Dir is the parent of the data directory and of the log file. Dir must exist.
 	Dir string
 	// Flags are added to the command line.
 	Flags []string
 	// Name is the server's name, or "default" if empty. Servers that share a Datastore need different names.
 	Name string
-	// Datastore holds the server's data. If it is zero, the environment variable STORAGE_DATASTORE chooses between Postgres and Dir.
+	// Datastore holds the server's data.
+	// If this field is zero, the environment variable STORAGE_DATASTORE chooses Postgres or Dir.
 	Datastore Datastore
 	// Secure makes the client URL use https. Flags must then name the certificate files.
 	Secure bool
@@ -51,7 +52,7 @@ type Server struct {
 }
 
 // Start starts a server with an empty or existing data directory on free ports of 127.0.0.1, and returns
-// when it accepts requests.
+// when the server accepts requests.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	if o.Binary == "" {
 		binary, err := Binary()
@@ -185,7 +186,7 @@ func (s *Server) Restart(ctx context.Context) error {
 	return nil
 }
 
-// Stop sends SIGTERM and waits for the server. After stopTimeout it kills the server and returns an error.
+// Stop sends SIGTERM and waits for the server. After stopTimeout, Stop kills the server and returns an error.
 func (s *Server) Stop() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()

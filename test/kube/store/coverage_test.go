@@ -75,7 +75,7 @@ func calls(t *testing.T, dir string) []string {
 	return names
 }
 
-// importedAs returns the file's name for an imported package, or "" if the file does not import it.
+// importedAs returns the name under which the file imports a package, or "" if the file has no such import.
 func importedAs(file *ast.File, importPath string) string {
 	for _, i := range file.Imports {
 		if strings.Trim(i.Path.Value, `"`) != importPath {

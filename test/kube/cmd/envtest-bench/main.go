@@ -1,5 +1,5 @@
-// Command envtest-bench starts one control plane with envtest, tests a controller on it, and stops it. It prints the
-// durations in seconds, as JSON for test/bench. TEST_ASSET_ETCD and TEST_ASSET_KUBE_APISERVER name the programs.
+// Command envtest-bench starts one control plane with envtest, tests a controller, and stops the control plane. The command prints
+// the durations in seconds, as JSON for test/bench. TEST_ASSET_ETCD and TEST_ASSET_KUBE_APISERVER name the programs.
 package main
 
 import (

@@ -99,7 +99,7 @@ func deployment(i int, size int32) *appsv1.Deployment {
 	}
 }
 
-// firstWrite restarts the killed server, and returns the time until it answers a write.
+// firstWrite restarts the killed server, and returns the time until the server answers a write.
 func firstWrite(ctx context.Context, server *storage.Server) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

@@ -1,6 +1,6 @@
 // Command kube-bench measures a storage server under a Kubernetes control plane, and prints the figures as JSON for test/bench.
 //
-// It creates the nodes and pods that -nodes and -pods ask for, and waits until all pods run. With -idle it then measures
+// kube-bench creates the nodes and pods that -nodes and -pods ask for, and waits until all pods run. With -idle it then measures
 // the idle server. Without -idle it reports the cost of creating the pods, and the time to restart after a kill.
 package main
 
@@ -120,7 +120,7 @@ func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures
 	}, err
 }
 
-// busy measures the server's resource usage since its start. Then it kills the server and times the restart.
+// busy measures the resources that the server has used so far, then kills the server and times the restart.
 func busy(ctx context.Context, server *storage.Server) (figures, error) {
 	used, err := process.Used(server.PID())
 	if err != nil {

@@ -66,7 +66,7 @@ func (p paths) up(ctx context.Context) error {
 	return p.start(ctx)
 }
 
-// start starts the storage server and kube-apiserver. If either fails, it leaves nothing running.
+// start starts the storage server and kube-apiserver. If either fails, nothing is left running.
 func (p paths) start(ctx context.Context) (err error) {
 	server, err := storage.Start(ctx, storage.Options{Dir: p.dir, Detached: true})
 	if err != nil {

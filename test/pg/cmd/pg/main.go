@@ -1,5 +1,5 @@
-// Command pg starts an empty PostgreSQL server and prints its URL. It stops the server on a signal or when stdin closes.
-// It is for tests in modules that do not share this module's dependencies.
+// Command pg starts an empty PostgreSQL server and prints its URL. The server is stopped on a signal or when stdin closes.
+// The command is for tests in modules that do not share this module's dependencies.
 package main
 
 import (
