@@ -130,7 +130,8 @@ type Sizer interface {
 
 // Estimator is a Sizer that cannot measure its free space. It usually reports its whole size as in use.
 type Estimator interface {
-	// Needs estimates the disk space for the given entries after defragmentation. "bytes" is the total size of their keys and values.
+	// Needs returns the estimated size of a log on disk after defragmentation. The arguments are the number of entries, and the
+	// total size of their keys and values.
 	Needs(entries, bytes int64) int64
 }
 

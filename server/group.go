@@ -42,7 +42,7 @@ type lifecycle interface {
 	identify(ctx context.Context) (*mvcc.Member, error)
 	// launch starts the group's background tasks by calling spawn. It returns when clients may be served, or when ctx ends.
 	launch(ctx context.Context, api etcdv3.Options, spawn func(task func(context.Context) error))
-	// announce publishes this server's client URLs to the other servers, and then calls ready. It may keep running until ctx ends.
+	// announce calls the callback once the other servers can see this server's client URLs. It may keep running until ctx ends.
 	announce(ctx context.Context, ready func()) error
 	// awaitStop returns when stop is closed, ctx ends, or the group stops the server. In the last case the error says why.
 	awaitStop(ctx context.Context, stop <-chan struct{}) error

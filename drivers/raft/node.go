@@ -69,7 +69,7 @@ type node struct {
 	term        atomic.Uint64
 	leader      atomic.Uint64 // 0: none is known
 	leading     atomic.Bool
-	changed     wake.Signal // the term, the leader, a stall or a disk failure has changed
+	changed     wake.Signal // the term or the leader has changed, or a stall or a disk failure has begun or ended
 	confChanged wake.Signal
 	// removed is closed when this member leaves the configuration.
 	removed   chan struct{}

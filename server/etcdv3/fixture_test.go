@@ -154,7 +154,7 @@ func checkEncoded(t *testing.T, m *encoded, want proto.Message) {
 	if !proto.Equal(got, want) || !proto.Equal(want, got) {
 		t.Fatalf("the message says otherwise:\n%.2000v\ninstead of\n%.2000v", got, want)
 	}
-	// Decoding hides wrong lengths and encoded zero fields, so compare the sizes too.
+	// Compare the sizes too. The decoded messages can be equal even if m.size is wrong, or if a zero value was encoded.
 	if len(b) != m.size || len(b) != proto.Size(want) {
 		t.Fatalf("%d bytes, taken for %d, want %d", len(b), m.size, proto.Size(want))
 	}

@@ -28,7 +28,7 @@ const (
 // Region is the region of all buckets.
 const Region = "us-east-1"
 
-// waitTimeout limits the wait for a server to start. The limit is not a speed requirement.
+// waitTimeout limits the wait for a server to start. The limit is long, because it only has to detect a hang.
 const waitTimeout = time.Minute
 
 // Options configure a server.

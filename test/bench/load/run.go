@@ -49,7 +49,8 @@ type Run struct {
 	user string // the clients log in as this user; "": no login
 }
 
-// Do runs the load within its timeout, and repeats it if the leader changes. All the load's processes stop before Do returns.
+// Do runs the load. If the leader changes, Do tries again, up to maxLeaderAttempts times in all. l.Timeout limits each attempt.
+// All the load's processes stop before Do returns.
 func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
 	figures, err := l.runWithStableLeader(ctx, r)
 	if err != nil {

@@ -128,7 +128,8 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 		}
 	}
 	for _, id := range leases {
-		// An unanswered revocation may have removed the lease. The lease must have no keys: deleting them would create a revision.
+		// An unanswered revocation may have removed the lease. Assume this only for a lease without keys.
+		// Revoking a lease with keys would have created a revision.
 		if l := s.leases[id]; l.revoking && !s.keys.Holds(id) {
 			return s.withLease(seed, id, nil)
 		}
