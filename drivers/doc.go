@@ -1,6 +1,6 @@
 // Package drivers is the contract between Keelson and the databases that store its log. A driver is a compare-and-append log.
 //
-// The log is a sequence of entries at positions 1, 2, 3, … The writer calls Append with the last known end of the log. The append
+// The log is a sequence of entries at positions 1, 2, 3, … A writer calls Append with the end that this writer last saw. The append
 // succeeds only if the log still ends there, so a successful writer has seen every earlier entry. This one check keeps revisions
 // free of gaps, lets several equal servers share one database, and rejects stale writers.
 //

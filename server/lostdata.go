@@ -84,7 +84,8 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 }
 
 // forceWithoutRaftLog forces a new cluster after the Raft log was lost. Exactly one member must have this server's name; if not, the
-// given error is returned. The name is checked even if only one member is listed: that member may have removed this server.
+// given error is returned. The name is checked even if only one member is listed: that member may be another server,
+// which removed this server.
 func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why error) error {
 	members := slices.DeleteFunc(slices.Clone(ix.Members()), func(m *mvcc.Member) bool { return !c.hasOwnName(m) })
 	if len(members) != 1 {

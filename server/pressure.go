@@ -16,7 +16,7 @@ const (
 	halfFull  = 50
 )
 
-// nearQuota reports whether the data nearly fill the quota. If the driver cannot tell, the data size is estimated from the entries.
+// nearQuota reports whether the data nearly fill the quota. If the driver reports no data size, the entries give an estimate.
 // Free space in the database must not count as data. Deleting history does not shrink the database, so the result would stay true, and
 // history would be deleted again and again.
 func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int64)) bool {

@@ -75,7 +75,7 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 }
 
-// pruneOnce runs steps 2 to 5 of Prune, and scrubs the entries that were superseded at or below the given position. If some of those
+// pruneOnce runs steps 2 to 5 of Prune. Step 5 scrubs the entries that were superseded at or below the given position. If some of those
 // entries did not fit in memory, pruneOnce marks the backlog incomplete.
 func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
 	if s.backlog.queue.evictedDue(bound) {

@@ -13,7 +13,8 @@
 // # Invariants
 //
 //	W1  A watcher's pending and future events are in order, and begin at the next revision that the watcher needs.
-//	W2  A synced watcher has all events up to Hub.rev: each event is pending (queued on a stream) or was returned by Stream.Next.
+//	W2  A synced watcher has all events up to Hub.rev: each event is pending (queued on the watcher's stream)
+//	    or was returned by Stream.Next.
 //	W3  Hub.rev advances to a revision only after all events up to that revision are pending. So a goroutine that
 //	    loads Hub.rev and then drains a stream has all events up to that revision, for every synced watcher.
 //	W4  The events of a revision are queued together.

@@ -63,7 +63,7 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	defineS3(f, o)
 	keep := f.server
 	if c.list {
-		keep = f.own // "backup list" removes nothing, so ignore these flags' environment variables, which another program may set.
+		keep = f.own // "backup list" removes nothing, so ignore these flags' environment variables, which may be meant for another program.
 	}
 	keep("--backup-keep N", "keep the newest N backups", &o.BackupKeep)
 	keep("--backup-keep-for DURATION", "keep every backup that is not older than this", &o.BackupKeepFor)

@@ -113,7 +113,7 @@ func (d *decoder) start(ctx context.Context) error {
 	return nil
 }
 
-// errNotDecoded means that keelson-kube answered with an error, for example because the value's type is unknown.
+// errNotDecoded means that keelson-kube answered with an error, for example because it does not know the value's type.
 var errNotDecoded = errors.New("not decoded")
 
 // maxAnswer limits the size of the helper's answer.

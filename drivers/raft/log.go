@@ -64,7 +64,8 @@ type Log struct {
 	forced     bool        // ForceNew or ForceNewFromDatabase was called; not used after Start
 	unbegun    atomic.Bool // see AwaitsFirstEntry; set by Start before it creates the network
 
-	// outsiders detects other programs that copy the data directory. Log.holding is the last result, so that each copy is logged once.
+	// outsiders detects other programs that copy the data directory. Log.holding is the watcher's last result,
+	// so that each copy is logged once.
 	outsiders copywatch.Watcher
 	holding   atomic.Bool
 

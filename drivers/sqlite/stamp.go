@@ -15,9 +15,9 @@ import (
 //
 //	| header, with the stamp as SQLite's change counter | pages … | trailer: "keelson save", stamp |
 //
-// A save writes the trailer first and the header last. A program that copies the file reads the header first. So a copy's two stamps
-// are equal only if no page changed while the file was read. SQLite ignores the trailer. When SQLite itself writes the file, the
-// trailer is cut off.
+// A save writes the trailer first and the header last. A program that copies the file reads the header first and the trailer last.
+// So a copy's two stamps are equal only if no page changed while the file was read. SQLite ignores the trailer. When SQLite itself
+// writes the file, the trailer is cut off.
 const (
 	trailerMagic = "keelson save"
 	trailerBytes = 16

@@ -254,7 +254,7 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(frame[:frameHeader]), uint32(more-kept))
 }
 
-// headers passes the header block of a gRPC call to gRPC's transport. Any other block starts an HTTP request or holds trailers.
+// headers passes the header block of a gRPC call to gRPC's transport. Any other block starts an HTTP request or holds its trailers.
 func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in
 	block, err := blockOf(frames)

@@ -29,6 +29,6 @@
 //
 //  1. Send holds locks only briefly, and never waits for the network.
 //  2. The messages of one connection arrive in order, without gaps until the stream ends.
-//  3. Send, SetPeers and Conn never run a reporting callback. One goroutine of the Network runs the callbacks, one at a time.
+//  3. Send, SetPeers and Conn never run a reporting callback. One goroutine of the Network runs those callbacks, one at a time.
 //  4. Close stops all goroutines of the Network. Close waits for them, except for the goroutines that forward calls.
 package peer

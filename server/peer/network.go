@@ -113,7 +113,7 @@ func NewNetwork(o NetworkOptions) *Network {
 }
 
 // SetPeers sets the other members and their URLs, without blocking. Connections to removed members are closed, and calls on them fail.
-// A member listens on new URLs only after a restart, so the connections to its old URLs stay until every connection is broken.
+// A member listens on new URLs only after a restart, so the connections to its old URLs stay until all of them are broken.
 func (n *Network) SetPeers(urls map[uint64][]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

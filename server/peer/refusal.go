@@ -19,7 +19,7 @@ var (
 	ErrOtherMember = errors.New("the peer is another member")
 	// ErrOtherOrigin means that the peer and this member started from different logs.
 	ErrOtherOrigin = errors.New("the peer was restored from another snapshot than this member, or only one of the two was restored: restore the same file with the same program and flags on all members")
-	// ErrBegun means that this member has lost its data. The peer knows that this member had Raft entries, and now there are none.
+	// ErrBegun means that this member has lost its data. This member has no Raft entries, but the peer knows that it had some.
 	ErrBegun = errors.New("the peer knows this member as one that was there before")
 	// ErrUnknownPeer means that the Network has no URLs for the member.
 	ErrUnknownPeer = errors.New("no such peer")
