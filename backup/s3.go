@@ -115,7 +115,7 @@ func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 
 // takesMD5 reports whether uploads carry Content-MD5. Most do: Object Lock requires a checksum, and older S3 servers accept only MD5.
 // Uploads to Google do not: minio would buffer the whole backup to compute a checksum that Google does not need.
-// Uploads to Amazon's directory buckets do not either: those buckets support neither Object Lock nor this header.
+// Uploads to Amazon's directory buckets also omit the header. Those buckets do not support it, and have no Object Lock.
 func (s *S3) takesMD5() bool {
 	return !s3utils.IsGoogleEndpoint(*s.endpoint) && !s3utils.IsS3ExpressBucket(s.o.Bucket)
 }

@@ -271,7 +271,7 @@ func TestDraftIsRecognized(t *testing.T) {
 	}
 }
 
-// The database's default timeouts must not end a long transaction: neither a draft's reservation of its name, nor Load's snapshot.
+// Two long transactions must survive the database's default timeouts: the reservation of a draft's name, and Load's snapshot.
 func TestTimeouts(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	if err := s.CreateDatabase(t.Context(), "impatient"); err != nil {
