@@ -20,7 +20,7 @@ import (
 // Dir is a directory of backups.
 type Dir struct {
 	path string
-	puts bool // create the directory if it is missing
+	puts bool // true if the Dir is for writing; a missing directory is then created
 }
 
 // NewReadDir returns a Dir for reading existing backups.
@@ -84,7 +84,8 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
 		}
 	}()
-	// Ignore the error, because some file systems have no locks. The file is safe there too: Sweep removes only files that it can lock.
+	// Ignore the error, because some file systems have no locks. Sweep does not remove this file on such a file system either,
+	// because Sweep removes only files that it can lock.
 	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
 	n, err := io.Copy(f, &contextReader{ctx, r})
 	if err != nil {

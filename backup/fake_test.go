@@ -104,7 +104,7 @@ func (f *fake) has() []string {
 	return slices.Sorted(maps.Keys(f.files))
 }
 
-// The method with adds a backup of the cluster for each given time.
+// fake.with adds one backup of the given cluster for each of the given times.
 func (f *fake) with(cluster uint64, times ...string) *fake {
 	if f.files == nil {
 		f.files = map[string][]byte{}

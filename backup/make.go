@@ -151,9 +151,11 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	return nil
 }
 
-// surplus returns the old and corrupt backups to remove after the new backup b. "own" lists this cluster's backups, newest first.
-// A backup with a higher revision than b, or with a future time, cannot be a predecessor of b. Such backups stay, and do not count
-// towards k.Count. The second result says how many such backups there are.
+// surplus returns the old and corrupt backups that should be removed now that the backup b has been made.
+// The argument "own" lists this cluster's backups, newest first. The argument "altered" has the names of the corrupt ones.
+//
+// A backup with a higher revision than b, or with a time in the future, may be newer than b, or may belong to another store.
+// Such backups stay, and do not count towards k.Count. The second result is their number.
 func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, strange int) {
 	kept := 1 // b is always retained
 	for _, old := range own {

@@ -59,8 +59,10 @@ func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
 const marginAtLeast = 256 << 20
 
 // margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size.
-// A backup makes four passes over the data. So the server may write at 1/16 of the speed of a pass: 6 MB/s if a pass runs at 100 MB/s.
 // With a much larger margin, Room would refuse backups that fit.
+//
+// A backup reads or writes the data four times, so the server may write 1/16 of the snapshot's size during each of these passes.
+// For example, if a pass runs at 100 MB/s, the margin is enough for a server that writes 6 MB/s.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
 func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {

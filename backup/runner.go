@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Options configures a Runner. All fields up to Logger are required.
+// Options configures a Runner. The fields from Source to Logger are required, and the rest are optional.
 type Options struct {
 	// Source returns a snapshot of the current state.
 	Source func(context.Context) (*Snapshot, error)
@@ -26,7 +26,7 @@ type Options struct {
 	Logger *slog.Logger
 	// Ready, if set, is called before the snapshot is taken. An error makes the attempt fail. Ready may access the target.
 	Ready func(context.Context) error
-	// Revision, if set, returns the store's current revision. Backups with a higher revision are ignored.
+	// Revision, if set, returns the store's current revision. The schedule ignores an unverified backup with a higher revision.
 	Revision func() int64
 	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. By default, backups are trusted.
 	Vouch func(io.Reader) error
@@ -36,14 +36,14 @@ type Options struct {
 	Stall time.Duration
 }
 
-// Runner makes the backups that are due.
+// Runner makes backups on a schedule.
 type Runner struct {
 	o        Options
 	slot     chan struct{} // holds a token while an operation on the target runs
 	watchdog *watchdog     // detects that the running operation hangs
 
 	// Only Run's goroutine uses the next four fields.
-	known bool     // the target was listed since this server became the leader
+	known bool     // true if the backups were listed since this server became the leader
 	have  []Backup // this cluster's backups, newest first
 	fails int      // number of consecutive failures
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
@@ -56,7 +56,8 @@ type Runner struct {
 const (
 	// poll is the interval for checking the clock and the leadership.
 	poll = 10 * time.Second
-	// The pause after a failure doubles from firstPause up to maxPause. It ends early when the next backup is due.
+	// The pause before a retry starts at firstPause, and doubles with each failure up to maxPause.
+	// A pause ends early at the time of the next scheduled backup.
 	firstPause, maxPause = 5 * time.Second, 10 * time.Minute
 	// maxClockSkew is how far in the future a backup may be dated and still count as the latest.
 	maxClockSkew = time.Hour
@@ -96,8 +97,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// probe tries to list the target's backups, and logs whether that works. So the operator sees a problem before this server
-// becomes the leader. On the leader, probe does nothing, because r.step already lists the backups.
+// probe tries to list the target's backups, and logs the result. This lets the operator see a problem before this server
+// becomes the leader. On the leader, probe does nothing, because Runner.step lists the backups there.
 func (r *Runner) probe(ctx context.Context) {
 	if r.o.Leads() {
 		return
@@ -304,8 +305,11 @@ func (r *Runner) callAsLeader(ctx context.Context, do func(context.Context) erro
 	return r.callWhile(ctx, r.o.Leads, do)
 }
 
-// callWhile runs do() in a goroutine and waits. The call of do() is cancelled if ctx ends, holds() returns false, or the target hangs.
-// After cancelling, callWhile waits no longer than the grace period. Until the cancelled do() returns, new calls fail with errBusy.
+// callWhile runs an operation (the argument "do") in a goroutine, and waits for its result. The operation is cancelled if ctx ends,
+// if the condition "holds" becomes false, or if the target hangs.
+//
+// After a cancellation, callWhile waits no longer than the grace period, so the operation may still be running when callWhile returns.
+// Further calls then fail with errBusy until that operation ends.
 func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(context.Context) error) error {
 	select {
 	case r.slot <- struct{}{}:

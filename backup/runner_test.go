@@ -104,7 +104,7 @@ func TestMissedBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T01:00:00Z").with(8, "1999-12-31T23:00:00Z"), nil)
 		synctest.Wait()
-		b.expect(t, "31 01:00", "01 00:00", "31 23:00") // the last time is that of cluster 8's backup
+		b.expect(t, "31 01:00", "01 00:00", "31 23:00") // "31 23:00" is the backup of cluster 8
 		b.stop()
 
 		b = run(t, (&fake{}).with(7, "1999-12-31T02:00:01Z"), nil)
@@ -212,7 +212,7 @@ func TestLeaderChange(t *testing.T) {
 		if s := a.Stats(); s.Failures > 0 || s.Running {
 			t.Errorf("lost leadership must not count as a failure: %+v", s)
 		}
-		// The first server becomes the leader again and finds no backup due.
+		// The first server becomes the leader again. It must not repeat the backup that the other server has made.
 		a.follows.Store(false)
 		b.follows.Store(true)
 		after(time.Hour)

@@ -53,7 +53,7 @@ type S3 struct {
 	transport func() (http.RoundTripper, error)
 
 	mu         sync.Mutex
-	failedPuts map[string]bool // keys whose upload failed in this process and may have left parts
+	failedPuts map[string]bool // keys whose upload by this process failed; their parts may still be in the bucket
 }
 
 // OpenS3 checks the options and reads the files that they name. It sends no request.
@@ -84,7 +84,7 @@ func OpenS3(o S3Options) (*S3, error) {
 // String implements Target.
 func (s *S3) String() string { return "s3://" + s.o.Bucket + "/" + s.o.Prefix }
 
-// with() runs the callback on a new client, and adds the target's name to errors.
+// S3.with creates a client and passes it to the callback. It adds the target's name to any error.
 func (s *S3) with(do func(*minio.Client) error) error {
 	c, err := s.client()
 	if err == nil {
@@ -113,9 +113,10 @@ func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 	})
 }
 
-// takesMD5 reports whether uploads carry Content-MD5. Most do: Object Lock requires a checksum, and older S3 servers accept only MD5.
-// Uploads to Google do not: minio would buffer the whole backup to compute a checksum that Google does not need.
-// Uploads to Amazon's directory buckets also omit the header. Those buckets do not support it, and have no Object Lock.
+// takesMD5 reports whether uploads carry the header Content-MD5. They usually do, because Object Lock requires a checksum and older
+// S3 servers accept only MD5. There are two exceptions:
+//   - Google does not need the header, and minio would buffer the whole backup to compute it.
+//   - Amazon's directory buckets do not support the header, and have no Object Lock.
 func (s *S3) takesMD5() bool {
 	return !s3utils.IsGoogleEndpoint(*s.endpoint) && !s3utils.IsS3ExpressBucket(s.o.Bucket)
 }

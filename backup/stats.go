@@ -20,7 +20,8 @@ type Stats struct {
 	Running bool
 	// Successes and Failures count the attempts since the server started.
 	Successes, Failures uint64
-	// Others and OthersSize are the number and the bytes of other clusters' backups at the last listing.
+	// Others is the number of backups that belong to other clusters, and OthersSize is their size in bytes.
+	// Both are updated when the target is listed.
 	Others, OthersSize int64
 	// Looked reports whether the target has been listed.
 	Looked bool

@@ -377,7 +377,8 @@ func TestS3Lock(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// With versioning, a delete marker hides an old backup. Otherwise old backups stay and their removal is retried.
+			// With versioning, the removal of an old backup succeeds, because it only adds a delete marker.
+			// Without versioning, the lock keeps the old backups, and each new backup tries again to remove them.
 			removed, locked, there := min(1, max(0, i-1)), 0, min(2, i+1)
 			if !versions {
 				removed, locked, there = 0, max(0, i-1), i+1

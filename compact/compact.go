@@ -33,14 +33,14 @@ const (
 type Options struct {
 	Store  Store
 	Logger *slog.Logger
-	// Mode is etcd's --auto-compaction-mode. The other two fields say how much history to keep (--auto-compaction-retention).
-	// The periodic mode uses Period, and the revision mode uses Revisions. If the field in use is zero, only clients compact.
+	// Mode is etcd's --auto-compaction-mode. Period and Revisions say how much history to keep (--auto-compaction-retention).
+	// The periodic mode uses Period, and the revision mode uses Revisions. If that field is zero, there are no automatic compactions.
 	Mode      Mode
 	Period    time.Duration
 	Revisions int64
 	// MinRevisions is the minimum number of recent revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// Due, if set, reports whether entries that were kept as history can now be deleted.
+	// Due, if set, reports whether the retention time of some compacted entries has ended, so that a scrub can now delete them.
 	// DueEvery is the time between calls of Due. The default is one minute, which is also the maximum.
 	Due      func(context.Context) bool
 	DueEvery time.Duration
@@ -50,12 +50,12 @@ type Options struct {
 const (
 	revisionEvery = 5 * time.Minute // time between compactions in Revision mode
 	periodicEvery = time.Hour       // time between compactions in Periodic mode, unless Options.Period is shorter
-	samples       = 10              // number of times per compaction interval that the current revision is recorded
+	samples       = 10              // the current revision is recorded this many times per compaction interval
 	garbageEvery  = time.Minute     // time between checks for obsolete entries that can be deleted without a compaction
 	retryEvery    = 30 * time.Second
 )
 
-// Compactor runs automatic compactions, and scrubs (deletes the freed entries) after every compaction, automatic or requested.
+// Compactor runs automatic compactions. After every compaction, including a client's, it runs a scrub, which deletes the freed entries.
 type Compactor struct {
 	opts  Options
 	work  chan struct{}
@@ -130,7 +130,7 @@ func (c *Compactor) garbageEvery() time.Duration {
 	return min(c.opts.DueEvery, garbageEvery)
 }
 
-// garbage reports whether Prune has work even without a new compaction.
+// garbage reports whether Store.Prune has entries to delete, even if there was no new compaction.
 func (c *Compactor) garbage(ctx context.Context) bool {
 	due := c.opts.Due != nil && c.opts.Due(ctx)
 	return due || c.opts.Store.Index().Garbage() > 0
@@ -170,7 +170,8 @@ func (c *Compactor) compact(ctx context.Context, seen *history) bool {
 	return true
 }
 
-// scrub runs Prune, with pauses that limit the work to a quarter of the time. It returns false if Prune failed and must be retried.
+// scrub runs Store.Prune, and pauses between the steps so that Prune works only a quarter of the time.
+// It returns false if Prune failed and must be retried.
 func (c *Compactor) scrub(ctx context.Context) bool {
 	start := time.Now()
 	last := start

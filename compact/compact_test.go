@@ -146,7 +146,7 @@ func TestPeriodic(t *testing.T) {
 	for _, period := range []time.Duration{5 * time.Second, 10 * time.Minute, time.Hour, 3 * time.Hour} {
 		t.Run(period.String(), func(t *testing.T) {
 			running(t, Options{Mode: Periodic, Period: period}, func(t *testing.T, s *fakeStore, _ *Compactor) {
-				s.put(t) // gives the first compaction a visible effect
+				s.put(t) // so that the first compaction has something to compact
 				interval := min(period, time.Hour)
 				writeEvery(t, s, interval/10, 10*int(period/interval)+30)
 				var want []compaction
@@ -222,7 +222,7 @@ func TestRevisionModeTriesAgain(t *testing.T) {
 	})
 }
 
-// TestNoRetention: without a retention setting only clients compact. The compactor still scrubs after a client's compaction.
+// TestNoRetention: without a retention setting, there is no automatic compaction. The compactor still scrubs after a client's compaction.
 func TestNoRetention(t *testing.T) {
 	for _, mode := range []Mode{Periodic, Revision} {
 		running(t, Options{Mode: mode}, func(t *testing.T, s *fakeStore, c *Compactor) {
@@ -362,7 +362,7 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// TestScrubWhenDue: the compactor calls Due every DueEvery, and scrubs when it returns true.
+// TestScrubWhenDue: the compactor calls Options.Due at intervals of Options.DueEvery, and scrubs when the result is true.
 func TestScrubWhenDue(t *testing.T) {
 	var asked atomic.Int32
 	var due atomic.Bool

@@ -47,8 +47,8 @@ type Config struct {
 	TLS TLS
 	// Logger gets the server's log. Default: slog.Default().
 	Logger *slog.Logger
-	// Metrics is an optional registry. The server's metrics stay registered there until the server stops. Servers that share one
-	// registry need prometheus.WrapRegistererWith.
+	// Metrics is an optional registry. The server's metrics stay registered there until the server stops.
+	// If several servers share a registry, give each server its own labels with prometheus.WrapRegistererWith.
 	Metrics prometheus.Registerer
 	// Flags are further flags of the keelson command, such as "--quota-backend-bytes=8000000000".
 	// Set the store, the address and the logging in the fields above, not here. Start refuses flags for a cluster or for S3 backups.

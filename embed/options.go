@@ -61,7 +61,7 @@ func (c *Config) options() (config.Options, error) {
 
 const socketName = "keelson.sock"
 
-// address returns where the server listens. cleanUp removes the temporary directory, if one was needed.
+// address returns the address to listen on. If the address is a socket in a temporary directory, cleanUp removes that directory.
 func (c *Config) address() (address string, cleanUp func(), err error) {
 	if c.Listen != "" {
 		return c.Listen, func() {}, nil

@@ -63,7 +63,9 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	defineS3(f, o)
 	keep := f.server
 	if c.list {
-		keep = f.own // "backup list" removes nothing, so ignore these flags' environment variables, which may be meant for another program.
+		// "backup list" removes no backups, so it does not need the two retention flags below.
+		// Do not read their environment variables, which may be meant for another program.
+		keep = f.own
 	}
 	keep("--backup-keep N", "keep the newest N backups", &o.BackupKeep)
 	keep("--backup-keep-for DURATION", "keep every backup that is not older than this", &o.BackupKeepFor)

@@ -131,7 +131,7 @@ func (o *checkOutput) finding(f verify.Finding) {
 	}
 }
 
-// summary prints the last line. If there are findings, their number replaces the verdict.
+// summary prints the last line. The line begins with the given verdict, or with the number of findings if there are any.
 func (o *checkOutput) summary(verdict string, s verify.Summary) {
 	if more := o.shown - maxShown; more > 0 && !o.json {
 		o.print(nil, fmt.Sprintf("... and %d more", more))

@@ -79,8 +79,8 @@ func (o *clientOptions) withoutPassword() bool {
 	return o.user != "" && o.password == "" && !strings.Contains(o.user, ":")
 }
 
-// askPassword prompts for a missing password if the input is a terminal. A password on the command line would be visible in the
-// process list.
+// askPassword prompts for a missing password if the input is a terminal. The prompt lets users keep the password off the command line,
+// where it would be visible in the process list.
 func (o *clientOptions) askPassword(terminal *os.File, prompt io.Writer) error {
 	if !o.withoutPassword() || !term.IsTerminal(int(terminal.Fd())) {
 		return nil

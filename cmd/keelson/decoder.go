@@ -31,7 +31,7 @@ const (
 	// decodeTimeout limits the time for one value. The largest values take less than a second.
 	decodeTimeout = 30 * time.Second
 	exitTimeout   = 2 * time.Second
-	// After maxCrashes crashes in a row, the helper is disabled. One crash is not enough, because the cause may be a single bad value.
+	// The helper is disabled after maxCrashes crashes in a row. The limit is above 1, because a single bad value may cause a crash.
 	maxCrashes = 3
 )
 
@@ -44,7 +44,7 @@ func newDecoder() *decoder {
 	}
 	path, err := exec.LookPath(decoderName)
 	if err != nil {
-		path = "" // also for exec.ErrDot, because a program in the current directory is not trusted
+		path = "" // this includes exec.ErrDot: a program in the current directory is not trusted
 	}
 	return &decoder{path: path, timeout: decodeTimeout}
 }

@@ -35,21 +35,21 @@ func (p *program) flags(usage string) *flags {
 	return f
 }
 
-// own() defines flags that have no environment variables. Its parameters are:
+// flags.own defines flags that have no environment variables. Its parameters are:
 //   - syntax: the flags' names, as in "-n, --name VALUE".
 //   - text: their description in the help. An empty text hides the flags.
 //   - to: pointers that receive the flags' values, in the order of the names. The initial values are the defaults.
 //     If there are more names than pointers, the extra names share the last pointer.
 func (f *flags) own(syntax, text string, to ...any) { f.define(nil, syntax, text, to) }
 
-// client defines flags as f.own does, and also reads their values from etcdctl's environment variables.
+// flags.client is like flags.own, but also reads the flags' values from etcdctl's environment variables.
 func (f *flags) client(syntax, text string, to ...any) {
 	f.define(func(name string) []string {
 		return []string{"ETCDCTL_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))}
 	}, syntax, text, to)
 }
 
-// server defines flags as f.own does, and also reads their values from the server's environment variables.
+// flags.server is like flags.own, but also reads the flags' values from the server's environment variables.
 func (f *flags) server(syntax, text string, to ...any) { f.define(config.Variables, syntax, text, to) }
 
 func (f *flags) define(variables func(flag string) []string, syntax, text string, to []any) {

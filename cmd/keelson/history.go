@@ -43,7 +43,7 @@ type historyCommand struct {
 	out      io.Writer
 	values   *decoder
 	last     map[string]string // the last value seen of each key, as text
-	buffered []string          // the output of --diff --limit, until flush prints it
+	buffered []string          // with --diff and --limit: the output that is not printed yet
 }
 
 func (p *program) history(ctx context.Context, args []string) error {
@@ -257,7 +257,8 @@ func (c *historyCommand) print(text string) error {
 	return err
 }
 
-// buffer implements --limit N for --diff. It keeps the last N texts, which c.flush prints. With no limit, texts are printed at once.
+// buffer applies --limit N to the output of --diff. It keeps only the last N texts, and historyCommand.flush prints them later.
+// Without --limit, buffer prints each text at once.
 func (c *historyCommand) buffer(text string) error {
 	if c.limit == 0 {
 		return c.print(text)

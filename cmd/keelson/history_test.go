@@ -247,7 +247,8 @@ func TestControlsEscaped(t *testing.T) {
 	}
 	d := new(decoder)
 	object := `{"s":"` + bad + `"}`
-	for _, value := range []string{object, bad, "{\"s\":\"a\u202eb\"}"} { // the first is shown in hex: YAML forbids U+007F
+	// The first value is a JSON object, but it is shown in hex, because YAML forbids the character U+007F.
+	for _, value := range []string{object, bad, "{\"s\":\"a\u202eb\"}"} {
 		if got := d.show(t.Context(), []byte(value)); got == "" || strings.ContainsFunc(got, isControl) {
 			t.Errorf("%q is shown as %q", value, got)
 		}

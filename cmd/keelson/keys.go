@@ -51,7 +51,7 @@ type keysCommand struct {
 	rest     []string // arguments after the key
 }
 
-// parse parses the flags and the key. The last parameter limits the number of arguments after the key.
+// parse parses the flags and the key. The parameter "more" is the maximum number of arguments after the key.
 func (c *keysCommand) parse(f *flags, args []string, more int) error {
 	c.client.define(f)
 	rest, err := f.parse(args)

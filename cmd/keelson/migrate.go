@@ -18,7 +18,8 @@ type migrateCommand struct {
 	from, to string
 	// fromPassword and toPassword are the paths of password files.
 	fromPassword, toPassword string
-	// userFromEnv is true if --user was not given. password is ETCDCTL_PASSWORD.
+	// userFromEnv is true if --user was not given, so that any user name comes from ETCDCTL_USER.
+	// The field "password" holds the value of ETCDCTL_PASSWORD.
 	userFromEnv bool
 	password    string
 	opts        migrate.Options
@@ -140,8 +141,8 @@ func (c *migrateCommand) parsePlaces() (err error) {
 	return nil
 }
 
-// resolveCredentials assigns passwords to the databases and users. A target without client flags inherits the source's client flags.
-// The target never inherits ETCDCTL_USER, because that user may be meant for another server.
+// resolveCredentials sets the passwords of the source and the target. If no client flags are given for the target, the target uses
+// those of the source. But a user from ETCDCTL_USER is never used for the target, because that user may be meant for another server.
 func (c *migrateCommand) resolveCredentials() (err error) {
 	o := &c.opts
 	insecure := o.Client.InsecureSkipTLSVerify
@@ -180,7 +181,7 @@ func (c *migrateCommand) resolveCredentials() (err error) {
 }
 
 // withPassword returns NAME:PASSWORD for a user given as NAME or NAME:PASSWORD.
-// A missing password is read from the file. If no file is given, the password argument is used.
+// If the user is given as NAME, the password is read from the file. Without a file, the argument "password" is used.
 func withPassword(user, file, password string) (string, error) {
 	name, inline, hasInline := strings.Cut(user, ":")
 	switch {

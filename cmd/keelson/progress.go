@@ -29,7 +29,7 @@ func newProgressLine(w io.Writer) *progressLine {
 
 func (l *progressLine) terminal() bool { return l.w != nil }
 
-// due reports whether the line needs an update. If so, the call also starts the next interval.
+// due reports whether it is time to update the line. A true result also starts the wait for the next update.
 func (l *progressLine) due() bool {
 	if l.w == nil || time.Now().Before(l.next) {
 		return false
@@ -56,8 +56,8 @@ func (l *progressLine) clear() {
 	}
 }
 
-// meter returns a function that shows the progress, rate and remaining time of a step. Amounts are formatted by unit().
-// Pass that function a total of 0 if the total is unknown. A new step name restarts the time measurement.
+// meter returns a function that shows the progress, rate and remaining time of a step. The argument "unit" formats the amounts.
+// The returned function takes a total of 0 if the total is unknown. It restarts its clock whenever the step's name changes.
 func (l *progressLine) meter(unit func(int64) string) func(step string, done, total int64) {
 	m := meter{unit: unit}
 	return func(step string, done, total int64) {

@@ -197,7 +197,8 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 	return err
 }
 
-// hint warns if a selected key was deleted exactly at the target revision. To restore the key, rewind one revision further.
+// hint prints a warning if the target revision itself deleted one of the selected keys. The rewind does not restore such a key,
+// so the warning suggests the revision before the target.
 func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.ClientConn, revision int64) {
 	if revision < 2 {
 		return
@@ -226,8 +227,9 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	}
 }
 
-// request builds the request for the keys' earlier state. With --namespace the server is asked to filter keys by substring, because
-// other namespaces may have very many keys. The filter is not exact, so c.run drops the matches that are outside the namespace.
+// request builds the request for the keys' earlier state. With --namespace, the request asks only for keys that contain the
+// namespace's name, because other namespaces may have very many keys. This filter can also match keys outside the namespace.
+// rewindCommand.run drops those keys.
 func (c *rewindCommand) request(keys *historypb.Range) *historypb.RewoundRequest {
 	r := &historypb.RewoundRequest{Keys: keys, Except: c.except.ranges(), To: c.to}
 	if c.namespace != "" {
@@ -286,7 +288,8 @@ func inNamespace(prefix, key, namespace string) bool {
 	case len(parts) == 2:
 		return parts[0] == "namespaces" && parts[1] == namespace
 	case len(parts) == 3:
-		return parts[1] == namespace && !strings.Contains(parts[0], ".") // a dot means GROUP/RESOURCE/NAME, without namespace
+		// If the first part has a dot, the key has the form GROUP/RESOURCE/NAME, and belongs to no namespace.
+		return parts[1] == namespace && !strings.Contains(parts[0], ".")
 	}
 	return len(parts) == 4 && parts[2] == namespace
 }
@@ -316,7 +319,8 @@ func (c *rewindCommand) actionFor(k *historypb.Rewound) string {
 	case k.Same:
 		return asItWas
 	case k.Then != nil && k.Then.Lease != 0 && (k.LeaseEnded || !c.leases[k.Then.Lease]):
-		return leftAlone // the key's lease has ended. If restored, the key would never expire, or would join a new lease with the same ID.
+		// Do not restore a key whose lease has ended. The key would never expire, or would join a new lease with the same ID.
+		return leftAlone
 	case k.Then == nil:
 		return deleted
 	case k.Now == nil:

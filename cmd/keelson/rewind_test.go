@@ -108,7 +108,7 @@ func changedKey(key string, lease int64) *historypb.Rewound {
 	}
 }
 
-// TestRewindNamesItsRevision checks that a dry run and a failed rewind both print the revision for the next run.
+// TestRewindNamesItsRevision checks that a dry run and a failed rewind both print the revision to pass to --to in the next run.
 func TestRewindNamesItsRevision(t *testing.T) {
 	s := &rewindServer{refused: 2}
 	for i := range 5 {

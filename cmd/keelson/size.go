@@ -116,7 +116,8 @@ func (c *sizeCommand) readKeys(ctx context.Context, conn *grpc.ClientConn) (revi
 	}
 }
 
-// readOld counts the keys' old versions: all versions up to the given revision, minus the current ones that readKeys counted.
+// readOld counts the old versions of the keys. It counts all versions up to the given revision, and then subtracts the current
+// versions, which sizeCommand.readKeys has counted.
 func (c *sizeCommand) readOld(ctx context.Context, conn *grpc.ClientConn, revision int64) error {
 	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
 		Keys: prefixRange(c.prefix), Until: &historypb.Moment{At: &historypb.Moment_Revision{Revision: revision}},
@@ -170,8 +171,8 @@ func (c *sizeCommand) count(key []byte, delta *groupSize) error {
 	return nil
 }
 
-// group returns the name of a key's group: c.prefix and up to c.depth path segments, each with its slash. The key's last segment
-// is never included.
+// group returns the name of a key's group. The name is c.prefix followed by up to c.depth of the key's path segments, each with its
+// trailing slash. The part of the key after the last slash is not a segment.
 func (c *sizeCommand) group(key string) string {
 	if c.single {
 		return key

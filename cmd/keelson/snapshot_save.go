@@ -52,7 +52,7 @@ func (p *program) snapshotSave(ctx context.Context, args []string) error {
 	}
 	s, err := c.run(ctx, p)
 	if err != nil {
-		// Check the clock instead of ctx.Err. The server has the same deadline, and may end the stream before ctx.Err is set.
+		// Detect a timeout by the clock, not by ctx.Err. The server has the same deadline, and may end the stream before ctx.Err is set.
 		if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
 			err = fmt.Errorf("--command-timeout has passed: %w", err)
 		}
@@ -142,7 +142,8 @@ func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdcli
 	return s, syncdir.Sync(filepath.Dir(to.path))
 }
 
-// checkRevision refuses a snapshot older than the acknowledged revision. It skips the sha256, which the download has already verified.
+// checkRevision returns an error if the snapshot's revision is below the revision that the cluster has acknowledged.
+// It does not check the sha256, because the download has already done that.
 func checkRevision(file *os.File, acknowledged int64) error {
 	f, err := etcdfile.FromFile(file, etcdfile.Options{SkipHash: true})
 	if err != nil {

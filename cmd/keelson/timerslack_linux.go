@@ -1,14 +1,16 @@
 package main
 
-// This file saves processor time on machines with one or two processors. It raises the timer slack: how late Linux may end a sleep.
+// This file saves processor time on machines with one or two processors, by raising the timer slack.
+// The timer slack is the time by which Linux may delay the end of a sleep.
 //
-// Go's scheduler polls with sleeps of a few microseconds while a request waits for the disk. These wake-ups take about a fifth of
-// the processor time of a single write. More slack makes them rare, and does not delay a wake-up by the network or the disk.
+// While a request waits for the disk, Go's scheduler polls, and sleeps a few microseconds between the polls. Waking from these sleeps
+// takes about a fifth of the processor time of a single write. With more slack, the scheduler wakes up far less often.
+// The slack does not delay a thread that is woken by the network or the disk.
 //
-// Larger machines keep the default. Longer sleeps could leave their processors idle, because the scheduler starts no other thread
-// during some of these sleeps.
+// Larger machines keep the default slack. During some of these sleeps the scheduler starts no other thread, so longer sleeps could
+// leave processors idle.
 //
-// A thread inherits its slack from the parent thread. Go creates threads before main runs, so main would be too late.
+// A thread inherits its slack from the parent thread. Go creates threads before main runs, so setting the slack in main would miss them.
 // The code is therefore a C constructor, which runs before Go starts.
 
 /*

@@ -17,7 +17,8 @@ func TestTimerSlack(t *testing.T) {
 		fmt.Println(unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0))
 		return
 	}
-	runtime.LockOSThread() // never unlocked, so the changed thread ends with the test
+	// The test changes this thread's settings. The goroutine never unlocks the thread, so Go destroys the thread when the test ends.
+	runtime.LockOSThread()
 	var cpus unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &cpus); err != nil {
 		t.Fatal(err)

@@ -15,7 +15,7 @@ import (
 // Config parses kine's flags and the KINE_ environment variables. If a setting is invalid, endpoint.Listen returns the error later.
 func Config(args []string) endpoint.Config { return kineserver.ParseConfig(args, os.Environ()) }
 
-// App is the kine command. It can only be run, whereas kine provides a full cli.App.
+// App is the kine command. In kine, New returns a full cli.App. This type has only the methods that run the command.
 type App struct{}
 
 // New returns the command.

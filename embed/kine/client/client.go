@@ -97,7 +97,8 @@ func (c client) Delete(ctx context.Context, key string, revision int64) error {
 	return c.change(ctx, revision, clientv3.OpDelete(key))
 }
 
-// change runs op if the key was last changed at the given revision. Only kine's server needs the Else branch.
+// change runs op if the key was last changed at the given revision.
+// The transaction has an Else branch only because kine's server requires one.
 func (c client) change(ctx context.Context, revision int64, op clientv3.Op) error {
 	key := string(op.KeyBytes())
 	return commit(c.ifAt(ctx, key, revision).Then(op).Else(clientv3.OpGet(key)), fmt.Errorf("revision %d doesnt match", revision))

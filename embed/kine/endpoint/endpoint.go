@@ -17,7 +17,7 @@ import (
 const (
 	// KineSocket is the default of Config.Listener.
 	KineSocket = kineserver.DefaultSocket
-	// GracefulStopTimeout bounds how long the server answers clients after its context has ended.
+	// GracefulStopTimeout is the longest time for which the server keeps answering clients after the context of Listen has ended.
 	GracefulStopTimeout = 2 * time.Second
 )
 
