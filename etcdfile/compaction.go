@@ -2,15 +2,16 @@ package etcdfile
 
 // compaction computes which rows survive a compaction in etcd 3.5.16 and later. It holds every key in memory.
 //
-// Up to the compact revision, etcd keeps only the last row of each key. Tombstones are special. A tombstone below the compact
-// revision is dropped. A tombstone exactly at the compact revision is kept, instead of the key's later rows in that revision. A
-// tombstone of an already deleted key is dropped, because etcd's index ignores such a tombstone.
+// Of the rows up to the compact revision, etcd keeps only the last row of each key. Tombstones have special rules:
+//   - A tombstone below the compact revision is dropped.
+//   - A tombstone exactly at the compact revision is kept. The key's later rows in that revision are dropped.
+//   - A tombstone of an already deleted key is dropped, because etcd's index ignores it.
 type compaction struct {
 	at   int64
 	keys map[string]candidate
 }
 
-// candidate is the row of a key that may survive the compaction: the last row recorded so far.
+// candidate is the last row that was recorded for a key so far. It is the key's only row that may survive the compaction.
 type candidate struct {
 	Revision
 	deleted bool

@@ -180,7 +180,7 @@ func TestGarbage(t *testing.T) {
 	for range 300 {
 		b := bytes.Clone(database)
 		for range 1 + rng.IntN(5) {
-			// Use whole pages and valid page numbers, because such damage looks plausible.
+			// Copy or clear whole pages, or write valid page numbers. Such damage is hard to detect, because it looks like valid data.
 			from, to := rng.IntN(len(b)/pageSize)*pageSize, rng.IntN(len(b)/pageSize)*pageSize
 			switch rng.IntN(3) {
 			case 0:

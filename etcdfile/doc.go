@@ -12,8 +12,8 @@
 // Other buckets hold the leases, alarms, members, users and roles. The bucket "meta" describes the whole file. A snapshot is a
 // database followed by its sha256. A database is a multiple of 512 bytes long, so the file's length shows whether a hash follows.
 //
-// etcdutl snapshot restore --bump-revision raises the revision with an empty row (a "bump marker"), and schedules a compaction there.
-// etcd never shows that row, which counts as a version of the empty key.
+// The command "etcdutl snapshot restore --bump-revision" raises the revision by adding an empty row, called a bump marker here.
+// The command also schedules a compaction at that row. etcd treats the row as a version of the empty key, and never shows it.
 //
 // # Writing
 //

@@ -25,14 +25,17 @@ type File struct {
 	buckets []bucket
 	meta    Meta
 
-	// compacting is the revision of an unfinished compaction, or 0 for none. The map below has the rows that the compaction keeps.
+	// compacting is the revision of an unfinished compaction, or 0 if there is none.
+	// File.kept holds the revisions of the rows that survive this compaction.
 	compacting int64
 	kept       map[Revision]struct{}
 }
 
-// Open opens and checks a snapshot or a database. It reads the file up to three times: for the hash, for the structure and the
-// rows, and for an unfinished compaction. That last pass holds all keys in memory. Open also keeps the Meta and one bit per page in
-// memory. For each tree level Open buffers one page with its overflow pages, and refuses the file if these buffers exceed 1 GiB.
+// Open opens and checks a snapshot or a database. It reads the file up to three times. The first pass checks the hash, and the second
+// checks the structure and the rows. A third pass is needed if a compaction is unfinished. That pass holds all keys in memory.
+//
+// Open always keeps the Meta and one bit per page in memory. For each tree level it also buffers one page with its overflow pages.
+// Open refuses the file if these buffers exceed 1 GiB.
 //
 // A gzip file is first unpacked to a temporary file in TMPDIR. Close frees that file. For other packed formats Open returns ErrPacked.
 func Open(path string, opts Options) (*File, error) {

@@ -36,7 +36,7 @@ func del(tb testing.TB, main, sub int64, key string) Row {
 
 func marker(main int64) Row { return Row{Revision: Revision{Main: main}} }
 
-// history makes rows of requests with one to four changes each. Some values overflow their pages.
+// history returns the rows for a series of random requests. Each request has one to four changes. Some values are larger than a page.
 func history(tb testing.TB, rng *rand.Rand, n int) (rows []Row) {
 	live := map[string]bool{}
 	for main := int64(2); len(rows) < n; main++ {

@@ -6,8 +6,9 @@ import (
 )
 
 // StorageVersion is the storage version to write if it is unknown which etcd will read the file. etcd 3.6 refuses any newer version.
-// etcd 3.7 accepts 3.6.0, and upgrades the file once the whole cluster runs 3.7. Meta.ClusterVersion should be 3.6.0 too, or empty,
-// because etcd does not start on the file of a newer cluster.
+// etcd 3.7 accepts 3.6.0, and upgrades the file once the whole cluster runs 3.7.
+//
+// In such a file, Meta.ClusterVersion should be 3.6.0 or empty. etcd does not start if the file's cluster version is newer than its own.
 const StorageVersion = "3.6.0"
 
 // Meta is a file's content other than rows.
@@ -26,7 +27,8 @@ type Meta struct {
 	ConfState []byte
 	// Version is the storage version, such as 3.6.0. It is empty in files of etcd 3.5 and earlier.
 	Version string
-	// ClusterVersion is the version that all members have; empty in a file of etcd 3.4. A downgrade in progress is not preserved.
+	// ClusterVersion is the etcd version that all members support. It is empty in a file of etcd 3.4.
+	// Meta does not record whether a downgrade is in progress.
 	ClusterVersion string
 
 	// Members are sorted by id. Removed has the ids that must not rejoin. Restoring a snapshot drops both lists.

@@ -74,9 +74,9 @@ func (f *form) adviceFor(path string) string {
 	return strings.ReplaceAll(f.advice, "FILE", path)
 }
 
-// unpacked returns a file that holds the plain database. For a gzip file, the result is a new temporary file, written with bounded
-// memory. That file is unlinked, so it disappears when closed. A plain file is returned unchanged. After an error, the original stays
-// open.
+// unpacked returns a file that holds the plain database. If the given file is not packed, unpacked returns that file.
+// A gzip file is unpacked into a new temporary file, with bounded memory, and is then closed. The temporary file is unlinked, so it
+// disappears when it is closed. If unpacking fails, the given file stays open.
 func unpacked(file *os.File) (*os.File, error) {
 	head, err := io.ReadAll(io.NewSectionReader(file, 0, headSize))
 	if err != nil {

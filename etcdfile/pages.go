@@ -9,8 +9,10 @@ import (
 
 // bbolt's format, version 2. Numbers are little-endian on all platforms that etcd runs on.
 const (
-	pageHeader    = 16 // field sizes in bytes: id 8, flags 2, count 2, overflow 4
-	elementHeader = 16 // bytes in a leaf: flags 4, position 4, key size 4, value size 4; in a branch: position 4, key size 4, page 8
+	pageHeader = 16 // field sizes in bytes: id 8, flags 2, count 2, overflow 4
+	// An element's header has these fields, with their sizes in bytes. In a leaf: flags 4, position 4, key size 4, value size 4.
+	// In a branch: position 4, key size 4, page 8.
+	elementHeader = 16
 	bucketHeader  = 16 // field sizes in bytes: root page 8, sequence 8
 
 	branchFlag = 0x01
@@ -37,8 +39,8 @@ func (p page) overflow() uint64 { return uint64(binary.LittleEndian.Uint32(p[12:
 // element is an item of a leaf or branch page. Its slices point into the page.
 type element struct {
 	key, value []byte
-	bucket     bool   // leaf: the value is a bucket
-	child      uint64 // branch: the child page, whose keys are at or above this element's key
+	bucket     bool   // in a leaf: true if the value is a bucket
+	child      uint64 // in a branch: the child page, whose keys are at or above this element's key
 	end        uint64 // offset in the page at which the element's bytes end
 }
 
@@ -51,7 +53,8 @@ func (p page) ends(header []byte) uint64 {
 	return n
 }
 
-// element returns element i of a checked page. The key must begin at the given offset, because bbolt leaves no gaps between elements.
+// element returns element i of a page that has passed page.check. The argument "from" is the offset at which the element's key must
+// begin. That offset is known in advance, because bbolt leaves no gaps between elements.
 func (p page) element(i int, from uint64) (e element, err error) {
 	at := pageHeader + i*elementHeader
 	var pos, key, value uint64

@@ -13,7 +13,8 @@ import (
 // HashSize is the length of the sha256 at the end of a snapshot.
 const HashSize = sha256.Size
 
-// A database's length is a multiple of this size, for any page size. So a remainder shows that a hash follows. etcd does the same test.
+// A database's length is always a multiple of this size, whatever its page size. So extra bytes at the end of a file must be a hash.
+// etcd detects the hash in the same way.
 const sector = 512
 
 // hashed reports whether a file of this size ends with a hash.

@@ -8,9 +8,10 @@ import (
 // maxDepth limits the recursion in a damaged file. It is far above the depth of any real bbolt tree.
 const maxDepth = 64
 
-// maxRead limits the memory of a walk, which holds one page and its overflow pages per tree level. A large page has at most four
-// elements, or bbolt would split the page. Each element comes from one etcd request, so maxRead is enough for requests of 200 MiB. etcd
-// allows 1.5 MiB by default, and warns about a request limit above 10 MiB.
+// maxRead limits the memory for walking a tree. A walk holds one page and its overflow pages for each level of the tree.
+//
+// The limit is enough for etcd requests of 200 MiB. Each element comes from one request, and bbolt splits a large page if it has more
+// than four elements. For comparison, etcd allows requests of 1.5 MiB by default, and warns about a request limit above 10 MiB.
 const maxRead = 1 << 30
 
 // walk traverses and checks the trees of an image. References must lead to pages of the right kind, no page may appear twice, and
@@ -71,7 +72,7 @@ func (w *walk) subtree(id uint64, at place, visit func(element) error) error {
 	return nil
 }
 
-// leaf visits the elements of a leaf. Only a root may be empty, and then all bytes after the page header must be zero.
+// leaf visits the elements of a leaf page. An empty leaf is valid only if it is the root and has only zeros after its header.
 func (p page) leaf(at place, visit func(element) error) error {
 	if p.count() == 0 && (at.level > 0 || len(bytes.Trim(p[pageHeader:], "\x00")) > 0) {
 		return damaged("page %d is empty", p.id())

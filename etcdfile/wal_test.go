@@ -82,9 +82,10 @@ func TestReadWAL(t *testing.T) {
 		first, second []byte
 		want          uint64 // the expected WAL.Last, or 0 if ErrWAL is expected
 	}{
-		"whole":                  {first.bytes, intact, 106},
-		"reserved behind":        {append(slices.Clip(first.bytes), make([]byte, 1000)...), append(intact, make([]byte, 1000)...), 106},
-		"cut":                    {first.bytes, intact[:whole-21], 107}, // WAL.Last may be too high, but never too low
+		"whole":           {first.bytes, intact, 106},
+		"reserved behind": {append(slices.Clip(first.bytes), make([]byte, 1000)...), append(intact, make([]byte, 1000)...), 106},
+		// The last record is truncated, so it no longer replaces entries 106 and 107. WAL.Last may be too high, but never too low.
+		"cut":                    {first.bytes, intact[:whole-21], 107},
 		"with a later snapshot":  {first.bytes, ahead.bytes, 900},
 		"cut in a length":        {first.bytes, intact[:3], 0},
 		"cut to nothing":         {first.bytes, nil, 0},

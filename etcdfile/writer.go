@@ -35,8 +35,9 @@ const (
 // EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. The estimate is too high, by a
 // factor of up to three for tiny rows.
 //
-// The estimate includes wasted space: a row that does not fit into the current page starts a new page. This wastes at most the row's
-// size, and at most half a page. Batches of few rows waste more, because each batch rewrites the last page of the previous batch.
+// The estimate includes wasted space, because a row that does not fit into the current page starts a new page. The waste per row is
+// taken to be the row's size or half a page, whichever is less. Very large rows waste more: a batch then holds only a few rows, and
+// each batch rewrites the last page of the previous batch.
 func EstimateSize(rows, bytes int64) int64 {
 	wasted := min(bytes, rows*pageSize/2)
 	if bytes > rows*(batchBytes/64) {
@@ -125,7 +126,7 @@ func (w *Writer) put(bucket string, key, value []byte) error {
 	}
 	// Fill the pages completely. Large buckets are written in key order, so pages need no room for later inserts.
 	b.FillPercent = 1
-	// A value larger than the arena gets its own allocation.
+	// Copy the value into w.arena. If the value does not fit, append allocates a separate buffer, and w.arena stays unchanged.
 	at := len(w.arena)
 	held := append(w.arena, value...)
 	if cap(held) == cap(w.arena) {

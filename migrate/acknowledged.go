@@ -22,9 +22,10 @@ var (
 // acknowledgedTimeout limits the read in Acknowledged. An etcd without a leader fails sooner.
 const acknowledgedTimeout = 30 * time.Second
 
-// Acknowledged returns the cluster's current revision, by a linearizable read. It sends the auth token in ctx, if there is one. Use
-// the revision to detect a stale snapshot: a snapshot comes from one server, which may be behind the cluster. Call Acknowledged first.
-// Then take the snapshot on the same connection, and pass the cluster's revision and the snapshot's revision to [CheckRevision].
+// Acknowledged returns the cluster's current revision, by a linearizable read. It sends the auth token in ctx, if there is one.
+//
+// Use the revision to detect a stale snapshot. A snapshot comes from one server, and that server may be behind the cluster.
+// First call Acknowledged, then take the snapshot on the same connection, and then pass both revisions to [CheckRevision].
 func Acknowledged(ctx context.Context, cc grpc.ClientConnInterface) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, acknowledgedTimeout)
 	defer cancel()

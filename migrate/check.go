@@ -32,18 +32,18 @@ type Comparison struct {
 	// because the copied value was overwritten and compacted.
 	Equal   int64 `json:"equal"`
 	Changed int64 `json:"changed"`
-	// Restored counts the keys that were created in the store later, with the same value.
+	// Restored counts the keys that were created in the store after the migration, with the same value as in the source.
 	Restored int64 `json:"restored"`
 	// Missing lists the keys that did not arrive in the store. Different lists the keys that arrived with another value or revision.
 	Missing   []string `json:"missing"`
 	Different []string `json:"different"`
-	// Unknown lists the keys that are absent from the store, or were created later with another value. They either never arrived
-	// or were deleted since.
+	// Unknown lists the keys for which the store's history is too short to tell whether they arrived. Such a key is absent from the store,
+	// or was created later with another value. So either it never arrived, or it was deleted after the migration.
 	Unknown []string `json:"unknown"`
 	// Hidden lists the absent keys that are also missing from a damaged SQL index of the source. They are listed here instead of in
 	// Unknown, because the likely cause is known: older Keelson versions did not copy such keys.
 	Hidden []string `json:"hidden"`
-	// Extra are the keys that the store had and the source did not.
+	// Extra lists the keys that were not in the source, but existed in the store at the source's last revision.
 	Extra []string `json:"extra"`
 	// Notes holds other remarks, for example on damage to the source.
 	Notes []string `json:"notes"`
@@ -135,8 +135,8 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 	for _, c := range s.keys {
 		counts[c.found]++
 	}
-	// Detect whether the migration gave the keys new revisions. The main sign is that most keys with the right value have another
-	// revision than in the source. In that case read the store again, and compare only values.
+	// Detect whether the migration gave the keys new revisions. The main sign is that many keys have the same value as in the source, but
+	// a different revision. In that case read the store again, and compare only values.
 	s.Renewed = s.Current < s.Revision || counts[shifted] > 0 && counts[equal] <= counts[shifted] || counts[equal] == 0 && counts[different]+counts[recreated] > 0
 	if s.Renewed {
 		if err := s.read(ctx, to); err != nil {
@@ -175,8 +175,8 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	})
 }
 
-// matchAt updates c.found from one row of the store. matchAt is used if the migration kept the revisions.
-// The result comes from the key's newest row at or before the source's last revision. If compaction has removed that row,
+// matchAt is called for each of the key's rows in the store, and updates c.found. It is used if the migration kept the revisions.
+// The row that counts is the newest one at or before the source's last revision. If compaction has removed that row,
 // the create revision of a later row still shows whether the key was copied.
 func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
 	same := c.value == shortHash(kv.Value)

@@ -61,7 +61,8 @@ func TestCheck(t *testing.T) {
 		compact, current int64
 		puts             []put
 		err              error
-		want             string // equal, changed, restored, missing, different, unknown, hidden, extra
+		// want lists these fields of Comparison: Equal, Changed, Restored, Missing, Different, Unknown, Hidden and Extra.
+		want string
 	}{
 		"as it was":                {5, 5, []put{a, b, c}, nil, "3 0 0 [] [] [] [] []"},
 		"never compacted":          {-1, 5, []put{a, b, c}, nil, "3 0 0 [] [] [] [] []"},

@@ -64,7 +64,8 @@ func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File
 		}
 		c.Rows++
 		c.Bytes += int64(len(row.KeyValue))
-		if !row.Tombstone || row.Main > meta.Compact { // skip a tombstone at the compact revision: only watches need it
+		// Count the changes that share a revision. Leave out a tombstone at the compact revision, because only watches need it.
+		if !row.Tombstone || row.Main > meta.Compact {
 			if row.Main == last {
 				c.shared++
 			}

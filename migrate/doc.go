@@ -3,9 +3,10 @@
 // # One intermediate format
 //
 // Every source is first read as an etcd database file ([etcdfile]). This is etcd's own file, or a temporary file made from a
-// running server, a Keelson log or kine's table. The file holds the retained history, leases, alarms, users and roles. Before
-// writing, Run examines the file to find the data that the target cannot keep. Afterwards Run compares the target with the file. So
-// n kinds of stores need only n readers and n writers.
+// running server, a Keelson log or kine's table. The file holds the retained history, leases, alarms, users and roles. With this one
+// format in the middle, n kinds of stores need only n readers and n writers.
+//
+// Before writing, Run examines the file to find the data that the target cannot keep. Afterwards Run compares the target with the file.
 //
 // # Targets
 //

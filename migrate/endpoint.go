@@ -38,9 +38,10 @@ var errUnprotected = errors.New("authentication is enabled in the source, but no
 // endpointTarget is a running server.
 type endpointTarget struct {
 	*migration
-	existingKeys int64           // number of keys before the migration
-	changedTTLs  map[int64]int64 // by lease ID: the target's TTLs that differ from the source's and were reported as a loss
-	keeper       *leaseKeeper    // started by t.write, stopped at the end of t.prove
+	existingKeys int64 // number of keys before the migration
+	// changedTTLs maps lease IDs to their TTLs in the target. It has only the TTLs that differ from the source and were reported as a loss.
+	changedTTLs map[int64]int64
+	keeper      *leaseKeeper // renews the target's leases from the start of t.write to the end of t.prove
 }
 
 func (t *endpointTarget) dial(ctx context.Context) (*etcdclient.Conn, error) {
@@ -198,8 +199,9 @@ func differences(want, got map[int64]int64) string {
 	return strings.Join(texts, ", ")
 }
 
-// grant creates the leases before any key is written. If the target changes a TTL, grant reports this loss and continues.
-// The caller has already accepted losses: every migration to a running server loses some data, and so requires Options.Accept.
+// grant creates the leases before any key is written. If the target grants a different TTL, the change is reported as a loss.
+// The migration still continues, because the caller has already accepted losses. Every migration to a running server loses some data,
+// so it cannot get this far without Options.Accept.
 func (t *endpointTarget) grant(ctx context.Context, conn *etcdclient.Conn, c *Content) error {
 	reported := t.changedTTLs
 	t.changedTTLs = map[int64]int64{}
@@ -406,7 +408,8 @@ func (s *liveSum) add(kv *mvccpb.KeyValue) {
 
 func (s *liveSum) leases(ttls map[int64]int64) {
 	for id, ttl := range ttls {
-		b := binary.BigEndian.AppendUint64(nil, math.MaxUint64) // an impossible key length, to tell leases from keys
+		// Begin with a length that no key can have, so that a lease never hashes like a key.
+		b := binary.BigEndian.AppendUint64(nil, math.MaxUint64)
 		s.mix(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(id)), uint64(ttl)))
 	}
 }

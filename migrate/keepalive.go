@@ -72,7 +72,7 @@ func (k *leaseKeeper) run(ctx context.Context) error {
 		case <-ticker.C:
 		}
 		if err := k.renew(ctx); ctx.Err() == nil {
-			failed = err // only the last attempt counts
+			failed = err // keep only the result of the latest renewal
 		}
 	}
 }

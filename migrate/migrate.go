@@ -36,7 +36,7 @@ type Options struct {
 	// IgnoreWAL copies only the source's database, so changes that are only in the write-ahead log are lost.
 	// Set IgnoreWAL to accept that loss if the source's server was not stopped cleanly.
 	IgnoreWAL bool
-	// LostQuorum copies a running server's local data, which may lack acknowledged writes. Set LostQuorum if the server has no leader.
+	// LostQuorum accepts a running server's local data, even though they may lack acknowledged writes. Set it if the server has no leader.
 	LostQuorum bool
 	// Merge allows the target to be a running server that already has keys.
 	Merge bool
@@ -104,7 +104,7 @@ type migration struct {
 	lost  []string          // data already missing from the source
 	seen  *kineconv.Witness // the independent checksum of a kine source
 
-	// allowDamage makes the migration read a damaged source as far as possible. The next two fields record the faults.
+	// allowDamage makes the migration read a damaged source as far as possible. The two fields below record the damage that was found.
 	allowDamage bool
 	damage      []string
 	hidden      map[int64]bool // revisions that the source's indexes lack; older Keelson versions did not copy them
@@ -286,7 +286,8 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 }
 
 func (t *keelsonTarget) prove(ctx context.Context, _ *etcdfile.File, c *Content) (Proof, error) {
-	t.IgnoreWAL = true // read only the database: it has all the data, because no server has run on the target yet
+	// Read only the target's database, and ignore its log. The database has all the data, because no server has run on the target yet.
+	t.IgnoreWAL = true
 	proof, err := t.proveLossless(ctx, c)
 	proof.HashKV = t.restored.Hash
 	return proof, err

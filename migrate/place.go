@@ -163,7 +163,8 @@ func detect(path string) (Place, error) {
 			return Place{}, noPlace("%s has both Keelson's %s and etcd's %s: move one of them away", path, keelsonFile, etcdDatabase)
 		case err == nil:
 			p.Kind = kind
-		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR): // ENOTDIR is normal: in Keelson, member/snap is a file
+		// ENOTDIR is normal in a Keelson directory. member/snap is a file there, so the path of etcd's database leads through a file.
+		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
 			return Place{}, err
 		}
 	}

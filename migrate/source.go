@@ -109,7 +109,8 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	return maker.Write(ctx, path)
 }
 
-// verifyLog refuses a log that fails "keelson check". The final comparison cannot find such damage, which the copy would have too.
+// verifyLog refuses a log that fails "keelson check". The final comparison would not find such damage, because the source and the copy
+// would be damaged in the same way.
 func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	var first verify.Finding
 	sum, err := verify.Walk(ctx, log, verify.Options{
@@ -127,8 +128,8 @@ func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	return err
 }
 
-// refuseStale handles a source that may be stale, because other members or a separate Raft log may have newer data.
-// refuseStale returns ErrBehind for such a source. With Options.IgnoreWAL, refuseStale adds a note to the plan instead.
+// refuseStale is called if other members or a separate Raft log may have newer data than the source. It returns ErrBehind.
+// If Options.IgnoreWAL is set, it adds a note to the plan instead, and returns nil.
 func (m *migration) refuseStale(p Place, several bool, log server.Datastore) error {
 	there := false
 	if l, ok := log.(*raft.Log); ok {

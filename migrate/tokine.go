@@ -77,7 +77,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	}
 	name := string(kv.Key)
 	if row.Tombstone && row.Main <= k.compact {
-		return nil // kine keeps no compacted tombstones
+		return nil // kine keeps no tombstones at or below the compact revision
 	}
 	if id <= k.last {
 		k.shift += k.last + 1 - id
@@ -120,7 +120,8 @@ func (k *toKine) gap(id int64) error {
 	return k.add(&kine.Change{ID: id, Name: kine.GapName(id), Deleted: true})
 }
 
-// targetCompact returns the compact revision after renumbering. It has to convert all rows up to that revision.
+// targetCompact returns the compact revision as it will be after renumbering. To find out how far that revision shifts, the function
+// converts all rows up to it, and discards the result.
 func targetCompact(f *etcdfile.File, compact int64) (int64, error) {
 	if compact <= 0 {
 		return 0, nil
@@ -210,7 +211,8 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 	})
 }
 
-// prove reads the table back. Its rows must equal the rows that were written, and its events must equal the source's events.
+// prove reads the table back, and makes two checks. The rows must equal the rows that were written. The changes that clients see in
+// the table must equal those in the source.
 func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error) {
 	proof := Proof{Of: "all rows: revisions, keys, values and seconds to live", Source: t.sum.digest()}
 	t.sum.keys = nil // the keys are already counted, so free this large map before the read builds another one

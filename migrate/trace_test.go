@@ -12,8 +12,9 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// The proof must find a conversion bug, by comparing the table's events with the source's events. The test simulates the bug by
-// altering one row. The row hashes cannot reveal that, because the table holds exactly the rows that were written.
+// The final comparison must detect a bug in the conversion. The test simulates such a bug by altering one row before it is written.
+// Comparing row hashes would not reveal the bug, because the table holds exactly the rows that were written. Only comparing the table's
+// events with the source's events reveals it.
 func TestConversionProved(t *testing.T) {
 	r := rand.New(rand.NewPCG(7, 7))
 	rows, compact := table(r, 60)

@@ -3,5 +3,5 @@
 // If another etcd is used, each member registers there and waits until the configured cluster size is reached. It may wait forever.
 // etcd's code cannot be cancelled: if the caller gives up, the goroutine runs until the process ends.
 //
-// The package has no state. The caller must skip discovery if the member already has data; this package must not check that.
+// The package has no state. It must not check whether the member already has data. The caller checks that, and then skips discovery.
 package discovery

@@ -95,7 +95,7 @@ func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, 
 	go func() {
 		err := node.Run(ctx)
 		stop()
-		in.cleanUp() // clean up before node.Close lets another server open the store
+		in.cleanUp() // clean up first: after node.Close, another server may open the store
 		in.err = errors.Join(err, node.Close())
 		close(in.done)
 		in.cleanUp()

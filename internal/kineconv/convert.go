@@ -13,30 +13,31 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// APIRow is the name of the row in which kine stores kube-apiserver's key compact_rev_key. kine renames the key because an internal
-// row of kine is also named compact_rev_key. The row's value begins with the key's version.
+// APIRow is the name under which kine stores kube-apiserver's key compact_rev_key. kine cannot use the key's real name, because one of
+// kine's internal rows has that name. The value stored under APIRow begins with the key's version.
 const APIRow = "compact_rev_key_apiserver"
 
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //
-// A row's id is its revision. Some ids change no key: they are gaps, or belong to kine's internal row compact_rev_key. The revision
-// must still advance over them. So the converter emits an empty row at the end of each sequence of such ids, as etcdutl does to raise
-// the revision. Such rows appear only above the compact revision.
+// A row's id is its revision. Some ids change no key: they are gaps, or belong to kine's internal row compact_rev_key. etcd's revision
+// must still count these ids. So for each unbroken sequence of such ids, the converter emits an empty row at the sequence's last id.
+// etcdutl raises the revision in the same way. Empty rows are emitted only above the compact revision.
 //
 // kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, the count starts at 2.
 //
-// kine's lease ID is the TTL in seconds. A key expires that long after its last change, or after kine's start. Each distinct TTL
-// becomes one etcd lease, whose ID equals the TTL. So keys expire as they would after a restart of kine.
+// In kine, a lease ID is just a TTL in seconds. The TTL counts from the key's last change, and starts again when kine restarts.
+// Each distinct TTL becomes one etcd lease, whose ID equals the TTL. So keys expire as they would after a restart of kine.
 type Converter struct {
 	emit    func(etcdfile.Row) error
 	compact int64
 	last    int64 // revision of the last emitted row
 	keys    map[string]kineKey
-	guessed int64              // number of keys whose version was not known
-	broken  int64              // number of changes whose predecessor is missing from the table
-	first   string             // describes the first broken change
-	leases  map[int64]struct{} // all lease IDs; a conversion back to kine also needs those of old key versions
-	buf     []byte
+	guessed int64  // number of keys whose version was not known
+	broken  int64  // number of changes whose predecessor is missing from the table
+	first   string // describes the first change whose predecessor is missing
+	// leases holds the lease IDs of all key versions, not only the current ones. A conversion back to kine needs them all.
+	leases map[int64]struct{}
+	buf    []byte
 }
 
 // kineKey is the state of a live key after its last change.
@@ -99,9 +100,12 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	return k.row(c.ID, false)
 }
 
-// checkPredecessor counts c as broken if the key's previous change is missing from the table. A change of a live key must point to the
-// previous change, and must not be a create. The prev_revision of a create is ignored, because in older kine versions that field
-// points to an unrelated row.
+// checkPredecessor increments k.broken if the table lacks the change that came before c for the same key. It checks only changes
+// above the compact revision, by these rules:
+//   - If the key exists, c must be an update or a delete, and its prev_revision must be the id of the key's last change.
+//   - If the key does not exist, c must be a create or have no prev_revision.
+//
+// The prev_revision of a create is not checked, because older kine versions set it to an unrelated row.
 func (k *Converter) checkPredecessor(c *kinetable.Change, before kineKey, lives bool) {
 	if c.ID <= k.compact || !lives && (c.Created || c.PrevRevision == 0) || lives && !c.Created && c.PrevRevision == before.last {
 		return

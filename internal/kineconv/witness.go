@@ -56,10 +56,10 @@ func EventOf(c *kinetable.Change) Event {
 type Witness struct {
 	compact int64
 	sum     Sum
-	// deletes holds the deletes that are not in the checksum yet. A delete is an event only if the key existed. Add learns that later,
-	// from the key's previous row.
+	// deletes holds the deletes that are not in the checksum yet. A delete is an event only if the key existed before it.
+	// Witness.Add finds that out when it reaches the key's next older row.
 	deletes map[string]Event
-	// kept holds the keys for which Add has seen a row at or below the compact revision. Their older rows count as compacted.
+	// kept holds the keys for which a row at or below the compact revision has been seen. Older rows of these keys count as compacted.
 	kept map[string]struct{}
 }
 

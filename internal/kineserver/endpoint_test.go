@@ -46,7 +46,8 @@ func FuzzSQLiteFile(f *testing.F) {
 		path, err := sqliteFile(dsn)
 		switch {
 		case err != nil:
-		case path == "": // a store in memory; choosing it by mistake would lose all data
+		// An empty path selects a store in memory. Choosing such a store by mistake would lose all data, so the DSN must ask for it.
+		case path == "":
 			kt.Equal(t, strings.Contains(dsn, "mem") || strings.Contains(dsn, "%"), true)
 		default:
 			again, err := sqliteFile("file:" + url.PathEscape(path) + "?mode=rwc")

@@ -30,11 +30,12 @@ type Status struct {
 	Revision, BlockedAt int64
 	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string
-	// Searched lists the schemas in the search path of Postgres, including missing ones.
+	// Searched lists the schemas that the Postgres search path names, even those that do not exist.
 	Searched []string
 	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
 	PublicBlocked bool
-	// Shadowed reports whether the Postgres role's own schema is first in the search path, and hides a later schema's table "kine".
+	// Shadowed reports whether kine's table is hidden by the schema that is named after the Postgres role.
+	// That is the case if the role's schema comes first in the search path, and a later schema has a table named kine.
 	Shadowed bool
 }
 

@@ -20,7 +20,8 @@ func (v *View) Check(ctx context.Context) error {
 	if v.dialect != SQLite {
 		return nil
 	}
-	// Raise the cache to 128 MiB. The check looks up each row in each index, and would reread most pages often with the default 2 MB.
+	// Raise the cache to 128 MiB. The check looks up each row in each index. With the default cache of 2 MB, it would read most pages
+	// many times.
 	if err := exec(ctx, v.tx, `PRAGMA cache_size = -131072`); err != nil {
 		return err
 	}
@@ -39,7 +40,8 @@ func (v *View) Check(ctx context.Context) error {
 const selectIndexed = `SELECT id, name, created, deleted, create_revision, prev_revision, lease, value FROM kine
 	WHERE id > ? OR deleted = 0 AND id IN (SELECT MAX(id) FROM kine WHERE id <= ? GROUP BY name) ORDER BY id`
 
-// Hidden returns the ids of the rows that View.Kept finds but SQLite's indexes lack. Older Keelson versions missed these rows.
+// Hidden returns the ids of the rows that are missing from SQLite's indexes, but that View.Kept finds by scanning the table.
+// Older Keelson versions did not copy these rows.
 func (v *View) Hidden(ctx context.Context) (map[int64]bool, error) {
 	hidden := map[int64]bool{}
 	if v.dialect != SQLite {
@@ -50,7 +52,8 @@ func (v *View) Hidden(ctx context.Context) (map[int64]bool, error) {
 	}
 	err := v.each(ctx, selectIndexed, func(c *Change) error { delete(hidden, c.ID); return nil }, v.state.Compact, v.state.Compact)
 	if errors.Is(wrapDamage(err, v.path), ErrDamaged) {
-		return map[int64]bool{}, nil // an older Keelson also failed on this query, so it made no incomplete copy
+		// An older Keelson would have failed on this query too. So it cannot have made a copy that lacks rows.
+		return map[int64]bool{}, nil
 	}
 	return hidden, err
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// unfinished is the suffix of an SQLite file until Fill completes it. In MySQL the table itself gets a temporary name, kine_migrating,
-// because MySQL cannot create a table in a transaction.
+// unfinished is the suffix that an SQLite file has while Fill is writing it. In MySQL, Fill instead writes the table under the temporary
+// name kine_migrating, because MySQL cannot create a table in a transaction.
 const unfinished = ".migrating"
 
 // The definitions of the tables and indexes are copied from kine.

@@ -49,8 +49,8 @@ func (d *DB) Unused(ctx context.Context) error {
 	return err
 }
 
-// probeFile detects a running kine by trying to lock the whole file. In WAL mode every open connection prevents the lock, so the
-// answer is certain. In other journal modes, probeFile also searches the open files of all visible processes.
+// probeFile detects a running kine by trying to lock the whole file. In WAL mode the answer is certain, because any open connection
+// makes the lock fail. In other journal modes, probeFile also checks whether any process in /proc has the file open.
 func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err error) {
 	var mode string
 	probe, err := open(ctx, SQLite, sqliteURI(d.path, "mode=rw&_locking_mode=EXCLUSIVE&_busy_timeout=1000"))
@@ -80,8 +80,9 @@ func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err 
 	return false, err
 }
 
-// probeSessions looks for recent queries on the table. The probe sees only queries by this connection's Postgres role. The probe
-// reports nothing if several schemas have a table named kine, because the text of a query does not show the schema.
+// probeSessions looks in pg_stat_activity for recent queries on the table. Without extra privileges, a Postgres role sees only its own
+// queries there. If several schemas have a table named kine, probeSessions reports nothing, because a query's text does not show
+// which of these tables it uses.
 func (d *DB) probeSessions(ctx context.Context, within time.Duration) (certain bool, err error) {
 	var found bool
 	err = d.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM pg_tables WHERE tablename = 'kine') = 1 AND EXISTS (SELECT FROM pg_stat_activity

@@ -11,9 +11,9 @@ import (
 
 // View is a consistent snapshot of the table. It is valid only inside the callback of DB.View.
 //
-// View.Kept and View.Backward read the rows in different ways, so a caller can compare the results to detect a missed row. View.Kept
-// never uses an index, because an index may lack rows after a crash or a collation update. It also compares names bytewise in Go,
-// because a collation may treat two names as equal.
+// View.Kept and View.Backward read the rows in different ways, so a caller can compare the results to detect a missed row.
+// View.Kept never uses an index, because an index may lack rows after a crash or a collation update. View.Kept also compares key names
+// byte by byte in Go, because the database's collation may treat two different names as equal.
 type View struct {
 	tx      *sql.Tx
 	dialect Dialect
@@ -25,7 +25,7 @@ type View struct {
 type statements struct {
 	// These are the FROM clauses for reading forward and for reading backward.
 	table, reverse string
-	// These statements run before a read in each direction.
+	// These statements run before a forward read and before a backward read, respectively.
 	forward, backward []string
 	// invalid is a condition that matches rows which kine would never write.
 	invalid string
@@ -146,8 +146,8 @@ func (v *View) all(ctx context.Context, fn func(*Change) error) error {
 	})
 }
 
-// Backward calls fn with every row, newest first, including compacted rows. A row is valid only during the call. It uses an index in
-// Postgres, and a reverse table scan elsewhere. View.Kept must not be called afterwards.
+// Backward calls fn with every row, newest first, including compacted rows. A row is valid only during the call. Backward uses an index
+// in Postgres, and a reverse table scan elsewhere. View.Kept must not be called afterwards.
 func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 	s := dialects[v.dialect]
 	if err := exec(ctx, v.tx, s.backward...); err != nil {

@@ -56,8 +56,8 @@ func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
 // schema is a store in Postgres.
 type schema struct{ opts postgres.Options }
 
-// newSchema returns the store for the kine table in kineSchema. Each such schema gets its own store, because clusters with different
-// search_path settings may share a database.
+// newSchema returns the store that belongs to the kine table in the Postgres schema kineSchema. Each kine table gets its own store,
+// because several clusters may share a database, each with a different search_path.
 func newSchema(o Options, kineSchema string) schema {
 	s := schema{o.Postgres}
 	s.opts.Name, s.opts.Logger = "keelson", slog.New(slog.DiscardHandler) // the server logs the same messages later
@@ -76,7 +76,8 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	if s.status.Shadowed && !s.status.Exists {
 		return nil, fmt.Errorf("the role's own schema %s hides kine's table: add search_path to the URL, with only the schema that has your data", s.status.Schema)
 	}
-	hashed := newSchema(s.Options, s.status.Schema+".") // the dot is invalid in a name, so newSchema uses a hash
+	// Look for a store with a hashed name first. The added dot makes the plain name invalid, which forces newSchema to use a hash.
+	hashed := newSchema(s.Options, s.status.Schema+".")
 	if has, err := hashed.exists(ctx); has || err != nil {
 		return hashed, err
 	}
@@ -87,8 +88,8 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	}
 	own := newSchema(s.Options, s.status.Schema)
 	if slices.Contains(s.status.Searched, own.name()) {
-		// A store is a schema, and would hide kine's table if the search path named that schema. That is the case here, for example
-		// because the role is named keelson. So a new store gets the hashed name. An existing store keeps its name.
+		// The search path names the schema that the store would get, for example because the role is named keelson. Creating that schema
+		// would hide kine's table. So a new store gets the hashed name instead. An existing store keeps its name.
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err
 		}

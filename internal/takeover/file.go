@@ -61,7 +61,9 @@ func (s *site) findFile() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	_, noStore := os.Stat(path + Suffix) // check the store first: a concurrent server creates kine's file before the store
+	// Look for the store before looking for kine's file. Another server may be creating both right now, and it creates the file first.
+	// So if the store exists here but the file is missing below, the file was really removed.
+	_, noStore := os.Stat(path + Suffix)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		switch {
 		case noStore == nil:
@@ -123,7 +125,8 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 }
 
 func (d directory) setAside(ctx context.Context) (string, error) {
-	// Hold the database open, so that no server starts on it. Ignore damage to the file, so that the user can always go back to kine.
+	// Hold the database open, so that no server starts on it. If the open fails because the file is damaged, continue anyway:
+	// the user must always be able to go back to kine.
 	log, err := openLog(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
 	switch {
 	case err == nil:

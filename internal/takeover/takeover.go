@@ -32,7 +32,7 @@ type store interface {
 	exists(ctx context.Context) (bool, error)
 	// create calls fill to write the store under a temporary name. If fill succeeds, the store gets its final name.
 	create(ctx context.Context, fill func(opener) error) error
-	// setAside renames the store and returns the new name, unless a server runs on the store.
+	// setAside renames the store and returns the new name. It fails if a server is running on the store.
 	setAside(ctx context.Context) (string, error)
 }
 
@@ -102,7 +102,8 @@ func (s *site) takeOver(ctx context.Context) error {
 	return s.table.Own(ctx)
 }
 
-// undoBlock makes kine's table writable after a failed takeover. It does nothing if Keelson's store exists or may still appear.
+// undoBlock makes kine's table writable again after a failed takeover. The table stays blocked if Keelson's store exists.
+// It also stays blocked if the store may still be created, for example by a commit whose outcome is unknown.
 func (s *site) undoBlock(ctx context.Context, failure error) error {
 	if errors.Is(failure, drivers.ErrUncertain) || errors.Is(failure, postgres.ErrBusy) {
 		return nil
@@ -173,7 +174,7 @@ func (o Options) locked(ctx context.Context, fn func(*site) error) error {
 	return fn(s)
 }
 
-// await repeats the callback until the result is true or an error. If await has to wait, it logs one message.
+// await repeats the callback until the callback returns true or an error. If the first attempt returns false, await logs one message.
 func (s *site) await(ctx context.Context, what string, try func() (ok bool, err error)) error {
 	for first := true; ; first = false {
 		if ok, err := try(); ok || err != nil {
@@ -195,7 +196,7 @@ const otherServer = "another server, which is taking over kine's data"
 // releasedSuffix is the time layout of the suffix that Release appends to a store's name.
 const releasedSuffix = "-released-20060102-150405"
 
-// releasedName appends the current time to a store's name. While that name is taken, the time advances by one second.
+// releasedName appends the current time to a store's name. If that name is taken, it tries later times, in steps of one second.
 func releasedName(store string, taken func(name string) (bool, error)) (string, error) {
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
 		name := store + at.Format(releasedSuffix)

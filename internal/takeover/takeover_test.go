@@ -35,7 +35,7 @@ func at(t *testing.T, d kt.Database, fn func(*site) error) {
 	kt.OK(t, options(d).locked(kt.Context(t), fn))
 }
 
-// block puts the table into the phase Copying, so that Run skips its slow check for a running kine.
+// block sets the phase of the table to kinetable.Copying. Run then skips its slow check for a running kine.
 func block(t *testing.T, d kt.Database) {
 	at(t, d, func(s *site) error { return s.table.Block(t.Context()) })
 }

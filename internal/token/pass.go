@@ -14,11 +14,12 @@ import (
 // passKey is the gRPC metadata key that carries a pass.
 const passKey = "keelson-pass"
 
-// Passes lets a server call itself with the rights of a client. A pass is a random string that identifies the client.
-// It is valid only in this process, until the client's call ends.
+// Passes lets a server send requests to itself with the permissions of a client. Such a request carries a "pass": a random string that
+// identifies the client. A pass is valid only in this process, and only until the client's call ends.
 type Passes struct{ callers sync.Map }
 
-// Lend returns a context in which the server can call itself with the rights of the client in ctx. The caller must call end.
+// Lend creates a pass for the client in ctx, if any, and returns a context that carries the pass. Requests sent with that context have
+// the client's permissions. The caller must call the returned function, which makes the pass invalid.
 func (p *Passes) Lend(ctx context.Context) (_ context.Context, end func()) {
 	c := sqllog.CallerOf(ctx)
 	if c == nil {
