@@ -31,7 +31,7 @@ type exchange struct {
 	cancel context.CancelFunc
 
 	// s.mu guards the fields below.
-	body      *sync.Cond // wakes only this stream's reader, when r.unread, r.bodyEnded, r.closed or r.wasReset changes
+	body      *sync.Cond // wakes only this stream's reader; signaled when the field unread, bodyEnded, closed or wasReset changes
 	window    int64      // the stream's send window, in bytes
 	unread    []byte     // body bytes received but not yet read
 	bodyEnded bool       // the client has sent the whole body
@@ -218,7 +218,7 @@ func (r *exchange) send(fields []hpack.HeaderField, p []byte, last bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(fields) > 0 || len(p) > 0 || last {
-		// Wait until the client's SETTINGS are acknowledged. Also wait while the outbox is full.
+		// Wait until gRPC's transport has acknowledged the client's SETTINGS. Also wait while s.outbox is full.
 		wait := len(s.settings) > 0 || len(s.outbox) >= maxFrame
 		n := min(int64(len(p)), s.window, r.window, maxFrame)
 		switch {

@@ -53,8 +53,9 @@ func windowFrame(stream uint32, n int) []byte {
 	return frameOf(http2.FrameWindowUpdate, 0, stream, binary.BigEndian.AppendUint32(nil, uint32(n)))
 }
 
-// headersFrames encodes a header block that does not use or extend the HPACK table at the receiving end. The last argument is the size
-// of that table. If that size is below the default, the block must start with a table size update.
+// headersFrames encodes header fields as a HEADERS frame, followed by CONTINUATION frames if necessary.
+// The encoding neither uses nor extends the receiver's dynamic HPACK table. The last argument is the size of that table.
+// If that size is below the default, the header block starts with a table size update, as HPACK requires.
 func headersFrames(stream uint32, last bool, fields []hpack.HeaderField, table uint32) []byte {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
@@ -62,7 +63,7 @@ func headersFrames(stream uint32, last bool, fields []hpack.HeaderField, table u
 		encoder.SetMaxDynamicTableSizeLimit(table)
 	}
 	for _, f := range fields {
-		f.Sensitive = true // such fields are never put into the table
+		f.Sensitive = true // HPACK never adds a sensitive field to the table
 		encoder.WriteField(f)
 	}
 	var frames []byte

@@ -34,7 +34,7 @@ type inbound struct {
 	skip   int    // remaining bytes of a frame that is passed through
 	held   []byte // the beginning of a frame that needs inspection
 	want   int    // parsing continues when len(held) reaches this value
-	ready  []byte // what the transport reads next
+	ready  []byte // bytes that gRPC's transport reads next
 	mixed  bool   // the client has sent a request that is not gRPC
 	newest uint32 // highest stream that a HEADERS frame has opened
 
@@ -98,8 +98,8 @@ func (s *shared) readEnded() {
 	}
 }
 
-// demux filters the client's frames in b for gRPC's transport. It returns the length of the prefix of b that needs no change.
-// The filtered bytes after that prefix are appended to s.in.ready.
+// demux filters the client's frames in b for gRPC's transport. It returns how many bytes at the start of b pass unchanged.
+// The rest of the filtered output is appended to s.in.ready.
 func (s *shared) demux(b []byte) (same int, err error) {
 	in := &s.in
 	for i := 0; i < len(b); {
@@ -141,7 +141,7 @@ func (s *shared) demux(b []byte) (same int, err error) {
 }
 
 // next returns the size of the first frame in b, and whether that frame needs inspection. A header block counts as one frame.
-// If b is too short to decide, the size is the length that b must have. A negative size means an invalid header block.
+// If b is too short to decide, the returned size is how many bytes are needed. A negative size means an invalid header block.
 func (s *shared) next(b []byte) (size int, inspect bool) {
 	if len(b) < frameHeader {
 		return frameHeader, true
@@ -229,7 +229,8 @@ func (s *shared) exchange(stream uint32) *exchange {
 }
 
 // windowUpdate handles a WINDOW_UPDATE frame. It returns the update for gRPC's transport, or nil.
-// An update for the whole connection is reduced by the bytes that HTTP responses have used (invariant 3 of type shared).
+// The transport does not know how much of the connection's window HTTP responses have used. So those bytes are subtracted from an
+// update for the whole connection (invariant 3 of type shared).
 func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -254,7 +255,8 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(frame[:frameHeader]), uint32(more-kept))
 }
 
-// headers passes the header block of a gRPC call to gRPC's transport. Any other block starts an HTTP request or holds its trailers.
+// headers handles a header block from the client. It returns the block of a gRPC call for gRPC's transport.
+// Any other block starts an HTTP request or holds that request's trailers, and is handled here.
 func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in
 	block, err := blockOf(frames)

@@ -41,7 +41,8 @@ func (l *Listener) Addr() net.Addr { return l.socket.Addr() }
 
 // URL returns where a client on this machine reaches the listener.
 func (l *Listener) URL() url.URL {
-	u := url.URL{Scheme: "unix", Opaque: "//" + l.Addr().String()} // Opaque avoids escaping the path; etcd's client does not unescape it
+	// Set Opaque instead of Path, so that the path is not escaped. etcd's client would not unescape it.
+	u := url.URL{Scheme: "unix", Opaque: "//" + l.Addr().String()}
 	if a, ok := l.Addr().(*net.TCPAddr); ok {
 		if a.IP.IsUnspecified() {
 			a = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: a.Port}
@@ -54,7 +55,7 @@ func (l *Listener) URL() url.URL {
 	return u
 }
 
-// Close releases a socket that no Server has served. It is idempotent.
+// Close closes the socket. Call it if the listener was never passed to a running Server. It is safe to call Close more than once.
 func (l *Listener) Close() error {
 	err := l.socket.Close()
 	if errors.Is(err, net.ErrClosed) {

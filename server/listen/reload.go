@@ -138,8 +138,8 @@ type stamp struct {
 	seen time.Time
 }
 
-// settling is how long a file counts as possibly changed after a write.
-// File times are coarse, so a second write within this period may leave the modification time unchanged.
+// settling is how long after a write a file's metadata cannot be trusted. File times are coarse, so a second write within this period
+// may leave the modification time unchanged. During this period the file always counts as possibly changed.
 const settling = time.Second
 
 // same reports whether the file is certainly unchanged since the older stamp b.

@@ -17,7 +17,7 @@ type response struct {
 	head     bool        // the request is HEAD
 	header   http.Header // modified by the handler
 	status   int         // 0 until the handler has set it
-	fields   http.Header // a copy of header from the moment when the status was set
+	fields   http.Header // a copy of response.header, taken when the status was set
 	sent     bool        // the header is sent
 	unsent   []byte      // written by the handler and not sent
 	trailers []string    // names of the fields that follow the body

@@ -292,7 +292,7 @@ func (s *Server) identify(ctx context.Context, l *Listener, c *conn) (*conn, tra
 	return c, kind, err
 }
 
-// recordTypeHandshake is the first byte of every TLS connection, and of no HTTP request.
+// recordTypeHandshake is the first byte of every TLS connection. No HTTP request starts with this byte.
 const recordTypeHandshake = 0x16
 
 func (s *Server) kindOf(c *conn) (traffic, error) {

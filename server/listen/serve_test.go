@@ -209,7 +209,7 @@ func TestAllProtocolsOnOnePort(t *testing.T) {
 	}
 }
 
-// TestBodiesOverHTTP2 sends large bodies, so the client's SETTINGS ack can arrive between any two frames.
+// TestBodiesOverHTTP2 sends large request bodies. The client's SETTINGS ack can then arrive between any two frames of a request.
 func TestBodiesOverHTTP2(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
 	serve(t, listeners, nil)

@@ -27,10 +27,10 @@ import (
 //  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport does not see the
 //     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
 //  3. Responses and the transport together stay within the connection's send window. The transport does not know about
-//     the bytes that responses use. These bytes are borrowed: they are subtracted from the client's next window updates.
-//     Until then the transport may write more than the window allows. The excess waits in shared.delayed.
+//     the bytes that responses use. So shared.borrowed counts these bytes, and they are subtracted from the client's next window
+//     updates. Until then the transport may write more than the window allows. The excess waits in shared.delayed.
 //  4. A response frame is never written inside a frame or a header block of the transport.
-//  5. Responses and the transport take turns, so neither starves.
+//  5. Responses and the transport write alternately, so neither starves.
 //  6. Write never waits for the client's window, and Read waits only for the client. If Write waited, the transport would
 //     stop reading once its own queue was full. The transport would then never see the window update.
 type shared struct {
@@ -45,15 +45,15 @@ type shared struct {
 	mu        sync.Mutex
 	changed   *sync.Cond           // signals a change of any field below
 	writing   bool                 // a goroutine is writing to the connection
-	writeNext bool                 // Write is waiting, and writes before flush does
+	writeNext bool                 // shared.Write is waiting to write, and has priority over shared.flush
 	left      int                  // unwritten bytes of the transport's current frame
 	inBlock   bool                 // the transport's next frame continues a header block
 	outbox    []byte               // frames to be written before the transport's next one
-	replies   int                  // bytes that Read has added to outbox
+	replies   int                  // bytes that shared.Read has added to outbox, as replies to client frames
 	delayed   []byte               // frames of the transport that wait for the client's window
-	flushing  bool                 // flush is running
+	flushing  bool                 // shared.flush is running
 	window    int64                // the connection's send window, in bytes
-	borrowed  int64                // window used by responses and not yet repaid (invariant 3)
+	borrowed  int64                // bytes of responses, still to be subtracted from the client's window updates
 	settings  [][]byte             // the client's SETTINGS that the transport has not acknowledged
 	initial   int64                // window of a new stream
 	table     uint32               // smallest HPACK table that the client has asked for
@@ -69,9 +69,11 @@ type sharedOptions struct {
 	handler http.Handler
 	// maxRequests bounds the concurrent requests.
 	maxRequests uint32
-	// answerPings hides the client's PINGs from the transport, which disconnects clients that ping too often.
+	// answerPings makes this type answer the client's PINGs itself, and hide them from gRPC's transport.
+	// The transport would disconnect a client that pings too often.
 	answerPings bool
-	// linger is how long requests may continue after gRPC's transport calls Close. They are aborted earlier if stopDeadline ends.
+	// linger is how long requests may continue after gRPC's transport calls Close.
+	// The requests are aborted earlier if the context stopDeadline ends.
 	linger       time.Duration
 	stopDeadline context.Context
 }
@@ -195,8 +197,8 @@ func (s *shared) split() []byte {
 	return now
 }
 
-// allowed returns the prefix of p that may be written now. p holds frames of gRPC's transport.
-// It updates s, including the send window, as if the prefix were already sent. So the caller must write the prefix.
+// allowed takes frames of gRPC's transport in p, and returns the prefix of p that may be written now.
+// The caller must write that prefix, because the send window and the other state in s already count it as sent.
 func (s *shared) allowed(p []byte) []byte {
 	for i := 0; i < len(p); {
 		if s.left > 0 {
@@ -270,7 +272,8 @@ func (s *shared) startFlush() {
 	go s.flush()
 }
 
-// flush writes until s.outbox and s.delayed are empty. Write drains them too, because frequent Write calls could starve this loop.
+// flush writes queued frames until s.outbox and s.delayed are empty.
+// shared.Write also writes from these queues, because Write has priority and frequent calls could keep this loop from ever writing.
 func (s *shared) flush() {
 	s.mu.Lock()
 	for s.ctx.Err() == nil && (s.writing || len(s.outbox) > 0 || len(s.delayed) > 0) {
@@ -313,8 +316,8 @@ func (s *shared) apply(settings []byte) {
 	}
 }
 
-// goAway raises the last stream ID in the transport's GOAWAY to cover the non-gRPC requests. Streams with a higher ID must not be
-// served, because the client may retry them on another connection.
+// goAway returns the transport's GOAWAY frame, with the last stream ID raised to include the non-gRPC requests.
+// Streams above that ID must not be served, because the client may retry them on another connection.
 func (s *shared) goAway(frame []byte) []byte {
 	s.last = max(binary.BigEndian.Uint32(frame[frameHeader:]), s.newest)
 	frame = bytes.Clone(frame)
@@ -337,7 +340,8 @@ func (s *shared) Close() error {
 	s.changed.Broadcast()
 	closable := s.closable()
 	if !closable {
-		s.add(windowFrame(0, defaultWindow)) // refill the receive window for DATA that the stopped transport has ignored
+		// The stopped transport may have ignored DATA frames without refilling the receive window. So refill the window here.
+		s.add(windowFrame(0, defaultWindow))
 	}
 	s.mu.Unlock()
 	if closable {

@@ -23,7 +23,9 @@ var errNoGreeting = errors.New("neither the HTTP/2 preface nor SETTINGS")
 //
 // Some HTTP/2 clients wait for the server's SETTINGS after the preface, so sniff sends an empty SETTINGS frame.
 // gRPC's transport sends its own SETTINGS later, which HTTP/2 allows.
-// sniff also waits for the client's SETTINGS, because the gRPC server cannot stop while its transport waits for them.
+//
+// sniff also waits for the client's SETTINGS. Otherwise gRPC's transport would wait for them, and the gRPC server cannot stop during
+// that wait.
 func sniff(c *conn) (traffic, error) {
 	if found, err := hasPreface(c); err != nil || !found {
 		return trafficHTTP1, err

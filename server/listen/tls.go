@@ -103,7 +103,7 @@ func (o TLSOptions) baseConfig() *tls.Config {
 	return &tls.Config{CipherSuites: o.CipherSuites, MinVersion: max(o.MinVersion, tls.VersionTLS12), MaxVersion: o.MaxVersion}
 }
 
-// setPeerCheck makes config call o.admit for the other side's certificate.
+// setPeerCheck adds a callback to config that checks the other side's certificate against the revocation list and the allowed names.
 func (o TLSOptions) setPeerCheck(config *tls.Config, files tlsFiles) error {
 	var revoked pemfile.Revoked
 	if list := files[crlFile]; list != nil {

@@ -27,8 +27,8 @@ const (
 	// defaultDialTimeout limits one attempt to connect. The limit is short, so that members reconnect soon after a network outage.
 	// A long attempt would react slowly, because the kernel doubles its pause after each unanswered SYN.
 	defaultDialTimeout = 1500 * time.Millisecond
-	// greetTimeout limits connecting, including the TLS handshake and HTTP/2 SETTINGS. It is longer than maxSilence, so that a silent
-	// member always causes the same error: a read timeout.
+	// greetTimeout limits the time to connect, including the TLS handshake and the exchange of HTTP/2 SETTINGS. It is longer than
+	// maxSilence, the timeout of a single read. So a member that sends nothing always causes the same error: a read timeout.
 	greetTimeout = defaultDialTimeout + maxSilence + time.Second
 )
 

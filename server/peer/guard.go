@@ -16,17 +16,18 @@ import (
 type GuardOptions struct {
 	// Cluster and Self are this member's ids.
 	Cluster, Self uint64
-	// Origin identifies the cluster's initial log. It is 0 for an empty log.
+	// Origin identifies the log that the cluster started with, such as a restored snapshot. It is 0 if the cluster started empty.
 	Origin uint64
 	// Removed reports whether a member was removed from the cluster. It is called concurrently, for every call and message. It must
 	// return false for an unknown member, which may have just been added.
 	Removed func(id uint64) bool
-	// Begun detects a member that has lost its data. When a caller claims to have no Raft entries (NetworkOptions.Unbegun),
-	// Begun reports whether that caller is known to have had entries earlier. If so, the call is refused with ErrBegun. Optional.
+	// Begun reports whether the given member is known to have had Raft entries. The Guard calls Begun when a caller claims to have none
+	// (see NetworkOptions.Unbegun). If the result is true, that caller has lost its data, and its call is refused with ErrBegun. Optional.
 	Begun func(id uint64) bool
 	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter
-	// Seen is called when a member opens a message stream; see Network.Retry. It must not block. Optional.
+	// Seen is called when a member opens a message stream, which shows that the member is up. Seen must not block. Optional.
+	// Set it to Network.Retry to reconnect to that member at once.
 	Seen func(id uint64)
 }
 
@@ -69,7 +70,7 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	case err != nil:
 		return c, err
 	case !identified && method == pb.Cluster_MemberList_FullMethodName:
-		// Admit this anonymous call, and return the cluster's origin in a header. A server needs the origin to join the cluster.
+		// Admit this anonymous call, and return GuardOptions.Origin in a header. A new server needs that value to join the cluster.
 		return c, grpc.SetHeader(ctx, metadata.Pairs(keyOrigin, hex(g.o.Origin)))
 	case !identified:
 		return c, status.Errorf(codes.FailedPrecondition, "only members of the cluster may call %s here", method)

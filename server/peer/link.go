@@ -29,17 +29,18 @@ type link struct {
 	conn         *grpc.ClientConn
 	queue        *queue
 	common
-	isControl   bool   // the control link probes the member for all three links
+	isControl   bool   // true for the "control" link, which probes the member on behalf of all three links
 	back        func() // called by the control link when the member answers again
 	onStreamEnd func() // called after a stream has ended
-	// link.at returns this member's URLs. They are sent on each new stream and after link.announce. Only the "calls" link sets this field.
+	// The function in this field returns this member's own URLs. Only the "calls" link sets the field.
+	// That link sends the URLs on each new stream, and after each call of link.announce.
 	at            func() *peerpb.Whereabouts
 	announcements chan struct{}
 
 	// active is link.since in Unix nanoseconds, for other goroutines to read. It is 0 without a stream.
 	active atomic.Int64
 
-	// Only run's goroutine uses these fields.
+	// Only the goroutine that runs link.run uses these fields.
 	since time.Time     // when the member accepted the stream; zero before that
 	pause time.Duration // backoff before the next stream, if the connection itself works
 	fails int           // consecutive failures
@@ -112,11 +113,12 @@ func (l *link) tried(err error) {
 	}
 }
 
-// await pauses before the next attempt to open a stream. If the connection works, the pause grows exponentially. Otherwise gRPC gets up
-// to a second to reconnect. If that is not enough, the next attempt fails at once with the latest dial error.
+// await pauses before the next attempt to open a stream. If the connection itself works, the pause grows exponentially.
+// If the connection is down, await waits up to a second for gRPC to reconnect.
+// If gRPC has not reconnected by then, the next attempt fails at once with the latest dial error.
 func (l *link) await(ctx context.Context) error {
 	if state := l.conn.GetState(); state == connectivity.TransientFailure {
-		// Wait for a state change, which means success: gRPC stays in TransientFailure until it has a connection.
+		// gRPC stays in TransientFailure until it has a connection. So a change of the state means that gRPC has reconnected.
 		l.pause = 0
 		waitCtx, cancel := context.WithTimeout(ctx, lastBackoff)
 		defer cancel()
@@ -139,7 +141,7 @@ func (l *link) stream(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	l.since = time.Time{}
-	// Messages blocks while gRPC connects. It fails if the attempt to connect fails.
+	// The call of Messages blocks while gRPC connects. It fails if the attempt to connect fails.
 	s, err := peerpb.NewPeerClient(l.conn).Messages(ctx)
 	l.tried(err)
 	if err != nil {

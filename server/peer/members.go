@@ -20,7 +20,8 @@ const membersTimeout = 3 * time.Second
 
 // ClusterView is one member's view of its cluster.
 type ClusterView struct {
-	// Cluster is the cluster's ID. Origin identifies its initial log, and is 0 for an empty log.
+	// Cluster is the cluster's ID. Origin identifies the log that the cluster started with, such as a restored snapshot.
+	// Origin is 0 if the cluster started empty.
 	Cluster, Origin uint64
 	Members         []*pb.Member
 }

@@ -23,7 +23,7 @@ import (
 type NetworkOptions struct {
 	// Cluster and Self are this member's ids.
 	Cluster, Self uint64
-	// Origin identifies the cluster's initial log. It is 0 for an empty log.
+	// Origin identifies the log that the cluster started with, such as a restored snapshot. It is 0 if the cluster started empty.
 	Origin uint64
 	// TLS returns the configuration for https and unixs URLs. It is called at each handshake. Optional.
 	TLS func() *tls.Config
@@ -33,8 +33,8 @@ type NetworkOptions struct {
 	Count func(id uint64) Counter
 	// Logger receives connection events. Optional.
 	Logger *slog.Logger
-	// Unreachable is called when messages to a member are lost. Each connection reports only the first loss after a successful send.
-	// Optional.
+	// Unreachable is called when messages to a member are lost. After a loss, a connection reports no further losses until it has sent a
+	// message successfully. Optional.
 	Unreachable func(id uint64)
 	// SnapshotLost is called when a MsgSnap was dropped or its stream broke, so that Raft stops waiting for the result. Optional.
 	SnapshotLost func(id uint64)
@@ -113,7 +113,9 @@ func NewNetwork(o NetworkOptions) *Network {
 }
 
 // SetPeers sets the other members and their URLs, without blocking. Connections to removed members are closed, and calls on them fail.
-// A member listens on new URLs only after a restart, so the connections to its old URLs stay until all of them are broken.
+//
+// If a member's URLs change, the connections to the old URLs stay in use until all of those connections are broken.
+// The reason is that the member listens on its new URLs only after it restarts.
 func (n *Network) SetPeers(urls map[uint64][]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

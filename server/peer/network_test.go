@@ -40,7 +40,7 @@ func TestOrder(t *testing.T) {
 			case got.GetType() == raftpb.MsgHeartbeat && got.GetTerm() == beats+1:
 				beats++
 			case got.GetType() == raftpb.MsgHeartbeat && got.GetTerm() == 1:
-				continue // a leftover heartbeat that reach() sent
+				continue // a leftover heartbeat from the helper function reach
 			default:
 				t.Fatalf("%v after index %d and term %d", got, apps, beats)
 			}

@@ -11,7 +11,7 @@ import (
 type presence struct {
 	mu      sync.Mutex
 	known   chan struct{} // closed once an attempt to connect has succeeded or failed
-	decided bool          // set while the channel above is closed
+	decided bool          // true while the channel presence.known is closed
 	away    error         // why the member does not answer; nil if it does
 }
 
@@ -24,7 +24,8 @@ func (p *presence) set(err error) (back bool) {
 	back = p.away != nil && err == nil
 	p.away = nil
 	if err != nil {
-		p.away = errors.New(reasonOf(err)) // keep only the text: a gRPC status would fail the calls that wait for the connection
+		// Keep only the error's text. If it stayed a gRPC status, gRPC would also fail the calls that wait for the connection.
+		p.away = errors.New(reasonOf(err))
 	}
 	if !p.decided {
 		p.decided = true
@@ -49,8 +50,9 @@ func (p *presence) answers() bool {
 	return p.decided && p.away == nil
 }
 
-// wait returns nil if the member may be dialed, or else the reason why the member is unreachable. It blocks only during the control
-// link's first attempt to connect or reconnect. After that attempt, calls to a member that is down fail at once.
+// wait returns nil if the member may be dialed. Otherwise it returns the reason why the member is unreachable.
+// It blocks only while the control link makes its first attempt to connect or reconnect.
+// After that attempt, calls to a member that is down fail at once.
 func (p *presence) wait(ctx context.Context) error {
 	p.mu.Lock()
 	known := p.known

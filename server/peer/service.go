@@ -66,7 +66,8 @@ const (
 	pingTimeout = 5 * time.Second
 )
 
-// ServerOptions returns the gRPC options for a peer port: no limits on sizes and streams, large windows, and frequent pings.
+// ServerOptions returns the gRPC options for a peer port. They lift the limits on message sizes and on the number of streams.
+// They also set large flow control windows and allow frequent pings.
 func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.MaxRecvMsgSize(math.MaxInt32),
@@ -187,7 +188,7 @@ func (s *server) deliver(ctx context.Context, c caller, messages []*raftpb.Messa
 
 // checkMessage rejects local and unknown message types, and messages with the wrong sender or recipient.
 func checkMessage(c caller, m *raftpb.Message) error {
-	// Allow any sender in MsgTransferLeader. When that message is forwarded, its From field names the next leader.
+	// MsgTransferLeader may have any From field. When a follower forwards that message, the field names the next leader, not the sender.
 	foreign := m.GetFrom() != c.from && m.GetType() != raftpb.MsgTransferLeader
 	_, known := raftpb.MessageType_name[int32(m.GetType())]
 	switch {

@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// certified returns a connection whose source address is listed in this member's certificate. If necessary, the function dials again
-// from a listed address. If that fails, it returns the original connection.
+// certified returns a connection whose source address is listed in this member's certificate. If the given connection has another source
+// address, the function dials again from a listed address. If that fails, it returns the given connection.
 //
-// A machine with several addresses may choose an unlisted one, and the other member then refuses the connection. An etcd cluster still
-// works, because two etcd members need a connection in only one direction. Keelson needs both directions.
+// A machine with several addresses may choose an unlisted source address, and the other member then refuses the connection.
+// etcd tolerates that, because two etcd members need a connection in only one direction. Keelson needs connections in both directions.
 func (o dialOptions) certified(ctx context.Context, raw net.Conn, config *tls.Config) net.Conn {
 	from, ok := raw.LocalAddr().(*net.TCPAddr)
 	if !ok || o.local.IsValid() || config.GetClientCertificate == nil {

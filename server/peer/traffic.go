@@ -28,7 +28,7 @@ type Counter interface {
 	RoundTrip(took time.Duration)
 }
 
-// countedConn counts the bytes of a connection. The counts are reported once the member at the other end is known.
+// countedConn counts the bytes of a connection. It passes the counts to a Counter once it is known which member is at the other end.
 type countedConn struct {
 	net.Conn
 	of             atomic.Pointer[Counter]

@@ -68,7 +68,7 @@ func TestTraffic(t *testing.T) {
 	}
 	// Allow for uncounted bytes: package listen sends an empty SETTINGS frame (9 bytes) on each of the 3 connections.
 	const greetings = 3 * 9
-	// Poll, because bytes are counted as sent only after Write returns. The other side may have counted them as received before that.
+	// Poll instead of checking once. The sender counts bytes only after Write returns, so the receiver may count them first.
 	until(t, "no more bytes received than sent", func() bool {
 		return there.received.Load() <= here.sent.Load() && here.received.Load() <= there.sent.Load()+greetings
 	})
