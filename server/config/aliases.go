@@ -70,8 +70,8 @@ func (f *flags) aliases() {
 	}
 }
 
-// applyAliases copies each alias's value to the flag or gate that replaces the alias, unless that flag or gate is already set.
-// The map holds the names of the flags that are set. When applyAliases sets a flag, it adds the name to the map.
+// applyAliases copies each alias's value to the flag or gate that replaces the alias. A flag or gate that is already set keeps its value.
+// The argument holds the names of the flags that are set. When applyAliases sets a flag, it adds that flag's name to the argument.
 func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 	gates := f.Lookup("feature-gates").Value.(Gates)
 	var warnings []Warning

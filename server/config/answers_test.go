@@ -116,7 +116,7 @@ func TestStricterThanEtcd(t *testing.T) {
 		{"--auto-compaction-mode revision --auto-compaction-retention 5m", `error parsing CompactionRetention: "5m" is not a number of revisions`},
 		{"--auto-compaction-mode revision --auto-compaction-retention -5", `error parsing CompactionRetention: "-5" is not a number of revisions`},
 		{"--auto-compaction-retention -5m", "error parsing CompactionRetention: -5m0s is negative"},
-		// These flags exist only in etcd's help text.
+		// etcd's help text lists these flags, but etcd does not implement them.
 		{"--discovery http://127.0.0.1:1", ErrDiscovery.Error()},
 		{"--discovery-proxy http://127.0.0.1:1", ErrDiscovery.Error()},
 		// etcd ignores a password in an endpoint. With a request timeout of 0, etcd retries forever.

@@ -151,8 +151,8 @@ func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Wa
 			warnings = append(warnings, Warning{old, "ignored: a flag or a variable that begins with " + ownPrefix + " overrides it"})
 			continue
 		}
-		// Validate the new value here only if the options were valid before. Otherwise an earlier error would be blamed on this variable.
-		// With a backup schedule, leave the check to Validate, which runs after all variables are read.
+		// The check below blames any error on this variable. So run the check only if the options are valid before the variable is set.
+		// If a backup schedule is set, skip the check: Options.Validate runs it later, after all variables are read.
 		validate := !strict && f.options.validateOwn() == nil
 		why := f.set(name, env[old])
 		if why == nil && validate {

@@ -31,7 +31,8 @@ type Options struct {
 	// SnapshotDir holds snapshots while they are sent. By default they are under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
 
-	// HistoryRetention is how long "keelson history" and "keelson rewind" can use old values, even compacted ones. etcd lacks this option.
+	// HistoryRetention is how long old values stay available to "keelson history" and "keelson rewind", even after a compaction.
+	// The option exists only in Keelson.
 	HistoryRetention time.Duration `json:"history-retention"`
 
 	// BackupSchedule is a crontab(5) schedule; empty means no backups. The Backup options exist only in Keelson.
@@ -52,7 +53,7 @@ type Options struct {
 	BackupKeep    int           `json:"backup-keep"`
 	BackupKeepFor time.Duration `json:"backup-keep-for"`
 
-	// ListenClientURLs are where gRPC is served, and HTTP too unless ListenClientHTTPURLs is set.
+	// ListenClientURLs serve gRPC and HTTP. If ListenClientHTTPURLs is set, they serve only gRPC.
 	ListenClientURLs URLs `json:"listen-client-urls"`
 	// ListenClientHTTPURLs serve only HTTP. If they are set, ListenClientURLs serve only gRPC.
 	ListenClientHTTPURLs URLs `json:"listen-client-http-urls"`
@@ -173,7 +174,7 @@ type Options struct {
 	EnableLogRotation bool   `json:"enable-log-rotation"`
 	LogRotationJSON   string `json:"log-rotation-config-json"`
 
-	// FeatureGates are etcd's gates that were set, one by one or by AllAlpha and AllBeta.
+	// FeatureGates holds etcd's feature gates that were set, either by name or through the special gates AllAlpha and AllBeta.
 	FeatureGates Gates `json:"feature-gates"`
 }
 

@@ -94,7 +94,7 @@ func Parse(in Input) (Options, []Warning, error) {
 	return o, append(warnings, inertWarnings(given)...), nil
 }
 
-// usageError matches ErrUsage but keeps the text from package flag.
+// usageError is an error from package flag. It keeps its own text, but errors.Is matches it with ErrUsage.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() []error { return []error{e.error, ErrUsage} }

@@ -8,12 +8,12 @@ type tlsSide struct {
 	urls   URLs
 	more   URLs   // the metrics URLs; they share the TLS settings, but may be plaintext on purpose
 	name   string // "client" or "peer", as in the names of most flags
-	prefix string // "" or "peer-", for flags such as --auto-tls and --peer-auto-tls
+	prefix string // the prefix of flags such as --auto-tls and --peer-auto-tls: "" or "peer-"
 	cn     string // name of the option that sets AllowedCNs
-	plain  string // the name of the plaintext schemes in etcd's warnings
+	plain  string // what etcd's warnings call the schemes without TLS, such as "http or unix"
 }
 
-// tlsAdvice warns about options that protect less than their names suggest. It uses etcd's message if there is one.
+// tlsAdvice warns about TLS options that give less protection than their names suggest. It uses etcd's message if there is one.
 func (o *Options) tlsAdvice() []Warning {
 	var ws []Warning
 	for _, s := range []tlsSide{
@@ -50,8 +50,8 @@ func (s tlsSide) unused() []Warning {
 // authentication warns if the server accepts more client certificates than the options suggest.
 func (s tlsSide) authentication() []Warning {
 	auth, ca := s.prefix+"client-cert-auth", s.prefix+"trusted-ca-file"
-	// Treat self-signed peer TLS as unauthenticated: members then do not verify each other's certificates.
-	// The server logs this fact when it creates the certificates.
+	// With self-signed peer certificates, members do not verify each other. So treat that case as TLS without authentication.
+	// The server logs this limitation when it creates the certificates.
 	selfSigned := s.name == "peer" && s.tls.AutoTLS && s.tls.Empty()
 	if slices.ContainsFunc(slices.Concat(s.urls, s.more), secure) && !selfSigned {
 		switch {

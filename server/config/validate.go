@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Validation errors that callers can match with errors.Is, as in etcd. Other validation errors differ only in their text.
+// Callers can match these validation errors with errors.Is, as in etcd. The others can be told apart only by their text.
 var (
 	ErrUnsetAdvertiseClientURLs = errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly")
 	ErrConflictBootstrapFlags   = errors.New(`multiple discovery or bootstrap flags are set. Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"`)

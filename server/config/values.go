@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// List is a set of words, sorted, written as a comma-separated list.
+// List is a sorted set of words. Its text form is a comma-separated list.
 type List []string
 
 // String returns the words as a comma-separated list.

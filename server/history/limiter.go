@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// limiter has a fixed number of slots for open calls. A client may stop reading, for example when its output is piped to less. That is
-// harmless, so that client's call is ended only when another call needs the slot.
+// limiter has a fixed number of slots for open calls. A client may stop reading, for example when its output is piped to the pager less.
+// That is harmless, so the limiter ends that client's call only when another call needs the slot.
 type limiter struct {
 	slots       int
 	sendTimeout time.Duration
@@ -116,7 +116,8 @@ func (c *call) mark(since time.Time) {
 	c.since = since
 }
 
-// run takes a slot and calls fn in a new goroutine. So the handler can return while fn is blocked in a send. gRPC then ends that send.
+// run takes a slot, calls fn in a new goroutine, and waits for the result. If the call loses its slot, run returns at once, even while
+// fn is blocked in a send. The gRPC handler then returns too, and that makes gRPC end the blocked send.
 func (s *limiter) run(ctx context.Context, fn func(*call) error) error {
 	c, err := s.enter(ctx)
 	if err != nil {

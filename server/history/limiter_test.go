@@ -39,7 +39,7 @@ func (r *reader) Send(*historypb.ChangesResponse) error {
 	}
 }
 
-// rewinder is a reader for Rewound.
+// rewinder adapts the type reader to the stream of the Rewound call.
 type rewinder struct{ *reader }
 
 func (r rewinder) Send(*historypb.RewoundResponse) error { return r.reader.Send(nil) }

@@ -61,7 +61,8 @@ func New(o Options) *Service {
 
 var errKeys = status.Error(codes.InvalidArgument, "keelson: the request names no keys")
 
-// turn runs fn while holding the semaphore s.turns. It releases the semaphore during each send, so a slow client delays no other call.
+// turn runs fn while holding the semaphore s.turns, which limits the calls that read the log.
+// The semaphore is released during each send, so a slow client delays no other call.
 func (s *Service) turn(ctx context.Context, c *call, fn func(send sender) error) error {
 	first, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
@@ -113,8 +114,8 @@ func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Mome
 		return at.Revision, 0, nil
 	case *historypb.Moment_UnixMs:
 		if rev, written, err = s.o.Store.RevisionAt(ctx, e, at.UnixMs); err == nil && rev == 0 {
-			// The time is before the first entry, but the store may have had keys then: a restore resets the entries' times, and clocks can
-			// change. So return an error. A client that wants the empty store must ask for revision 1.
+			// The time is before the first entry of the log. That does not prove that the store was empty then: a restore resets the
+			// entries' times, and clocks can change. So return an error. A client that wants the empty store must ask for revision 1.
 			err = fmt.Errorf("%w: it is complete only from revision %d on, which was written after that time", sqllog.ErrNotKept, e.Complete)
 		}
 		return rev, written, err

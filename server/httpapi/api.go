@@ -70,7 +70,8 @@ type Options struct {
 	// Gateway serves /v3/ and /v3beta/. Nil disables these endpoints.
 	Gateway http.Handler
 	// RejectCertificateName reports whether to reject gateway requests whose client certificate has a common name.
-	// Such a client expects to act as the user with that name, but the gateway ignores the name. If nil, no request is rejected.
+	// Such a client expects to act as the user with that name, but the gateway ignores the name.
+	// If this field is nil, no request is rejected.
 	RejectCertificateName func() bool
 	// CORS lists the allowed origins. HostWhitelist lists the allowed hosts for requests without TLS. An empty list or "*" allows all.
 	CORS, HostWhitelist []string

@@ -75,7 +75,8 @@ func (m *marshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		bounded.left = m.max
 		err := d.Decode(v)
 		if messages, ok := r.(*io.PipeReader); ok && err != nil {
-			messages.CloseWithError(err) // notify the WebSocket handler; the gateway would just stop reading
+			// The request comes from a WebSocket. Tell the WebSocket handler about the error, because the gateway only stops reading.
+			messages.CloseWithError(err)
 		}
 		return err
 	})

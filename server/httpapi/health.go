@@ -96,7 +96,8 @@ func (a *API) run(ctx context.Context, c check) error {
 	return c(ctx)
 }
 
-// checks registers the path /<kind>/<name> for each check, and /<kind>, which runs all checks not listed in ?exclude=.
+// checks registers the path /<kind>/<name> for each check.
+// It also registers /<kind>, which runs all checks except those listed in the query parameter "exclude".
 func (a *API) checks(mux *http.ServeMux, kind string, all map[string]check) {
 	mux.HandleFunc("/"+kind, func(w http.ResponseWriter, r *http.Request) {
 		chosen := maps.Clone(all)

@@ -61,8 +61,9 @@ func (a *API) mayConnect(r *http.Request) bool {
 	return err == nil && strings.EqualFold(u.Host, r.Host)
 }
 
-// bearer returns the auth token from the cookie "token", or else from the header "Sec-WebSocket-Protocol: Bearer, TOKEN". The second
-// result reports whether that header starts with "Bearer". Browsers cannot set other headers on a WebSocket.
+// bearer returns the auth token of a WebSocket request. Browsers cannot set the Authorization header on such a request.
+// So the token comes from the cookie "token", or else from the header "Sec-WebSocket-Protocol: Bearer, TOKEN".
+// The second result reports whether that header starts with "Bearer".
 func bearer(r *http.Request) (token string, found bool) {
 	if cookie, err := r.Cookie("token"); err == nil {
 		token = cookie.Value
@@ -101,7 +102,7 @@ func (l *lineWriter) WriteHeader(int)     {}
 // Flush has nothing to do, but without it the gateway refuses to stream.
 func (l *lineWriter) Flush() {}
 
-// Write sends each complete line. It never fails, because the gateway would log an error for each client that disconnects.
+// Write sends each complete line. It never returns an error. If it did, the gateway would log an error for each client that disconnects.
 func (l *lineWriter) Write(p []byte) (int, error) {
 	size := len(p)
 	for {

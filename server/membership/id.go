@@ -34,8 +34,8 @@ func MemberID(peerURLs []string, token string) ID {
 	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + token))
 }
 
-// AddedMemberID returns the ID of a member added to a running cluster.
-// The Unix time replaces the token, so a member that is removed and added again gets a new ID.
+// AddedMemberID returns the ID of a member added to a running cluster. It works like MemberID, but hashes the Unix time instead of the
+// cluster token. So a member that is removed and added again gets a new ID.
 func AddedMemberID(peerURLs []string, at time.Time) ID {
 	return MemberID(peerURLs, strconv.FormatInt(at.Unix(), 10))
 }

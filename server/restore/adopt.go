@@ -42,7 +42,7 @@ var ErrBehind = errors.New("the etcd's write-ahead log has more than its databas
 //  3. Move the new data into place.
 //
 // If the process is killed before step 2, the next call starts over. After step 2, the new data are complete and are never removed.
-// If only AdoptedFrom exists, Adopt fails, because the server would start with an empty store.
+// If AdoptedFrom exists but the new data are missing, Adopt fails. Otherwise the server would start with an empty store.
 func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error {
 	if opts.Datastore != "" {
 		return nil
@@ -143,7 +143,8 @@ func (a *adoption) run(ctx context.Context) error {
 	return nil
 }
 
-// removeIf removes dir if it is empty. With all=true it also removes the contents, which is safe only while etcd's files are in place.
+// removeIf removes dir if it is empty. If the first argument is true, it also removes the contents of dir.
+// Pass true only while etcd's files are still in their original place, so that the conversion can be repeated.
 func removeIf(all bool, dir string) error {
 	if all {
 		if err := os.RemoveAll(dir); err != nil {
@@ -217,8 +218,8 @@ func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstr
 	}
 	slices.Sort(ids)
 	slices.Sort(initial)
-	// Detect data that "etcdutl snapshot restore" has just written: their write-ahead log has exactly one entry per member. A database
-	// restored by etcd 3.4 lists no members, so use the number of members in the flags if that number is higher.
+	// Detect data that "etcdutl snapshot restore" has just written. The write-ahead log of such data has exactly one entry per member.
+	// A database restored by etcd 3.4 lists no members. So count the members in the database and in the flags, and use the higher number.
 	restored := wal.Last == uint64(max(len(ids), len(initial)))
 	switch alone := slices.Equal(ids, []uint64{wal.Member}) && len(initial) == 1; {
 	case alone:

@@ -31,7 +31,8 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 	if err != nil {
 		return Summary{}, err
 	}
-	// Backups are told apart by cluster ID. With default flags, the restored server would share the original's ID, so pick a random one.
+	// Backups are told apart by cluster ID. With default flags, the restored server would have the same cluster ID as the original server.
+	// So pick a random ID.
 	if len(founders.Members) == 1 && opts.HasDefaultClusterID() {
 		founders.ClusterID = rand.Uint64()
 	}

@@ -200,7 +200,8 @@ func TestDirRefusesConcurrentRestore(t *testing.T) {
 	}
 }
 
-// Dir uses empty directories, symlinks to them and the current directory, and replaces none of these.
+// Dir can restore into an empty directory, a symlink to an empty directory, or the current directory.
+// It must write into the existing directory, and must not replace the directory or the symlink.
 func TestDirPlaces(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	for name, c := range map[string]struct {

@@ -14,12 +14,16 @@ import (
 // ErrBusy says that another process restores to the same place.
 var ErrBusy = errors.New("another restore to it is running")
 
-// lockSuffix turns a directory's path into the path of its lock file. The lock is a file beside the directory because of NFS:
-//   - Other hosts see a lock only on a file that is open for writing. (With the mount options nolock or local_lock, locks stay local.)
-//   - NFS keeps a removed file under another name while the file is open. A lock file inside would block removing the directory.
+// lockSuffix turns a directory's path into the path of its lock file. The lock file is next to the directory, not inside it.
+// NFS is the reason for both the file and its place:
+//   - Other hosts see a lock only on a file that is open for writing, so the directory itself cannot be locked.
+//     (With the mount options nolock or local_lock, other hosts see no locks at all.)
+//   - NFS keeps a removed file under another name while the file is open. So a lock file inside the directory would keep the directory
+//     from being removed.
 const lockSuffix = ".lock"
 
-// hold creates dir if needed, and locks it until release() is called or the process ends. The lock survives renaming the parent.
+// hold creates dir if needed, and locks it until the returned function is called or the process ends.
+// The lock stays valid if the parent directory is renamed.
 func hold(dir string) (release func(), err error) { return holdBy(dir, flock) }
 
 func flock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// nfs locks as Linux does over NFS: only a file open for writing gets an exclusive lock.
+// nfs is a lock function that behaves like Linux over NFS: it grants an exclusive lock only on a file that is open for writing.
 func nfs(f *os.File) error {
 	if info, err := f.Stat(); err != nil || info.IsDir() {
 		return err
@@ -23,8 +23,8 @@ func nfs(f *os.File) error {
 	return flock(f)
 }
 
-// hold works on a file system that can lock only files. The lock file is outside the directory. Releasing an old lock does not
-// release a newer lock on the same directory.
+// The function hold must work on a file system that can lock files but not directories. The lock file must be outside the directory.
+// Releasing an old lock must not release a newer lock on the same directory.
 func TestHoldOverNFS(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data", "restoring")
 	release, err := holdBy(dir, nfs)
@@ -60,7 +60,7 @@ func TestHoldOverNFS(t *testing.T) {
 	again()
 }
 
-// hold retries if the lock file is removed between opening and locking it.
+// The function hold retries if the lock file is removed after it is opened and before it is locked.
 func TestHoldRemoved(t *testing.T) {
 	for _, gone := range []error{nil, syscall.ESTALE} { // nil: removed on this host; ESTALE: removed on another NFS host
 		dir := filepath.Join(t.TempDir(), "restoring")

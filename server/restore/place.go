@@ -235,7 +235,8 @@ func (s *destination) rollBackWAL() error {
 	return empty(s.wal.work(""))
 }
 
-// place moves the finished directories into place. The data go last, because that rename commits the restore.
+// place moves the finished directories into place. It moves the Raft log first and the data last, because moving the data commits the
+// restore.
 func (s *destination) place() error {
 	if s.wal != nil {
 		if info, err := os.Lstat(s.wal.work(raftName)); err == nil {
@@ -250,7 +251,8 @@ func (s *destination) place() error {
 	if err := os.Rename(s.data.work(memberName), s.data.path(memberName)); err != nil {
 		return err
 	}
-	// A server may already be running on the data, so a failure must not undo the restore. ErrUnsynced tells finish to keep the files.
+	// A server may already be running on the data, so a failed sync must not undo the restore.
+	// Return ErrUnsynced, which tells destination.finish to keep the files.
 	if err := s.sync(s.data.dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnsynced, err)
 	}

@@ -155,7 +155,8 @@ func TestProveDetectsMissingEntryWithValidBatchIDs(t *testing.T) {
 	entries, _ := entriesOf(t, f, Options{Bump: 10})
 	for i := range entries {
 		if entries[i].Kind == mvcc.KindBarrier {
-			continue // skip barriers: they have no content, so only the batch IDs reveal a missing barrier
+			// Skip barrier entries. They change no data, so only the batch IDs can reveal that one is missing.
+			continue
 		}
 		altered := slices.Delete(slices.Clone(entries), i, i+1)
 		log := memory.NewStore().Open()
