@@ -19,7 +19,8 @@ type addresses struct {
 	urls map[uint64][]string
 	// claims holds the URLs that members report for themselves. A claim is kept until the local log has the entry that set these URLs.
 	claims map[uint64]peerLocation
-	// dropped has a key for each removed member. dropPeer sets the value to true when it is time to disconnect that member.
+	// dropped has a key for each removed member. The value is false while that member stays connected.
+	// cluster.dropPeer sets the value to true when it is time to disconnect the member.
 	dropped map[uint64]bool
 	// position is the log position of the newest index passed to update.
 	position int64
@@ -39,13 +40,14 @@ const maxClaims = 64
 //
 // A member's URLs may have changed while this server was down. Without the claim, this server would reply to the old URLs, and would
 // never receive the entry with the new URLs. The member may even have joined in that time, and may now be the leader.
-// So a sender that the local log does not list is accepted too, if the position of its claim is after the end of that log.
+// So this function also accepts a sender that the local log does not list. The position in that sender's claim must be after the end
+// of the local log.
 func (a *addresses) recordClaim(ix *mvcc.Index, id uint64, w peerLocation) bool {
 	m := ix.MemberByID(id)
 	_, met := a.urls[id]
 	switch {
 	case ix.Removed(id), m == nil && len(ix.Members()) == 0 && !met:
-		return false // unknown sender
+		return false // the sender was removed, or is unknown
 	case m == nil && len(ix.Members()) > 0 && (w.position <= ix.End.Position || len(a.claims) >= maxClaims):
 		return false // probably not a member
 	case m != nil && m.Position() >= w.position, a.claims[id].position >= w.position:
@@ -159,7 +161,8 @@ func (c *cluster) located(id uint64, w peerLocation) {
 	}
 }
 
-// removed reports whether both the log and Raft have removed a member. The member votes until Raft removes it.
+// removed reports whether a member is removed both in the store's log and in Raft's configuration.
+// A member that is removed only in the log still votes.
 func (c *cluster) removed(id uint64) bool {
 	return c.node.store.Index().Removed(id) && !c.log.Configured(id)
 }
@@ -167,7 +170,7 @@ func (c *cluster) removed(id uint64) bool {
 // dropDelay is the minimum time that a removed member stays connected.
 const dropDelay = 5 * time.Second
 
-// dropPeer closes the connections to a removed member, as soon as Raft has removed it too.
+// dropPeer closes the connections to a removed member. If the member is still in Raft's configuration, dropPeer tries again later.
 func (c *cluster) dropPeer(id uint64) {
 	configured := c.log.Configured(id)
 	c.mu.Lock()
@@ -224,7 +227,7 @@ func (c *cluster) network(id raft.Identity) (raft.Network, error) {
 	net.SetPeers(c.addresses.urls)
 	c.mu.Unlock()
 	if old != nil {
-		old.Close() // left from a failed attempt to grow the cluster
+		old.Close() // created by an earlier call of this method
 	}
 	return copier{net, c.node.counted}, nil
 }

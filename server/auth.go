@@ -14,7 +14,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// completeAuth creates the key for tokens if a restored store has authentication enabled but no key. It fails on a Raft follower.
+// completeAuth creates the key that signs auth tokens, if a restored store has authentication enabled but lacks that key.
+// Creating the key is a write, so it fails on a Raft follower.
 func (n *Node) completeAuth(ctx context.Context) error {
 	if ix := n.store.Index(); !ix.AuthEnabled() || len(ix.TokenKey()) > 0 {
 		return nil
@@ -58,8 +59,8 @@ func (c *cluster) withoutAuth(ctx context.Context) (old []string, err error) {
 // abilitiesField is a protobuf field number that etcd's Member message does not use.
 const abilitiesField = 51000
 
-// abilities returns a protobuf field to append to this server's encoded Member in the roster (the list of servers on a shared log).
-// The field says that the server supports authentication. Older servers omit it.
+// abilities returns an extra protobuf field, which says that this server supports authentication. Older servers omit the field.
+// The server appends the field to its encoded Member in the roster, the list of servers on a shared log.
 func abilities() []byte {
 	return protowire.AppendVarint(protowire.AppendTag(nil, abilitiesField, protowire.VarintType), 1)
 }

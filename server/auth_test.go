@@ -70,7 +70,7 @@ func users(t *testing.T, endpoint string, names ...string) {
 	}
 }
 
-// watched is a raw watch stream. clientv3 would drop events and the reason when a watch is canceled.
+// watched is a raw gRPC watch stream. A clientv3 watch would drop events and the cancel reason when the watch is canceled.
 type watched struct {
 	t      *testing.T
 	stream pb.Watch_WatchClient

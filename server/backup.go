@@ -102,8 +102,8 @@ func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 	return places.Room(size)
 }
 
-// snapshotSize estimates the size of a snapshot. A snapshot has no retained history and no unused space. If the log knows exactly how
-// many bytes it uses, that number caps the estimate.
+// snapshotSize estimates the size of a snapshot. A snapshot has no retained history and no unused space. If the driver reports the
+// exact number of bytes in use, the result is at most that number.
 func (n *Node) snapshotSize(ctx context.Context) (int64, error) {
 	needs := etcdfile.EstimateSize(n.store.Index().Versions())
 	if _, estimated := n.log.(drivers.Estimator); estimated {

@@ -32,14 +32,15 @@ type cluster struct {
 	net       *peer.Network // nil before start
 	id        raft.Identity
 	addresses addresses
-	// dropTimers holds the timers of dropPeerLater by member ID. It is empty after close.
+	// dropTimers holds the timers that dropPeerLater has started, by member ID. The map is empty once the cluster is closed.
 	dropTimers map[uint64]*time.Timer
 	closed     bool
 	// founders is the request that records the initial members. The first leader commits it if the log lists no members.
 	founders *mvcc.Bootstrap
 	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces the channel.
 	noLeader chan struct{}
-	// corrupted points to a channel that is closed while a CORRUPT alarm names this member. Hold mu to close or replace the channel.
+	// corrupted points to a channel. That channel is in the closed state as long as a CORRUPT alarm names this member and
+	// other voters exist. Hold mu to close or replace the channel.
 	corrupted atomic.Pointer[chan struct{}]
 
 	open    chan struct{} // closed when the peer URLs must be served
@@ -54,7 +55,7 @@ type cluster struct {
 	openOnce        sync.Once
 	listeners       []*listen.Listener // on the peer URLs; guarded by mu
 	forceDone       chan struct{}      // closed when --force-new-cluster is done
-	handoverBackoff handoverBackoff    // used only by run
+	handoverBackoff handoverBackoff    // used only by cluster.run
 	removalReports  removalReports     // guarded by mu
 }
 
@@ -89,7 +90,7 @@ func RaftDir(o config.Options) string {
 
 // FindRaftDir returns the directory of an existing store's Raft log. Usually that is RaftDir(o). The exception is a store that was
 // created without a Raft log and got one later: its Raft log is in the data directory, even if --wal-dir is set.
-// Such a store never used --wal-dir, so the flag might name a disk that is only temporary.
+// Such a store has never used --wal-dir, so the flag is not trusted: it might name a temporary disk.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.Clustered(dir)
@@ -203,7 +204,8 @@ func (c *cluster) start(ctx context.Context) error {
 			}
 		}
 		if c.node.opts.ForceNewCluster && ix.Removed(id.Member) {
-			// A removed member must not force a new cluster. Raft checks that too, but learns of the removal later than the store's log.
+			// A removed member must not force a new cluster. The Raft driver checks that too, but only in the Raft log.
+			// That check is not enough, because a removal reaches the store's log first.
 			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
 		}
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
@@ -232,7 +234,8 @@ func (c *cluster) self() raft.Identity {
 	return id
 }
 
-// needsPeerPort reports whether to open the peer port. A server that was always alone opens it only with --force-new-cluster.
+// needsPeerPort reports whether to open the peer port. A server that never had other members keeps the port closed,
+// unless --force-new-cluster is set.
 func (c *cluster) needsPeerPort(ix *mvcc.Index) bool {
 	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.node.opts.ForceNewCluster
 }

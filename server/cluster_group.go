@@ -46,7 +46,7 @@ func (c *cluster) wireAPI(api *etcdv3.Options) {
 func (c *cluster) wireMetrics(s *metrics.Sources) {
 	s.IsLeader = c.inCharge
 	s.Connected = func(id uint64) bool { return !c.ActiveSince(id).IsZero() }
-	s.Journaled = func() uint64 { return 0 } // all writes go to the Raft log
+	s.Journaled = func() uint64 { return 0 } // no other write-ahead log exists: all writes go to the Raft log
 	s.Consensus = func() metrics.Consensus {
 		n, _ := c.log.Counts()
 		return metrics.Consensus{
@@ -84,7 +84,7 @@ func (c *cluster) announce(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// awaitStop waits for the request to stop, and then transfers the leadership while the server still accepts requests.
+// awaitStop waits until the server is asked to stop. It then transfers the leadership while the server still accepts client requests.
 // So requests that arrive during the shutdown reach the next leader.
 func (c *cluster) awaitStop(ctx context.Context, stop <-chan struct{}) error {
 	select {

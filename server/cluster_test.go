@@ -380,8 +380,8 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	})
 }
 
-// A new member without data must keep asking for the member list, because no leader can be elected without this member's vote.
-// In this test both members are down, and the new member restarts first.
+// A new member without data must keep asking for the member list. It needs that list to vote, and no leader can be elected without
+// its vote. In this test both members of the cluster are down, and the new member restarts first.
 func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}

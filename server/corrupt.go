@@ -9,8 +9,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// corrupt reports whether a CORRUPT alarm applies to this server. If other voters exist, the alarm must name this member or all
-// members. Without other voters, any CORRUPT alarm applies.
+// corrupt reports whether a CORRUPT alarm applies to this server. Normally an alarm applies only if it names this member or all members.
+// If the cluster has no other voter, every CORRUPT alarm applies.
 func (c *cluster) corrupt(ix *mvcc.Index) bool {
 	if self := c.self().Member; othersVote(ix, self) {
 		return ix.Corrupt(self)

@@ -22,7 +22,7 @@ func DatabasePath(dataDir string) (string, error) {
 		if taken := filepath.Join(dataDir, "state.db.keelson"); isDir(taken) {
 			return "", fmt.Errorf("%s is kine's directory: Keelson's data directory is %s", dataDir, taken)
 		}
-		// Older kubeadm versions put a backup back one level too deep.
+		// When older kubeadm versions restore a backup of the data directory, they put it one directory level too deep.
 		nested := filepath.Join(dataDir, "etcd", "member")
 		if _, err := os.Stat(filepath.Join(nested, databaseName)); err == nil {
 			return "", fmt.Errorf("the data directory has no store, but %s has one: move that directory to %s, or move it away to begin with an empty store", nested, dir)
@@ -71,7 +71,7 @@ this file is where it wants a directory, so it does not start. To go back to etc
 `
 
 // guard keeps etcd from starting with an empty store in this directory, for example after a rollback of the container image.
-// etcd's first step is to create the directory member/snap. guard creates a file with that name, so this step fails.
+// At startup, etcd first creates the directory member/snap. This function creates a regular file with that name, so etcd fails.
 func guard(dataDir string) error {
 	f, err := os.OpenFile(filepath.Join(dataDir, "member", "snap"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {

@@ -45,7 +45,7 @@ func refuseOthers(o config.Options) error {
 	return nil
 }
 
-// OpenDatastore opens the configured log, without contacting other members. With readOnly, nothing is created or changed.
+// OpenDatastore opens the configured log, without contacting other members. If readOnly is true, nothing is created or changed.
 func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
 	if o.InMemory() {
 		return nil, ErrInMemory
@@ -66,7 +66,7 @@ func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, r
 	return raft.Open(ctx, raft.Options{Database: sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly}, Dir: dir, Logger: logger})
 }
 
-// OpenDatabase is OpenDatastore without the Raft log.
+// OpenDatabase is like OpenDatastore, but opens only the database and ignores the Raft log.
 func OpenDatabase(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
 	if o.Datastore != "" {
 		return OpenDatastore(ctx, o, logger, readOnly)

@@ -46,7 +46,7 @@ func (c *cluster) compareMembers(ctx context.Context) error {
 		defer t.Stop()
 		compactions = t.C
 	}
-	var checked int64 // the last compaction after which the databases were compared
+	var checked int64 // the compact revision at the last complete comparison of the databases
 	for {
 		check := c.compareDatabases
 		select {
@@ -101,7 +101,7 @@ func (c *cluster) memberID() uint64 {
 }
 
 // compareLogs compares the members' hashes of the applied commands at a recent position. It skips members that are too far behind.
-// It always returns false, because the caller takes true to mean that all databases were compared.
+// The first result is always false. To the caller, true means that all databases were compared, and this check reads no database.
 func (c *cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	hashes := map[int64]map[uint64]uint64{}
@@ -204,7 +204,7 @@ func (c *cluster) raiseCorrupt(ctx context.Context, term uint64, members []uint6
 	return errors.Join(errs...)
 }
 
-// raised reports whether a CORRUPT alarm names exactly this ID.
+// raised reports whether a CORRUPT alarm names exactly this ID. An alarm for all members counts only if id is 0.
 func raised(ix *mvcc.Index, id uint64) bool {
 	for _, a := range ix.Alarms() {
 		if a.Member == id && a.Type == int32(pb.AlarmType_CORRUPT) {

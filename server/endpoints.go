@@ -22,7 +22,8 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// endpoint is a group of URLs and their protocols. Open binds the sockets, so that a port in use is reported before Run.
+// endpoint is a group of URLs that serve the same protocols. Their sockets are bound early, in the function Open.
+// So a port that is already in use causes an error before Node.Run is called.
 type endpoint struct {
 	name      string
 	listeners []*listen.Listener
@@ -130,8 +131,8 @@ func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(con
 	return eg.Wait()
 }
 
-// becameReady is called when the other servers know this server's client URLs. etcd becomes ready at the same point. The server
-// already accepts requests before it is ready.
+// becameReady marks the server as ready. It is called when the other servers know this server's client URLs. etcd becomes ready at the
+// same point. The server already accepts requests before it is ready.
 func (n *Node) becameReady() {
 	close(n.ready)
 	n.logger.Info("ready to serve client requests", "addresses", n.opts.ListenClientURLs.Strings())

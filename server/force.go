@@ -21,7 +21,7 @@ var errOthersRunning = errors.New("--force-new-cluster requires that no other me
 
 const probeTimeout = 3 * time.Second
 
-// mayForce returns the check that --force-new-cluster runs before any change is made: all other members must be down.
+// mayForce returns a function that checks that all other members are down. With --force-new-cluster, this check runs before any change.
 func (c *cluster) mayForce(ctx context.Context) func(raft.Identity) error {
 	return func(self raft.Identity) error {
 		ix, err := c.loadMembers(ctx)
@@ -108,14 +108,15 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:
 //   - A report from the leader stops this server.
-//   - Reports from other members stop this server after a while without a leader.
-//     These reports are needed because leaders disconnect removed members.
-//   - While a leader is connected, reports from other members are ignored. Such reports come from a second cluster
-//     (--force-new-cluster).
+//   - Reports from other members stop this server if it has had no leader for a while. This server cannot rely on a report from
+//     the leader, because the leader disconnects removed members.
+//   - While a leader is connected, reports from other members are ignored. Such reports come from a second cluster,
+//     which was created with --force-new-cluster.
 //
-// The server stops only after leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a restart. The exception
-// is an initial member without Raft entries, which stops at once on any report. Such a member has lost its data, and must not
-// create the cluster again with other empty members.
+// Before it stops, the server waits for leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a restart.
+//
+// The exception is an initial member without Raft entries, which stops at once on any report. Such a member has lost its data, and must
+// not create the cluster again with other empty members.
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()
@@ -147,7 +148,8 @@ type removalReports struct {
 	heard map[uint64]bool // the senders
 }
 
-// believed records a report. It returns true if reports have kept arriving for the whole timeout, with no leader during that time.
+// believed records a report of this server's removal, and returns true if the server should act on it.
+// That is the case once reports have kept arriving for the whole timeout, and there was no leader during that time.
 func (h *removalReports) believed(led bool, now time.Time, timeout time.Duration) bool {
 	switch {
 	case led:
@@ -159,7 +161,8 @@ func (h *removalReports) believed(led bool, now time.Time, timeout time.Duration
 	return !led && now.Sub(h.since) >= timeout
 }
 
-// leaderTimeout is how long a member waits for a leader, as in etcd. It is at least 3 seconds, so that several removal reports arrive.
+// leaderTimeout returns how long a member waits for a leader: three election timeouts, as in etcd. The result is at least 3 seconds.
+// That leaves time for a removed member to receive several reports of its removal.
 func (c *cluster) leaderTimeout() time.Duration {
 	return max(3*time.Duration(c.node.opts.ElectionTimeout)*time.Millisecond, 3*time.Second)
 }

@@ -76,8 +76,9 @@ func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	return raft.Bootstrap(o, id, []uint64{id.Member}, drivers.End{})
 }
 
-// founder returns the IDs for a new cluster of one member, by etcd's formula. With default flags the cluster ID is random instead, so
-// that backups of different stores have different IDs. The log keeps that ID, and added members use the same cluster ID.
+// founder returns the member ID and the cluster ID for a new cluster of one member. Normally both IDs follow etcd's formula.
+// With default flags the cluster ID is random instead, so that backups of different stores have different IDs.
+// The random ID is stored in the log, and members that are added later use it too.
 func founder(o *config.Options) (raft.Identity, error) {
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
 	if err != nil {
@@ -256,8 +257,9 @@ func (c *cluster) seedAddresses(ctx context.Context, cluster uint64) error {
 
 var errNoMemberList = errors.New("the server that answers is not a member of the cluster, or has no data yet")
 
-// pollMembers asks the other members for the member list until this server's log lists members. An election may need this server's
-// vote, and voting needs the members' URLs. One answer is not enough, because a member that is added later may become the leader.
+// pollMembers repeatedly asks the other members for the member list, until this server's own log lists members. An election may need
+// this server's vote, and the server can vote only if it knows the members' URLs. Asking once is not enough, because a member that is
+// added later may become the leader.
 func (c *cluster) pollMembers(ctx context.Context) error {
 	id := c.self()
 	for c.founders == nil && len(c.node.store.Index().Members()) == 0 {
@@ -282,5 +284,5 @@ func (c *cluster) hasAddresses() bool {
 	return c.addresses.urls != nil
 }
 
-// pollRetry is the pause of pollMembers while no addresses are known.
+// pollRetry is how long pollMembers pauses between attempts while it knows no member's URLs.
 const pollRetry = time.Second

@@ -17,8 +17,8 @@ import (
 //   - cluster: each member has files of its own, and Raft replicates the log. A single server is a cluster of one.
 //   - equals: the servers share one log, and each of them may append. An in-memory server is such a group with one server.
 //
-// A Node coordinates with other servers only through this interface. Four features call hasFiles to tell the implementations apart: the
-// space check for backups, the snapshot options, /livez, and adding members.
+// A Node coordinates with other servers only through this interface. Four features still need to know which implementation is in use,
+// and call Node.hasFiles: the space check for backups, the snapshot options, /livez, and adding members.
 type group interface {
 	wiring
 	lifecycle
@@ -26,7 +26,7 @@ type group interface {
 	condition
 }
 
-// wiring lets the group fill in its part of the options of the lessor, the store, the API and the metrics.
+// wiring has the methods that set the group's own fields in the options of the lessor, the store, the API and the metrics.
 type wiring interface {
 	wireLessor(*lessor.Options)
 	wireStore(*sqllog.Options)
@@ -34,7 +34,7 @@ type wiring interface {
 	wireMetrics(*metrics.Sources)
 }
 
-// lifecycle lists the steps of a server's life, in order. The first and the last are called in node.go, the others in run.go.
+// lifecycle lists the steps of a server's life, in order. node.go calls the first and the last method, and run.go calls the others.
 type lifecycle interface {
 	// start is called after the store has been loaded.
 	start(ctx context.Context) error

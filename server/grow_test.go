@@ -28,8 +28,8 @@ func openAlone(t *testing.T, dir string) (*Node, error) {
 	return Open(t.Context(), opts, slog.New(slog.DiscardHandler))
 }
 
-// A single server opens its peer URLs on MemberAdd, even if the request is canceled. The test also checks that a server that has added
-// a member refuses to start without its Raft log.
+// A single server opens its peer URLs on MemberAdd, even if the request is canceled.
+// After it has added a member, the server must refuse to start without its Raft log.
 func TestCanceledMemberAddOpensPeerURLs(t *testing.T) {
 	dir := t.TempDir()
 	n, err := openAlone(t, dir)

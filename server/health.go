@@ -35,7 +35,8 @@ func (n *Node) HasLeader() bool { return n.group.hasLeader() }
 // IsLearner implements httpapi.Health.
 func (n *Node) IsLearner() bool { return n.group.isLearner() }
 
-// LinearizableRead implements httpapi.Health. It waits until the client URLs are published, as etcd does for all requests.
+// LinearizableRead implements httpapi.Health. It also waits until this server's client URLs are published.
+// etcd makes every request wait for that.
 func (n *Node) LinearizableRead(ctx context.Context) error {
 	_, err := n.store.Linearizable(ctx)
 	if err == nil {
@@ -81,7 +82,8 @@ func (n *Node) failure() error {
 	return n.store.Failure()
 }
 
-// healthy returns the current storage error, or nil. Unlike Node.failure, this method first tests whether the storage still fails.
+// healthy returns the current storage error, or nil. Node.failure only returns the last recorded error. This method also tests
+// whether the storage still fails.
 func (n *Node) healthy(ctx context.Context) error {
 	if err := n.group.diskFailure(); err != nil {
 		return err

@@ -15,18 +15,19 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Host describes the program that a server runs in. A Host has the settings that are not flags of etcd. Only Logger is required.
+// Host describes the program that a server runs in. It holds the settings that have no etcd flag. Only Logger is required.
 //
 // Other programs should use package embed, which builds the Host for them.
 type Host struct {
 	Logger *slog.Logger
 	// OwnsProcess lets the server return memory to the system, report the metrics of the process, and talk to systemd.
 	OwnsProcess bool
-	// OpenBucket opens the S3 bucket for backups. Use BackupTarget here, or nil to keep the S3 code out of the program.
+	// OpenBucket opens the S3 bucket for backups. Set it to the function BackupTarget. If it is nil, backups to S3 are refused,
+	// and the program need not link the S3 code.
 	OpenBucket func(config.Options, func(string) string) (backup.Target, error)
-	// AdvertiseBound advertises the actual addresses of the client sockets. This allows port 0 in a listen URL.
+	// AdvertiseBound makes the server advertise the addresses that its client sockets are bound to. So a listen URL may have port 0.
 	AdvertiseBound bool
-	// SocketMode is the mode of the clients' unix sockets. Default: as the umask says.
+	// SocketMode is the file mode of the Unix sockets for clients. By default, the umask determines the mode.
 	SocketMode fs.FileMode
 	// StopTimeout is how long open requests may delay a stop. Default: the timeout of a request.
 	StopTimeout time.Duration

@@ -77,7 +77,7 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	case !c.notCorrupt(id.Member):
 		why = "a CORRUPT alarm is raised for it"
 	case err != nil && c.handoverBackoff.over(time.Now()):
-		// This member does not know which members have a working disk. So the leadership rotates until a leader can write.
+		// This member does not know which members have a working disk. So pass the leadership to each voter in order, until one can write.
 		why, hand = err.Error(), c.log.RotateLeadership
 	default:
 		return false
@@ -92,8 +92,8 @@ func (c *cluster) stepDownIfUnfit(ctx context.Context) bool {
 	return !leading
 }
 
-// handoverBackoff adds growing pauses between the leadership transfers of a member that cannot write. If no member can write, the
-// leadership would otherwise rotate rapidly, and each transfer extends all leases.
+// handoverBackoff adds growing pauses between the leadership transfers of a member that cannot write. Without the pauses, the leadership
+// would rotate rapidly if no member can write. That would keep leases from expiring, because each transfer extends all leases.
 type handoverBackoff struct {
 	last  time.Time // time of the last handover
 	pause time.Duration
@@ -151,8 +151,8 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	}}
 }
 
-// removeOthers removes all other members for --force-new-cluster. Until the removal has succeeded, the server refuses to restart
-// without that flag, because the unreachable members would become voters again. After a success, further calls do nothing.
+// removeOthers removes all other members for --force-new-cluster. After it has succeeded, further calls do nothing.
+// Until it has succeeded, the server refuses to restart without that flag. Otherwise the unreachable members would become voters again.
 func (c *cluster) removeOthers(ctx context.Context) error {
 	select {
 	case <-c.forceDone:
@@ -191,8 +191,8 @@ func (c *cluster) awaitForceDone(ctx context.Context) {
 	}
 }
 
-// leader returns the leader to report to clients: 0 if none is known or this member's disk hangs. Detecting a hang depends on
-// timing, so the server's own decisions must use c.log.Leader instead.
+// leader returns the leader to report to clients. The result is 0 if no leader is known, or if this member's disk hangs.
+// The server's own decisions must use c.log.Leader instead, because the detection of a hanging disk depends on timing.
 func (c *cluster) leader() (leader uint64, leading bool, changed <-chan struct{}) {
 	leader, _, leading, changed = c.log.Leader()
 	if c.stalled() {
@@ -277,8 +277,8 @@ func (c *cluster) leaderLost() <-chan struct{} {
 	return c.noLeader
 }
 
-// resign checkpoints the leases and transfers the leadership before the server stops. Without a quorum both steps would
-// time out, so they are skipped.
+// resign checkpoints the leases and transfers the leadership before the server stops.
+// It skips both steps if there is no quorum, because they would time out.
 func (c *cluster) resign(ctx context.Context) {
 	id := c.self()
 	if _, leading, _ := c.leader(); !leading {

@@ -39,8 +39,8 @@ func (c *cluster) hasPublished(id uint64) bool {
 	return m != nil && checkUnpublished(m.Member) != nil
 }
 
-// reportedDataLoss is called when another member reports that this server has lost its Raft entries. The check at startup missed the
-// loss, because that member was unreachable. That member has rejected this server's messages since then.
+// reportedDataLoss is called when another member reports that this server has lost its Raft entries. This server's check at startup
+// missed the loss, because the reporting member was unreachable then. That member has rejected all of this server's messages since.
 func (c *cluster) reportedDataLoss(by uint64) {
 	c.end(fmt.Errorf("member %x %w (as member %x says)", c.memberID(), errBootstrapped, by))
 }
@@ -48,15 +48,15 @@ func (c *cluster) reportedDataLoss(by uint64) {
 // errNoRaft refuses a member that has its database but no Raft log. Such a member must not run as a single server.
 var errNoRaft = errors.New("the database belongs to a member of a cluster, but its Raft log is missing: was --wal-dir given before? If the log is lost, remove this member from the cluster, empty its data directory and add it again")
 
-// errLostRaft replaces errNoRaft for the only member of a cluster. No other server has that member's last acknowledged writes.
+// errLostRaft is returned instead of errNoRaft if this server is the only member. No other server has its last acknowledged writes.
 var errLostRaft = errors.New("the database belongs to a server with a Raft log, but that log is missing: was --wal-dir given before? Only that log may have the newest writes. If it is lost, start once with --force-new-cluster, which continues with the data of the database")
 
-// errOtherRaft replaces errLostRaft if the only member in the database does not have this server's name. Either this server was started
-// without its flags, or that member has removed this server.
+// errOtherRaft is returned instead of errLostRaft if the database lists only one member, and that member has another name than this
+// server. There are two possible causes: this server was started without its usual flags, or the listed member has removed this server.
 var errOtherRaft = errors.New("the database belongs to a server with a Raft log and another name, but that log is missing: were --wal-dir and --name given before?")
 
-// lacksRaft returns an error if the member list or the last batch shows that a Raft log existed.
-// The caller has found no Raft log.
+// lacksRaft is called when no Raft log was found. It returns an error if the database shows that a Raft log once existed.
+// The evidence is in the member list or in the last batch of the database.
 func (c *cluster) lacksRaft(ix *mvcc.Index) error {
 	err := errNoRaft
 	switch members := ix.Members(); {
@@ -83,9 +83,9 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	return false
 }
 
-// forceWithoutRaftLog forces a new cluster after the Raft log was lost. Exactly one member must have this server's name; if not, the
-// given error is returned. The name is checked even if only one member is listed: that member may be another server,
-// which removed this server.
+// forceWithoutRaftLog forces a new cluster after the Raft log was lost. It returns the given error unless exactly one member has this
+// server's name. The name is checked even if the database lists only one member. That member may be another server, which has removed
+// this server from the cluster.
 func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why error) error {
 	members := slices.DeleteFunc(slices.Clone(ix.Members()), func(m *mvcc.Member) bool { return !c.hasOwnName(m) })
 	if len(members) != 1 {
@@ -105,7 +105,7 @@ func (c *cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 	if !c.log.AwaitsFirstEntry() {
 		return nil
 	}
-	founders := c.addresses.urls // from the flags, for a new founder without data
+	founders := c.addresses.urls // a new initial member has no data, so these URLs come from the flags
 	if members := ix.Members(); len(members) > 0 {
 		founders = map[uint64][]string{}
 		for _, m := range members {
@@ -115,8 +115,8 @@ func (c *cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 	return c.checkFounder(ctx, self, founders)
 }
 
-// checkFounder returns an error if this server has lost its data. The check asks the other founders (initial members) whether this
-// server has run before or was removed. A new cluster passes the check: no founder answers, or the answers list no members.
+// checkFounder returns an error if this server has lost its data. It asks the other founders (initial members) whether this server has
+// run before or was removed. In a new cluster the check passes, because the other founders are not running yet or list no members.
 func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders map[uint64][]string) error {
 	var asking sync.WaitGroup
 	var mu sync.Mutex
@@ -144,11 +144,11 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 	return nil
 }
 
-// lostData returns an error if a running cluster already knows this server, which is starting as an initial member without data.
-// Peer URLs are compared as well as IDs, because the ID of an added member does not follow from its flags.
+// lostData is called when this server starts as an initial member without Raft entries. It returns an error if a running cluster
+// already knows this server. It compares peer URLs as well as IDs, because the ID of an added member cannot be computed from its flags.
 //
-// A cluster that lists this server's peer URL counts even if the cluster ID differs: the cluster may have grown from a single server.
-// Such a cluster is ignored only if the operator clearly wants a new cluster, which means one of these:
+// A cluster that lists this server's peer URL causes an error even if its cluster ID differs. That cluster may have grown from a single
+// server. The exception is when the operator clearly wants a new cluster, which is the case if either of these holds:
 //   - This server was restored from a snapshot.
 //   - This server has a new --initial-cluster-token (hasNewToken).
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
@@ -179,12 +179,14 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 	return err
 }
 
-// hasNewToken reports whether this server and the running cluster certainly have different tokens. The caller has found that the
-// cluster does not list this server's ID, which depends on the token. The missing ID proves a different token only if the cluster
-// still has exactly its initial members. In that case the cluster ID equals the hash of the current members' IDs.
+// hasNewToken reports whether this server and the running cluster certainly have different values of --initial-cluster-token.
+//
+// The caller has found that the cluster does not list this server's ID. A different token explains that, because the ID depends on the
+// token. But a change of members explains it too. So the result is true only if the cluster still has exactly its initial members.
+// In that case the cluster ID equals the hash of the current members' IDs.
 func hasNewToken(founder raft.Identity, urls []string, known *peer.ClusterView) bool {
 	if founder.Member == uint64(membership.MemberID(urls, config.Default().InitialClusterToken)) {
-		return false // the operator may have forgotten the flag
+		return false // this server has the default token, so the operator may just have forgotten the flag
 	}
 	var ids []membership.ID
 	for _, m := range known.Members {

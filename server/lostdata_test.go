@@ -40,8 +40,8 @@ func (m members) refused(t *testing.T, i int, want error) {
 	}
 }
 
-// Replaced members that lose their data must not create a second cluster when they restart with their original flags. The IDs that
-// follow from those flags are no longer in the member list, because a replacement gets a new ID.
+// Two members are removed, added again, and then lose their data. When they restart with their original flags, they must not create a
+// second cluster. The IDs computed from those flags are no longer in the member list, because a member that is added again gets a new ID.
 func TestLostAfterReplacement(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)

@@ -67,15 +67,16 @@ func (c *cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 	c.membersChanged(c.node.store.Index())
 	switch err := c.configure(ctx); {
 	case err == nil, errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum):
-		// Report success even without the leadership or a quorum. The next leader then updates Raft's configuration.
+		// Report success even if this member has lost the leadership or the quorum. The change is already in the log,
+		// and the next leader will update Raft's configuration.
 	default:
 		return nil, err
 	}
 	return members, nil
 }
 
-// configure makes Raft's configuration match the members in the log. Calls run one at a time, and each acts only within one Raft
-// term. Otherwise a stale member list could bring back a removed voter that no longer runs.
+// configure makes Raft's configuration match the members in the log. Calls run one at a time, and a call makes no change after the Raft
+// term has changed. Without these rules, a call with a stale member list could bring back a removed voter that no longer runs.
 func (c *cluster) configure(ctx context.Context) error {
 	select {
 	case c.configuring <- struct{}{}:
@@ -132,7 +133,7 @@ func (c *cluster) publish(ctx context.Context) error {
 			return nil
 		case err != nil: // this member's disk hangs
 		case c.log.AwaitsFirstEntry():
-			// Wait for the first Raft entry: other members take published URLs as proof that this member has entries.
+			// Do not publish before the first Raft entry arrives. Other members take published URLs as proof that this member has entries.
 		case conn == nil:
 			if _, err = c.node.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.node.opts.Name, ClientURLs: urls}, 0); err == nil {
 				return nil
@@ -149,7 +150,7 @@ func (c *cluster) publish(ctx context.Context) error {
 	}
 }
 
-// errNotLeading answers a member that mistakes this server for the leader.
+// errNotLeading is returned to a member that mistakes this server for the leader.
 var errNotLeading = status.Error(codes.Unavailable, "this member is not the leader")
 
 // sleep waits for d. It returns false if ctx ends first.

@@ -9,8 +9,8 @@ import (
 
 const (
 	quietCheck = time.Second
-	// quietFor keeps memory releases rare, because each release costs a garbage collection. Memory is released only if the server has
-	// allocated at most 1/quietFor of its spare memory since the last check.
+	// quietFor defines when the server is idle enough to release its spare memory. The server must have allocated at most
+	// 1/quietFor of that memory since the last check. This keeps releases rare, because each release costs a garbage collection.
 	quietFor = 30
 	// minRelease is the least amount of memory that is worth a garbage collection.
 	minRelease = 4 << 20

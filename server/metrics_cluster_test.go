@@ -101,7 +101,7 @@ func TestClusterMetrics(t *testing.T) {
 			want["etcd_server_is_leader"] = 1
 		}
 		if i == follower {
-			want["grpc_server_started_total"+put] = puts // the leader must not count them too
+			want["grpc_server_started_total"+put] = puts // only this follower counts the puts that it forwards
 		}
 		for j := range nodes {
 			local := fmt.Sprintf(`{Local="%s",Remote="%s"}`, id(i), id(j))

@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A member catches up even if the leader's peer URL changed while the member was down. The member must learn the new URL from the
-// leader's announcement, because catching up requires replies to the leader.
+// A member catches up even if the leader's peer URL changed while the member was down. To catch up, the member must reply to the leader.
+// So it cannot wait for the new URL in the log, and must learn the URL from the leader's announcement.
 func TestLeaderMovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -41,7 +41,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 		return first.group.inCharge()
 	})
 	putSomewhere(t, "k", first, nodes[1])
-	last, err := m.open(t, 2, "existing") // its flags have the old URL too
+	last, err := m.open(t, 2, "existing") // member 2 has the old URL both in its log and in its flags
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,8 +20,8 @@ func (n *Node) leasesChanged(ix *mvcc.Index, ids []int64) {
 	n.lessor.Changed(ix, ids)
 }
 
-// remaining returns a lease's remaining time, and whether the lease exists. Only the server that runs the lease timers may report an
-// expired lease, so the other servers return at least 1 ns.
+// remaining returns a lease's remaining time, and whether the lease exists. Only the server that runs the lease timers may report a
+// lease as expired. So on the other servers the remaining time is at least 1 ns.
 func (n *Node) remaining(id int64) (time.Duration, bool) {
 	left, known := n.lessor.Remaining(id)
 	if !n.lessor.Counting() {
@@ -42,7 +42,7 @@ func (n *Node) compacted() {
 	}
 }
 
-// appended warns of appends that take long, as etcd warns of slow applies.
+// appended records the duration of an append, and logs a warning if the append was slow. etcd has a similar warning for slow applies.
 func (n *Node) appended(requests, entries int, took time.Duration) {
 	if n.counted.Appended(took) {
 		// Package etcdv3 also logs each slow request, with etcd's message.

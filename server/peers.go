@@ -35,7 +35,7 @@ func (c *cluster) bindPeers() error {
 }
 
 // serve serves the peer URLs once there is another member. With --force-new-cluster, serving starts only after the old members are
-// removed. Otherwise this server would treat them as current members.
+// removed. Before that, this server would accept their calls as calls from current members.
 func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	select {
 	case <-c.open:

@@ -9,16 +9,18 @@ import (
 // Thresholds of nearQuota, in percent of the quota:
 //   - pressedAt: when the data reach this size, history is kept for less than the configured time.
 //   - fullAt: when the whole database reaches this size, the NOSPACE alarm is near. That alarm counts free space as used.
-//   - halfFull: replaces pressedAt once the database has reached fullAt, if the size of the data is only an estimate.
+//   - halfFull: a lower value for pressedAt. It applies when the database has reached fullAt and the data size is only an estimate.
 const (
 	pressedAt = 80
 	fullAt    = 95
 	halfFull  = 50
 )
 
-// nearQuota reports whether the data nearly fill the quota. If the driver reports no data size, the entries give an estimate.
-// Free space in the database must not count as data. Deleting history does not shrink the database, so the result would stay true, and
-// history would be deleted again and again.
+// nearQuota reports whether the data nearly fill the quota. If so, the store deletes history early.
+// If the driver cannot report the size of the data, the size is estimated from the log's entries.
+//
+// Free space in the database must not count as data, because deleting history does not shrink the database.
+// If free space counted, the result would stay true, and history would be deleted again and again.
 func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int64)) bool {
 	quota := n.opts.QuotaBackendBytes
 	if quota <= 0 {

@@ -8,9 +8,11 @@ import (
 	"syscall"
 )
 
-// releaseProgram drops the executable's pages from memory, and ignores errors. After package initialization nearly the whole file
-// (about 28 MiB) is in memory, because the kernel also maps neighbouring pages. Serving needs only a few pages, which the kernel maps
-// again from the page cache. Only unchanged read-only mappings are dropped, because they can be read again from the file.
+// releaseProgram drops the executable's pages from memory, and ignores errors.
+//
+// After package initialization nearly the whole file (about 28 MiB) is in memory, because the kernel maps the neighbours of each page
+// that is used. Serving needs only a few pages, and the kernel maps those again from the page cache.
+// Only unchanged read-only mappings are dropped, because only they can be read again from the file.
 func releaseProgram() {
 	program, err := os.Readlink("/proc/self/exe")
 	if err != nil {

@@ -112,8 +112,8 @@ func TestRestoredAgain(t *testing.T) {
 	putSomewhere(t, "m", last, other)
 }
 
-// A member that has created its cluster a second time must stop when another member comes back. In the test, the member loses its data
-// and then starts while the others are down.
+// A member loses its data, and restarts while the others are down. So it creates its cluster a second time.
+// That member must stop when another member comes back.
 func TestFoundedAgain(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -135,8 +135,8 @@ func TestFoundedAgain(t *testing.T) {
 	}
 }
 
-// A member is refused until it is restored from the same snapshot as the others. A member that joins later inherits the cluster's
-// Origin, which identifies the snapshot.
+// The cluster refuses a member until that member is restored from the same snapshot as the others.
+// A member that joins later inherits the cluster's raft.Identity.Origin, which identifies the snapshot.
 func TestRestoredFromDifferentSnapshot(t *testing.T) {
 	m := newMembers(t, 3)
 	snapshot := drivers.BatchID{1}
@@ -182,7 +182,7 @@ func TestRestoredFromDifferentSnapshot(t *testing.T) {
 	// Replace a member.
 	gone := m.identity(t, 1)
 	until(t, func() bool {
-		for _, n := range []*Node{first, second, third} { // one of them leads
+		for _, n := range []*Node{first, second, third} { // one of the three is the leader
 			_, _ = n.cluster().Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
 		}
 		return first.store.Index().MemberByID(gone.Member) == nil

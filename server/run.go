@@ -99,7 +99,7 @@ func (n *Node) apiOptions(member *mvcc.Member, snapshots *snapshot.Maker) etcdv3
 		QuotaBytes:           n.opts.QuotaBackendBytes,
 		ProgressInterval:     n.opts.WatchProgressNotifyInterval,
 		SlowRequest:          n.opts.WarningUnaryRequestDuration,
-		SlowApply:            max(n.opts.WarningApplyDuration, 1), // with 0 every request is slow, as in etcd
+		SlowApply:            max(n.opts.WarningApplyDuration, 1), // as in etcd, a flag value of 0 makes every request count as slow
 		MaxConcurrentStreams: n.opts.MaxConcurrentStreams,
 		BcryptCost:           int(n.opts.BcryptCost),
 		Observe:              n.counted,

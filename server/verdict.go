@@ -10,9 +10,10 @@ import (
 // everyone is the member ID of an alarm for all members.
 const everyone = 0
 
-// verdict returns the members that disagree with a majority of the voters, as etcd's CompactHashCheck does. If the answers differ and
-// no answer has a majority, the result is only the ID 0, which means all members. A voter that did not answer is not returned, but
-// still counts in the size of the cluster. Learners have no vote.
+// verdict returns the members whose answer differs from the answer of a majority of the voters, as etcd's CompactHashCheck does.
+// If the answers differ and none has a majority, the result holds only the ID 0, which means all members.
+//
+// A voter that did not answer is never in the result, but still counts in the size of the cluster. Learners do not count toward a majority.
 func verdict[A comparable](answers map[uint64]A, voters []uint64) []uint64 {
 	votes, different := map[A]int{}, map[A]bool{}
 	for id, a := range answers {
@@ -49,7 +50,7 @@ func votersOf(ix *mvcc.Index) []uint64 {
 	return ids
 }
 
-// bestPosition returns the position with the largest number of member hashes, and those hashes. In a tie, the later position wins.
+// bestPosition returns the position for which the most members reported a hash, and those hashes. In a tie, the later position wins.
 func bestPosition(hashes map[int64]map[uint64]uint64) (at int64, answers map[uint64]uint64) {
 	for _, p := range slices.Sorted(maps.Keys(hashes)) {
 		if len(hashes[p]) >= len(answers) {
