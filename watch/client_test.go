@@ -16,7 +16,7 @@ type client struct {
 	sim    *simulation
 	stream *Stream
 
-	served  map[int64]*watching // watchers requested and not cancelled
+	served  map[int64]*watching // the watchers that the client has requested and not cancelled
 	known   map[int64]*watching // the open watchers, according to the responses so far
 	answers []answer            // expected answers, in order
 	nextID  int64
@@ -33,7 +33,7 @@ type answer struct {
 	refused  error
 	w        *watching // the created watcher
 	canceled int64     // for a cancel request: the watcher's id
-	least    int64     // the lowest valid revision
+	least    int64     // the lowest revision that the response may have
 }
 
 // watching is a watcher, as its client sees it.
@@ -84,7 +84,7 @@ func (c *client) step() {
 	}
 }
 
-// requestProgress sends a progress request. The response is due when all watchers have caught up.
+// requestProgress sends a progress request. The client expects the response once all watchers have caught up.
 // No response is expected if the client has no watchers, or if a watcher starts at a future revision.
 func (c *client) requestProgress() {
 	c.stream.RequestProgress()
@@ -212,8 +212,8 @@ func (c *client) read() bool {
 		}
 		c.close()
 	}
-	// Stop expecting a progress response if one arrived, no watcher is left, or a watcher starts at a future revision.
-	// A watcher with a future start may delay the response to an earlier progress request.
+	// Stop expecting a progress response once one has arrived, or when no watcher is left. Also stop if a watcher starts at a future
+	// revision: such a watcher may delay the response, even to an earlier request.
 	if progresses(responses) || !c.watching() || c.ahead() {
 		c.progressPending = false
 	}
@@ -318,9 +318,9 @@ func (c *client) receiveEvents(r *Response) bool {
 		want = proto.CloneOf(want)
 		switch {
 		case !w.PrevKV || want.Kv.ModRevision <= w.compact:
-			want.PrevKv = nil // not requested, or compacted before the watch began
+			want.PrevKv = nil // prev_kv was not requested, or was compacted before the watch began
 		case want.PrevKv != nil && got.PrevKv == nil && want.Kv.ModRevision <= s.ix.Compact:
-			want.PrevKv = nil // compacted after the watch began
+			want.PrevKv = nil // prev_kv was compacted after the watch began
 			s.coverage["no prev_kv"]++
 		}
 		if !proto.Equal(got, want) {
@@ -339,7 +339,8 @@ func (c *client) receiveEvents(r *Response) bool {
 	return true
 }
 
-// decode encodes the events of a response and decodes them as a client does. ok is false if a prev_kv was scrubbed.
+// decode encodes the events of r as the server does, and then decodes them as a client does.
+// The result "ok" is false if a prev_kv was scrubbed.
 func (c *client) decode(r *Response, w *watching) (events []*mvccpb.Event, ok bool) {
 	s := c.sim
 	for _, e := range r.Events {

@@ -30,8 +30,9 @@ const (
 	tagEvents = 11<<3 | 2
 )
 
-// Encode returns the event as one encoded field of a WatchResponse, so that several events can be concatenated. The result is shared
-// and must not be modified. The callback fetches the previous value. If the callback is nil, prev_kv is omitted.
+// Encode returns the event in protobuf encoding, as one element of WatchResponse.Events. The results for several events can be
+// concatenated. The result is shared and must not be modified.
+// The callback fetches the previous value. If the callback is nil, prev_kv is omitted.
 func (e *Event) Encode(prevValue func() (value []byte, ok bool, err error)) ([]byte, error) {
 	if prevValue == nil || e.Prev.Main == 0 {
 		return encodeOnce(&e.plain, func() []byte { return e.encode(false, nil) }), nil

@@ -53,7 +53,8 @@ func (h *Hub) endDenied() {
 	h.denied = h.denied[:0]
 }
 
-// forbid ends a watcher that has lost its permission. Pending events are still sent. The id stays in use, as in Stream.compacted.
+// forbid ends a watcher that has lost its permission. The watcher's pending events are still sent. Its id stays in use, just as after a
+// cancellation by compaction.
 func (s *Stream) forbid(w *watcher, why error, rev int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -53,9 +53,11 @@ type Store interface {
 type Options struct {
 	// Logger receives messages for operators. Default: slog.Default.
 	Logger *slog.Logger
-	// RecentBytes limits the ring of recent events. The ring lets watchers catch up without reading the log. Default 4 MiB.
+	// RecentBytes limits the size of the ring buffer of recent events. That buffer lets watchers catch up without reading the log.
+	// Default 4 MiB.
 	RecentBytes int
-	// StreamBytes limits the pending events of one stream. Beyond the limit, the stream's watchers lag. Default 8 MiB.
+	// StreamBytes limits the size of the events that are queued on one stream. When a stream is full, its watchers get no new events,
+	// and must catch up later. Default 8 MiB.
 	StreamBytes int
 }
 
@@ -77,9 +79,10 @@ type Hub struct {
 	opts  Options
 	store Store
 
-	// rev is the revision up to which events have been published. See invariants W2 and W3 in doc.go.
+	// rev is the revision up to which events have been published. It advances only after those events are queued for all synced watchers
+	// (invariants W2 and W3 in doc.go).
 	rev atomic.Int64
-	// woken signals Run that a lagging watcher may be able to catch up.
+	// A send on this channel tells Run that a lagging watcher may be able to catch up.
 	woken chan struct{}
 
 	mu             sync.Mutex
@@ -92,7 +95,8 @@ type Hub struct {
 	streams        map[*Stream]struct{}
 	broken         error // set by Break, never cleared
 	stats          Stats
-	// Counters of Hub.pause: the events scanned since Hub.pause last released Hub.mu, and the number of releases.
+	// Hub.pause maintains these two counters. The first counts the events scanned since Hub.pause last released Hub.mu. The second
+	// counts how often Hub.pause has released the lock.
 	scanned, pauses int
 }
 
@@ -116,7 +120,7 @@ type Stats struct {
 	Streams  int
 	Watchers int
 	Lagging  int
-	Events   int64 // total queued on streams
+	Events   int64 // the number of events ever queued, on all streams
 }
 
 // NewHub returns a hub. Publish works without Run, but lagging watchers need Run to catch up.
@@ -185,7 +189,8 @@ func (r *recent) since(rev int64) []*Event {
 	return r.events[sort.Search(len(r.events), func(i int) bool { return r.events[i].Main >= rev }):]
 }
 
-// Publish queues the events of one commit: whole revisions, in order, up to ix.Rev. Publish never waits for a client.
+// Publish queues the events of one commit. The events must be in order, and must form whole revisions up to ix.Rev. Publish never waits
+// for a client.
 func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 	slab := make([]Event, len(changes))
 	events := make([]*Event, len(changes))
@@ -243,7 +248,8 @@ func (h *Hub) Reloaded(ix *mvcc.Index) {
 	h.wake()
 }
 
-// Break fails all current and future streams with err. It is called when the log has diverged, so events already sent may be wrong.
+// Break fails all current and future streams with err. It is called when the log has lost or replaced entries. Events that were already
+// sent may then be wrong.
 func (h *Hub) Break(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -425,7 +431,8 @@ func (h *Hub) breakStreams(group []*watcher, err error) {
 // prefetchBatch is how many previous values are fetched in one read.
 const prefetchBatch = 256
 
-// prefetch loads the events' previous values into the store's cache in one read. Errors are left for PrevValue to report.
+// prefetch loads the events' previous values into the store's cache in one read. It ignores errors: Stream.PrevValue reads each value
+// again, and reports any error.
 func (h *Hub) prefetch(ctx context.Context, events []*Event) {
 	var positions []int64
 	for _, e := range events {

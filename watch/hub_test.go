@@ -13,7 +13,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// scriptedStore is a fake Store. If the hook "during" is set, History calls it and finds no events, as if the log had been scrubbed.
+// scriptedStore is a fake Store. If the field "during" is set, History calls that function and returns no events, as if the log had been
+// scrubbed.
 type scriptedStore struct {
 	ix       *mvcc.Index
 	log      []*mvcc.Event
@@ -75,7 +76,7 @@ func next(t *testing.T, s *Stream) []Response {
 	return got
 }
 
-// A watch below the compact revision is cancelled, even if the ring still has the requested events.
+// A watch that starts below the compact revision is cancelled, even if the hub still has the requested events in memory.
 func TestWatchBelowCompact(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	store.do(t, h, put("a"), put("a"), put("a"), &pb.CompactionRequest{Revision: 3})
@@ -155,7 +156,8 @@ func scrubbedPrevKV(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Resp
 	return s, got
 }
 
-// A progress response must not cover events that could not be sent. A new progress response follows the watcher's cancellation.
+// If events cannot be sent, the client must not get a progress response that includes their revision. The watcher is cancelled first,
+// and a new progress response follows.
 func TestNoProgressPastUnsentEvents(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s, got := scrubbedPrevKV(t, store, h)
@@ -184,8 +186,8 @@ func TestCompactedAfterIDReuse(t *testing.T) {
 	}
 }
 
-// A response with past events, from memory or from the log, has the current revision in its header.
-// A response with new events has the revision of those events.
+// A response with past events has the current revision in its header, whether the events come from memory or from the log. A response
+// with new events has the revision of those events.
 func TestHeaderRevisionOfPastEvents(t *testing.T) {
 	for _, recent := range []int{1, 1 << 20} {
 		store, h := newScriptedHub(Options{RecentBytes: recent})
@@ -295,7 +297,7 @@ func TestPending(t *testing.T) {
 	}
 }
 
-// Commits can publish while many watchers catch up, from the ring or from the log.
+// A long catch-up of many watchers does not block commits, whether the events come from memory or from the log.
 func TestCatchUpYieldsToCommits(t *testing.T) {
 	const events, watchers = 2000, 500
 	for name, recent := range map[string]int{"recent events": 1 << 20, "history": 1} {

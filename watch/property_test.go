@@ -54,7 +54,7 @@ func TestWatchersWithConcurrentWriters(t *testing.T) {
 			r := rand.New(rand.NewPCG(uint64(i), 2))
 			s := h.NewStream()
 			defer s.Close()
-			from := 1 + int64(r.IntN(300)) // past, now or future
+			from := 1 + int64(r.IntN(300)) // a past, current or future revision
 			rng := mvcc.Range{Start: fmt.Sprintf("%02d", r.IntN(20))}
 			s.Watch(Request{Range: rng, Start: from})
 			var got []*mvcc.Event

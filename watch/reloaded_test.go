@@ -42,7 +42,8 @@ func grow(t *testing.T, ix *mvcc.Index, n int) *mvcc.Index {
 	return ix
 }
 
-// A progress request arrives after the index is reloaded, but before Hub.Reloaded. The response must not wait for another commit.
+// A progress request arrives after the store has reloaded its index, but before the store calls Hub.Reloaded. The response must not wait
+// for another commit.
 func TestProgressAfterReload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := new(indexed)
@@ -94,7 +95,8 @@ func TestProgressAfterReload(t *testing.T) {
 	})
 }
 
-// Hub.Break fails blocked streams, streams with queued responses and future streams. They stay failed after later calls to the hub.
+// Hub.Break fails three kinds of streams: those that wait in Next, those with queued responses, and those opened later. The streams stay
+// failed after later calls to the hub.
 func TestBreak(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := new(indexed)
@@ -146,9 +148,11 @@ func TestBreak(t *testing.T) {
 	})
 }
 
-// Across reloads of the index, every watcher must get its events once and in order, or learn that they were compacted.
-// Progress must never be ahead of the events. To force the reloads, a second server deletes log entries that the watchers'
-// server has not read yet.
+// Across reloads of the index, every watcher must get its events once and in order, or learn that they were compacted. A progress
+// response must never be ahead of the events.
+//
+// The test uses two servers: the watchers are on the first. To force the reloads, the second server deletes log entries that the first
+// has not read yet.
 func TestWatchersAcrossReloads(t *testing.T) {
 	mem := memory.NewStore()
 	logger := slog.New(slog.NewTextHandler(io.Discard, nil))

@@ -25,14 +25,15 @@ type simulation struct {
 	steps int  // remaining steps
 	roomy bool // streams have room for everything
 
-	ix       *mvcc.Index
-	log      []drivers.Entry // position p is log[p-1]; scrubbed entries have Kind 0
-	publish  func()          // if set, publishes the last commit, which readers already see
-	freed    []int64         // log positions to be scrubbed
-	failing  bool            // the log cannot be read
-	catching bool            // a catch-up is running; only one may run at a time
-	behind   bool            // commits come from another server, and are not published
-	depth    int             // nesting depth of step
+	ix  *mvcc.Index
+	log []drivers.Entry // position p is log[p-1]; scrubbed entries have Kind 0
+	// If this function is set, readers already see the last commit, but the hub does not. Calling the function tells the hub.
+	publish  func()
+	freed    []int64 // log positions to be scrubbed
+	failing  bool    // the log cannot be read
+	catching bool    // a catch-up is running; only one may run at a time
+	behind   bool    // commits come from another server, and are not published
+	depth    int     // the number of nested calls of simulation.step
 	live     map[string]*mvccpb.KeyValue
 	changes  []*mvccpb.Event // the model: all events, with prev_kv
 	clients  []*client
@@ -294,7 +295,7 @@ func (s *simulation) overhaul() {
 	s.scrub()
 }
 
-// reload lets another server commit and scrub, then reloads the log. Readers see the new index before watchers do.
+// reload simulates commits and scrubs by another server, and then reloads the log. Readers see the new index before watchers do.
 func (s *simulation) reload() {
 	s.publishLast()
 	before := s.ix.Rev

@@ -11,7 +11,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// The errors of streams. Clients see these errors as cancel reasons, so the "mvcc:" texts must match etcd's.
+// These are the errors of streams. Clients see them as the reason for a cancellation. So each text that begins with "mvcc:" must be the
+// same as in etcd.
 var (
 	ErrEmptyRange  = errors.New("mvcc: watcher range is empty")
 	ErrDuplicateID = errors.New("mvcc: duplicate watch ID provided on the WatchStream")
@@ -47,8 +48,8 @@ type Response struct {
 	Reason   string // why the watcher was cancelled
 	Compact  int64  // the compact revision, if a compaction cancelled the watcher
 	Events   []*Event
-	PrevKV   bool // prev_kv is wanted
-	Fragment bool // may be split
+	PrevKV   bool // the client wants prev_kv
+	Fragment bool // the response may be split into several messages
 
 	w *watcher // the watcher that Events are for
 }
@@ -59,17 +60,17 @@ type watcher struct {
 	stream *Stream
 
 	// Guarded by Hub.mu.
-	next  int64    // the lowest revision to queue (W1 in doc.go). A lagging watcher resumes here.
+	next  int64    // events below this revision are not queued (W1 in doc.go); a lagging watcher resumes here
 	batch []*Event // matching events of the commit being published
 	until int64    // the last revision that the client may see; 0: no limit
 
 	// Guarded by Stream.mu.
 	pending       []*Event // events that wait for Next
 	header        int64    // the header revision for past events; see Stream.enqueue
-	queued        bool     // in the stream's queue
+	queued        bool     // the watcher is in Stream.queue
 	synced        bool     // false while lagging
 	ended         bool     // cancelled by a compaction or by its Guard
-	notifyPending bool     // a progress notification is owed
+	notifyPending bool     // a progress notification must still be sent
 	active        bool     // events were sent since the last Notify
 }
 
@@ -97,7 +98,7 @@ type Stream struct {
 	sent          int64 // the highest revision in a response, not counting progress responses
 	starved       bool  // events were not queued because the stream was full
 	progress      bool  // the client's progress request is not answered yet
-	notifyPending bool  // some watcher is owed a progress notification
+	notifyPending bool  // a progress notification must still be sent to some watcher
 	closed        bool
 	err           error
 }
@@ -260,7 +261,7 @@ func (s *Stream) Close() {
 	s.signal()
 }
 
-// maxAnswers is the queue length at which Admit blocks.
+// maxAnswers limits the length of a stream's queue: Stream.Admit blocks while the queue has this many items.
 const maxAnswers = 256
 
 // Admit waits until the queue has room for another response. This blocks a client that sends requests but does not read.
@@ -353,8 +354,8 @@ func (s *Stream) drain() ([]Response, error) {
 	return out, nil
 }
 
-// responseBytes is a soft limit on the size of a response. A response that exceeds the limit ends after the current revision.
-// The limit leaves room for the prev_kv values within gRPC's default message limit of 4 MiB.
+// responseBytes is a soft limit on the size of a response. Once a response exceeds the limit, it takes only the remaining events of its
+// last revision. The limit does not count prev_kv values, so it is well below gRPC's default message limit of 4 MiB.
 const responseBytes = 1 << 20
 
 // responseEvents returns how many of the events go into the next response.
@@ -407,9 +408,11 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	return out
 }
 
-// enqueue queues all the events for w, even beyond StreamBytes. But if the stream is already full, enqueue queues nothing
-// and returns false. Hub.mu must be held. The last argument is the revision for the response header. For past events, pass
-// the hub's current revision, as etcd does. For new events, pass 0: the response then has the revision of its last event.
+// enqueue queues either all the given events for w, or none. If the stream has any room, enqueue queues them all, even if that exceeds
+// Options.StreamBytes. If the stream is already full, enqueue returns false. Hub.mu must be held.
+//
+// The last argument is the revision for the response header. For past events, pass the hub's current revision, as etcd does. For new
+// events, pass 0: the response then has the revision of its last event.
 func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -490,14 +493,16 @@ func (s *Stream) compacted(w *watcher, compact int64) {
 }
 
 // Compacted ends the watcher of r. Call Compacted if r cannot be encoded because a previous value was scrubbed.
-// The second argument holds the unsent responses that follow r. Compacted returns them without this watcher's events and without
-// any progress responses, because sending those would imply that r was sent. New progress responses follow the cancellation.
+//
+// The second argument holds the unsent responses that follow r. Compacted returns those that may still be sent. It removes this
+// watcher's events and all progress responses, because the client would conclude from them that it has received r. The stream sends new
+// progress responses after the cancellation.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.mu.Lock()
-	known := s.watchers[w.ID] == w // false if w was cancelled, even if its id was reused
+	known := s.watchers[w.ID] == w // false if w was cancelled, even if a new watcher now has the same id
 	if known {
 		s.drop(w)
 	}
@@ -544,8 +549,9 @@ func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
 	return encoded, nil
 }
 
-// PrevValue fetches the value for an event's prev_kv. If the value was scrubbed but the event is not compacted, ok is false and
-// prev_kv is omitted. If the event is compacted too, PrevValue returns drivers.ErrScrubbed, and the caller must call Compacted.
+// PrevValue fetches the value for an event's prev_kv. If that value was scrubbed, the result depends on the event's revision:
+//   - At or above the compact revision, PrevValue returns ok == false. The event is then sent without prev_kv.
+//   - Below the compact revision, PrevValue returns drivers.ErrScrubbed. The caller must then call Compacted.
 func (s *Stream) PrevValue(ctx context.Context, e *Event) (value []byte, ok bool, err error) {
 	if e.Prev.Size == 0 {
 		return nil, true, nil
