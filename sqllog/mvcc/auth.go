@@ -10,7 +10,8 @@ import (
 // RootName is the name of the user and of the role that may do everything.
 const RootName = "root"
 
-// maxName is the longest user or role name, in bytes, that fits etcd's file format. With a longer name, etcd stops and cannot restart.
+// maxName is the maximum length of a user or role name, in bytes. A longer name does not fit etcd's file format: etcd would stop, and
+// could not restart.
 const maxName = 32768
 
 // AuthChange describes the latest change of a user or role.
@@ -112,8 +113,8 @@ func (b *Builder) applyAuthentication(a *Authentication) {
 	b.advanceAuth(a.AuthChange)
 }
 
-// advanceAuth raises the auth revision to c.AuthRev. An entry that removes a user or role stays in the log until the next auth change.
-// Until then, that entry is the only record of the current auth revision (invariant I11).
+// advanceAuth raises the auth revision to c.AuthRev. If the change is a removal, its entry is the only record of the new auth revision.
+// So that entry must stay in the log until the next auth change (invariant I11).
 func (b *Builder) advanceAuth(c AuthChange) {
 	if b.ix.authRemoval != 0 {
 		b.discard(b.ix.authRemoval)

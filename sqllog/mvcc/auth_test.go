@@ -151,7 +151,8 @@ func (m *authModel) grantPermission(r *pb.AuthRoleGrantPermissionRequest) error 
 	if !ok {
 		return ErrRoleNotFound
 	}
-	// randomAuth grants only one range per start key, so the model need not copy etcd's duplicate permissions.
+	// etcd can create duplicate permissions if two ranges have the same start key. randomAuth never grants such ranges, so the model
+	// does not need that quirk.
 	if i := slices.IndexFunc(perms, func(q modelPermission) bool { return q.key == p.key && q.end == p.end }); i >= 0 {
 		perms[i] = p
 	} else {
@@ -282,15 +283,15 @@ func TestAuthRoundTrip(t *testing.T) {
 	}
 }
 
-// TestAuthRevisionStays checks invariant I11. After each change, the scrubbed log loads with the same users, roles and auth
-// revision. The log holds one entry per user and role, and at most one removal.
+// TestAuthRevisionStays checks that scrubbing never loses the auth revision (invariant I11). After each change, the scrubbed log loads
+// with the same users, roles and auth revision. The log holds one entry per user and role, and at most one removal.
 func TestAuthRevisionStays(t *testing.T) {
 	l, ix := newTestLog(), NewIndex()
 	add := func(user string) any { return &pb.AuthUserAddRequest{Name: user} }
 	remove := func(user string) any { return &pb.AuthUserDeleteRequest{Name: user} }
 	for i, step := range []struct {
 		request any
-		entries int // left in the log
+		entries int // the number of entries that stay in the log
 	}{
 		{add("u"), 1},
 		{remove("u"), 1},
@@ -394,7 +395,8 @@ func TestAuthUnderAlarms(t *testing.T) {
 
 // A request that cannot be encoded has no effect.
 func TestUnencodableRequest(t *testing.T) {
-	spoiled := "\xff" // invalid UTF-8: gRPC refuses this name, and a user's list of roles cannot encode it
+	// This name is invalid UTF-8, which gRPC would refuse. Granting the role fails, because the user's list of roles cannot be encoded.
+	spoiled := "\xff"
 	b, results := Evaluate(NewIndex(), Env{}, []any{
 		&pb.AuthRoleAddRequest{Name: spoiled}, &pb.AuthUserAddRequest{Name: "u"},
 		&pb.AuthUserGrantRoleRequest{User: "u", Role: spoiled}, &pb.AuthUserAddRequest{Name: "v"},

@@ -23,7 +23,8 @@ func creates(n int, key func(i int) string) []any {
 	return requests
 }
 
-// BenchmarkCreate evaluates and publishes batches of 50 creates on a store of 100,000 keys; an op is one create.
+// BenchmarkCreate creates keys in a store of 100,000 keys. It evaluates and publishes them in batches of 50. The reported cost is per
+// created key.
 func BenchmarkCreate(b *testing.B) {
 	const batch = 50
 	name := func(i int) string {

@@ -26,7 +26,7 @@ type Builder struct {
 	compactions []Compaction
 }
 
-// Edit returns a builder that starts from ix. If the argument is true, the builder records its events and compactions.
+// Edit returns a builder that starts from ix. If the argument is true, the builder records the events and compactions that it applies.
 func (ix *Index) Edit(collect bool) *Builder {
 	b := &Builder{ix: *ix, own: new(owner), collect: collect}
 	// Another builder may share the array of ix.marks. Clip the slice, so that an append makes a copy.
@@ -44,14 +44,15 @@ func (b *Builder) Index(end drivers.End) *Index {
 	return &ix
 }
 
-// snapshot returns the index as built so far. Its End does not include the new entries.
+// snapshot returns the index as built so far. Index.End is not updated, so it does not include the builder's new entries.
 func (b *Builder) snapshot() *Index {
 	ix := b.ix
 	b.own = new(owner)
 	return &ix
 }
 
-// End returns the log end that was last passed to Index. Before the first call of Index, it returns the end of the original index.
+// End returns the log end that was last passed to Builder.Index. If that method was never called, End returns the end of the original
+// index.
 func (b *Builder) End() drivers.End { return b.ix.End }
 
 // Keys is the number of live keys as built so far.
@@ -60,7 +61,8 @@ func (b *Builder) Keys() int { return b.ix.keys.total() }
 // Events returns the changes made so far, in order.
 func (b *Builder) Events() []*Event { return b.events }
 
-// AuthChangedAt returns the store's revision when the builder first changed users, roles or authentication. 0 means no such change.
+// AuthChangedAt returns the store's revision at the time of the builder's first change of users, roles or authentication. It returns 0
+// if the builder has made no such change.
 func (b *Builder) AuthChangedAt() int64 { return b.authAt }
 
 // Compactions returns the compactions made so far, in order.
@@ -131,7 +133,8 @@ func (b *Builder) load(e *drivers.Entry) error {
 	return nil
 }
 
-// Settle must be called after a whole log is loaded. It drops the leases that have no entry in the log (see Builder.attach).
+// Settle must be called after a whole log is loaded. It drops the placeholder leases that Builder.attach created for keys, if the log
+// had no entry for those leases.
 func (b *Builder) Settle() {
 	var gone []int64
 	for l := range b.ix.Leases() {
@@ -156,7 +159,8 @@ func (b *Builder) applyPut(key string, v Version, value []byte) {
 }
 
 func (b *Builder) applyDelete(key string, v Version) {
-	// The key may be unknown because its put was already scrubbed. Keep the tombstone anyway, for the next prune to find.
+	// The key may be unknown because its put was already scrubbed. Record the tombstone anyway. A later call of Prune then finds the
+	// tombstone, and frees its log entry.
 	old, known := b.ix.keys.get(key)
 	if known && old.Lease != 0 {
 		b.detach(old.Lease, key)
@@ -184,7 +188,7 @@ func (b *Builder) change(key string, old *record, v Version, value []byte) {
 	}
 }
 
-// advance raises the current revision. Once in markEvery revisions, it also records the revision's log position in ix.marks.
+// advance raises the current revision. Every markEvery revisions, it also records the revision's log position in ix.marks.
 func (b *Builder) advance(main, pos int64) {
 	if main <= b.ix.Rev {
 		return
@@ -236,7 +240,8 @@ func (b *Builder) applyCompaction(rev, pos int64) {
 	}
 	b.ix.Compact, b.ix.compactPos = rev, pos
 	b.compactMarkers(rev)
-	// During a load, Rev can be below the compact revision: the last changes may be deletes that were scrubbed. Correct that here.
+	// During a load, Rev can be below the compact revision. That happens if the last changes were deletes, and their entries were
+	// scrubbed. So raise Rev to the compact revision.
 	b.ix.Rev = max(b.ix.Rev, rev)
 }
 
@@ -257,7 +262,8 @@ func (b *Builder) applyAlarm(a Alarm, on bool) {
 	b.ix.alarms = alarms
 }
 
-// discard marks the entry at pos as garbage. The superseding entry is the one being loaded, or else the last one emitted.
+// discard marks the entry at pos as garbage, and records which entry superseded it. During a load, that is the entry being loaded.
+// Otherwise it is the last entry that the builder emitted.
 func (b *Builder) discard(pos int64) {
 	b.garbage = append(b.garbage, Freed{Position: pos, By: max(b.loading, b.next()-1)})
 }

@@ -9,9 +9,11 @@ import (
 type Caller struct {
 	// User is the name of the user.
 	User string
-	// Password is the user's password hash at login, or nil if no password was used. A password change ends the caller's rights.
+	// Password is the user's password hash at the time of the login, or nil if the login used no password. The login becomes invalid
+	// when the user's password changes.
 	Password []byte
-	// LoginRev is the auth revision of the login. If it is above 0, the caller must log in again after each change of users or roles.
+	// LoginRev is the auth revision at the time of the login. If it is above 0, the caller must log in again after each change of users
+	// or roles.
 	LoginRev int64
 
 	server  bool
@@ -24,7 +26,7 @@ var ServerItself = &Caller{server: true}
 // InvalidCaller is a client with an invalid token. All its requests get ErrInvalidAuthToken.
 var InvalidCaller = &Caller{invalid: true}
 
-// name returns the user's name for the log, "" if there is none.
+// name returns the user name to record in the log, or "" if there is no user.
 func (c *Caller) name() string {
 	if c == nil {
 		return ""
@@ -35,8 +37,8 @@ func (c *Caller) name() string {
 // AuthEnabled reports whether users must log in.
 func (ix *Index) AuthEnabled() bool { return ix.auth != nil }
 
-// TokenKey returns the key that signs the tokens of this store. The key is empty if authentication is off, or if the store was
-// restored and no server has served it yet.
+// TokenKey returns the key that signs the tokens of this store. The key is empty if authentication is off. It is also empty after a
+// restore, until the first server starts.
 func (ix *Index) TokenKey() []byte {
 	if !ix.AuthEnabled() {
 		return nil
@@ -53,7 +55,8 @@ func (ix *Index) CheckCaller(c *Caller) error {
 	return err
 }
 
-// user returns the caller's user. It returns nil for the server itself, and for a certificate that names an unknown user.
+// user looks up the caller's User. It returns nil if the caller is the server itself, or if the caller's certificate names an unknown
+// user.
 func (ix *Index) user(c *Caller) (*User, error) {
 	switch {
 	case c == nil:
@@ -70,12 +73,12 @@ func (ix *Index) user(c *Caller) (*User, error) {
 	return u, nil
 }
 
-// CheckRead returns an error if a caller may not read all keys of a range.
+// CheckRead returns nil if the caller may read every key of the range, and an error otherwise.
 func (ix *Index) CheckRead(c *Caller, keys Range) error {
 	return ix.checkKeys(c, func(r *rights) bool { return r.read.cover(keys) })
 }
 
-// CheckWrite returns an error if a caller may not write all keys of a range.
+// CheckWrite returns nil if the caller may write every key of the range, and an error otherwise.
 func (ix *Index) CheckWrite(c *Caller, keys Range) error {
 	return ix.checkKeys(c, func(r *rights) bool { return r.write.cover(keys) })
 }

@@ -26,8 +26,8 @@ const (
 	KindCompaction uint8 = 5
 	// KindAlarm raises or disarms an alarm of a member.
 	KindAlarm uint8 = 6
-	// KindBarrier changes no data. Appending a barrier proves that the log is writable, and confirms where the log ends. A barrier whose
-	// Meta holds 1 marks a log restored from a snapshot. Such a log lacks the history up to the snapshot's compact revision.
+	// KindBarrier changes no data. Appending a barrier proves that the log is writable, and confirms where the log ends. If a barrier's
+	// Meta is the byte 1, the log was restored from a snapshot. Such a log lacks the history up to the snapshot's compact revision.
 	KindBarrier uint8 = 7
 	// KindMember holds the whole state of the founder, the log's first member. A single server's log has no other member.
 	KindMember uint8 = 8
@@ -35,8 +35,9 @@ const (
 	KindUser uint8 = 9
 	// KindRole is like KindUser, for a role.
 	KindRole uint8 = 10
-	// KindJoined holds the whole state of a member other than the log's first, or the permanent removal of any member. It is a separate
-	// kind so that Keelson versions without cluster support refuse the log. They would mistake another member's entry for their own.
+	// KindJoined holds the whole state of a member other than the founder. It is also used for the permanent removal of any member.
+	// These entries do not use KindMember, because a Keelson version without cluster support would mistake them for its own member. Such
+	// a version does not know KindJoined, and so refuses the log.
 	KindJoined uint8 = 11
 	// KindMarker raises the revision and changes no key.
 	KindMarker uint8 = 12
@@ -134,7 +135,7 @@ func withUser(user string, kind uint8, meta []byte) (uint8, []byte) {
 	return by, append(named, meta...)
 }
 
-// withoutUser undoes withUser. For an entry without a user name, it returns the kind and the meta unchanged.
+// withoutUser is the inverse of withUser. For an entry without a user name, it returns e.Kind and e.Meta unchanged.
 func withoutUser(e *drivers.Entry) (user string, kind uint8, meta []byte, err error) {
 	switch e.Kind {
 	case KindPutBy:

@@ -13,16 +13,16 @@
 //
 // # Invariants
 //
-//	I2  Main revisions rise by 1 per request that changes a key, from 2 on.
+//	I2  The main revision rises by 1 with each request that changes a key. The first change has revision 2.
 //	I3  Within a main revision, sub revisions count from 0.
 //	I4  A key's create_revision is the revision of the put that created the key.
 //	    The key's version is 1 at that put, and rises by 1 with each later put.
 //	I6  A read at revision r sees exactly the state at r, for every r from the compact revision to the current one.
-//	I7  Scrubbing, in the log and in the index, is invisible to clients.
-//	I9  Evaluation is a function of its arguments.
-//	I11 The auth revision rises by 1 per request that changes users or roles, from 2 on. Every entry of a
-//	    user or role carries that revision. The newest such entry is never garbage, even if it is a removal.
-//	    So a scrubbed log still loads with the right auth revision.
+//	I7  Clients cannot notice scrubbing, the removal of unneeded entries from the log and the index.
+//	I9  The result of an evaluation depends only on its arguments.
+//	I11 The auth revision rises by 1 with each request that changes users or roles, or turns authentication off.
+//	    The first such request has auth revision 2. The entries of each such request carry its auth revision.
+//	    The newest of them is never scrubbed, even if it is a removal. So a scrubbed log still loads with the right auth revision.
 //	I12 A removed member never comes back: the entry of its removal stays. All members belong to one cluster.
 //	    At least one member votes, no two share a peer URL, and at most one is the founder.
 //

@@ -6,8 +6,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Row is a row of etcd's key bucket. KeyValue is a marshalled mvccpb.KeyValue. For a tombstone it has only the key. For a KindMarker
-// entry it is empty.
+// Row is a row of etcd's key bucket. Row.KeyValue is a marshalled mvccpb.KeyValue. For a tombstone, that message has only the key. For a
+// KindMarker entry, Row.KeyValue is empty.
 type Row struct {
 	Main      int64
 	Sub       int32
@@ -15,9 +15,11 @@ type Row struct {
 	KeyValue  []byte
 }
 
-// Dump converts log entries to the rows that etcd's database would hold after finishing its compactions (etcd's
-// server/storage/mvcc/key_index.go, compact). The entries must be a consistent view of the log. The index must be at least as new as
-// that view. The index decides which versions are kept, so scrubbing does not affect the result.
+// Dump converts log entries to the rows that etcd's database would hold once its compactions have finished. For etcd's rules, see the
+// method compact in etcd's server/storage/mvcc/key_index.go.
+//
+// The entries must be a consistent view of the log, and the index must be at least as new as that view. The index decides which versions
+// are kept, so scrubbing does not affect the result.
 type Dump struct {
 	index *Index
 	state *Builder
@@ -97,8 +99,10 @@ func (ix *Index) dumped(key string, v *Version) bool {
 	return at != nil && at.Main == v.Main && at.Sub == v.Sub && (!at.Tombstone() || at.Main == ix.Compact)
 }
 
-// State returns the rest of the dump as an index without keys: current and compact revision, leases, members, alarms, users and roles.
-// It reports false if the compact revision is above the last revision of the added entries. The dump is then incomplete.
+// State returns everything in the dump other than the rows. The result is an index without keys. It has the current and the compact
+// revision, and the leases, members, alarms, users and roles.
+//
+// The second result is false if the dump is incomplete, because the compact revision is above the last revision of the added entries.
 func (d *Dump) State() (ix *Index, ok bool) {
 	ix = d.state.Index(d.end)
 	ix.Compact = d.index.Compact

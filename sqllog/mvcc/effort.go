@@ -31,7 +31,7 @@ func (e *effort) add(n int64) error {
 	return nil
 }
 
-// effort estimates how many keys a range looks at.
+// effort estimates how many keys a range request visits.
 func (ix *Index) effort(r *pb.RangeRequest) int64 {
 	rng := NewRange(r.Key, r.RangeEnd)
 	if rng.single() {
@@ -39,7 +39,8 @@ func (ix *Index) effort(r *pb.RangeRequest) int64 {
 	}
 	n := ix.Count(rng, ix.Rev)
 	switch {
-	case r.Revision > 0 && r.Revision < ix.Rev: // a read of an old revision visits every key, even deleted keys and even with CountOnly
+	// A read at an old revision visits every key in the range, including deleted keys. This is true even with CountOnly.
+	case r.Revision > 0 && r.Revision < ix.Rev:
 		return n + deferEffort
 	case r.CountOnly:
 		return 1
@@ -57,11 +58,11 @@ type Read struct {
 	resp *pb.RangeResponse
 }
 
-// deferEffort keeps large reads out of the commit loop. If Env.Later is set, a range request is left to Result.Finish when it visits
-// more than this number of keys, or sorts by value.
+// deferEffort keeps large reads out of the commit loop. If Env.Later is set, a range request that visits more than this many keys runs
+// later, in Result.Finish. So does any range request that sorts by value.
 const deferEffort = 1000
 
-// read answers a range of a transaction, or leaves it to Result.Finish.
+// read answers a range request of a transaction. If the request is large, read returns an empty response that Result.Finish fills later.
 func (ev *evaluator) read(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if err := ev.env.ended(); err != nil {
 		return nil, err

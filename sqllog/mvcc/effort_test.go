@@ -56,7 +56,8 @@ func TestTxnValidationTakesLinearTime(t *testing.T) {
 	}
 }
 
-// A put with ignore_value is refused if the transaction has already deleted the put's key with a range that has no upper bound.
+// A transaction deletes a range that has no upper bound, and then puts a key of that range with ignore_value. The transaction is
+// refused.
 func TestIgnoreValueAfterUnboundedDelete(t *testing.T) {
 	ix, l := filled(t, 3, []byte("v"))
 	for _, c := range []struct {
@@ -151,7 +152,8 @@ func TestLargeValuesCost(t *testing.T) {
 	}
 }
 
-// Puts with ignore_value write the old values again. The total size of these values is limited, and is checked before any is read.
+// Puts with ignore_value write the old values again. The total size of these values is limited. The limit is checked before any value is
+// read.
 func TestIgnoreValueBytesAreLimited(t *testing.T) {
 	ix, _ := filled(t, maxKeptBytes>>20+1, make([]byte, 1<<20))
 	var ops []*pb.RequestOp
@@ -237,7 +239,7 @@ func TestDeferredRanges(t *testing.T) {
 	}
 }
 
-// The values of an answer that is too large for gRPC are not read.
+// If a response would be too large for gRPC, its values are not read.
 func TestAnswerTooLarge(t *testing.T) {
 	ix, _ := filled(t, maxAnswer>>20+1, make([]byte, 1<<20))
 	read := 0

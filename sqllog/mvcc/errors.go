@@ -2,7 +2,7 @@ package mvcc
 
 import "errors"
 
-// These errors refuse a request. A table in the gRPC server maps each to an etcd error.
+// These errors are the reasons for refusing a request. A table in the gRPC server maps each of them to an etcd error.
 var (
 	ErrCompacted       = errors.New("mvcc: required revision has been compacted")
 	ErrFutureRev       = errors.New("mvcc: required revision is a future revision")

@@ -10,27 +10,27 @@ import (
 // MaxLeaseTTL is the longest time to live in seconds, as in etcd.
 const MaxLeaseTTL = 9_000_000_000
 
-// Checkpoint is an internal request that records the remaining TTL of leases, so that their deadlines survive a restart. A
-// Remaining of 0 means the whole TTL. The request is ignored if Term differs from Env.Term.
+// Checkpoint is an internal request that records the remaining TTL of leases, so that their deadlines survive a restart. A remaining
+// time of 0 stands for the whole TTL. The request is ignored if Checkpoint.Term differs from Env.Term.
 type Checkpoint struct {
 	Leases []Remaining
 	Term   uint64
 }
 
-// Remaining is the time in seconds that a lease has left. The fields Grant and Entry are optional conditions. If either is set and
-// differs from Lease.Grant or Lease.Entry respectively, the checkpoint skips that lease.
+// Remaining is the time in seconds that a lease has left. The fields Grant and Entry are optional conditions: if set, they must equal
+// the lease's Lease.Grant and Lease.Entry. Otherwise the checkpoint skips that lease.
 type Remaining struct{ ID, Remaining, Grant, Entry int64 }
 
-// Expire is an internal request that revokes an expired lease. Entry is the last Lease.Entry that the sender saw. The request is
-// refused if the lease has a newer entry. It is also refused if Term differs from Env.Term. In that case a later leader may have
-// renewed the lease without writing an entry.
+// Expire is an internal request that revokes an expired lease. The request is refused if it is outdated, which can happen in two ways:
+//   - The lease has a newer log entry than Expire.Entry, the last Lease.Entry that the sender saw.
+//   - Expire.Term differs from Env.Term. A later leader may then have renewed the lease without writing an entry.
 type Expire struct {
 	ID, Entry int64
 	Term      uint64
 }
 
-// Renew is an internal request that resets a lease to its whole TTL in the log, where all servers see it. The response is the TTL
-// in seconds, an int64.
+// Renew is an internal request that resets a lease to its whole TTL. It writes the renewal to the log, so that all servers see it. The
+// response is the TTL in seconds, as an int64.
 type Renew struct{ ID int64 }
 
 // Barrier is an internal request that only moves the log's end. Its success proves that the log is writable.
@@ -49,7 +49,7 @@ type Env struct {
 	MinLeaseTTL int64
 	// Term is the term in which this server is the leader. It is 0 if the servers do not use a leader.
 	Term uint64
-	// Corrupt reports whether the index's alarms forbid writes on this server. By default, any CORRUPT alarm does.
+	// Corrupt reports whether the index's alarms forbid writes on this server. If the field is nil, any CORRUPT alarm forbids them.
 	Corrupt func(*Index) bool
 	// If Env.Later is true, Evaluate skips the large range reads of transactions. Result.Finish runs them after the commit.
 	Later bool
@@ -71,7 +71,8 @@ func (env *Env) ended() error {
 	return env.Ended()
 }
 
-// Result is the response or error of one request. Fills and Reads list the parts of the response that Result.Finish must still add.
+// Result is the response or error of one request. The response may be incomplete: the fields Fills and Reads list the parts that
+// Result.Finish must still add.
 type Result struct {
 	Response any
 	Fills    []Fill
@@ -82,10 +83,12 @@ type Result struct {
 // Evaluate runs a batch of requests on an index, in order. Each request sees the changes of the earlier ones. Evaluate returns a
 // builder with the changes, and a result for each request. A refused request has no effect.
 //
-// The etcdserverpb requests are PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest (with its id
-// chosen), LeaseRevokeRequest, AlarmRequest, and the changes of users (with hashed passwords) and roles. The internal requests are
-// *Checkpoint, *Expire, *Renew, *Barrier, *EnableAuth, *DisableAuth and the membership requests. Requests must have passed the
-// checks of package etcdv3, and must not be modified afterwards.
+// Evaluate accepts two groups of requests:
+//   - From etcdserverpb: PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
+//     AlarmRequest, and the changes of users and roles. A lease's id must already be chosen, and passwords must already be hashed.
+//   - Internal requests: *Checkpoint, *Expire, *Renew, *Barrier, *EnableAuth, *DisableAuth and the membership requests.
+//
+// Requests must have passed the checks of package etcdv3, and must not be modified afterwards.
 func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
 	results := make([]Result, len(requests))
 	var failed map[int]error
@@ -126,7 +129,7 @@ type evaluator struct {
 	env    Env
 	caller *Caller
 	begin  int64 // the revision before the request
-	sub    int32 // changes made so far
+	sub    int32 // the number of changes that the request has made so far
 	fills  []Fill
 	reads  []Read
 	// effort counts the keys that the transaction has visited so far.
@@ -222,7 +225,8 @@ func (ev *evaluator) values(positions []int64) ([][]byte, error) {
 	return out, err
 }
 
-// fill sets the response values that this batch has written itself. The other values are in the log, and Result.Finish reads them.
+// fill sets the missing values of a response, if this batch wrote those values. The other values are in the log, so fill leaves them for
+// Result.Finish to read.
 func (ev *evaluator) fill(fills []Fill) {
 	for _, f := range fills {
 		if at := f.Position - ev.b.ix.End.Position - 1; at >= 0 {

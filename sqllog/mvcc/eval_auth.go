@@ -15,7 +15,7 @@ import (
 // EnableAuth turns authentication on. If authentication is already on but has no token key, the request sets the key.
 type EnableAuth struct{ TokenKey []byte }
 
-// NewEnableAuth returns the request with a new key.
+// NewEnableAuth returns an EnableAuth request with a new random token key.
 func NewEnableAuth() *EnableAuth {
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // it never fails
@@ -72,7 +72,7 @@ func (ev *evaluator) enableAuth(r *EnableAuth) error {
 	case !root.Has(RootName):
 		return ErrNoRootRole
 	}
-	// As in etcd, this is the only change that does not raise the auth revision.
+	// Unlike all other auth changes, turning authentication on does not raise the auth revision. etcd does the same.
 	ev.writeAuthentication(&Authentication{Enabled: true, Key: r.TokenKey, AuthChange: AuthChange{AuthRev: ev.b.ix.AuthRev}})
 	return nil
 }
@@ -114,7 +114,7 @@ func (ev *evaluator) writeRole(r *authpb.Role, c AuthChange) error {
 	return nil
 }
 
-// passwordOf returns the hash that a user with these options gets.
+// passwordOf returns the password hash to store for a user with these options.
 func passwordOf(options *authpb.UserAddOptions, hashed string) ([]byte, error) {
 	if options.GetNoPassword() {
 		return nil, nil
@@ -256,9 +256,10 @@ func (ps byKey) Len() int           { return len(ps) }
 func (ps byKey) Less(i, j int) bool { return bytes.Compare(ps[i].Key, ps[j].Key) < 0 }
 func (ps byKey) Swap(i, j int)      { ps[i], ps[j] = ps[j], ps[i] }
 
-// roleGrantPermission copies two quirks of etcd that clients can see. First, it compares the new permission with only one old
-// permission: the first with the same start key. So a grant may add a duplicate instead of replacing a permission. Second, the sort
-// of the permissions is unstable.
+// roleGrantPermission copies two quirks of etcd that clients can see:
+//   - The new permission is compared only with the first old permission that has the same start key. So a grant may add a duplicate
+//     instead of replacing a permission.
+//   - The permissions are sorted with an unstable sort.
 func (ev *evaluator) roleGrantPermission(r *pb.AuthRoleGrantPermissionRequest) error {
 	switch {
 	case r.Perm == nil:

@@ -9,8 +9,10 @@ import (
 
 // Membership requests are internal. As in etcd, they are checked when they are applied, against the current members. So if two
 // requests conflict, the later one is refused. The checks run in etcd's order (RaftCluster.ValidateConfigurationChange in 3.7.4).
-// Package etcdv3 translates the errors for clients. The table lists each request, its quorum check (the Ready method), and its other
-// errors:
+// Package etcdv3 translates the errors for clients.
+//
+// The table lists the checks of each request. "Ready" is the request's method of that name, which checks that a quorum remains. It runs
+// only if the field Strict is set. The last column has the errors of the other checks.
 //
 //	AddMember      Ready (if Strict)   ErrMemberRemoved, ErrMemberExists, ErrPeerURLExists, ErrTooManyLearners (a learner)
 //	RemoveMember   Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrNotEnoughStarted (the last voter)
@@ -35,7 +37,7 @@ type AddMember struct {
 	*pb.Member
 	// MaxLearners limits the number of learners.
 	MaxLearners int
-	// Strict runs the Ready check first.
+	// If Strict is set, the method Ready first checks that a quorum remains after the change.
 	Strict bool
 }
 
@@ -85,8 +87,8 @@ func checkQuorum(all, started int) error {
 	return nil
 }
 
-// Ready is etcd's strict reconfiguration check. It returns an error unless the started voters are still a quorum after the change. A
-// cluster of one may always add a second member.
+// Ready is etcd's strict reconfiguration check. After the change, a quorum of the voters must be members that have started. Otherwise
+// Ready returns an error. As an exception, a cluster of one may always add a second member.
 func (r *AddMember) Ready(members []*pb.Member) error {
 	all, started := voters(members)
 	if r.IsLearner || all == 1 && started == 1 {
@@ -144,7 +146,7 @@ func (ev *evaluator) members(request any) (any, error) {
 	return ev.b.ix.Members(), nil
 }
 
-// member records the state of an existing member, or of the founder.
+// member records a new state of an existing member, or the first state of the founder.
 func (ev *evaluator) member(r *Member) (*Member, error) {
 	m := *r
 	if m.founder = len(ev.b.ix.members) == 0; !m.founder {
@@ -170,7 +172,7 @@ func (ev *evaluator) writeMember(m *Member) error {
 	return nil
 }
 
-// changeMember calls change() on a copy of a member, and records the copy.
+// changeMember copies a member, passes the copy to the callback, and then records the changed copy.
 func (ev *evaluator) changeMember(old *Member, change func(*pb.Member)) error {
 	m := &Member{ClusterID: old.ClusterID, Member: proto.CloneOf(old.Member), founder: old.founder}
 	change(m.Member)
@@ -199,7 +201,7 @@ func (ev *evaluator) checkNewMember(m *pb.Member) error {
 	return ev.checkPeerURLs(m.ID, m.PeerURLs)
 }
 
-// checkPeerURLs returns an error if a member other than id has one of the URLs.
+// checkPeerURLs returns an error if another member already has one of the URLs. The member with the given id is not checked.
 func (ev *evaluator) checkPeerURLs(id uint64, urls []string) error {
 	for _, m := range ev.b.ix.members {
 		if m.ID != id && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) }) {

@@ -6,9 +6,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Hasher computes etcd's HashKV from log entries (etcd's server/storage/mvcc/hash.go). The hash is a CRC32 (Castagnoli) of the
-// revisions and KeyValues that etcd holds up to a revision, once etcd's compaction has finished. The index decides which versions the
-// compaction keeps, so scrubbing does not affect the hash.
+// Hasher computes etcd's HashKV from log entries (see etcd's server/storage/mvcc/hash.go). The hash is a CRC32 (Castagnoli) of the
+// revisions and KeyValues up to a given revision. It covers those that etcd still holds once its compaction has finished. The index
+// decides which versions the compaction keeps, so scrubbing does not affect the hash.
 //
 // etcd has an extra rule for versions at or below the compact revision. Such a version is hashed only if it is still the key's live
 // version at the hashed revision. The rule does not apply if the store is empty at the hashed revision (Hasher.empty).
@@ -34,8 +34,8 @@ func (ix *Index) NewHasher(rev int64) *Hasher {
 // Compaction records that the compact revision moved from Before to Revision.
 type Compaction struct{ Before, Revision int64 }
 
-// NewCompactionHasher starts the hash that etcd computes during a compaction: the hash at c.Revision, in the state before c. The
-// index and the log must still have all versions that c frees.
+// NewCompactionHasher starts the hash that etcd computes during the compaction c. That hash is taken at c.Revision, and uses the
+// previous compact revision, c.Before. The index and the log must still have all versions that c frees.
 func (ix *Index) NewCompactionHasher(c Compaction) *Hasher {
 	before := *ix
 	before.Compact = c.Before

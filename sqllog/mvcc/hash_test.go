@@ -58,8 +58,8 @@ func (w modelRow) encode(t *testing.T) (name, value []byte) {
 	return name, value
 }
 
-// modelHash computes HashKV as etcd 3.7 does after a compaction. At or below the compact revision it skips tombstones, and the rows
-// that a compaction at rev would free. But if no key exists at rev, it skips only the tombstones.
+// modelHash computes HashKV as etcd 3.7 does after a compaction. It skips two kinds of rows at or below the compact revision:
+// tombstones, and rows that a compaction at rev would free. If no key exists at rev, it skips only the tombstones.
 func modelHash(t *testing.T, m *model, rev int64) uint32 {
 	t.Helper()
 	keep := map[[2]int64]bool{}
@@ -120,7 +120,7 @@ func TestHash(t *testing.T) {
 				ix = pruned
 				check()
 			}
-			// Also check the hash after all keys are deleted. A compaction then keeps no entry.
+			// Also check the hash after all keys are deleted. This is a special case in etcd, because a compaction would keep no row.
 			all := &pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}
 			for _, req := range []any{&pb.CompactionRequest{Revision: m.rev - 3}, all} {
 				b, _ := Evaluate(ix, Env{Values: l.values}, []any{req})

@@ -2,7 +2,8 @@ package mvcc
 
 import "github.com/keelson-io/keelson/drivers"
 
-// Events decodes an entry's key changes from the given revision on. It sets Event.Prev if the index has the previous version.
+// Events returns the key changes in an entry, or none if they are older than the given revision. It sets Event.Prev if the index has the
+// previous version.
 func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {

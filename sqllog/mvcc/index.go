@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Index is an immutable snapshot of the store, without the values. Reads, counts and compares use the index, and fetch values from
-// the log by position. The zero Index is not usable: call [NewIndex].
+// Index is an immutable snapshot of the store, without the values. The index has the log position of each value, so a request can fetch
+// the values that it needs from the log. The zero Index is not usable: call [NewIndex].
 type Index struct {
 	// End is the end of the log at the time of this snapshot.
 	End drivers.End
@@ -20,10 +20,11 @@ type Index struct {
 	// Compact is the compact revision: -1 if the store was never compacted.
 	// A read at a revision r is answered for Compact <= r <= Rev (invariant I6).
 	Compact int64
-	// Begun is the compact revision of the snapshot that the log was restored from. Up to that revision, the log has only the versions
-	// that a compaction keeps. The field is 0 if the log has no entry that marks a restore.
+	// Begun is set if the log was restored from a snapshot: it is that snapshot's compact revision. Up to that revision, the log has
+	// only the versions that a compaction keeps. The field is 0 if no entry of the log marks a restore.
 	Begun int64
-	// AuthRev is the auth revision. It starts at 1, and rises by 1 per request that changes users or roles (invariant I11).
+	// AuthRev is the auth revision. It starts at 1, and rises by 1 with each request that changes users or roles, or turns
+	// authentication off (invariant I11).
 	AuthRev int64
 
 	keys   tree[*record]
@@ -41,12 +42,13 @@ type Index struct {
 	removed []*Member
 	cluster uint64
 
-	// authRemoval is the position of the newest entry about a user or role, if that entry is a removal. Otherwise the field is 0.
+	// If the newest auth entry is a removal, authRemoval is that entry's position. Otherwise the field is 0. A removal deletes a user or
+	// role, or turns authentication off.
 	authRemoval int64
 
-	// compactPos is the position of the entry that set Compact.
+	// compactPos is the position of the entry that set Index.Compact.
 	compactPos int64
-	// garbage lists the superseded entries other than puts and deletes.
+	// garbage lists log entries that newer entries have superseded, such as old states of leases. Puts and deletes are not listed.
 	garbage *freedList
 	// marks is a sparse map from revisions to log positions, in ascending order.
 	marks []mark
@@ -83,7 +85,7 @@ func (h *freedList) grow(freed []Freed) *freedList {
 // mark records that the first change of revision rev is at position pos.
 type mark struct{ rev, pos int64 }
 
-// markEvery is the distance between marks in revisions.
+// markEvery is the minimum number of revisions between two elements of Index.marks.
 const markEvery = 256
 
 // record holds the versions of a key.
@@ -218,7 +220,8 @@ func (ix *Index) Before(rev int64) int64 {
 	return ix.marks[i-1].pos - 1
 }
 
-// Kept reports whether the version of key at revision (main, sub) survives a compaction at ix.Compact.
+// Kept reports whether the version of key at revision (main, sub) survives a compaction at ix.Compact. It returns false for every
+// tombstone at or below that revision.
 func (ix *Index) Kept(key string, main int64, sub int32) bool {
 	if main > ix.Compact {
 		return true

@@ -10,9 +10,11 @@ type Lease struct {
 	ID int64
 	// TTL is the granted time to live in seconds.
 	TTL int64
-	// Remaining is the seconds left at the last checkpoint. 0 means the whole TTL, counted from the grant or the last renewal.
+	// Remaining is the number of seconds that were left at the last checkpoint. 0 means the whole TTL, counted from the grant or the
+	// last renewal.
 	Remaining int64
-	// Grant distinguishes the lease from earlier leases with the same id. It never changes, and is valid only in this process.
+	// Grant is a number that distinguishes the lease from earlier leases with the same id. It never changes. Another process may have a
+	// different number for the same lease.
 	Grant int64
 
 	position int64

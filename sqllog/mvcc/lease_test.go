@@ -20,7 +20,8 @@ type leaseState struct {
 // leaseModel is a naive store of leases.
 type leaseModel map[int64]*leaseState
 
-// request applies a request, or returns the expected error. position is the log's end after the request.
+// request applies a request to the model, or returns the error that the store should return. The last argument is the log's last
+// position after the request.
 func (m leaseModel) request(request any, position int64) error {
 	switch r := request.(type) {
 	case *pb.LeaseGrantRequest:

@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Member is a cluster member as MemberList shows it, with the cluster's id. A Member is immutable. Both ids are stored in the log,
-// so they stay the same when the server's command-line flags change.
+// Member is a cluster member as MemberList shows it, together with the cluster's id. A Member is immutable. The member's id and the
+// cluster's id are stored in the log, so they stay the same when the server's command-line flags change.
 type Member struct {
 	ClusterID uint64
 	*pb.Member
@@ -58,7 +58,7 @@ func (ix *Index) Member() *Member {
 	return nil
 }
 
-// Cluster returns the id of the cluster, 0 if no member has been recorded.
+// Cluster returns the id of the cluster, or 0 if no member has been recorded.
 func (ix *Index) Cluster() uint64 { return ix.cluster }
 
 // SameMembers reports whether two indexes of one log have the same current and removed members.

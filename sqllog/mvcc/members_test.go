@@ -345,7 +345,7 @@ func TestFounding(t *testing.T) {
 		b, results = Evaluate(ix, Env{}, []any{founder(3)})
 		log.append(b.Entries())
 	}
-	// Founding also joins a cluster whose first member was recorded by a *Member request.
+	// A Founding request also joins an existing cluster if the founder was recorded by a *Member request, not by another Founding.
 	ix, _ = sequence(t, NewIndex(), founder(1).Member)
 	if _, results := sequence(t, ix, founder(2)); results[0].Response.(*Member).ClusterID != 1 {
 		t.Errorf("Founding returned %v, want a member of cluster 1", results[0])

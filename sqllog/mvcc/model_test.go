@@ -214,7 +214,7 @@ func (l *testLog) load(t *testing.T) *Index {
 	return b.Index(l.end)
 }
 
-// pruneAll prunes the whole index in chunks. It returns the new index and the freed positions, in order.
+// pruneAll removes all compacted versions from the index, in chunks. It returns the new index and the freed positions, in order.
 func pruneAll(ix *Index, chunk int) (*Index, []int64) {
 	var freed []int64
 	for from, more := "", ix.Compact > 0; more; {

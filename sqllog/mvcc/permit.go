@@ -4,7 +4,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// user returns the name that the log records for a change.
+// user returns the user name that the log records for the request's changes.
 func (ev *evaluator) user() string {
 	if !ev.b.ix.AuthEnabled() {
 		return ""

@@ -6,8 +6,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Prunable returns the keys that would lose versions in a compaction at rev. The scan starts at the given key, and the limit counts
-// every visited key. Prunable also returns the key where the next call should start, or "" if no key is left.
+// Prunable returns the keys that would lose versions in a compaction at rev. It starts at the given key, and visits at most limit keys,
+// whether or not they are prunable. It also returns the key where the next call should start, or "" if no key is left.
 func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, next string) {
 	seen := 0
 	for k, rec := range ix.keys.all(Range{Start: from}) {
@@ -22,9 +22,9 @@ func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, nex
 	return keys, ""
 }
 
-// keep returns how many of the newest versions survive a compaction at rev. All versions at or after rev survive. As in etcd, that
-// includes tombstones, because a watch may start at rev. If there is no version at rev, the newest earlier version survives too,
-// unless it is a tombstone.
+// keep returns how many of the key's newest versions survive a compaction at rev:
+//   - All versions at or after rev survive. As in etcd, that includes tombstones, because a watch may start at rev.
+//   - If the key did not change at rev, its newest earlier version survives too, unless that version is a tombstone.
 func (r *record) keep(rev int64) (n int) {
 	v, older := &r.Version, r.older
 	for v.Main >= rev {
@@ -62,10 +62,10 @@ func (r *record) prunable(rev int64) bool {
 	return r.keep(rev) < r.versions()
 }
 
-// Freed is an entry that is not needed any more.
+// Freed describes a log entry that is no longer needed, and so may be scrubbed.
 type Freed struct {
 	// Freed.Position is the entry's position. Freed.By is the position of the entry that superseded it. For a tombstone the two
-	// positions are equal. From one version of a key to the next, Freed.By never decreases.
+	// positions are equal. Among the versions of one key, a newer version never has a lower Freed.By than an older one.
 	Position, By int64
 	// Size is the length of the key plus the value. It is 0 for entries other than puts and deletes.
 	Size int64
@@ -80,8 +80,8 @@ func Positions(freed []Freed) []int64 {
 	return out
 }
 
-// Prune removes the versions of keys that a compaction at rev frees. rev must not be above the compact revision. Prune returns the
-// freed entries, unordered and possibly with duplicates.
+// Prune removes from the index those versions of the given keys that a compaction at rev frees. The revision must not be above the
+// compact revision. Prune returns the freed entries, unordered and possibly with duplicates.
 func (b *Builder) Prune(keys []string, rev int64) (freed []Freed) {
 	for _, key := range keys {
 		rec, ok := b.ix.keys.get(key)
@@ -123,7 +123,8 @@ func chain(versions []Version) *record {
 	return &record{Version: versions[0], older: older}
 }
 
-// TakeGarbage removes and returns the superseded entries other than puts and deletes. It also trims compacted revisions from ix.marks.
+// TakeGarbage returns the superseded entries that are neither puts nor deletes, and removes them from the builder. It also trims
+// compacted revisions from ix.marks.
 func (b *Builder) TakeGarbage() []Freed {
 	g := b.garbage
 	for h := b.ix.garbage; h != nil; h = h.below {
@@ -141,8 +142,8 @@ func (b *Builder) TakeGarbage() []Freed {
 // pruneBatch is how many keys TakeSuperseded visits for each call of Prune.
 const pruneBatch = 20_000
 
-// TakeSuperseded saves memory during a load; its argument is the last position loaded. The call removes the superseded entries
-// from the builder, which is safe because no later entry depends on them. They are returned unordered, possibly with duplicates.
+// TakeSuperseded saves memory during a load. It removes the superseded entries from the builder, which is safe because no later entry
+// depends on them. It returns these entries unordered, possibly with duplicates. The argument is the last position loaded.
 func (b *Builder) TakeSuperseded(position int64) (freed []Freed) {
 	ix := b.Index(drivers.End{Position: position})
 	for from, more := "", ix.Compact > 0; more; {

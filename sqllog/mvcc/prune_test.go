@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A compaction at the revision of a range delete must keep the entry that holds the delete's tombstones. This is true even if the same
-// transaction puts one of the deleted keys again, because all the tombstones share that entry.
+// The tombstones of a range delete share one log entry. A compaction at the delete's revision must keep that entry, even if the same
+// transaction puts one of the deleted keys again.
 func TestPruneKeepsSharedTombstones(t *testing.T) {
 	put := func(k string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(k), Value: []byte("v")} }
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{

@@ -13,7 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Fill names a KeyValue of a response, and the log position of its missing value. Values are fetched after the evaluation.
+// Fill describes a value that is still missing from a response: the KeyValue that needs the value, and the value's log position. Fetch
+// reads such values after the evaluation.
 type Fill struct {
 	KV       *mvccpb.KeyValue
 	Position int64
@@ -63,12 +64,13 @@ func (ix *Index) CheckRevision(rev int64) (int64, error) {
 	return rev, nil
 }
 
-// KeysOnly reports whether a request is answered from the index alone. As in etcd 3.7, such an answer omits the leases.
+// KeysOnly reports whether a request needs no values, not even for sorting, and so is answered from the index alone. As in etcd 3.7,
+// such an answer omits the leases.
 func KeysOnly(r *pb.RangeRequest) bool {
 	return r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE
 }
 
-// DefaultOrder reports whether a request accepts the keys in index order.
+// DefaultOrder reports whether a request has no sort order, or sorts by ascending key. That is the order of the index.
 func DefaultOrder(r *pb.RangeRequest) bool {
 	return r.SortOrder == pb.RangeRequest_NONE ||
 		r.SortTarget == pb.RangeRequest_KEY && r.SortOrder == pb.RangeRequest_ASCEND
@@ -96,7 +98,7 @@ func (ix *Index) Select(r *pb.RangeRequest, values Values) (*Selection, error) {
 	return ix.pick(r, values, true)
 }
 
-// pick implements Select. If total is false, pick stops counting keys after the limit.
+// pick implements Select. If the last argument is false, pick stops counting keys after the request's limit.
 func (ix *Index) pick(r *pb.RangeRequest, values Values, total bool) (*Selection, error) {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {
@@ -184,8 +186,9 @@ func fetchItems(items []item, values Values) ([][]byte, error) {
 	return got, nil
 }
 
-// Append encodes the selected keys as fields of a RangeResponse, starting at offset i in the selection, until buf is full. The values
-// must come from sel.Fetch. Append returns the offset of the first key that did not fit, and how many bytes that key needs.
+// Append appends the selected keys to buf, encoded as fields of a RangeResponse. It starts at index i of the selection, and stops when
+// the next key does not fit into buf's capacity. Append returns the index of that key, and the number of bytes that the key needs. The
+// values must come from sel.Fetch.
 func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, next, need int) {
 	keysOnly, noLease := sel.r.KeysOnly, KeysOnly(sel.r)
 	for ; i < len(sel.items); i++ {
@@ -225,7 +228,7 @@ func (sel *Selection) Size(limit int) (size int) {
 	return size
 }
 
-const tagKvs = 2<<3 | 2 // etcdserverpb.RangeResponse.kvs, wire type included
+const tagKvs = 2<<3 | 2 // the protobuf tag (field number and wire type) of etcdserverpb.RangeResponse.kvs
 
 func passes(r *pb.RangeRequest, v *Version) bool {
 	return (r.MaxModRevision == 0 || v.Main <= r.MaxModRevision) &&
@@ -324,9 +327,10 @@ func sortItems(items []item, r *pb.RangeRequest, values Values) error {
 // firstChunk is the number of keys in the first chunk of a stream, as in etcd.
 const firstChunk = 10
 
-// Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More. If
-// a request has a sort target but no sort order, each chunk is sorted separately. So to return the keys in etcd's order, each chunk
-// must end at the same key as in etcd.
+// Chunks answers a RangeRequest in chunks of about chunkBytes, like etcd's RangeStream. The last chunk has Header, Count and More.
+//
+// Each chunk must end at the same key as in etcd, because the chunks can affect the order of the keys. If a request has a sort target
+// but no sort order, each chunk is sorted separately.
 func (ix *Index) Chunks(r *pb.RangeRequest, chunkBytes int, values Values, send func(*pb.RangeResponse, []Fill) error) error {
 	rev, err := ix.CheckRevision(r.Revision)
 	if err != nil {

@@ -11,15 +11,16 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Restorer converts the content of an etcd database to the entries of a new log. It is the inverse of Dump. Equal content results
-// in equal entries. The caller assigns their positions.
+// Restorer converts the content of an etcd database to the entries of a new log. It is the inverse of Dump. The same content always
+// results in the same entries. The caller assigns the entries' positions.
 type Restorer struct {
 	compact int64
 	emit    func(drivers.Entry) error
 	row     Row // the last row, without its KeyValue
 }
 
-// NewRestorer starts a log with a compact revision; 0 or below means never compacted. The callback gets each entry, and owns it.
+// NewRestorer starts a log with the given compact revision. Pass 0 or less if the store was never compacted. The callback receives each
+// entry, and may keep it.
 func NewRestorer(compact int64, emit func(drivers.Entry) error) *Restorer {
 	return &Restorer{compact: compact, emit: emit}
 }
@@ -65,7 +66,8 @@ func (r *Restorer) Bump(rev int64) error {
 	return r.emit(drivers.Entry{Kind: KindCompaction, Meta: appendInts(nil, rev)})
 }
 
-// compacted emits the compaction entry, at most once. That entry goes between the rows up to the compact revision and the later rows.
+// compacted emits the compaction entry, unless an earlier call has done so. That entry must follow all rows at or below the compact
+// revision, and precede all other rows.
 func (r *Restorer) compacted() error {
 	if r.compact <= 0 {
 		return nil
@@ -78,7 +80,7 @@ func (r *Restorer) compacted() error {
 	return r.emit(drivers.Entry{Kind: KindBarrier, Meta: []byte{restoredMeta}})
 }
 
-// restoredMeta is the meta of the barrier that marks a log as restored from a snapshot.
+// restoredMeta is the Entry.Meta of a KindBarrier entry that marks the log as restored from a snapshot.
 const restoredMeta = 1
 
 // Metadata is the state of a log other than keys and members.
@@ -87,7 +89,7 @@ type Metadata struct {
 	Alarms  []Alarm
 	Users   []*authpb.User
 	Roles   []*authpb.Role
-	AuthRev int64 // 1 if users and roles never were changed
+	AuthRev int64 // 1 if no user or role was ever changed
 	// AuthEnabled says that users must log in.
 	AuthEnabled bool
 }

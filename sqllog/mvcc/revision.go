@@ -5,7 +5,8 @@ type Range struct {
 	Start, End string
 }
 
-// NewRange converts etcd's key and range_end. An empty range_end means only the key; a zero byte means no upper bound.
+// NewRange converts etcd's key and range_end to a Range. An empty range_end selects only the key. A range_end of one zero byte means no
+// upper bound.
 func NewRange(key, rangeEnd []byte) Range {
 	switch {
 	case len(rangeEnd) == 0:

@@ -59,7 +59,7 @@ func merged(rs ranges) ranges {
 	return slices.Clip(out)
 }
 
-// cover reports whether rs contains all keys of a range. If the range ends before it begins, only its start is checked.
+// cover reports whether rs contains all keys of a range. If the range's end is below its start, only the start key is checked.
 func (rs ranges) cover(keys Range) bool {
 	i, found := slices.BinarySearchFunc(rs, keys.Start, func(r Range, start string) int { return cmp.Compare(r.Start, start) })
 	if !found {

@@ -9,22 +9,24 @@ const (
 	minItems = maxItems / 4
 )
 
-// weighted is a value in a tree. Each node stores the total weight of its subtree, so tree.rank needs only one walk to a leaf.
+// weighted is the constraint for the values of a tree: each value has a weight. Each node stores the total weight of its subtree, so
+// tree.rank needs only one walk to a leaf.
 type weighted interface{ weight() int }
 
-// tree is a copy-on-write B+tree from strings to V, ordered by bytes. A tree value is a snapshot, safe for concurrent reads. A
-// change through an [owner] returns a new snapshot that shares the unchanged nodes. The zero tree is empty.
+// tree is a copy-on-write B+tree from strings to V, ordered by bytes. Each value of type tree is a snapshot, and is safe for concurrent
+// reads. A change returns a new snapshot that shares the unchanged nodes. Every change needs an [owner]. The zero tree is empty.
 type tree[V weighted] struct {
 	root *node[V]
 }
 
-// owner marks unpublished nodes, which may be changed in place. After publishing a snapshot, the writer must use a new owner.
+// owner identifies the nodes that a writer has created but not yet published. The writer may change these nodes in place. After
+// publishing a snapshot, the writer must use a new owner.
 type owner struct{ _ byte }
 
 type node[V weighted] struct {
 	owner      *owner
-	sharedKeys bool // a published node has the same keys slice; call ownKeys before changing it
-	total      int  // sum of the weights below
+	sharedKeys bool // a published node shares the slice "keys"; call ownKeys before changing that slice
+	total      int  // the sum of the weights in this subtree
 	keys       []string
 	vals       []V        // leaves only, parallel to keys
 	kids       []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
@@ -32,7 +34,7 @@ type node[V weighted] struct {
 
 func (n *node[V]) leaf() bool { return n.kids == nil }
 
-// find returns the first position in a leaf whose key is not below key.
+// find returns the index of the leaf's first key that is at or above the given key.
 func (n *node[V]) find(key string) int {
 	lo, hi := 0, len(n.keys)
 	for lo < hi {
@@ -77,7 +79,7 @@ func (t tree[V]) total() int {
 	return t.root.total
 }
 
-// rank is the sum of the weights of all keys below key.
+// rank returns the sum of the weights of all keys that sort before the given key.
 func (t tree[V]) rank(key string) int {
 	n, sum := t.root, 0
 	if n == nil {
@@ -181,7 +183,8 @@ func (t tree[V]) set(o *owner, key string, v V) tree[V] {
 	return tree[V]{root}
 }
 
-// set stores v under the key. It returns the changed node, its new right sibling after a split, and the change in total weight.
+// set stores v under the key. It returns the changed node and the change in total weight. If the node was split, set also returns the
+// new right sibling.
 func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta int) {
 	n = n.mutable(o)
 	if n.leaf() {

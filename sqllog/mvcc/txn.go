@@ -121,7 +121,7 @@ func (ev *evaluator) compare(c *pb.Compare) (holds bool, err error) {
 	return holds, err
 }
 
-// compareVersions implements compare for targets other than the value. effort is the number of keys visited.
+// compareVersions implements evaluator.compare for all targets except VALUE. The second result is the number of keys visited.
 func (ev *evaluator) compareVersions(c *pb.Compare) (holds bool, effort int64) {
 	for _, v := range ev.b.ix.Scan(NewRange(c.Key, c.RangeEnd), ev.b.ix.Rev) {
 		effort++
@@ -138,7 +138,7 @@ type group struct {
 	bytes     int64
 }
 
-// Compares read values in groups of at most groupValues values and about groupBytes bytes.
+// The compares of a transaction read their values in groups. A group has at most groupValues values, and about groupBytes bytes.
 const (
 	groupValues = 256
 	groupBytes  = 4 << 20
@@ -151,7 +151,8 @@ func (g *group) add(v *Version) {
 
 func (g *group) full() bool { return len(g.positions) >= groupValues || g.bytes >= groupBytes }
 
-// compareValues implements compare for the target VALUE. It reads the values in groups. The result "effort" counts toward maxEffort.
+// compareValues implements evaluator.compare for the target VALUE. It reads the values in groups. The second result is the cost of these
+// reads, which counts toward maxEffort.
 func (ev *evaluator) compareValues(c *pb.Compare) (holds bool, effort int64, err error) {
 	var g group
 	hold := func() (bool, error) {
@@ -177,7 +178,7 @@ func (ev *evaluator) compareValues(c *pb.Compare) (holds bool, effort int64, err
 	return ok && effort > 0, effort, err
 }
 
-// prefetchCompares prefetches up to one group of values for the compares of single keys.
+// prefetchCompares reads ahead the values for those compares that test the value of a single key. It stops when one group is full.
 func (ev *evaluator) prefetchCompares(compares []*pb.Compare) error {
 	var g group
 	for _, c := range compares {
@@ -211,7 +212,7 @@ func (ev *evaluator) prefetch(positions []int64) error {
 	return nil
 }
 
-// checked is the state that check collects about a transaction.
+// checked holds what evaluator.check has learned from a transaction's operations so far.
 type checked struct {
 	// These two fields track deletes without an upper bound: whether the transaction has one, and the lowest start key among them.
 	open bool
@@ -221,8 +222,9 @@ type checked struct {
 	bytes int64
 }
 
-// delete records r if its range has no upper bound, so that checkNestedPut can detect a later put in that range. Package etcdv3
-// refuses all other overlaps of a delete and a put. Like etcd, etcdv3 treats an unbounded range as empty, and so misses this overlap.
+// delete records r if its range has no upper bound, so that checkNestedPut can detect a later put in that range. Other deletes need no
+// record, because package etcdv3 refuses a transaction in which they overlap a put. That check misses unbounded deletes: like etcd, it
+// treats their range as empty.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start
@@ -272,8 +274,8 @@ func (ev *evaluator) checkNestedPut(r *pb.PutRequest, c *checked) error {
 	return nil
 }
 
-// checkRange checks a range's revision against the state before the transaction. Unlike CheckRevision, checkRange can return
-// ErrCompacted for a negative revision.
+// checkRange checks the revision of a range request against the state before the transaction. A negative revision means the current one,
+// but checkRange still returns ErrCompacted if that number is below the compact revision. Index.CheckRevision does not.
 func (ev *evaluator) checkRange(r *pb.RangeRequest) error {
 	switch {
 	case r.Revision > ev.b.ix.Rev:
@@ -318,7 +320,8 @@ func (ev *evaluator) do(br *branch) (*pb.TxnResponse, error) {
 	return resp, nil
 }
 
-// compareVersion reports whether v satisfies c. As in etcd, an unknown c.Target counts as equal, and an unknown c.Result gives true.
+// compareVersion reports whether v satisfies c. Unknown enum values are treated as in etcd. With an unknown c.Target, the two sides
+// count as equal. With an unknown c.Result, the compare succeeds.
 func compareVersion(c *pb.Compare, v *Version, value []byte) bool {
 	var result int
 	switch c.Target {

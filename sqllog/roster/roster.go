@@ -22,8 +22,8 @@ import (
 
 const (
 	announceEvery = 5 * time.Second
-	pollEvery     = 500 * time.Millisecond // the interval of announcements while Reached waits
-	leaveTimeout  = 2 * time.Second        // the timeout of the last announcement
+	pollEvery     = 500 * time.Millisecond // the time between announcements while Roster.Reached waits
+	leaveTimeout  = 2 * time.Second        // the timeout for announcing that this server leaves
 )
 
 // Log is the part of a shared log that the roster uses.
@@ -37,7 +37,7 @@ type Options struct {
 	Logger *slog.Logger
 	// Position returns the last log position that this server has applied.
 	Position func() int64
-	// BecameKeeper is called when this server becomes the keeper. It must not block.
+	// BecameKeeper is called when this server becomes the keeper, the server that does the shared work. It must not block.
 	BecameKeeper func()
 }
 
@@ -83,8 +83,10 @@ func (r *Roster) Self() drivers.Server {
 	return r.self
 }
 
-// Quit removes this server from the roster permanently, while the process keeps running. It does not block. It is called when the log
-// has lost or replaced entries. This server's position would then mislead the other servers.
+// Quit removes this server from the roster permanently, while the process keeps running. Quit does not block.
+//
+// Call Quit when the log has lost or replaced entries. The position that this server announces would then refer to the old entries, and
+// mislead the other servers.
 func (r *Roster) Quit() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,8 +96,8 @@ func (r *Roster) Quit() {
 	}
 }
 
-// Run announces this server until ctx ends or Quit is called, and then announces that the server leaves. Run returns only
-// when ctx ends.
+// Run announces this server periodically. When ctx ends or Quit is called, Run announces that the server leaves. Even after Quit, Run
+// does not return until ctx ends.
 func (r *Roster) Run(ctx context.Context) error {
 	ticker := time.NewTicker(announceEvery)
 	defer ticker.Stop()
@@ -169,14 +171,15 @@ func (r *Roster) announce(ctx context.Context) error {
 	return nil
 }
 
-// Servers returns the live servers, the keeper first. The caller must not modify the slice.
+// Servers returns the live servers. The first is the keeper, the server that has run longest. The caller must not modify the slice.
 func (r *Roster) Servers() []drivers.Server {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.servers
 }
 
-// Keeper reports whether this server is the keeper. It returns false if no announcement has succeeded for drivers.PresenceTTL.
+// Keeper reports whether this server is the keeper: the server that has run longest, and does the shared work. It returns false if the
+// last successful announcement is older than drivers.PresenceTTL.
 func (r *Roster) Keeper() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -20,7 +20,7 @@ type server struct {
 	t            *testing.T
 	log          *memory.Log
 	position     atomic.Int64
-	becameKeeper atomic.Int64 // how often it became the keeper
+	becameKeeper atomic.Int64 // counts the calls of Options.BecameKeeper
 	leave, kill  func()
 	announced    atomic.Int64
 }
@@ -135,7 +135,7 @@ func TestKeeperCannotAnnounce(t *testing.T) {
 	})
 }
 
-// TestKeeperAgain: BecameKeeper is called again after an outage, because the keeper has work to catch up on.
+// TestKeeperAgain: Options.BecameKeeper is called again after an outage, because shared work may have piled up meanwhile.
 func TestKeeperAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := join(t, memory.NewStore(), 1)
@@ -160,7 +160,7 @@ func (s *server) reached(ctx context.Context, position int64) chan error {
 	return done
 }
 
-// TestReached: Reached polls until the slowest live server is at the position. It ignores servers that died or left.
+// TestReached: Roster.Reached polls until every live server has applied the position. It ignores servers that died or left.
 func TestReached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -269,7 +269,7 @@ func TestTwoInstances(t *testing.T) {
 	})
 }
 
-// TestRestart: a server that is killed and restarted with the same ID counts as the newest.
+// TestRestart: a server that is killed and restarted with the same ID moves to the end of the list, like a new server.
 func TestRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()

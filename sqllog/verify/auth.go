@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// authChange checks that auth revisions never fall (rule I11). They may repeat within one request, and scrubs may leave gaps.
+// authChange checks that auth revisions never decrease (rule I11). Several entries of one request may have the same auth revision. Gaps
+// are allowed too, because entries may have been scrubbed.
 func (w *walk) authChange(position int64, c mvcc.AuthChange) {
 	if c.AuthRev < w.authRev {
 		w.report("I11", position, "auth revision %d follows auth revision %d", c.AuthRev, w.authRev)

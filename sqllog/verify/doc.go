@@ -5,9 +5,11 @@
 //
 // # Rules
 //
-// Each finding names one of these rules. Rules I1 to I4, I6 and I11 check the invariants of the same number in sqllog/DESIGN.md.
-// Rules I7 and I8 share only their numbers with invariants in that file. The rule "storage" is the driver's check of pages, rows
-// and whole batches (invariant I5).
+// Each finding names one of the rules below, or the rule "storage". That rule stands for the driver's own check of pages, rows and whole
+// batches (invariant I5 in sqllog/DESIGN.md).
+//
+// Rules I1 to I4, I6 and I11 check the invariants with the same numbers in sqllog/DESIGN.md. Rules I7 and I8 are unrelated to the
+// invariants I7 and I8 in that file.
 //
 //	I1  Positions ascend, without a gap above the scrub mark. The log ends where its bounds say.
 //	I2  Main revisions rise by 1. At or below the compact revision they may skip numbers, because scrubs leave gaps.

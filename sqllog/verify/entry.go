@@ -49,7 +49,8 @@ func (w *walk) checkPosition(position int64) {
 	w.position = max(w.position, position)
 }
 
-// compaction checks that compact revisions rise (rule I7). A compaction of a future revision is detected at the next change.
+// compaction checks that compact revisions rise (rule I7). It does not check for a compact revision above the current revision:
+// walk.revision reports that at the next change of a key.
 func (w *walk) compaction(position, rev int64) {
 	if rev <= w.compact {
 		w.report("I7", position, "a compaction at revision %d follows one at %d", rev, w.compact)
@@ -78,7 +79,7 @@ func (w *walk) change(e *drivers.Entry, c *mvcc.Event) {
 	w.keys[c.Key] = c.Version
 }
 
-// revision checks the order of revisions and subs (rules I2 and I3).
+// revision checks the order of main revisions and sub-revisions (rules I2 and I3).
 func (w *walk) revision(c *mvcc.Event) {
 	whole := c.Main > w.index.Compact // the revision is not compacted, so it must be complete
 	switch {
@@ -134,7 +135,7 @@ func (w *walk) generation(c *mvcc.Event) {
 	case exists && c.Create == prev.Create:
 		ok = c.Count > prev.Count
 	case exists:
-		ok = c.Create > prev.Main // the tombstone between them was scrubbed
+		ok = c.Create > prev.Main // the key was deleted and created again, and the tombstone was scrubbed
 	}
 	if ok {
 		return

@@ -39,7 +39,8 @@ func (w *walk) member(position int64, m *mvcc.Member) {
 	w.members[m.ID] = m
 }
 
-// compareMembers compares the members in the log with those in the index, and with each other (rule I12).
+// compareMembers compares the members in the log with those in the index. It also checks that the members are consistent with each other
+// (rule I12).
 func (w *walk) compareMembers() {
 	voters, urls := 0, map[string]uint64{}
 	for _, id := range slices.Sorted(maps.Keys(w.members)) {

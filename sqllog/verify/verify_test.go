@@ -133,7 +133,7 @@ func walkLog(t *testing.T, log drivers.Log) ([]Finding, Summary) {
 	return all, s
 }
 
-// TestLoadDropsSupersededEntries: load drops superseded entries as it reads, because they may not fit in memory.
+// TestLoadDropsSupersededEntries: walk.load drops superseded entries while it reads the log, because they may not fit in memory.
 func TestLoadDropsSupersededEntries(t *testing.T) {
 	var requests []any
 	for i := range 1000 {
@@ -170,7 +170,7 @@ func TestValidLog(t *testing.T) {
 	}
 }
 
-// meta encodes the meta of a put entry.
+// meta encodes the Entry.Meta of a put.
 func meta(key string, main, sub, create, count, lease, size int64) []byte {
 	var b []byte
 	for _, n := range []int64{main, sub, main - create, count, lease, size} {
@@ -186,7 +186,7 @@ func ints(ns ...int64) (b []byte) {
 	return b
 }
 
-// user encodes the meta of an entry for the user "u".
+// user encodes the Entry.Meta of an entry for the user "u".
 func user(authRev int64, roles ...string) []byte {
 	b := append(ints(authRev, 0), 10, 1, 'u')
 	for _, r := range roles {
@@ -285,7 +285,7 @@ func TestPositions(t *testing.T) {
 	}
 }
 
-// TestScrubbedTooMuch: Walk reports a scrubbed entry that the compaction did not free.
+// TestScrubbedTooMuch: Walk reports a finding if an entry was scrubbed although it should have survived the compaction.
 func TestScrubbedTooMuch(t *testing.T) {
 	s := memory.NewStore()
 	if _, err := s.AppendForeign(&drivers.Batch{ID: drivers.BatchID{1}, Entries: append(sampleEntries(t), drivers.Entry{Kind: mvcc.KindCompaction, Meta: ints(5)})}); err != nil {

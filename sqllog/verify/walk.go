@@ -55,7 +55,7 @@ type Summary struct {
 type Options struct {
 	// Report is called for every finding. Required.
 	Report func(Finding)
-	// Progress is called periodically. Only the ratio of done to total has a meaning. Optional.
+	// Progress is called periodically. Its arguments have no unit: use only the ratio done/total. Optional.
 	Progress func(done, total int64)
 
 	// loadAtOnce is the minimum number of entries that walk.load reads before it drops superseded entries from the index.
@@ -108,13 +108,13 @@ type walk struct {
 	log    drivers.Log
 	opts   Options
 	bounds drivers.Bounds
-	index  *mvcc.Index // as a server loads it
+	index  *mvcc.Index // the index as a server loads it
 	sum    Summary
 
 	position    int64                   // the last position seen
 	main        int64                   // the last revision seen
-	sub         int32                   // the last sub seen in that revision
-	compact     int64                   // the compact revision as of the position
+	sub         int32                   // the last sub-revision seen in that revision
+	compact     int64                   // the last compact revision seen
 	keys        map[string]mvcc.Version // the newest version of every live key
 	authRev     int64                   // the last auth revision seen
 	authEnabled bool
@@ -130,12 +130,12 @@ func (w *walk) report(rule string, position int64, format string, args ...any) {
 	w.opts.Report(Finding{Rule: rule, Position: position, Text: fmt.Sprintf(format, args...)})
 }
 
-// progress reports that pass 0 or 1 has reached a position.
+// progress calls Options.Progress with the position that the first pass (0) or the second pass (1) has reached.
 func (w *walk) progress(pass, position int64) {
 	w.opts.Progress(pass*w.bounds.End.Position+position, 2*w.bounds.End.Position)
 }
 
-// load builds the index as a server does. It skips malformed entries, which scan reports later.
+// load builds the index as a server does. It skips malformed entries: walk.scan reports them in the second pass.
 func (w *walk) load(ctx context.Context) error {
 	b, loaded := mvcc.NewIndex().Edit(false), 0
 	err := w.each(ctx, false, func(entries []drivers.Entry) {
