@@ -1,8 +1,8 @@
 // Package drivers is the contract between Keelson and the databases that store its log. A driver is a compare-and-append log.
 //
-// The log is a sequence of entries at positions 1, 2, 3, … A writer calls Append with the end that this writer last saw. The append
+// The log is a sequence of entries at positions 1, 2, 3, … A writer tells Append where it expects the log to end. The append
 // succeeds only if the log still ends there, so a successful writer has seen every earlier entry. This one check keeps revisions
-// free of gaps, lets several equal servers share one database, and rejects stale writers.
+// free of gaps, lets several servers share one database without a leader, and rejects stale writers.
 //
 // Drivers know nothing of etcd: to them, Entry.Kind is only a number, and Entry.Meta and Entry.Value are only bytes. Drivers must not
 // import the packages that interpret entries.
@@ -19,8 +19,8 @@
 // D4. An unknown outcome is not a failure. Append returns [ErrUncertain] if the batch may be in the log, now or later. Any
 // other error, including [ErrConflict], means that the batch is not in the log and never will be.
 //
-// D5. Only Scrub creates holes, which are positions without an entry. All holes are at or below the scrub mark, [Bounds.Scrubbed]. The
-// last position is never scrubbed, so the end is always known.
+// D5. Only Scrub removes entries. It leaves holes, which are positions without an entry. All holes are at or below the scrub mark,
+// [Bounds.Scrubbed]. The last position is never scrubbed, so the end is always known.
 //
 // D6. Readers see whole batches. Scan and Follow stop at a batch's last entry, or at the requested bound.
 //

@@ -18,7 +18,7 @@ type End struct {
 
 // Entry is one record of the log.
 type Entry struct {
-	// Position is assigned by Append and ignored on its input.
+	// Position is assigned by Append. Append ignores any position that the caller has set.
 	Position int64
 	// Kind identifies the format of Meta. It is opaque to drivers.
 	Kind uint8
@@ -39,8 +39,8 @@ type Batch struct {
 	Time time.Time
 	// Server is the member id of the server that wrote the batch.
 	Server uint64
-	// Term is the term in which the leader evaluated the batch. In any other term, Append returns ErrNotLeader.
-	// 0 matches every term. Term is not stored, and only matters to drivers with a leader.
+	// Term is the leader's term at the time when it evaluated the batch. If the term has changed since, Append returns ErrNotLeader.
+	// A value of 0 turns this check off. Term is not stored, and only matters to drivers with a leader.
 	Term    uint64
 	Entries []Entry
 }
@@ -67,13 +67,13 @@ type Bounds struct {
 
 // ScanOptions selects what Scan reads.
 type ScanOptions struct {
-	// After is the position before the first one wanted.
+	// The scan starts just after this position.
 	After int64
 	// UpTo is the last position wanted. 0 means the end of the log when the scan starts.
 	UpTo int64
 	// Values, if set, makes the scan return values too. Otherwise the driver must avoid reading values from disk where possible.
 	Values bool
-	// Times asks for Entry.Written.
+	// Times, if set, makes the scan fill in Entry.Written.
 	Times bool
 }
 
@@ -83,7 +83,8 @@ type Log interface {
 	// (after.Position + len(Entries), ID).
 	//
 	// Errors: ErrConflict, ErrUncertain, ErrUnresolved, ErrNoSpace, ErrReadOnly, ErrCorrupt, ErrClosed, or the context's
-	// error if the append had not begun. Any other error is a storage error that left the log unchanged. See rule D4.
+	// error if the append had not begun. Any other error is a storage error. After ErrUncertain, the batch may be in the log.
+	// All other errors leave the log unchanged (rule D4).
 	Append(ctx context.Context, after End, batch *Batch) error
 
 	// ReadIndex returns the log's bounds. They include every append that any server acknowledged before the call. Concurrent callers
@@ -98,8 +99,8 @@ type Log interface {
 	// The slice passed to fn is valid only until fn returns, but fn may keep Meta and Value. If fn fails, Scan returns fn's error.
 	Scan(ctx context.Context, opts ScanOptions, fn func([]Entry) error) error
 
-	// Follow passes every batch after the given end to fn: whole, with values, in order and once. Follow then waits for more
-	// batches until ctx ends. Follow uses the database's notifications if there are any.
+	// Follow passes every batch after the given end to fn, in order and exactly once. Each batch is whole, and includes its values.
+	// Follow then waits for more batches until ctx ends. Follow uses the database's notifications if there are any.
 	//
 	// Errors:
 	//   - ErrScrubbed: the scrub mark is above after.Position, or the entry at after.Position was scrubbed. This can also happen
@@ -144,7 +145,8 @@ type Defragmenter interface {
 
 // Checker is a Log that can examine its own storage.
 type Checker interface {
-	// Check verifies pages, indexes, and rules D2 and D5. It reports each problem as one line of text.
+	// Check verifies the database's pages and indexes. It also checks that batches are whole (rule D2), and that no entry is missing
+	// above the scrub mark (rule D5). It reports each problem as one line of text.
 	Check(ctx context.Context, report func(finding string)) error
 }
 
@@ -159,16 +161,16 @@ var (
 	ErrUnresolved = errors.New("an earlier write's outcome is unknown: call ReadIndex")
 	// ErrScrubbed: the requested entries were removed after a compaction.
 	ErrScrubbed = errors.New("entries have been scrubbed")
-	// ErrDiverged: this log is not a continuation of the one that was seen before.
+	// ErrDiverged: the log has lost or replaced entries that the caller saw earlier.
 	ErrDiverged = errors.New("the log has a different history")
-	// ErrEpoch: the database may have lost scrubs since the given epoch. Nothing was scrubbed.
+	// ErrEpoch: the epoch passed to ScrubIn is over, so a failover may have undone earlier scrubs. Nothing was scrubbed.
 	ErrEpoch = errors.New("the database may have lost what was scrubbed")
 	// ErrNotLeader: this server is not the leader, or the batch is from another term. Nothing was appended.
 	ErrNotLeader = errors.New("this server does not lead")
-	// ErrNoQuorum: too few servers answered in time. The request has no effect: it was not started, or does not write.
+	// ErrNoQuorum: too few servers answered in time. The request changed nothing, because it either never started or only reads.
 	ErrNoQuorum = errors.New("no majority of the members answers")
-	// ErrNoLeader: this server is stalled (see Replica.Halted) and knows no leader. The request has no effect: it was not started, or
-	// does not write.
+	// ErrNoLeader: this server is stalled (see Replica.Halted) and knows no leader. The request changed nothing, because it
+	// either never started or only reads.
 	ErrNoLeader = errors.New("this server knows no leader")
 	// ErrNoSpace: the disk or a database quota is full. Nothing was appended. A retry may succeed without a restart.
 	ErrNoSpace = errors.New("no space left for the log")

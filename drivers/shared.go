@@ -8,8 +8,10 @@ import (
 // PresenceTTL is how long a server counts as alive after it has announced itself.
 const PresenceTTL = 15 * time.Second
 
-// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state. The method Moved is
-// only a hint. Correctness depends on Load, Epoch, ScrubIn, and Append's check of the log's end.
+// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state.
+//
+// The method Moved only helps a server to notice such changes early. Correctness does not depend on Moved, but on Load, Epoch and
+// ScrubIn, and on Append's check of the log's end.
 type Followed interface {
 	Log
 
@@ -17,8 +19,8 @@ type Followed interface {
 	// a concurrent scrub completely or not at all. If Epoch is the same before and after Load, the snapshot belongs to that epoch.
 	Load(ctx context.Context, values bool, fn func([]Entry) error) (Bounds, error)
 
-	// Epoch returns a counter that increases when the Log learns that a failover or a similar event may have lost appends or scrubs.
-	// Epoch does not query the database, so the result may be stale. Rely on ScrubIn for safety.
+	// Epoch returns a counter of the events that may have undone appends or scrubs, such as failovers. The counter increases when the
+	// Log learns of such an event. Epoch does not query the database, so the result may be stale. Only ScrubIn checks the epoch safely.
 	Epoch() uint64
 
 	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, ScrubIn removes nothing
@@ -30,17 +32,17 @@ type Followed interface {
 	Moved(ctx context.Context, than End) error
 }
 
-// Replica is a [Followed] with a full local copy of the log. Every entry in that copy is committed: its append was acknowledged, or
-// may be acknowledged at any time.
+// Replica is a [Followed] with a full local copy of the log. Every entry in that copy is committed, although its writer may not have
+// received the acknowledgement yet.
 type Replica interface {
 	Followed
 
 	// Known returns the bounds of the local copy. Other servers may have newer entries.
 	Known() Bounds
 
-	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only if it
-	// exceeds the timeout of the other servers. Requests to this server then block, and another server may become leader. After the
-	// stall Halted returns a new channel. Halted returns nil before the log has started.
+	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only once it has
+	// lasted longer than the other servers' timeout. Requests to this server then block, and another server may become leader.
+	// After the stall has ended, Halted returns a new channel. Halted returns nil before the log has started.
 	Halted() <-chan struct{}
 }
 
@@ -48,16 +50,17 @@ type Replica interface {
 type Shared interface {
 	Followed
 
-	// Hold gives this Log a turn to append. No other server can append until the turn is released or this Log's next Append ends.
-	// After a conflict, a writer calls Hold, reads the new entries, and appends without another conflict. Turns are granted roughly
-	// in order, so no server starves. An unused turn expires after a few seconds.
+	// Hold gives this Log the sole right to append, which is called a turn. No other server can append until the turn is released or
+	// this Log's next Append ends. After a conflict, a writer calls Hold, reads the new entries, and appends without another conflict.
+	// Servers get their turns roughly in the order of their calls, so no server starves. An unused turn expires after a few seconds.
 	//
 	// Hold must not run concurrently with another Hold or Append of this Log. The errors are those of Append, except
 	// ErrConflict and ErrUncertain.
 	Hold(ctx context.Context) (Turn, error)
 
-	// Announce records that this server is alive or leaving. Announce returns the live servers, oldest first, including this server
-	// unless Leaving is set. A server is alive for PresenceTTL after its last announcement, by the database's clock.
+	// Announce records that this server is alive or leaving. It returns the live servers, starting with the one that has run longest.
+	// The list includes this server, unless self.Leaving is set. A server counts as alive for PresenceTTL after its last announcement,
+	// by the database's clock.
 	Announce(ctx context.Context, self Server) ([]Server, error)
 }
 

@@ -105,8 +105,8 @@ func (f *fixture) conflicts(ends ...drivers.End) {
 	}
 }
 
-// An append that names a stale end must conflict, even if a scrub has emptied the positions that the append would fill.
-// A driver that relies only on a primary key would accept such an append.
+// An append after an outdated end must get ErrConflict, even if a scrub has deleted the entries at the positions that the append would
+// use. A driver that detects conflicts only by duplicate primary keys would accept such an append.
 func testConflictOverHoles(f *fixture) {
 	f.grow(1, 4)
 	stale := f.want.end()
@@ -200,8 +200,8 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a cancelled context. It tests that ReadIndex reports the cancellation even if the read's result is ready too.
-// The Done method delays the ReadIndex under test until a second ReadIndex has returned. By then the first call's result is ready.
+// belated is a cancelled context whose Done method returns late. It tests that ReadIndex reports the cancellation even if the read's
+// result is ready too. Done runs a second ReadIndex before it returns. By then, the result for the ReadIndex under test is ready.
 type belated struct {
 	context.Context
 	f *fixture

@@ -24,7 +24,7 @@ const childEnv = "KEELSON_DRIVERTEST_PLACE"
 // linePrefix distinguishes the child's reports from other output.
 const linePrefix = "drivertest: "
 
-// crashRounds is how many times a child is killed on one log.
+// crashRounds is how many child processes the crash test starts and kills, all on the same log.
 const crashRounds = 12
 
 // testCrash checks that every acknowledged batch survives when the writing process is killed at a random moment.
@@ -95,7 +95,8 @@ func (f *fixture) runAndKill(after int) []string {
 	return lines
 }
 
-// replay applies the child's reports to the model. Where several outcomes are valid, the model takes the outcome that the log has.
+// replay applies the operations that the child reported to the model. If the crash allows several outcomes, replay chooses the one that
+// matches the log.
 func (f *fixture) replay(lines []string) {
 	f.Helper()
 	switch {
@@ -122,7 +123,8 @@ func (f *fixture) replay(lines []string) {
 	f.apply(&f.want, doing)
 }
 
-// replayLazy applies the child's reports up to the last save, and then further reports until the model matches the log.
+// replayLazy applies the child's operations to the model, up to the last completed save. It then applies further operations, one at a
+// time, until the model matches the log.
 func (f *fixture) replayLazy(lines []string) {
 	f.Helper()
 	saved := 0

@@ -110,7 +110,7 @@ func (f *fixture) append(b *drivers.Batch) drivers.End {
 	return f.want.end()
 }
 
-// grow appends n batches. Each has a random number of entries in the range [1, rows].
+// grow appends n batches. Each batch has a random number of entries, from 1 to the parameter "rows".
 func (f *fixture) grow(n, rows int) {
 	f.Helper()
 	for range n {

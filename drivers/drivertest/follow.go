@@ -60,7 +60,7 @@ func testFollowCallback(f *fixture) {
 	f.wantError("follow", err, context.Canceled)
 }
 
-// Concurrent Follow calls each get all batches, even while entries that the calls have already read are scrubbed.
+// Several Follow calls run at once. Each call gets all batches, even while the test scrubs entries that all calls have already read.
 func testFollowDuringAppends(f *fixture) {
 	const followers, batches = 4, 200
 	todo := make([]*drivers.Batch, batches)
@@ -115,7 +115,7 @@ func (p *progress) set(who int, position int64) {
 	p.pos[who] = position
 }
 
-// least returns the lowest position of n Follow calls, or 0 if one of them has not reported yet.
+// least returns the lowest position that the n Follow calls have reached, or 0 if one of them has not reported yet.
 func (p *progress) least(n int) int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -26,7 +26,7 @@ type Harness struct {
 	// If Durable is set, the child processes of the crash test also call Open.
 	Open func(place string) (Log, error)
 
-	// Doubt makes the next Append or Scrub return ErrUncertain. The suite makes that call immediately afterwards.
+	// Doubt makes the next Append or Scrub return ErrUncertain. The suite calls Append or Scrub immediately after Doubt.
 	Doubt func(t *testing.T, l Log, d Doubt)
 
 	// Doubts lists the kinds of unknown outcome that the driver can produce. Nil means all kinds.
@@ -50,11 +50,11 @@ type Saver interface {
 	Save(ctx context.Context) error
 }
 
-// Doubt is a write whose outcome is unknown.
+// Doubt describes a write that returns ErrUncertain, and what really happens to that write.
 type Doubt struct {
 	// Scrub is set if the write is a Scrub, not an Append.
 	Scrub bool
-	// Done is set if the write takes effect, as the next ReadIndex shows.
+	// Done is set if the write takes effect despite the error. The next ReadIndex must then show the write.
 	Done bool
 }
 

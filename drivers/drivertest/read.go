@@ -13,8 +13,8 @@ import (
 // errRefused stands for any error without a special meaning in the contract.
 var errRefused = errors.New("refused")
 
-// asRefusal maps every ordinary error to errRefused, so that a test can expect any such error.
-// The special errors listed below stay unchanged. Nil becomes an error with the text "accepted".
+// asRefusal maps every ordinary error to errRefused, so that a test can expect a failure without naming the error. The special errors
+// listed below stay unchanged. Nil becomes an error with the text "accepted".
 func asRefusal(err error) error {
 	if err == nil {
 		return errors.New("accepted")
@@ -52,7 +52,7 @@ func testScanBounds(f *fixture) {
 	}
 }
 
-// scrubSome scrubs about one in n positions up to upTo, in several calls.
+// scrubSome scrubs a random selection of about 1/n of the positions from 1 to upTo. It uses several calls of Scrub.
 func (f *fixture) scrubSome(upTo int64, n int) {
 	f.Helper()
 	var positions []int64

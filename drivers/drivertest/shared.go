@@ -201,7 +201,7 @@ func (f *fixture) batchOf(id byte) *drivers.Batch {
 	return &drivers.Batch{ID: drivers.BatchID{id}, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}
 }
 
-// Hold gives a server its turn to write. If Release or a conflict ends the turn, the log must stay unchanged and accept later writes.
+// If Turn.Release or a conflicting Append ends a Hold, the log must stay unchanged and accept later writes.
 func testHoldReleased(f *fixture) {
 	f.grow(3, 4)
 	l, other := f.shared(f.l), f.second()
@@ -337,8 +337,8 @@ func testAnnounce(f *fixture) {
 	}
 }
 
-// An append with an unknown outcome is resolved correctly even after another server has appended.
-// The other server must still be able to write afterwards.
+// A server's append has an unknown outcome, and then a second server appends. The first server must still find the correct outcome. The
+// second server must still be able to write afterwards.
 func testDoubtWithOtherWriters(f *fixture) {
 	f.grow(2, 3)
 	l, other := f.shared(f.l), f.second()

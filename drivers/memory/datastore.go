@@ -6,7 +6,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Datastore is the log of one server. It frees scrubbed entries at once.
+// Datastore is an in-memory log for a single server. It frees the memory of scrubbed entries at once.
 type Datastore struct {
 	drivers.Log // embedded as an interface, to hide the methods of drivers.Shared
 	log         *Log
@@ -31,7 +31,7 @@ func (d *Datastore) Size(ctx context.Context) (total, inUse int64, err error) {
 // Defragment implements drivers.Defragmenter. There is no free space to return.
 func (d *Datastore) Defragment(ctx context.Context) error { return d.log.usable(ctx) }
 
-// Announce is the same as in drivers.Shared.
+// Announce works like drivers.Shared.Announce.
 func (d *Datastore) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
 	return d.log.Announce(ctx, self)
 }

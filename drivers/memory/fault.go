@@ -17,15 +17,15 @@ const (
 	OpAnnounce
 )
 
-// Fault changes the behaviour of one call. All fields are optional, and take effect in order.
+// Fault changes the behaviour of one call. All fields are optional. They take effect in the order in which they are declared.
 type Fault struct {
 	// Entered is closed when the call begins.
 	Entered chan<- struct{}
-	// Hold blocks the call until the channel is closed. If the context ends first, the call fails without effect.
+	// If Hold is set, the call blocks until this channel is closed. If the context ends first, the call fails without effect.
 	Hold <-chan struct{}
-	// Before runs before the call does its work. For example, the function can append another batch to cause a conflict.
+	// The function Before runs just before the call does its work. For example, it can append another batch to cause a conflict.
 	Before func()
-	// Apply makes the call do its work and still return Err. With ErrUncertain, this simulates a lost response.
+	// If Apply is set, the call does its work and still returns Err. With ErrUncertain, this simulates a lost response.
 	// Apply is ignored if Err is nil.
 	Apply bool
 	// Late delays an append until the next ReadIndex, like a COMMIT that arrives after the connection broke. The delayed append may
@@ -63,7 +63,7 @@ func (l *Log) takeFault(op Op) Fault {
 	return queue[0]
 }
 
-// applyFault consumes the method's next fault, and runs the steps that precede the call's work.
+// applyFault takes the next fault that is queued for op. It handles the fault's fields that apply before the call does its work.
 func (l *Log) applyFault(ctx context.Context, op Op) (Fault, error) {
 	f := l.takeFault(op)
 	if f.Entered != nil {

@@ -22,7 +22,8 @@ type Log struct {
 
 	mu     sync.Mutex // guards the fields below
 	faults map[Op][]Fault
-	// uncertain is true from an ErrUncertain until the next ReadIndex. late() runs the append that Fault.Late has delayed.
+	// The field "uncertain" is set when a write returns ErrUncertain, and is cleared by the next ReadIndex.
+	// The function "late" runs the append that Fault.Late has delayed.
 	uncertain bool
 	late      func()
 	// "own" is the end of this log's last acknowledged append. "turn" is the right to append that this log got from Hold, or nil.

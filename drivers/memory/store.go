@@ -26,7 +26,7 @@ type Store struct {
 	epoch  uint64
 	// moved is closed and replaced whenever the log grows or is scrubbed.
 	moved chan struct{}
-	// turns is a semaphore, held during an append or a turn. Acquire the semaphore before mu.
+	// turns is a semaphore for the sole right to append. Log.Append and Log.Hold acquire it. Acquire the semaphore before mu.
 	turns   chan struct{}
 	servers []present
 }
@@ -40,7 +40,7 @@ type record struct {
 	last *closing
 }
 
-// scrub records the changes of one call of Scrub.
+// scrub records what one call of Log.Scrub changed, so that Unscrub can undo the call.
 type scrub struct {
 	gone     []int64
 	scrubbed int64 // the previous scrub mark
@@ -96,7 +96,8 @@ func (s *Store) Rewind(position int64) error {
 	return nil
 }
 
-// Scrubs returns the number of scrubs since the last append. A failover can undo that many scrubs and still keep every append.
+// Scrubs returns the number of scrubs since the last append. A simulated failover can undo up to that many scrubs without losing an
+// append.
 func (s *Store) Scrubs() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,16 +13,18 @@ import (
 )
 
 const (
-	// beginSQL forces READ COMMITTED, even if the role has another default. Each statement must see all earlier commits (rule P1).
+	// beginSQL forces READ COMMITTED, even if the role has another default. An append checks the log's end after it gets the head row's
+	// lock. That check must see all commits made while the append waited for the lock (rule P1).
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
-	// insertSQL appends one part of a batch. Only large batches have several parts. Nothing is inserted unless $1, $2 and $10 match.
-	// These checks run before the first row is inserted. They use primary keys, regardless of the planner's statistics.
+	// insertSQL appends one part of a batch. Only large batches have several parts. The statement inserts rows only if the log's last
+	// row matches $1 and $2, and the fence matches $10. These checks run before the first row is inserted. They use primary keys,
+	// regardless of the planner's statistics.
 	//   - $1, $2: the expected position and batch ID of the log's last row. $2 is NULL for all parts but the first (rule P2).
 	//   - $3: the index (from 1) of the entry that ends the batch, or 0 if this is not the last part.
 	//   - $4, $5, $6: the batch's ID, time and server, which are stored only with that entry.
 	//   - $7, $8, $9: the entries.
-	//   - $10: the expected fence (rule P3).
+	//   - $10: the expected fence, a counter in the head row that rejects delayed writes (rule P3).
 	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
 SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value
 FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[])) WITH ORDINALITY AS e (kind, meta, value, n)
@@ -31,8 +33,9 @@ AND ($1 = 0 OR EXISTS (SELECT FROM {schema}.log WHERE position = $1 AND batch IS
 AND EXISTS (SELECT FROM {schema}.head WHERE id = 1 AND fence = $10)`
 )
 
-// These limits keep each INSERT small, so that it reaches the database within stoppedAfter even on a slow network.
-// Otherwise the sending server would count as frozen. An INSERT of a single entry may exceed insertBytes.
+// These limits keep each INSERT small, so that it reaches the database quickly even on a slow network. If an INSERT took longer than
+// stoppedAfter, other servers would treat the sender as frozen and terminate its connection. An INSERT of a single entry may exceed
+// insertBytes.
 const (
 	insertRows  = 8192
 	insertBytes = 1 << 20
@@ -102,7 +105,8 @@ type appender struct {
 	parts [][]drivers.Entry
 }
 
-// run appends the batch. It retries only if nothing can have been written. The parameter t is the turn from Hold, or nil.
+// run appends the batch. It retries only if the failed attempt certainly wrote nothing. The parameter t is the transaction that Hold
+// began, or nil.
 func (a *appender) run(ctx context.Context, t *turn) error {
 	l := a.log
 	if a.after.Position < 0 || a.after.Position == 0 && a.after.Batch != (drivers.BatchID{}) ||
@@ -116,7 +120,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		return a.inTurn(ctx, t)
 	}
 	for retry := l.newRetrier(); ; {
-		// Check again before each attempt. A concurrent scrub may have ended with an unknown outcome.
+		// Check before each attempt that the log is writable. A concurrent scrub may have ended with an unknown outcome meanwhile.
 		if err := l.writable(ctx); err != nil {
 			return err
 		}
@@ -132,7 +136,8 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		})
 		switch {
 		case errors.Is(err, drivers.ErrConflict) && found != fence:
-			l.fence.Store(found) // retry with the current fence (rule P3): the stale fence may have been the only mismatch
+			// The cached fence (rule P3) was stale, and that alone may have caused the conflict. Retry with the current fence.
+			l.fence.Store(found)
 			continue
 		case err == nil, errors.Is(err, drivers.ErrConflict), errors.Is(err, drivers.ErrUncertain), !retry.again(ctx, err):
 			return err
@@ -140,7 +145,8 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 	}
 }
 
-// withoutTurn appends without an earlier Hold, and so must lock the head row. The result is that row's fence (rule P3).
+// withoutTurn appends when there was no earlier Hold, so it must lock the head row itself. It returns the fence that it found in that
+// row (rule P3).
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)
@@ -215,7 +221,7 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 		if i == len(a.parts)-1 {
 			next = append(next, statement{sql: commitSQL})
 		}
-		// Each part gets the full timeout.
+		// Each part gets its own timeout of Options.Answer.
 		pctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.log.opts.Answer)
 		touched, err := pipeline(pctx, c, next, nil)
 		cancel()
@@ -225,7 +231,8 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 		inserted = touched[0]
 	}
 	if last := a.parts[len(a.parts)-1]; inserted != int64(len(last)) {
-		// Treat a wrong row count as an unknown outcome. In a real PostgreSQL, rules P1 and P2 make this case impossible.
+		// Treat a wrong row count as an unknown outcome. This cannot happen in a real PostgreSQL, because the transaction holds the head
+		// row's lock and inserts all parts itself (rules P1 and P2).
 		return a.log.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(last)))
 	}
 	if w := takeWarning(c); w != "" {
@@ -256,16 +263,17 @@ func (l *Log) committed(end drivers.End) {
 	}
 }
 
-// turnTime is how long a turn from Hold may last. It is a little shorter than idle_in_transaction_session_timeout (see settings.go).
+// turnTime is how long Hold may keep the head row locked without an Append. It is a little shorter than
+// idle_in_transaction_session_timeout (see settings.go).
 const turnTime = 1500 * time.Millisecond
 
-// turn is a transaction that holds the head row's lock.
+// turn is the transaction that Hold begins. It holds the head row's lock, so no other server can append.
 type turn struct {
 	log    *Log
 	conn   *pooled
 	bounds drivers.Bounds
 	fence  int64
-	timer  *time.Timer // ends a turn that nobody uses
+	timer  *time.Timer // releases the lock if no Append follows within turnTime
 }
 
 // Hold implements drivers.Shared. One round trip takes the lock, and reads the bounds and the new entries.
@@ -347,7 +355,7 @@ func (t *turn) rollback() {
 	ctx, cancel := context.WithTimeout(context.Background(), t.log.opts.Answer)
 	defer cancel()
 	if !pc.IsClosed() {
-		_ = run(ctx, pc, "ROLLBACK") // if this fails, Release closes the connection
+		_ = run(ctx, pc, "ROLLBACK") // if this fails, t.conn.Release closes the connection
 	}
 	t.conn.Release()
 }

@@ -16,11 +16,11 @@ const tailBytes = 8 << 20
 // that Follow needs no query of its own.
 type tailCache struct {
 	mu sync.Mutex
-	// end is the newest known end. own is the end of this log's last append.
+	// The field "end" is the newest known end of the log. The field "own" is the end of the last append by this Log.
 	end, own drivers.End
 	scrubbed int64
-	// version detects stale query results. It increases with each append by this log and each notification from another server.
-	// A result is stale if the version changed during the query, and the query found no end beyond the cached end.
+	// version detects stale query results. It increases with each append by this log, and with each notification from another server. If
+	// the version changed during a query, the query's result is used only if its end is beyond the cached end.
 	version uint64
 	// tail holds the consecutive whole batches from tailFrom to tailEnd.
 	tail              []*drivers.Batch
@@ -53,7 +53,8 @@ func (s *tailCache) lacks(end drivers.End) bool {
 	return end.Position > s.tailEnd.Position
 }
 
-// committed records an append by this log. It drops the cached batches, because the writer has seen all earlier entries.
+// committed records an append by this log. It drops the cached batches, which this server no longer needs: an append succeeds only if
+// the writer has seen all earlier entries.
 func (s *tailCache) committed(end drivers.End) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,7 +103,7 @@ func (s *tailCache) update(q *headQuery, batches []*drivers.Batch) {
 	}
 }
 
-// signal records the end from another server's notification.
+// signal records the log end that another server has sent in a notification.
 func (s *tailCache) signal(end drivers.End) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,7 +114,8 @@ func (s *tailCache) signal(end drivers.End) {
 	}
 }
 
-// feed adds to the cache those batches that continue s.tail. "known" is the log's end before batches[0]. The caller must hold mu.
+// feed appends batches to s.tail, and skips any batch that does not directly follow s.tailEnd. The first argument is the log's end
+// before batches[0]. The caller must hold mu.
 func (s *tailCache) feed(known drivers.End, batches []*drivers.Batch) {
 	at := known
 	for _, b := range batches {
@@ -159,8 +161,8 @@ func (s *tailCache) next(after drivers.End) (b *drivers.Batch, changed <-chan st
 	return nil, s.changed, s.end != after || s.scrubbed >= after.Position && s.scrubbed > 0
 }
 
-// moved reports whether the known end differs from the given end, ignoring this log's own appends. It also returns a channel to wait
-// on.
+// moved reports whether the newest known end differs from the given end. This log's own appends do not count. The method also returns a
+// channel that is closed at the next change of the cache.
 func (s *tailCache) moved(than drivers.End) (bool, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

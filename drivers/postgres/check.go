@@ -9,8 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// checkSQL counts the rows above the scrub mark, and the rows that break a rule. It reads the whole table, except TOAST
-// values.
+// checkSQL counts the rows above the scrub mark, and the invalid rows. It reads the whole table, but not the values in TOAST storage.
 const checkSQL = `SELECT count(*) FILTER (WHERE l.position > h.scrubbed), coalesce(max(l.position), 0), min(h.scrubbed),
 	count(*) FILTER (WHERE l.position < 1),
 	count(*) FILTER (WHERE octet_length(l.meta) = 0),

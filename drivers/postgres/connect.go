@@ -19,9 +19,11 @@ import (
 // tcpUserTimeout is how long sent data may stay unacknowledged before the connection counts as dead.
 const tcpUserTimeout = 10 * time.Second
 
-// connecting is a context key that helps to block cancel requests. Such a request would end a commit's wait for a synchronous
-// standby, and so make an unconfirmed commit visible. After abandoning a connection, pgconn dials again to send a cancel request.
-// The driver marks its own dials with this key, and noCancels refuses every unmarked dial.
+// connecting is a context key that marks the driver's own dials. noCancels refuses every dial without this key.
+//
+// The purpose is to block cancel requests. After abandoning a connection, pgconn dials again to send such a request. If a commit is
+// waiting for a synchronous standby, the request would end that wait. The commit would then be visible without the standby's
+// confirmation.
 type connecting struct{}
 
 func markConnecting(ctx context.Context) context.Context {
@@ -101,8 +103,8 @@ func (l *Log) configure(cc *pgconn.Config) {
 	}
 }
 
-// logWarning logs a database warning, at most once a minute for each Postgres function that raises warnings.
-// The limit is needed because some warnings come with every append, for example near transaction ID wraparound.
+// logWarning logs a warning from the database. Warnings from the same Postgres function (Notice.Routine) are logged at most once a
+// minute. The limit is needed because some warnings come with every append, for example near transaction ID wraparound.
 func (l *Log) logWarning(n *pgconn.Notice) {
 	if l.warningDue(n.Routine, n.Message) {
 		l.logger.Warn("warning from the database", "code", n.Code, "message", n.Message, "hint", n.Hint)
@@ -115,7 +117,7 @@ func (l *Log) warningDue(kind, text string) bool {
 	return r.(*reminder.Reminder).Due(text)
 }
 
-// warningKey is the CustomData key for a connection's last warning about an unconfirmed commit.
+// warningKey is a key in PgConn.CustomData. It holds the connection's last warning that a standby did not confirm a commit.
 const warningKey = "keelson.warned"
 
 // takeWarning returns and clears the connection's warning about an unconfirmed commit. It returns "" if there is none.
@@ -125,7 +127,8 @@ func takeWarning(c *pgconn.PgConn) string {
 	return w
 }
 
-// acquire gets a connection from the pool, and retries for up to Options.Patience. An error means that nothing was sent.
+// acquire gets a connection from the pool, and retries for up to Options.Patience. After an error, the caller can be sure that none of
+// its statements was sent.
 func (l *Log) acquire(ctx context.Context) (*pooled, error) {
 	for t := l.newRetrier(); ; {
 		if err := l.usable(ctx); err != nil {
@@ -229,7 +232,7 @@ func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, 
 	return err
 }
 
-// prepareThreshold is the log position at which the driver starts to prepare statements. A statement prepared earlier would be
+// The driver prepares statements only after the log has reached the position prepareThreshold. A statement prepared earlier would be
 // planned for a tiny table, and Postgres would keep that plan after the table has grown.
 const prepareThreshold = 10_000
 

@@ -141,7 +141,7 @@ func TestInspection(t *testing.T) {
 	}
 }
 
-// A read-only log has one connection. Concurrent loads must take turns on it.
+// A read-only log has only one connection. Concurrent calls of Load must use that connection one at a time.
 func TestConcurrentInspection(t *testing.T) {
 	o := place(t)
 	put(t, open(t, o), 1)

@@ -48,7 +48,7 @@ func (r *running) Close() error {
 	return r.Log.Close()
 }
 
-// TestMain ends the servers that tests have shared.
+// TestMain stops the shared database servers after all tests have run.
 func TestMain(m *testing.M) {
 	code := m.Run()
 	for _, close := range slices.Backward(atEnd) {
@@ -149,7 +149,8 @@ func runContract(t *testing.T, place func(*testing.T) Options, left string) {
 const (
 	// child is the application_name of the processes that the crash test kills.
 	child = "child"
-	// childrenThere counts the sessions of child processes. Tests wait for 0, because a dead child's session may still write.
+	// childrenThere counts the sessions of child processes. Tests wait until the count is 0, because the session of a killed child may
+	// still write.
 	childrenThere = "SELECT count(*) FROM pg_stat_activity WHERE application_name = '" + child + "'"
 )
 
@@ -159,7 +160,7 @@ type fault struct {
 	forward bool // deliver that write, but drop the response
 }
 
-// faults is a dialer. After a call of arm(), one of the dialed connections fails.
+// faults is a dialer. After a call of faults.arm, the given fault hits one of the dialed connections.
 type faults struct{ next atomic.Pointer[fault] }
 
 func (f *faults) arm(next fault) { f.next.Store(&next) }
@@ -178,7 +179,8 @@ type faultyConn struct {
 	cut    atomic.Bool
 }
 
-// Read fails after the fault. Otherwise pgconn could get the response, because pgconn starts to read during a slow Write.
+// Read fails once the fault has cut the connection. pgconn starts to read during a slow Write, so without this check it could get the
+// response that the test wants to drop.
 func (c *faultyConn) Read(b []byte) (int, error) {
 	if c.cut.Load() {
 		return 0, net.ErrClosed

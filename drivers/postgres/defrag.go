@@ -7,25 +7,26 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// usedSQL returns the table's size and the size that its rows need. The second size covers data, row headers and 10% for unfilled
-// pages. The query reads the table once, except TOAST values.
+// usedSQL returns the table's size, and the size that its rows need. The second size is the data and the row headers, plus 10% for
+// unfilled pages. The query reads the table once, but not the values in TOAST storage.
 const usedSQL = `SELECT pg_table_size('{schema}.log'::regclass), (1.1 * (coalesce(sum(octet_length(meta) + octet_length(value)), 0) + 72 * count(*)))::bigint FROM {schema}.log`
 
-// The table is rewritten only if at least this percentage and this many bytes are free.
+// VACUUM FULL rewrites the table only if the free space reaches both of these limits.
 const (
 	minFreePercent = 25
 	minFreeBytes   = 16 << 20
 )
 
-// Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without blocking.
-// VACUUM FULL follows if enough space is still free (minFreePercent and minFreeBytes), unless a pooler may share the sessions.
-// VACUUM FULL blocks reads and appends for about one second per 100 MB of live data.
+// Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without blocking. If the
+// table still has much free space (see minFreePercent and minFreeBytes), Defragment then runs VACUUM FULL. That blocks reads and appends
+// for about one second per 100 MB of live data. VACUUM FULL is skipped if a pooler may share the sessions.
 func (l *Log) Defragment(ctx context.Context) error {
 	// Use the caller's ctx: vacuuming takes longer than Options.Answer.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
 		if !l.privateSessions.Load() {
-			// Run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout, which cannot be set here.
-			// A session setting could affect a pooler's other clients. A local setting needs a transaction, in which VACUUM cannot run.
+			// A pooler may share this session, so run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout,
+			// and there is no safe way to set one here. SET would affect the pooler's other clients. SET LOCAL needs a transaction, and
+			// VACUUM cannot run in a transaction.
 			return run(ctx, c, l.sql.vacuum)
 		}
 		defer c.Close(context.WithoutCancel(ctx))

@@ -10,13 +10,14 @@
 // P2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Rows of an incomplete batch are
 // uncommitted, so other transactions cannot see them.
 //
-// P3. Every write checks the fence, a counter in the head row. After an unknown outcome, the server durably increments the
-// fence. If the uncertain write arrives later, it fails this check. So the write is either in the log already or never will be.
+// P3. Every write checks the fence, a counter in the head row. When the outcome of a write is unknown, the server durably increments the
+// fence. If that write reaches the database later, it fails the check. So after the increment, the write is either in the log or never
+// will be.
 //
-// P4. Every write sets synchronous_commit, and sets client_min_messages so that warnings arrive. A warning that a standby did
-// not confirm the commit makes the outcome unknown. The driver never cancels a write.
+// P4. Every write sets synchronous_commit. It also sets client_min_messages, so that the database sends warnings. If the database warns
+// that a standby did not confirm the commit, the write's outcome is unknown. The driver never cancels a write.
 //
-// P5. The scrub mark is committed together with its deletions. A reader reads the rows first and then the mark, so all holes
+// P5. A scrub deletes rows and raises the scrub mark in one transaction. A reader reads the rows first and then the mark, so all holes
 // among these rows are at or below the mark.
 //
 // P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that

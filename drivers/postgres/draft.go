@@ -19,27 +19,29 @@ var (
 	ErrBusy = errors.New("another process is creating a log with this name")
 )
 
-// Draft is a log that is built in a temporary schema, and then published atomically. Until then the function Open cannot find the log,
+// Draft is a log that is built in a temporary schema, and then published atomically. Before that, postgres.Open cannot find the log,
 // because the temporary name is not a valid Options.Name. If the process is killed, the next NewDraft for the same name removes the
 // leftovers.
 //
 // A Draft is not safe for concurrent use.
 type Draft struct {
-	target *Log     // has the final name; only its connections are used
-	claim  *pooled  // its transaction reserves the name while the draft exists
-	opts   Options  // with the temporary name
+	target *Log     // a Log with the final name, used only for its connections
+	claim  *pooled  // the connection whose open transaction reserves the name while the draft exists
+	opts   Options  // the options, with the temporary name
 	last   []string // position and batch ID of the last row; set by Publish
 }
 
-// draftSuffix ends the name of a draft's schema. No log can have such a name, because a log's name cannot contain a dot.
+// draftSuffix is added to a log's name to form the name of the draft's schema. No log can have such a name, because a log's name cannot
+// contain a dot.
 const draftSuffix = ".restoring"
 
-// claimSQL begins the transaction that reserves a draft's name. The transaction stays open, but has no snapshot and no
-// transaction ID, and so never delays vacuum. A session lock could not reserve the name: between transactions, a pooler in
-// transaction mode may move a client to another session.
+// claimSQL begins the transaction whose advisory lock reserves a draft's name. The transaction stays open for a long time. It does not
+// delay vacuum, because it has no snapshot and no transaction ID.
+//
+// A session-level lock would not work: between transactions, a pooler in transaction mode may move a client to another session.
 var claimSQL = beginSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL + "; SELECT set_config('lock_timeout', '10s', true)"
 
-// NewDraft starts a log for Options.Name. No log with that name may exist yet. The caller must call Discard, even after Publish.
+// NewDraft starts a draft of the log Options.Name. That log must not exist yet. The caller must call Discard, even after Publish.
 //
 // Errors: ErrExists, ErrBusy, and those of Open.
 func NewDraft(ctx context.Context, opts Options) (*Draft, error) {
@@ -222,11 +224,12 @@ func (d *Draft) readLastRow(ctx context.Context) error {
 	})
 }
 
-// published reports whether a Publish with an unknown outcome has committed. Finding a log with the final name is no proof, because
-// another process may have created that log. The log's end may also differ from the draft's: a server may have appended since.
+// published reports whether a Publish with an unknown outcome has committed. It looks for the draft's last row in the log with the final
+// name. Simpler checks would be wrong: another process may have created a log with that name, and a server may have appended to the
+// published log.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Wait until the transaction on d.claim has ended. To do so, take the advisory lock that this transaction holds on the name.
+		// Wait until the transaction on d.claim has ended, by waiting for the advisory lock that reserves the name.
 		if err := run(ctx, c, claimSQL+"; SELECT pg_advisory_xact_lock("+d.lock()+")"); err != nil {
 			return err
 		}

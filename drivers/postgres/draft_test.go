@@ -271,7 +271,8 @@ func TestDraftIsRecognized(t *testing.T) {
 	}
 }
 
-// Two long transactions must survive the database's default timeouts: the reservation of a draft's name, and Load's snapshot.
+// Two transactions stay open for a long time: the one that reserves a draft's name, and the one that Load reads from. The database's
+// default timeouts must not end them.
 func TestTimeouts(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	if err := s.CreateDatabase(t.Context(), "impatient"); err != nil {

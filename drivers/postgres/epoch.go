@@ -25,7 +25,7 @@ type epochs struct {
 	n   uint64
 }
 
-// observe records a server's timeline. A different timeline starts a new epoch.
+// observe records the timeline of a database server. If it differs from the previous timeline, a new epoch starts.
 func (e *epochs) observe(timeline string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -35,7 +35,8 @@ func (e *epochs) observe(timeline string) {
 	}
 }
 
-// timeline returns the epoch's timeline, or "" if the database reports none.
+// timeline returns the timeline of the given epoch, or "" if the database reports no timelines. It returns drivers.ErrEpoch if that
+// epoch is not the current one.
 func (e *epochs) timeline(epoch uint64) (string, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -42,7 +42,8 @@ func TestLostScrub(t *testing.T) {
 	}
 	p.Redirect(standby)
 	p.Cut()
-	// ScrubIn itself must detect the new timeline. The log sees that timeline only after reconnecting during this call.
+	// ScrubIn must detect the new timeline by itself. The log cannot know that timeline earlier, because it reconnects only during this
+	// call.
 	if err := l.ScrubIn(t.Context(), epoch, []int64{3, 4}); !errors.Is(err, drivers.ErrEpoch) {
 		t.Errorf("scrub: got %v, want ErrEpoch", err)
 	}

@@ -55,8 +55,8 @@ func isTransient(err error) bool {
 // errRefused marks a request that the driver itself refuses.
 var errRefused = errors.New("refused")
 
-// isPermanent reports whether err would remain on a new connection. That is true for a cancellation, for the driver's own errors, and
-// for invalid options.
+// isPermanent reports whether a retry on a new connection would fail with the same error. That is true for a cancellation, for the
+// driver's own errors, and for invalid options.
 func isPermanent(err error) bool {
 	for _, e := range [...]error{
 		context.Canceled, errRefused, errNoRow, errFence, errPassword,
@@ -72,8 +72,10 @@ func isPermanent(err error) bool {
 }
 
 // aborted reports whether err proves that the transaction did not commit. Only an error from the database on an intact connection
-// proves that. Do not use pgconn.SafeToRetry here, because it can return true even if a whole pgconn.Batch was sent.
-// That happens for errors from closing the batch's results.
+// proves that.
+//
+// Do not use pgconn.SafeToRetry here. It can return true for an error from closing the results of a pgconn.Batch, although the whole
+// batch was sent.
 func aborted(err error) bool {
 	var e *pgconn.PgError
 	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && e.Code != codeCompletionUnknown && e.Code != codeTransactionUnknown

@@ -42,7 +42,7 @@ func batch(id byte) *drivers.Batch {
 	return &drivers.Batch{ID: drivers.BatchID{id}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte{id}, Value: []byte("v")}}}
 }
 
-// put appends a batch where the log ends.
+// put appends a batch at the log's current end.
 func put(t *testing.T, l drivers.Log, id byte) drivers.End {
 	t.Helper()
 	b, err := l.ReadIndex(t.Context())
@@ -313,7 +313,8 @@ func TestUnconfirmed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer standby.Close()
-	// Only a warning reveals an unconfirmed commit. The driver must get the warning even if the role hides warnings.
+	// Only a warning tells the driver that the standby did not confirm a commit. The driver must get that warning even if the role's
+	// settings hide warnings.
 	if _, err := s.Query(t.Context(), "ALTER ROLE postgres SET client_min_messages = error"); err != nil {
 		t.Fatal(err)
 	}
@@ -401,7 +402,7 @@ func TestFrozenHolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.turn.Load().timer.Stop() // simulate a frozen server, which never releases its turn
+	a.turn.Load().timer.Stop() // simulate a frozen server, which never releases the lock from Hold
 	if err := b.Append(t.Context(), before, batch(2)); err != nil {
 		t.Errorf("append beside a server that holds a turn for ever: %v", err)
 	}
@@ -478,7 +479,7 @@ func (b *lockedBuffer) signal() chan struct{} {
 	return b.written
 }
 
-// await waits until a text was written.
+// await waits until the buffer contains the given text.
 func (b *lockedBuffer) await(t *testing.T, text string) {
 	t.Helper()
 	b.mu.Lock()

@@ -36,27 +36,28 @@ type Log struct {
 	pool        *pool
 	outage      outage
 	epochs      epochs
-	// frozen is set only with Options.ReadOnly. All reads then use this snapshot.
+	// frozen is the snapshot that all reads use if the log was opened with Options.ReadOnly. Otherwise the field is nil.
 	frozen *snapshotTx
 
 	// reading is a semaphore. It limits how many connections read values and history at once.
 	reading chan struct{}
 
-	// appending is a semaphore. It is held during each Append, and during each turn from Hold.
+	// appending is a semaphore. Each Append holds it. Hold also acquires it, and keeps it until Turn.Release or the end of the next Append.
 	appending chan struct{}
 	turn      atomic.Pointer[turn]
 	// uncertainCount numbers the writes with an unknown outcome: 1, 2, 3, …
 	// The field "unresolved" holds the number given to the latest such write, or 0 once that write's outcome is known.
 	unresolved, uncertainCount atomic.Int64
 	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
-	// fence is the last known value of the head row's fence (rule P3).
+	// fence is the last known value of the fence, a counter in the head row that rejects delayed writes (rule P3).
 	fence atomic.Int64
 
 	flights flights
 	cache   tailCache
 	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.
 	busy atomic.Bool
-	// privateSessions is set while notifications arrive. That proves that no pooler shares this log's sessions (rule P6).
+	// privateSessions is set while this log receives notifications. They would not arrive if a pooler shared the log's sessions with
+	// other clients (rule P6).
 	privateSessions atomic.Bool
 	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened.
 	answeredAt atomic.Int64
@@ -179,7 +180,7 @@ func (l *Log) Close() error {
 	return nil
 }
 
-// statements are the package's statements with the schema's name in them.
+// statements holds the package's SQL statements, with the schema's name filled in.
 type statements struct {
 	lock, insert, head, slice, metas, times, check, fence, scrub, scrubOn, values, size, unblock, announce, leave, alive, examine, vacuum, shrink, used string
 }

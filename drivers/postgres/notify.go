@@ -22,7 +22,7 @@ const (
 	notifyEvery = 2 * time.Millisecond
 	// echoWithin is how long the log waits for its own notification to come back.
 	echoWithin = 3 * time.Second
-	// listenAgain is the delay before LISTEN is retried after errNoEcho.
+	// listenAgain is the delay before LISTEN is retried, if the log's own notification did not come back.
 	listenAgain = time.Minute
 	// reconnect is the delay before a broken listening connection is replaced.
 	reconnect = 250 * time.Millisecond
@@ -57,7 +57,7 @@ func (l *Log) Run(ctx context.Context) error {
 type background struct {
 	log       *Log
 	listening atomic.Bool
-	nudge     chan struct{} // tells poll() that the field "listening" has changed
+	nudge     chan struct{} // tells background.poll that the field "listening" has changed
 }
 
 // channel returns the channel name for LISTEN and NOTIFY.
@@ -153,7 +153,7 @@ func (b *background) listenOnce(ctx context.Context) error {
 	}
 }
 
-// payload encodes a notification: the sender, and the end of its last append.
+// payload encodes a notification. It holds this process's ID, and the log's end after this process's last append.
 func (l *Log) payload(end drivers.End) string {
 	return fmt.Sprintf("%x %d %x", l.self, end.Position, end.Batch)
 }
@@ -214,7 +214,7 @@ func (l *Log) sinceAnswer() time.Duration {
 	return time.Since(l.opened) - time.Duration(l.answeredAt.Load())
 }
 
-// poll reads the log's end once per poll interval. A read by any other caller restarts the interval.
+// poll reads the log's end once per poll interval. The interval starts again whenever another caller reads the log's end.
 func (b *background) poll(ctx context.Context) error {
 	l := b.log
 	for {
@@ -229,7 +229,7 @@ func (b *background) poll(ctx context.Context) error {
 			timer.Stop()
 			return nil
 		case <-b.nudge:
-			// Catch up on appends from before LISTEN took effect.
+			// Listening has just started or stopped. Read the log's end, to find appends for which no notification arrived.
 			timer.Stop()
 			_, _ = l.ReadIndex(ctx)
 			continue

@@ -23,7 +23,7 @@ type Options struct {
 	// rereads the named files and PasswordFile, so they can be rotated without a restart.
 	URL string
 
-	// PasswordFile contains only the password and an optional final newline. The file overrides a password in URL.
+	// PasswordFile names a file that contains only the password and an optional final newline. The file overrides a password in URL.
 	PasswordFile string
 
 	// Name is the log's schema, which is created if needed. Each log has its own schema. Default: keelson.
@@ -50,8 +50,9 @@ type Options struct {
 	// Answer is the timeout for one response of the database. After a timeout the connection is closed. Default: 15 s.
 	Answer time.Duration
 
-	// PollListening is the poll interval while notifications work. These polls make up for lost notifications. Default: 1 s.
-	// PollAlone is the poll interval without notifications. Default: 50 ms.
+	// PollListening is the poll interval while notifications work. These polls find appends whose notifications were lost.
+	// Default: 1 s.
+	// PollAlone is the poll interval while notifications do not work. Default: 50 ms.
 	PollListening, PollAlone time.Duration
 
 	// Logger receives messages for the operator. Default: slog.Default().
@@ -75,7 +76,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// name matches the names that Postgres accepts both for a schema and for its notification channel.
+// name matches the valid names of logs. Postgres must accept such a name both for the schema and in the notification channel's name.
 var name = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,47}$`)
 
 // ValidName reports whether a log may have this name.

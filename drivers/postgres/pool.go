@@ -10,12 +10,12 @@ import (
 	"github.com/jackc/puddle/v2"
 )
 
-// pool holds a log's connections. It behaves like pgxpool, and also uses puddle. Package pgclient explains why pgxpool is not
-// used.
+// pool holds a log's connections. It behaves like pgxpool, and is built on the same library, puddle. Package pgclient explains why
+// pgxpool itself is not used.
 type pool struct {
 	*puddle.Pool[session]
 	opts Options
-	// A connection is replaced at the age of "lifetime" plus a random duration of up to "jitter". A lifetime of 0 means no limit.
+	// A connection is replaced when its age reaches pool.lifetime plus a random part of pool.jitter. A lifetime of 0 means no limit.
 	lifetime, jitter time.Duration
 	sweepEvery       time.Duration
 }
@@ -30,7 +30,7 @@ func (s session) expired() bool { return !s.ends.IsZero() && time.Now().After(s.
 // pingAfter is how long a connection may be idle before it is tested.
 const pingAfter = time.Second
 
-// newPool returns an empty pool. params are the URL's parameters for pgxpool.
+// newPool returns an empty pool. The map holds the URL's pgxpool parameters, such as pool_max_conn_lifetime.
 func newPool(o Options, params map[string]string, config func() *pgconn.Config) (_ *pool, err error) {
 	p := &pool{opts: o, lifetime: o.Lifetime, sweepEvery: min(time.Minute, o.IdleTime)}
 	for name, d := range map[string]*time.Duration{
@@ -80,8 +80,8 @@ func (p *pool) get(ctx context.Context) (*pooled, error) {
 	}
 }
 
-// ping reports whether a connection works. After a false result, the caller no longer owns the connection. The ping continues
-// after ctx ends, because cancelling the ping would close the connection.
+// ping reports whether a connection works. If it returns false, the caller must not use or release the connection. If ctx ends first,
+// the ping continues in the background, because cancelling it would close the connection.
 func (p *pool) ping(ctx context.Context, r *puddle.Resource[session]) bool {
 	works := make(chan bool)
 	go func() {

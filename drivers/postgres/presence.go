@@ -10,13 +10,15 @@ import (
 )
 
 const (
-	// announceSQL records that a server is alive. A new instance with the same ID resets the start time in the column "since".
+	// announceSQL records that a server is alive. If a new process announces itself with the same server ID, the start time in the
+	// column "since" is reset.
 	announceSQL = `INSERT INTO {schema}.servers AS s (id, instance, info, position, since, seen)
 VALUES ($1, $2, $3, $4, clock_timestamp(), clock_timestamp())
 ON CONFLICT (id) DO UPDATE SET instance = excluded.instance, info = excluded.info, position = excluded.position,
 	since = CASE WHEN s.instance = excluded.instance THEN s.since ELSE excluded.since END, seen = excluded.seen`
 
-	// leaveSQL removes a leaving server, and servers not seen for a day. It scans the table, which is small.
+	// leaveSQL removes the row of a server that is stopping, and the rows of servers not seen for a day. It scans the table, which is
+	// small.
 	leaveSQL = `DELETE FROM {schema}.servers WHERE id = $1 AND instance = $2 OR seen < clock_timestamp() - interval '1 day'`
 
 	aliveSQL = `SELECT id, instance, info, position FROM {schema}.servers

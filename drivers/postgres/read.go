@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// read is like exchange, but limits the number of concurrent reads.
+// read is like Log.exchange, but limits the number of concurrent reads.
 func (l *Log) read(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	if err := l.begin(ctx); err != nil {
 		return err
@@ -66,7 +66,8 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// after() queries the database for the batches that follow the given end. If there are any, the result has at least one whole batch.
+// The method Log.after queries the database for the batches that follow the given end. It may return only the first few of them. It
+// returns only whole batches, and at least one if any exists.
 func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, error) {
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
@@ -100,7 +101,8 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	}
 }
 
-// more() reads the rows after the given position. Start at q.known.Position, and call more() again while a batch is incomplete.
+// The method headQuery.more reads the rows after the given position. The first call must pass q.known.Position. If the rows do not
+// complete a batch, call the method again with the last row's position.
 func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
 	l := q.log
 	q.follows = q.known.Position == 0
@@ -170,7 +172,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 // slice holds the current part of a scan.
 type slice struct {
 	opts    drivers.ScanOptions
-	span    int64 // how many positions a read without values covers; at least metaRows
+	span    int64 // how many positions the next read without values covers; a value below metaRows counts as metaRows
 	entries []drivers.Entry
 	next    int64 // the next slice starts after this position
 }
@@ -197,7 +199,7 @@ func (s *slice) read(ctx context.Context, c *pgconn.PgConn, l *Log) error {
 			s.entries = append(s.entries, b.Entries...)
 		}
 		if s.entries = append(s.entries, rows.open...); len(s.entries) > 0 {
-			s.next = rows.last // only the next read shows whether more rows follow
+			s.next = rows.last // more rows may follow, so continue after the last row
 		}
 		s.cut()
 		return err
@@ -220,9 +222,9 @@ func (s *slice) wanted() (upTo, most int64) {
 	return s.opts.After + n, min(metaRows, n)
 }
 
-// advance sets the start (s.next) and the width (s.span) of the next read's range. If the last read reached its row limit, the width
-// becomes the distance that its rows covered. If that read returned under half the limit, the width doubles,
-// to cross large holes faster.
+// advance sets the start (s.next) and the width (s.span) of the next read's range. The width adapts to the holes in the log:
+//   - If the last read reached its row limit, the width becomes the range of positions that its rows covered.
+//   - If the last read returned less than half of the limit, the width doubles, to cross large holes faster.
 func (s *slice) advance(upTo, most int64) {
 	n := int64(len(s.entries))
 	s.next = upTo
@@ -363,8 +365,9 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	return total, max(inUse, min(total, 8192)), nil
 }
 
-// Needs implements drivers.Estimator. It adds 20% for unfilled pages and dead rows. The estimate's measured error was about +20% for
-// values of 300 bytes, +14% for 1000 bytes, and -12% for 3000 bytes. The last is low because only two such values fit into a page.
+// Needs implements drivers.Estimator. It adds 20% for unfilled pages and dead rows. In measurements, the estimate was about 20% too high
+// for values of 300 bytes, and 14% too high for 1000 bytes. It was 12% too low for 3000 bytes, because only two such values fit into a
+// page.
 func (l *Log) Needs(entries, bytes int64) int64 { return (bytes + rowBytes*entries) * 6 / 5 }
 
 // rowBytes is the overhead of a row: its header, the other columns and its index entry.

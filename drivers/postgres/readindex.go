@@ -16,8 +16,9 @@ const (
 	headSQL = `SELECT h.scrubbed, h.fence, l.position, l.batch FROM {schema}.head h
 LEFT JOIN LATERAL (SELECT position, batch FROM {schema}.log ORDER BY position DESC LIMIT 1) l ON true WHERE h.id = 1`
 
-	// sliceSQL reads up to $2 rows after position $1, and stops after the row that brings the total to $3 bytes. There is no upper
-	// bound on the position, so that the planner uses the primary key. octet_length is cheap, because it does not read the value.
+	// sliceSQL reads up to $2 rows after position $1. It stops early, after the row at which the total size reaches $3 bytes. There is
+	// no upper bound on the position, so that the planner uses the primary key. octet_length is cheap, because it does not read the
+	// value.
 	sliceSQL = `SELECT position, kind, batch, written, server, meta, value FROM (
 	SELECT *, sum(octet_length(meta) + octet_length(value)) OVER (ORDER BY position) - octet_length(meta) - octet_length(value) AS before
 	FROM (SELECT * FROM {schema}.log WHERE position > $1 ORDER BY position LIMIT $2) rows
@@ -34,19 +35,19 @@ const (
 type headQuery struct {
 	log     *Log
 	entries bool
-	known   drivers.End // the end after which entries are read; usually tailCache.tailEnd
+	known   drivers.End // entries are read after this end; usually tailCache.tailEnd
 	version uint64      // tailCache.version when the query was created
 
 	bounds drivers.Bounds
 	fence  int64
-	// follows is set if the row at known.Position ends the batch known.Batch.
+	// The field "follows" is set if the log still contains the end q.known: the row at that position is the last row of that batch.
 	follows bool
 	// gone is set if there is no row at known.Position.
 	gone bool
 	rows collector
 }
 
-// newHeadQuery returns a query that starts at the end of the cached tail.
+// newHeadQuery returns a query that starts after the last cached batch.
 func (l *Log) newHeadQuery(entries bool) *headQuery {
 	q := &headQuery{log: l, entries: entries}
 	q.known, q.version = l.cache.snapshot()
@@ -59,7 +60,7 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 	statements := before
 	check, slice := -1, -1
 	if q.entries {
-		// The scrub mark must be read after the rows (rule P5).
+		// Read the rows before the scrub mark. Then any hole among the rows is at or below the mark that this query returns (rule P5).
 		check, slice = len(statements), len(statements)+1
 		statements = append(statements, l.checkStatement(q.known), l.sliceStatement(q.known.Position))
 	}
@@ -102,7 +103,8 @@ func (q *headQuery) publish() {
 	l.answeredAt.Store(int64(time.Since(l.opened)))
 	l.fence.Store(q.fence)
 	var batches []*drivers.Batch
-	// Cache the batches only if they continue q.known. They must also be above the scrub mark, or they could have holes.
+	// Cache the batches only if they directly follow q.known. They must also be above the scrub mark, because entries at or below the
+	// mark may be missing.
 	if q.entries && q.follows && q.bounds.Scrubbed <= q.known.Position {
 		batches = q.rows.batches
 	}
@@ -129,7 +131,7 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	return f.bounds, nil
 }
 
-// flights groups the calls of ReadIndex. While one query runs, new callers join the next query.
+// flights lets concurrent calls of ReadIndex share queries. While one query runs, new callers wait together for the next query.
 type flights struct {
 	mu      sync.Mutex
 	next    *flight
@@ -204,8 +206,9 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 	return bounds, err
 }
 
-// resolve increments the fence in the head row, so that no uncertain write can take effect later (rule P3). The update is durable.
-// A synchronous standby that confirms the update also confirms all earlier commits, including an uncertain write that did commit.
+// resolve settles the outcome of all uncertain writes. It durably increments the fence in the head row, so that none of these writes can
+// take effect later (rule P3). An uncertain write that did commit is safe afterwards too: when a synchronous standby confirms the
+// increment, it has also confirmed all earlier commits.
 func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx)()
 	doubt := l.unresolved.Load()

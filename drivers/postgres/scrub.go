@@ -10,8 +10,11 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// scrubSQL deletes the rows at the positions $1, using primary keys, and raises the scrub mark to $2, the highest of these positions.
-// A log that has diverged from this server's view may still need these rows. So scrubSQL changes nothing unless all of this holds:
+// scrubSQL deletes the rows at the positions $1, using primary keys. It also raises the scrub mark to $2, the highest of these
+// positions.
+//
+// The server chose these rows based on its view of the log. If the log has since lost or replaced entries, it may still need the rows.
+// So scrubSQL changes something only if all of these conditions hold:
 //   - The log contains the last end that this server has cached (position $4, batch ID $5), or the scrub mark has reached $4.
 //   - The fence is $3 (rule P3), and the timeline is $6.
 //   - The log ends after $2.
@@ -84,7 +87,7 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 	}
 }
 
-// errFence means that the cached fence (rule P3) was stale. Nothing was scrubbed.
+// errFence means that the fence in the head row (rule P3) has changed since this log last read it. Nothing was scrubbed.
 var errFence = errors.New("the fence was raised")
 
 func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64, timeline string) error {

@@ -15,7 +15,7 @@ import "strings"
 //   - The isolation level: see beginSQL.
 //   - default_transaction_read_only: see Log.validate.
 var settings = [...]struct{ name, value string }{
-	// Acknowledged commits must be durable, and the warning about an unconfirmed commit must arrive (rule P4).
+	// Acknowledged commits must be durable. If a standby does not confirm a commit, the driver must get the warning (rule P4).
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},
 	{"client_min_messages", "'warning'"},
 	// A timeout would interrupt a commit that waits for a standby, and leave the commit unconfirmed. So these timeouts are off.
@@ -23,8 +23,8 @@ var settings = [...]struct{ name, value string }{
 	{"statement_timeout", "'0'"},
 	{"transaction_timeout", "'0'"},
 	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
-	// Disconnect an idle or vanished client, so that it cannot keep a lock; see also Log.unblock. lock_timeout is off, because reads
-	// must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns lock_timeout on for writes.
+	// lock_timeout is off, because reads must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns it on for writes.
+	// The five settings after it disconnect an idle or vanished client, so that the client cannot keep a lock. See also Log.unblock.
 	{"lock_timeout", "'0'"},
 	{"idle_in_transaction_session_timeout", "'2s'"},
 	{"tcp_keepalives_idle", "'5'"},
@@ -33,7 +33,8 @@ var settings = [...]struct{ name, value string }{
 	{"tcp_user_timeout", "'10s'"},
 	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
-	// These settings keep Postgres from scanning the whole log for its last row, and from planning or compiling each statement again.
+	// The first three settings let Postgres find the log's last row without scanning the whole table. The last two keep Postgres from
+	// planning or compiling each statement again.
 	{"enable_indexscan", "'on'"},
 	{"enable_indexonlyscan", "'on'"},
 	{"enable_nestloop", "'on'"},
@@ -54,7 +55,7 @@ var (
 	// tuneSQL applies the settings to one transaction. tuneWriteSQL does the same for a write, and adds a lock timeout.
 	tuneSQL      = setSQL("true")
 	tuneWriteSQL = tuneSQL + ", pg_catalog.set_config('lock_timeout', '5s', true)"
-	// tuneSessionSQL sets the settings for a whole session, which must not be shared.
+	// tuneSessionSQL applies the settings to a whole session. Use it only if no pooler shares the session.
 	tuneSessionSQL = setSQL("false")
 )
 

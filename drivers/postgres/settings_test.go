@@ -41,8 +41,8 @@ plan_cache_mode = force_custom_plan
 commit_delay = 1000
 commit_siblings = 0`
 
-// hostileDatabase creates a database with hostileSettings, all planner methods disabled, and functions that shadow built-in
-// ones.
+// hostileDatabase creates a database that has hostileSettings as its defaults. It also disables all planner methods there, and creates
+// functions with the same names as built-in ones.
 func hostileDatabase(t *testing.T, s *pg.Server, name string) {
 	t.Helper()
 	if err := s.CreateDatabase(t.Context(), name); err != nil {
@@ -138,7 +138,7 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-// The driver sets tcp_user_timeout only on Linux. Other servers would log a complaint.
+// The driver sets tcp_user_timeout only if Postgres runs on Linux. On other systems Postgres would log a complaint.
 func TestSettingsOutsideLinux(t *testing.T) {
 	sql := strings.ReplaceAll(tuneSQL, "pg_catalog.version()", "'PostgreSQL 18.1 on aarch64-apple-darwin24.6.0, compiled by Apple clang, 64-bit'")
 	got, err := sharedServer(t).Query(t.Context(), "BEGIN; "+sql+"; SELECT 'timeout ' || current_setting('tcp_user_timeout') || ', keepalives ' || current_setting('tcp_keepalives_count'); COMMIT")

@@ -10,7 +10,7 @@ import (
 // snapshotTx is a read-only transaction that sees one state of the log.
 type snapshotTx struct {
 	log  *Log
-	mu   *sync.Mutex // guards conn; shared by all transactions that borrow it
+	mu   *sync.Mutex // guards conn; in a read-only log, every snapshotTx shares this mutex and conn with Log.frozen
 	conn *pooled
 }
 
@@ -53,7 +53,8 @@ func (f *snapshotTx) exchange(ctx context.Context, fn func(context.Context, *pgc
 	return fn(ctx, f.conn.pg)
 }
 
-// close ends the transaction, unless f only borrows it from a read-only log.
+// close ends the transaction and releases its connection. In a read-only log, every snapshotTx shares the transaction of Log.frozen.
+// Only closing Log.frozen itself ends that transaction.
 func (f *snapshotTx) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

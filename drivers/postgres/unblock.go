@@ -8,8 +8,9 @@ import (
 )
 
 const (
-	// stoppedAfter is how long the holder of the head row's lock may take for one message or response. A slower holder counts as
-	// frozen. The time must be enough to send insertBytes on a slow network, and must be below the writers' lock_timeout.
+	// stoppedAfter is how long a server may take to send one message or read one response while it holds the head row's lock. A slower
+	// server counts as frozen. The time must be enough to send insertBytes on a slow network, and must be below the writers'
+	// lock_timeout.
 	stoppedAfter = 3 * time.Second
 	// probeInterval is the time between probes (runs of unblockSQL). A connection is terminated only if two probes see no progress.
 	probeInterval = 300 * time.Millisecond
@@ -18,9 +19,9 @@ const (
 	// role (ALTER ROLE … SET role), which lacks that right.
 	ownRoleSQL = "SELECT set_config('role', 'none', true)"
 
-	// unblockSQL finds a connection that holds the head row's lock, blocks another transaction, and waits for its client.
-	// The connection's state must be over $1 ms old. The query terminates the connection if the previous probe found the same
-	// process ($2) at the same message ($3).
+	// unblockSQL finds a database session that holds the head row's lock, blocks another transaction, and is waiting for its own client.
+	// The session's state must not have changed for $1 ms. The query terminates the session if the previous probe found the same process
+	// ID ($2) with the same state_change time ($3).
 	//
 	// The row's xmax is the transaction that last locked or updated the row. A commit that waits for a synchronous standby never
 	// matches, because such a commit does not wait for its client.
@@ -51,7 +52,7 @@ func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {
 // suspect is a connection that holds the head row's lock and seems to have stopped.
 type suspect struct {
 	pid   int64
-	since int64 // when its last message began, in the database's microseconds
+	since int64 // when its last message began (pg_stat_activity.state_change), in microseconds by the database's clock
 }
 
 // unblock runs unblockSQL once. It terminates the connection s if s has made no progress since the previous call.
@@ -77,7 +78,7 @@ func (l *Log) unblock(ctx context.Context, s *suspect) {
 		return err
 	})
 	if err != nil && isTransient(err) {
-		return // the call that waits for the lock gets the same error, and reports it
+		return // do not log: the call that waits for the lock gets the same error, and reports it
 	}
 	if err != nil {
 		if l.warningDue(unblockSQL, err.Error()) {

@@ -29,7 +29,7 @@ func (s *stopping) dial(ctx context.Context, network, address string) (net.Conn,
 	s.standStill()
 	c, err := dial(ctx, network, address)
 	if err == nil {
-		err = c.(*net.TCPConn).SetReadBuffer(large) // otherwise the kernel buffers much of the unread response
+		err = c.(*net.TCPConn).SetReadBuffer(large) // keep the kernel from buffering much of the unread response
 	}
 	return &stoppingConn{Conn: c, s: s}, err
 }
@@ -84,8 +84,8 @@ func (c *stoppingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// asOwner returns the URL of a login role that acts as a separate owner role. This is common where credentials are rotated
-// often.
+// asOwner returns the URL of a login role whose sessions switch to a separate role, the owner of the tables. This setup is common where
+// credentials are rotated often.
 func asOwner(t *testing.T, s *pg.Server) string {
 	t.Helper()
 	if _, err := s.Query(t.Context(), `CREATE ROLE owning; GRANT CREATE ON DATABASE postgres TO owning;

@@ -73,7 +73,7 @@ func int8ArrayParam(values []int64) param {
 func arrayHeader(element uint32, n, room int) []byte {
 	b := make([]byte, 0, 20+room)
 	if n == 0 {
-		b = binary.BigEndian.AppendUint32(b, 0) // no dimension
+		b = binary.BigEndian.AppendUint32(b, 0) // the number of dimensions: an empty array has none
 		b = binary.BigEndian.AppendUint32(b, 0)
 		return binary.BigEndian.AppendUint32(b, element)
 	}
@@ -125,7 +125,7 @@ type prepared struct {
 	tuned bool              // the session is not shared, and tuneSessionSQL has run in it
 }
 
-// preparedKey is the CustomData key for a *prepared. Without this key, a connection prepares no statements.
+// preparedKey is the key in PgConn.CustomData for the connection's *prepared. A connection without this key prepares no statements.
 const preparedKey = "keelson.prepared"
 
 // prepare prepares s if needed, and returns its name. It returns "" if s should run unprepared.
@@ -158,9 +158,11 @@ func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]b
 	return err
 }
 
-// pipeline sends statements in one round trip, and returns the number of rows that each statement affected. Without a BEGIN the
-// statements form one transaction. fn receives each row, with the index of its statement. A new transaction first applies the driver's
-// settings. A read skips this step if its session already has the settings.
+// pipeline sends statements in one round trip, and returns the number of rows that each statement affected. Without a BEGIN, the
+// statements form one transaction. fn receives each row, with the index of its statement.
+//
+// If the statements start a new transaction, pipeline first applies the driver's settings. For a read, it skips this step if the session
+// already has the settings.
 func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn func(i int, row [][]byte) error) ([]int64, error) {
 	tune := -1 // the index of the statement that applies the settings
 	p, _ := c.CustomData()[preparedKey].(*prepared)
@@ -213,7 +215,7 @@ func run(ctx context.Context, c *pgconn.PgConn, sql string) error {
 
 var errNoRow = errors.New("the database gave no row")
 
-// queryRow returns the first row of a statement as strings. A new transaction applies the driver's settings first.
+// queryRow returns the first row of a statement as strings. If no transaction is open, queryRow first applies the driver's settings.
 func queryRow(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, error) {
 	if c.TxStatus() == 'I' {
 		sql = tuneSQL + "; " + sql
