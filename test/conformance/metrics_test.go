@@ -113,7 +113,8 @@ func readMetrics(t *testing.T, endpoint string, to map[string]*family) {
 	}
 }
 
-// tableOfMetrics reads the table of etcd's metrics. It maps each name to the metric's type and to how Keelson supports the metric.
+// tableOfMetrics reads the file that lists etcd's metrics. For each metric name it returns two strings:
+// the metric's type, and a note on how Keelson supports the metric.
 func tableOfMetrics(t *testing.T) map[string][2]string {
 	t.Helper()
 	text, err := os.ReadFile("../../server/metrics/testdata/etcd.txt")

@@ -198,7 +198,7 @@ func undoDifferent(t *testing.T, keeps, other *launch.Process) {
 	a.checkRewind("/d/", rev, before)
 }
 
-// untilGone compacts until the server no longer retains revision rev.
+// untilGone writes and compacts repeatedly, until "keelson rewind" reports that revision rev is no longer in the log.
 func (u *undo) untilGone(prefix string, rev int64) {
 	u.t.Helper()
 	timeout := time.After(3 * time.Minute)
@@ -220,7 +220,8 @@ func (u *undo) untilGone(prefix string, rev int64) {
 }
 
 // undoShared checks that a rewind depends on the history left in the log, and not on the server's own --history-retention.
-// Two servers with different values of that flag share one log. The server that does the housekeeping decides how much is kept.
+// Two servers with different values of that flag share one log. One server at a time removes old history from the log,
+// and that server's flag decides how much is kept.
 func undoShared(t *testing.T, path string) {
 	first := start(t, path, []string{"--history-retention=1h"})
 	second, err := launch.Start(t.Context(), launch.Options{Binary: path, Dir: t.TempDir(), Name: "second", Flags: first.flags[:2]})
@@ -246,7 +247,7 @@ func undoShared(t *testing.T, path string) {
 	a.put("/other", 0)
 	a.compact()
 	b.checkRewind("/p/", rev, before)
-	// Stop the first server, so that the second one takes over the housekeeping.
+	// Stop the first server, so that the second server takes over the removal of old history.
 	if err := first.Stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -483,8 +484,8 @@ func (u *undo) conflicting(rev int64, before []*mvccpb.KeyValue) (refused int) {
 	return refused
 }
 
-// notOverwritten checks in the history that a rewind overwrote no concurrent change. If another client changed a key
-// after the rewind had listed the keys, the rewind must have skipped that key.
+// notOverwritten uses "keelson history" to check that a rewind did not overwrite a concurrent change.
+// If another client changed a key after the rewind had listed the keys, the rewind must have skipped that key.
 func (u *undo) notOverwritten(out string, before []*mvccpb.KeyValue) {
 	u.t.Helper()
 	var prefix string

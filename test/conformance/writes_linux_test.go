@@ -16,7 +16,9 @@ func TestWriteCalls(t *testing.T) {
 	const (
 		puts  = 21
 		pages = 32
-		most  = pages // limit of calls per put; about 8 are usual, for the disk, the answer, flow control and runtime wake-ups
+		// most is the limit of write calls per put. A put usually takes about 8 calls:
+		// for the disk, for the response, for flow control, and to wake up the Go runtime.
+		most = pages
 	)
 	p := start(t, binary(t, *server), nil)
 	kv := pb.NewKVClient(p.conn)

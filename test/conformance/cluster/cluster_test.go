@@ -199,8 +199,8 @@ func (c *cluster) awaitLeader() (leader, follower *node) {
 	return leader, follower
 }
 
-// awaitAllConnected waits until every node accepts membership changes. A node is ready for them once it has been connected to its
-// peers for five seconds. The probe is a request to add a member with a duplicate peer URL: only a ready node reports the duplicate.
+// awaitAllConnected waits until every node accepts membership changes. A node accepts them once it has been connected to its peers for
+// five seconds. To find out, awaitAllConnected tries to add a member with a duplicate peer URL. Only a ready node reports the duplicate.
 func (c *cluster) awaitAllConnected() {
 	c.t.Helper()
 	for _, n := range c.nodes {

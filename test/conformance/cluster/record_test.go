@@ -59,7 +59,9 @@ func (c *cluster) answer(call call) (proto.Message, string) {
 	if err != nil {
 		s, by := status.Convert(err), ""
 		if s.Code() == codes.DeadlineExceeded && strings.Contains(s.Message(), "RST_STREAM") {
-			<-ctx.Done() // the server noticed the client's deadline before the client did: record a client timeout
+			// The server noticed the client's deadline first and reset the stream.
+			// Wait until the client notices the deadline too, and record the error as a client timeout.
+			<-ctx.Done()
 			s = status.FromContextError(ctx.Err())
 		}
 		if ctx.Err() != nil {
@@ -70,7 +72,7 @@ func (c *cluster) answer(call call) (proto.Message, string) {
 	return resp, fmt.Sprintf("%s: OK%s", call.name, fields(call.node, resp))
 }
 
-// fields formats the response fields that are equal in every run.
+// fields formats those fields of a response that do not vary between runs.
 func fields(n *node, resp proto.Message) string {
 	var b strings.Builder
 	switch r := resp.(type) {

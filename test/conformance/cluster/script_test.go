@@ -88,8 +88,9 @@ func (c *cluster) addLearner() *pb.Member {
 	learner := added.Member
 	c.record(list("list with it", leader, true))
 	c.record(addLearner("add a second learner", leader, c.freeURL()))
-	// The next two calls must fail because of a duplicate peer URL, not because of a duplicate member ID. The ID is derived from the
-	// URLs and the time in seconds. So each call also passes an unused URL, which makes the ID unique.
+	// The next two calls must fail because of a duplicate peer URL, not because of a duplicate member ID. A member's ID is derived from
+	// its URLs and the current time in seconds, so the same URL within one second would give the same ID.
+	// Each call therefore adds a second, unused URL, which makes the ID unique.
 	c.record(addLearner("add a second learner of its URL", leader, url, c.freeURL()))
 	c.record(add("add a voter of its URL", follower, url, c.freeURL()))
 	c.record(promote("promote what has not started", leader, learner.ID))

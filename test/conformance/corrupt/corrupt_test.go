@@ -138,7 +138,8 @@ func TestAlarm(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.alarm(others[0], pb.AlarmRequest_ACTIVATE, leader.id)
-	c.put(others[0], "k", "w") // must succeed even before this member knows the new leader
+	// This write must succeed even if others[0] does not know the new leader yet.
+	c.put(others[0], "k", "w")
 	if r, err := watching.Recv(); !errors.Is(err, rpctypes.ErrGRPCCorrupt) {
 		t.Errorf("the leader's watch returned %v, error %v; want ErrGRPCCorrupt", r, err)
 	}

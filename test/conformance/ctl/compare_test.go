@@ -84,7 +84,8 @@ func TestMasksOfMessages(t *testing.T) {
 	}
 }
 
-// TestCompare checks that Compare finds each kind of difference. It must also report a step that sets Differs but has equal results.
+// TestCompare checks that Compare finds each kind of difference.
+// Compare must also report equal results if the step expects a difference (see Step.Differs).
 func TestCompare(t *testing.T) {
 	all := func() []Result {
 		return []Result{

@@ -39,7 +39,7 @@ func (n *names) id(name string, id uint64) {
 	n.values[fmt.Sprintf("%016x", id)] = "<" + name + ">"
 }
 
-// lease registers a new lease ID. It ignores small IDs, which come from the steps and not from the server.
+// lease registers a new lease ID that the server chose. It ignores small IDs: those are written in the steps, so they need no mask.
 func (n *names) lease(id uint64) {
 	if _, known := n.values[strconv.FormatUint(id, 16)]; known || id < 1<<32 {
 		return
@@ -62,7 +62,7 @@ func (n *names) expand(s string) string {
 
 // rule masks one part of the output of some commands.
 type rule struct {
-	commands []string // the first words of each command; nil means all commands
+	commands []string // the commands that the rule applies to, given by their first words; nil means all commands
 	what     *regexp.Regexp
 	with     string
 }
@@ -80,7 +80,7 @@ func masks() []rule {
 		{what: regexp.MustCompile(`(memberID:[0-9]+) +alarm:`), with: `$1 alarm:`},
 		// Collapse the spaces that pad member IDs.
 		{[]string{"member"}, regexp.MustCompile(` +`), ` `},
-		// Mask values that depend on time: a new member's ID, the member list (sorted by ID), and durations.
+		// Mask values that depend on time: durations, a new member's ID, and the member list, whose order depends on that ID.
 		{[]string{"member add"}, regexp.MustCompile(`Member [0-9a-f]+ added`), `Member <member> added`},
 		{[]string{"member add"}, regexp.MustCompile(`ETCD_INITIAL_CLUSTER="[^"]*"`), `ETCD_INITIAL_CLUSTER="<members>"`},
 		{[]string{"endpoint health"}, regexp.MustCompile(`took = [0-9.]+(µs|ms|s)`), `took = <duration>`},
@@ -97,13 +97,14 @@ func masks() []rule {
 		{status, regexp.MustCompile(`"(DBSize|DBSizeInUse|RaftIndex|RaftAppliedIndex)" : \d+`), `"$1" : <n>`},
 		{status, regexp.MustCompile(`, [0-9.]+ [kM]B, [0-9.]+ [kM]B, \d+%, (.*, \d+), \d+, \d+, `), `, <size>, <size>, <percent>, $1, <n>, <n>, `},
 		{status, regexp.MustCompile(`│ +[0-9.]+ [kM]B │ +[0-9.]+ [kM]B │ +\d+% │(.*│ +\d+) │ +\d+ │ +\d+ │`), `│ <size> │ <size> │ <percent> │$1 │ <n> │ <n> │`},
-		// Mask lease IDs in lock and election keys by a pattern. These leases end before Session.learnLeases can see their IDs.
+		// The keys of locks and elections contain a lease ID. These leases end before Session.learnLeases can see them,
+		// so their IDs are unknown and must be masked by a pattern.
 		{[]string{"lock", "elect"}, regexp.MustCompile(`the(lock|election)/[0-9a-f]{8,16}\b`), `the$1/<lease>`},
 		{[]string{"elect"}, regexp.MustCompile(`"Lease" : [1-9]\d*`), `"Lease" : <lease>`},
 	}
 }
 
-// lines matches table borders. Their width differs between servers, because it depends on the unmasked values.
+// lines matches the horizontal borders of a table. Their width differs between servers, because etcdctl sizes them before masking.
 var lines = regexp.MustCompile(`─+`)
 
 var blanks = regexp.MustCompile(` +`)
@@ -122,7 +123,8 @@ func (n *names) mask(step Step, format string, out []byte) []byte {
 			text = m.what.ReplaceAllString(text, m.with)
 		}
 	}
-	for value, name := range n.values { // replace addresses and directories first: the word pattern would split them
+	// Replace addresses and directories first. They contain punctuation, so the word-by-word replacement below would miss them.
+	for value, name := range n.values {
 		if _, _, err := net.SplitHostPort(value); err == nil || strings.HasPrefix(value, "/") {
 			text = strings.ReplaceAll(text, value, name)
 		}

@@ -143,8 +143,8 @@ func txns() []Step {
 // watches returns the steps for "etcdctl watch", with past and future events.
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
-	// etcdctl runs this script for each event. Step.cut counts events by their "PUT" or "DELETE" lines, and cuts the output at the last
-	// such line. So the script prints "PUT" after the event's variables, which keeps the variables in the output.
+	// etcdctl runs this script for each event. The test recognizes an event by a "PUT" or "DELETE" line, so the script must print one.
+	// Step.cut drops the output from the last such line on. The script prints "PUT" last, so that the variables are not dropped.
 	script := `echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; echo PUT`
 	return []Step{
 		run("watch a --rev=1").until(6).only(watched...),

@@ -169,7 +169,8 @@ func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
 	if err := s.awaitWatchers(ctx, step); err != nil {
 		return err
 	}
-	if !step.is("watch") { // a watch cannot wait here, because its events may come from step.During
+	// Let the command print its output before step.During runs. A watch is the exception: its events may come from step.During.
+	if !step.is("watch") {
 		if err := s.awaitShown(ctx, step, stdout); err != nil {
 			return err
 		}
@@ -180,7 +181,7 @@ func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
 	return s.awaitShown(ctx, step, stdout)
 }
 
-// awaitShown waits until a long-running command has printed step.Until items.
+// awaitShown waits until a long-running command has printed the output that step.Until asks for.
 func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) error {
 	for step.shown(s.format, stdout.bytes()) < step.Until {
 		select {

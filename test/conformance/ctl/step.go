@@ -17,8 +17,8 @@ type Step struct {
 	Stdin string
 	// Formats lists the formats in which the step runs; nil means all.
 	Formats []string
-	// Until tells when to interrupt a long-running command: after it has printed this many events or election keys. The interrupt may
-	// truncate the last event, so that event is removed from a watch's text output.
+	// Until is the number of events that a watch must print before it is interrupted. The interrupt may truncate the last event,
+	// so that event is removed from text output. Other long-running commands set Until to 1, which waits for any output.
 	Until int
 	// Stays marks a command that runs until it is interrupted and prints nothing.
 	Stays bool
@@ -49,7 +49,8 @@ func (s Step) message() proto.Message {
 		{"member add", &pb.MemberAddResponse{}}, {"auth status", &pb.AuthStatusResponse{}},
 		{"downgrade", &pb.DowngradeResponse{}}, {"user list", &pb.AuthUserListResponse{}}, {"role list", &pb.AuthRoleListResponse{}},
 		{"user get", &pb.AuthUserGetResponse{}}, {"role get", &pb.AuthRoleGetResponse{}},
-		{"user", &pb.AuthUserAddResponse{}}, {"role", &pb.AuthRoleAddResponse{}}, // the other user and role responses have only a header
+		// The remaining user and role responses contain only a header, so these two types can decode them all.
+		{"user", &pb.AuthUserAddResponse{}}, {"role", &pb.AuthRoleAddResponse{}},
 	}
 	for _, m := range messages {
 		if s.is(strings.Fields(m.command)...) {
@@ -69,7 +70,8 @@ func (s Step) is(command ...string) bool {
 	return len(s.Args) >= len(command) && slices.Equal(s.Args[:len(command)], command)
 }
 
-// watchesFromNow reports whether the step watches from the current revision. That watch must exist before s.During runs.
+// watchesFromNow reports whether the step watches from the current revision.
+// Such a watch must be established before s.During runs, or it would miss events.
 func (s Step) watchesFromNow() bool {
 	return s.is("watch") && s.During != nil && !slices.ContainsFunc(s.Args, func(a string) bool { return strings.HasPrefix(a, "--rev") })
 }

@@ -15,7 +15,8 @@ func (g *generator) password() string {
 	return pick(g, "", " password=p", " password=q", " password=p*73", " hashedPassword=aGFzaA==", ` hashedPassword="no base64!"`)
 }
 
-// permissionRange returns the key and range_end fields, with prefix before their names. Most of the ranges are valid.
+// permissionRange returns the arguments "key=" and "range_end=" of a permission. It puts prefix before each argument's name.
+// Most of the ranges are valid.
 func (g *generator) permissionRange(prefix string) string {
 	line := ""
 	if !g.oneIn(20) {

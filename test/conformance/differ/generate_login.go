@@ -85,8 +85,9 @@ func (g *generator) stepOfSomebody() Step {
 	case "cancel", "cancelid", "closestream", "progress":
 		return asUser(pick(g, "auditor", "reader"), s)
 	case "call":
-		// Send half of these calls as "auditor", who has the role root. Always use "auditor" for a password that is too long (p*73).
-		// This avoids a known difference: unlike Keelson, etcd checks the password before the caller's permission.
+		// Send half of these calls as the user "auditor", who has the role root.
+		// Always do so if the password is too long ("p*73" means 73 bytes). A user without permission would get different errors,
+		// because etcd checks the password before the caller's permission, and Keelson does not.
 		if g.oneIn(2) || strings.Contains(s[0], "p*73") {
 			return asUser("auditor", s)
 		}

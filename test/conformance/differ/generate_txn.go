@@ -90,8 +90,8 @@ func hasPut(lines []string) bool {
 	return false
 }
 
-// avoidFromKey gives each open-ended delete a range end, to avoid a crash of etcd. etcd accepts a transaction in which such a delete
-// overlaps a put. It then panics, immediately and at every later start.
+// avoidFromKey gives each open-ended delete (as in "del --from-key") a range end. This avoids a crash: etcd accepts a transaction in
+// which an open-ended delete overlaps a put, and then panics. It panics again at every later start.
 func avoidFromKey(lines []string) []string {
 	fromKey := regexp.MustCompile(`( del \S+) "\\x00"( prev_kv)?$`)
 	for i := range lines {

@@ -7,9 +7,11 @@ import (
 	"strings"
 )
 
-// Shrink shortens a script on which the servers differ, and returns the result of the shortest version. It removes whole steps,
-// removes single lines from transactions, and moves relative revisions closer to the newest one. It accepts a version only if the
-// servers still differ at the same kind of command. The last argument limits how many versions are played, each on new servers.
+// Shrink shortens a script on which the servers differ, and returns the result of the shortest version.
+//
+// It removes whole steps, removes single lines from transactions, and moves relative revisions closer to the newest revision.
+// A shorter version is accepted only if the servers still differ at the same kind of command.
+// Each version is played on new servers. The tries argument limits the number of versions.
 func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int) (*Result, error) {
 	s := &shrinker{
 		pair: p, steps: slices.Clone(steps[:found.Step+1]), best: found, left: tries,
@@ -32,7 +34,7 @@ func kind(command string) string {
 	return name
 }
 
-// whole tries to remove runs of consecutive steps. It starts with the longest runs, at the end of the script.
+// whole tries to remove groups of consecutive steps. It tries the largest groups first, and starts at the end of the script.
 func (s *shrinker) whole(ctx context.Context) error {
 	for size := len(s.steps) / 2; size > 0; size /= 2 {
 		for from := len(s.steps) - size; from > -size; {

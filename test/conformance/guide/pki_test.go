@@ -44,7 +44,7 @@ func pki(t *testing.T, dir string) {
 	}
 }
 
-// issue signs a certificate and writes it, and its key, to path.crt and path.key.
+// issue signs the certificate c. It writes the certificate to path.crt and the certificate's private key to path.key.
 func issue(t *testing.T, path string, c, by *x509.Certificate, own, key *ecdsa.PrivateKey) {
 	t.Helper()
 	der, err := x509.CreateCertificate(rand.Reader, c, by, own.Public(), key)

@@ -115,7 +115,7 @@ func record(t *testing.T) *recorded {
 	return r
 }
 
-// find returns the first answered request that matches, in the second half of the history.
+// find searches the second half of the history. It returns the first answered request that the given function accepts.
 func (r *recorded) find(is func(*Op) bool) *Op {
 	ops := slices.Clone(r.ops)
 	slices.SortFunc(ops, func(a, b *Op) int { return int(a.Begin - b.Begin) })
@@ -136,7 +136,7 @@ func isRead(op *Op) bool {
 	return ok && len(r.Kvs) > 0 && !q.Serializable && q.Revision == 0
 }
 
-// response returns the first response with this number of events, in the second half of a view.
+// response searches the second half of a view. It returns the first watch response with the given number of events.
 func (r *recorded) response(view, events int) *watchResponse {
 	all := r.views[view].responses
 	for i := len(all) / 2; i < len(all); i++ {

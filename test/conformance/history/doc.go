@@ -1,7 +1,7 @@
 // Package history runs concurrent clients on a few keys and records their requests and answers.
 // It then checks that a single order of all changes explains every answer.
 //
-// The server supplies that order: a watch from revision 1 shows it. So the check needs no search. The rules are:
+// The check does not have to search for that order, because a watch from revision 1 shows it. The rules are:
 //
 //   - Revisions rise by one. A key's create_revision and version follow from its earlier values.
 //   - An answered write produces exactly the events of its revision. No two writes share a revision.

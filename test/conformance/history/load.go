@@ -48,9 +48,11 @@ type Load struct {
 	leases   []int64
 }
 
-// Run sends the requests. Each client uses one connection at a time, and stops after an unanswered request unless l.Persistent is set.
-// Run calls the callback once, when the clients together have received the given number of answers. Other requests may be in flight at
-// that time.
+// Run starts the clients and waits until they have finished. Each client uses one connection at a time.
+// A client stops after an unanswered request, unless l.Persistent is set.
+//
+// Run calls the callback once, when the total number of answers reaches the given count. Other requests may be in flight at that time.
+// If l.Persistent is set, unanswered requests are counted too.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {
@@ -108,7 +110,7 @@ func (c *client) sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // recover is called after an unanswered request, and reports whether the client should continue.
-// Unless Pinned is set, the client usually picks a random connection for the next request.
+// It usually moves the client to a random connection. If Load.Pinned is set, the client keeps its connection.
 func (c *client) recover(ctx context.Context) bool {
 	if !c.Persistent {
 		return false

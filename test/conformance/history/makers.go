@@ -8,8 +8,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// makers finds the request that created each revision, for the revisions that no answered write explains. A revision may fit several
-// requests, and a request may fit several revisions. This is a bipartite matching problem, solved with augmenting paths.
+// makers matches revisions to the requests that created them. It is needed for the revisions that no answered write explains.
+// A revision may fit several requests, and a request may fit several revisions.
+// This is a bipartite matching problem, solved with augmenting paths.
 type makers struct {
 	candidates []*Op
 	could      map[int64][]int // for each revision, the indexes of the candidates that fit
@@ -45,7 +46,8 @@ func (c *checker) unanswered() {
 	}
 }
 
-// assign finds a candidate for a revision. It may move other revisions to other candidates.
+// assign finds a candidate request for rev, and reports whether it succeeded.
+// It may take a candidate away from another revision, if that revision can get a different candidate.
 func (m *makers) assign(rev int64, tried map[int]bool) bool {
 	for _, i := range m.could[rev] {
 		if tried[i] {
@@ -72,9 +74,11 @@ func (c *checker) couldMake(op *Op, rev int64) bool {
 // known holds lower and upper bounds for the store's revision over time. The bounds come from the answered requests.
 type known struct{ begins, ends []moment }
 
-// knownRevisions computes bounds for the store's revision, sorted by time. At time T, the lower bound (k.ends) is the highest revision
-// in any answer received by then. The upper bound (k.begins) is the lowest revision in the answers to requests that began at T or
-// later. The upper bound ignores serializable reads, because they may return older data.
+// knownRevisions computes bounds for the store's revision, sorted by time. At time T:
+//
+//   - The lower bound (known.ends) is the highest revision in any answer received by T.
+//   - The upper bound (known.begins) is the lowest revision in the answer to any request that began at T or later.
+//     It ignores serializable reads, because they may return older data.
 func (c *checker) knownRevisions() *known {
 	k := &known{}
 	for _, op := range c.ops {

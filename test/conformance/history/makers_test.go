@@ -51,7 +51,7 @@ func put(key, value string) *pb.PutRequest {
 	return &pb.PutRequest{Key: []byte(key), Value: []byte(value)}
 }
 
-// TestMatchUnanswered checks that unanswered deletions are matched to the right revisions, even if a deletion fits several.
+// TestMatchUnanswered checks that unanswered deletions are matched to the right revisions, even if one deletion fits several revisions.
 func TestMatchUnanswered(t *testing.T) {
 	s := newStory()
 	s.do(put("k1", "a"))

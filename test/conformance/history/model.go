@@ -115,8 +115,8 @@ type Outcome struct {
 	State State
 }
 
-// Execute runs a request on a copy of the given state. Any changes get revision rev. Older states come from the callback.
-// The caller must check that leases exist.
+// Execute runs a request on a copy of the given state. Any changes get revision rev.
+// To read an older revision, Execute calls past(). Execute does not check that leases exist; the caller must do that.
 func Execute(now State, request proto.Message, rev int64, past func(rev int64) State) Outcome {
 	x := &run{past: past, now: maps.Clone(now), rev: rev}
 	var response proto.Message
@@ -152,8 +152,8 @@ func (s State) held(lease int64) []*mvccpb.KeyValue {
 // Holds reports whether a lease has keys.
 func (s State) Holds(lease int64) bool { return len(s.held(lease)) > 0 }
 
-// execute runs a request on m.states[before]. It returns the response, without headers, and the events.
-// To check a read, run it at the revision in its response header. To check a write, run it one revision earlier.
+// execute runs a request on m.states[before]. It returns the response, without headers, and the events. Changes get revision rev.
+// To check a read, pass the revision of its response header as "before". To check a write, pass that revision minus one.
 func (m *Model) execute(r proto.Message, before, rev int64) (proto.Message, []*mvccpb.Event) {
 	o := Execute(m.states[before], r, rev, m.State)
 	return o.Response, o.Events

@@ -106,7 +106,7 @@ func (c *checker) refusals() {
 	}
 }
 
-// reasons are the grants, revocations and compactions that may have taken effect.
+// reasons lists the requests that can explain an error: the lease grants, revocations and compactions that may have taken effect.
 type reasons []*Op
 
 // missing reports whether a lease may have been revoked or never granted.

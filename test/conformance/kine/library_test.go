@@ -10,7 +10,8 @@ import (
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
-// build compiles testdata/distro in the given module. It first replaces the import path of kine's packages with prefix.
+// build compiles testdata/distro in the given module, and returns the program's path.
+// It first rewrites the program's imports of kine's packages, so that their paths begin with prefix.
 func build(t *testing.T, module, prefix string) string {
 	source, err := os.ReadFile("testdata/distro/main.go")
 	kt.OK(t, err)

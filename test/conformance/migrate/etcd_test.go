@@ -82,7 +82,7 @@ type extent struct{ from, to int64 }
 // compare checks that two servers have the same history, lease and user.
 func (s *server) compare(want *server, e extent) {
 	s.t.Helper()
-	// Skip the compact revision. Until etcd restarts, it returns the hash from before the compaction for that revision.
+	// Do not compare hashes at the compact revision. For that revision, etcd returns the hash from before the compaction until it restarts.
 	checkSame(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
 	checkSame(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
 	if w, g := want.events("/", "0", e.from+1, e.to, true), s.events("/", "0", e.from+1, e.to, true); w != g {
@@ -179,7 +179,8 @@ func TestEtcdDir(t *testing.T) {
 	start(t, "keelson", filepath.Dir(target)).compare(etcd, extent{compact, current})
 }
 
-// TestEndpoint migrates the live keys, or all changes, to a running server. Losing or merging data needs an explicit flag.
+// TestEndpoint migrates to a running server, once with only the live keys and once with all changes.
+// The migration must require --yes if data would be lost, and --merge if the target already has keys.
 func TestEndpoint(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) {
@@ -219,9 +220,8 @@ func (s *server) awaitLeaseExpiry() {
 	}
 }
 
-// TestShortLeases checks that no lease expires during a slow migration to a running server.
-// This includes leases that the target already had.
-// The migration must also report the leases whose TTL the target raised.
+// TestShortLeases checks that no lease expires during a slow migration to a running server, not even a lease that the target already had.
+// If the target grants a lease with a longer TTL than requested, the migration must report that.
 func TestShortLeases(t *testing.T) {
 	source := bigFile(t, 300, etcdfile.Lease{ID: 77, TTL: 2}, etcdfile.Lease{ID: 78, TTL: 1})
 	for _, name := range []string{"etcd", "keelson"} {
@@ -234,8 +234,8 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Stall the migration long enough for a short lease to expire. Stall the migration between writes, and again when
-				// the verification has read the target's keys but not yet its leases.
+				// Stall the migration long enough for a short lease to expire. Do this in two places: between writes,
+				// and during the verification, after it has read the target's keys and before it reads the target's leases.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
 						steps[step] = true

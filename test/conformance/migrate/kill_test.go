@@ -49,7 +49,8 @@ func bigFile(t *testing.T, keys int64, leases ...etcdfile.Lease) string {
 // TestKilled kills a migration at random times. The target must be absent or complete, and the next attempt must work.
 func TestKilled(t *testing.T) {
 	source := bigFile(t, 10_000)
-	// Keelson's data directory may exist before it has any data, so look for its subdirectory "member".
+	// Keelson's data directory may exist before it has any data.
+	// So a Keelson target counts as present only if it has the subdirectory "member".
 	content := map[string]string{"keelson": "member"}
 	for name, target := range map[string]string{"keelson": "dir:", "snapshot": "snapshot:", "kine": "kine+sqlite:"} {
 		t.Run(name, func(t *testing.T) {

@@ -134,7 +134,8 @@ func TestKine(t *testing.T) {
 	}
 }
 
-// drillKine runs TestKine on one database. Calling skip() wastes a row ID, as a rollback does. This leaves a gap in kine's revisions.
+// drillKine runs TestKine on one kind of database. The function skip must use up a row ID, as a rolled-back insert does.
+// kine uses row IDs as revisions, so this leaves a gap in the revisions.
 func drillKine(t *testing.T, source, back string, skip func()) {
 	first := startKine(t, source)
 	k := &kube{server: first, rand: rand.New(rand.NewPCG(4, 0)), mod: map[string]int64{}, skip: skip}

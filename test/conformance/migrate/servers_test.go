@@ -174,7 +174,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-// lines returns a range at a revision, one line per key. Pass version=false for kine, which has no versions.
+// lines reads a key range at a revision and formats it with one line per key. Pass version=false for kine, which has no key versions.
 func (s *server) lines(key, end string, revision int64, version bool) string {
 	s.t.Helper()
 	resp := must[*pb.RangeResponse](s.t)(s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end), Revision: revision}))

@@ -26,7 +26,8 @@ type Script struct {
 // Corpus returns the scripts of testdata.
 func Corpus() ([]Script, error) { return scripts("testdata") }
 
-// Alone returns the scripts that need a server with its own database. In a shared database, another server may remove compacted data.
+// Alone returns the scripts that need a server with its own database.
+// They do not work on a shared database, because another server may remove the compacted data that they depend on.
 func Alone() ([]Script, error) { return scripts("testdata/alone") }
 
 func scripts(dir string) ([]Script, error) {

@@ -34,7 +34,7 @@
 //
 //	range KEY [END] [limit= rev= order= target= serializable keys_only count_only
 //	                 min_mod= max_mod= min_create= max_create=]
-//	rangestream (as range; the chunks are merged, their rules are checked)
+//	rangestream           like range; merges the chunks of the response, and checks that they follow the API's rules
 //	put KEY VALUE [lease= prev_kv ignore_value ignore_lease]
 //	del KEY [END] [prev_kv]
 //	txn, with indented lines:
@@ -52,8 +52,8 @@
 //	notified NAME         waits for a progress notification of this watch
 //	fragments NAME        prints whether the watch's responses came in fragments, and whether one was over the size limit
 //	await REVISION        waits until the store is at this revision, for example after a lease expires
-//	hashkv [REVISION] [taken]   prints the hash. It skips a revision that a "compact" command named, because etcd may
-//	                            answer with the hash that it took during that compaction. The word "taken" forces
+//	hashkv [REVISION] [taken]   prints the hash. It sends no request for a revision that was passed to "compact", because etcd may
+//	                            answer with the hash that it computed during that compaction. The word "taken" forces
 //	                            the request; use it only after a physical compaction or a restart
 //	snapshot              downloads a snapshot, and prints whether it has data
 //	history               prints the keys and the hash at every revision since the last compaction, and the leases
@@ -65,8 +65,7 @@
 // The player has its own watch of all keys, which runs as the user "auditor". So a script that enables authentication
 // must create that user with the role root, and log it in before the next write.
 //
-// A script's first command may be "server FLAG=VALUE ...": flags that the
-// server needs.
+// If the server needs flags, the script's first command is "server FLAG=VALUE ...".
 //
 // # What is compared
 //

@@ -105,7 +105,8 @@ func (pr *printer) message(margin string, line []string, m protoreflect.Message)
 	for i := range fields.Len() {
 		fd := fields.Get(i)
 		switch {
-		case fd.Name() == "header" || fd.Name() == "storageVersion": // skip: the caller prints the header, and etcd sets storageVersion late
+		// Skip these two fields. The caller prints the header. etcd sets storageVersion only some time after it starts.
+		case fd.Name() == "header" || fd.Name() == "storageVersion":
 		case !m.Has(fd):
 		case fd.Message() != nil && fd.IsList():
 			list := m.Get(fd).List()
@@ -178,7 +179,7 @@ func (pr *printer) responseOp(margin string, op *pb.ResponseOp) {
 	pr.message(margin, append([]string{name}, headerOf(m)...), m.ProtoReflect())
 }
 
-// keyValue formats all fields of a key-value pair. It leaves out a value that is not set.
+// keyValue formats a key-value pair. It leaves out numeric fields that are zero.
 func (p *Player) keyValue(kv *mvccpb.KeyValue) string {
 	if kv == nil {
 		return "none"

@@ -69,7 +69,7 @@ func Open(ctx context.Context, server Server) (*Player, error) {
 		server: server, kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn),
 		compacted: -1, everCompacted: map[int64]bool{},
 		leaseByName: map[string]int64{}, leaseNames: map[int64]string{}, tokens: map[string]string{},
-		fragmentSizeLimit: 2 << 20, // the request limit plus 512 KiB
+		fragmentSizeLimit: 2 << 20, // etcd's default request limit (1.5 MiB) plus 512 KiB
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -137,8 +137,8 @@ func (p *Player) serverGone() bool {
 	}
 }
 
-// Do plays a command and returns the server's answer. Only a txn command has more than one line.
-// An error means that the command is invalid. The server's errors are part of the answer.
+// Do plays a command and returns the server's answer. The command is a single line, except for txn.
+// Do returns an error if the command is invalid. An error from the server is returned as part of the answer.
 func (p *Player) Do(ctx context.Context, text string) (string, error) {
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	p.user = ""

@@ -20,8 +20,8 @@ const progressRetry = 50 * time.Millisecond
 
 // watchState holds a player's watches. mu guards the received data. Only the player's goroutine uses the rest.
 type watchState struct {
-	// auditor is the reference watch of all keys, on its own stream.
-	// The events expected of other watches are derived from the auditor's events.
+	// auditor is a watch of all keys, on its own stream.
+	// The player uses the auditor's events to work out which events each other watch must receive.
 	auditor *watch
 	streams map[string]*stream
 	watches []*watch
@@ -134,9 +134,12 @@ func (ws *watchState) settle(_ context.Context, p *Player) string {
 }
 
 // catchUp waits for watches that are still reading past revisions, so that a compaction will not cancel them.
-// Waiting for events is not enough, because a watch may have none. So catchUp also waits for a progress response on the
-// watch's stream. Some streams get no such response (see progressIsDue). For these, catchUp creates an extra watch and waits
-// for that watch's first event. etcd sends this event only after the earlier watches have caught up.
+//
+// Waiting for events is not enough, because a watch may have no events. So catchUp also waits for a progress response on the
+// watch's stream.
+//
+// etcd does not answer progress requests on some streams (see Player.progressIsDue). In that case catchUp creates an extra watch and
+// waits for its first event. etcd sends this event only after the earlier watches have caught up.
 func (ws *watchState) catchUp(ctx context.Context, p *Player) string {
 	late := ws.settle(ctx, p)
 	barrier := false
@@ -212,7 +215,7 @@ type stream struct {
 	byID     map[int64]*watch
 	creating []*watch
 	// progress is the highest revision in a progress response for the whole stream.
-	// progressDue reports whether askProgress was called. A progress response before that call is a violation.
+	// progressDue is set once watchState.askProgress has asked for progress. A progress response before that is a violation.
 	progress    int64
 	progressDue bool
 	breaches    []string
@@ -321,7 +324,9 @@ type watch struct {
 	// dropped means that the client has cancelled the watch.
 	compacted, dropped bool
 	gaveUp, caughtUp   bool
-	due, audited       int // due: number of expected events; audited: number of watchState.auditor's events counted so far
+	// due is the number of events that this watch must receive.
+	// audited is the number of events of watchState.auditor that have been examined to compute that number.
+	due, audited int
 
 	created    *pb.WatchResponse
 	canceled   bool
@@ -349,7 +354,8 @@ func (w *watch) from() int64 {
 	return w.created.GetHeader().GetRevision() + 1
 }
 
-// settled reports whether w has received all expected events. It derives them from auditor, the watch of all keys.
+// settled reports whether w has received all expected events. The auditor argument is the watch of all keys,
+// whose events determine what w must receive.
 func (w *watch) settled(auditor *watch) bool {
 	if w.created == nil || w.created.Canceled || w.canceled || w.dropped || w.stream.err != nil {
 		return true

@@ -188,8 +188,9 @@ func (p *Player) entry(e entry) string {
 	return e.breach
 }
 
-// progressIsDue reports whether etcd would answer a progress request on s. The stream needs at least one watch, and no watch that
-// starts at a future revision. The second result is false if a compaction cancelled a watch, because etcd's behavior is then unknown.
+// progressIsDue reports whether etcd would answer a progress request on s.
+// etcd answers if the stream has at least one watch, and none of its watches starts at a future revision.
+// If a compaction cancelled one of the watches, etcd's behavior is unknown, and the second result is false.
 func (p *Player) progressIsDue(s *stream) (due, defined bool) {
 	due, defined = false, true
 	for _, w := range p.watch.watches {

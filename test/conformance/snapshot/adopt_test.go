@@ -52,7 +52,7 @@ func contents(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// TestAdopt checks that Keelson adopts the data directory of a one-member etcd.
+// TestAdopt checks that Keelson adopts the data directory of a one-member etcd: it converts the data when it first starts there.
 // Keelson must serve the data and keep etcd's files unchanged. Afterwards etcd must fail to start in that directory.
 func TestAdopt(t *testing.T) {
 	dir, from := stoppedEtcd(t, 71)
@@ -317,7 +317,8 @@ func TestAdoptKilled(t *testing.T) {
 		}
 	}
 	t.Logf("%d of %d had been taken over", taken, kills/3)
-	// Simulate a kill between moving the old directory out and the new one in. A random kill would miss that moment.
+	// Simulate a kill after etcd's directory was moved aside, but before the new directory took its place.
+	// A kill at a random time would miss that short moment.
 	if err := errors.Join(os.Mkdir(filepath.Join(data, "adopting"), 0o700), os.Rename(filepath.Join(data, "member"), filepath.Join(data, "adopting", "member"))); err != nil {
 		t.Fatal(err)
 	}
@@ -326,7 +327,8 @@ func TestAdoptKilled(t *testing.T) {
 	}
 }
 
-// intruder is a log handler that makes the removal of dir fail. Once dir/member exists, each log call writes an extra file to dir.
+// intruder is a log handler that keeps dir from being removed. Once dir/member exists, each log call writes an extra file to dir,
+// so that dir is not empty when the adoption tries to remove it.
 type intruder struct {
 	slog.Handler
 	dir string

@@ -27,7 +27,8 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// datastores returns a function for each kind of datastore. The function restores a snapshot there and starts Keelson on the result.
+// datastores returns one function for each kind of datastore.
+// Each function restores a snapshot into its kind of datastore, and starts Keelson on the result.
 func datastores(t *testing.T) map[string]func(t *testing.T, path string, flags ...string) *server {
 	t.Helper()
 	postgres := pg.Run(t, pg.Options{})
@@ -131,7 +132,7 @@ func TestDrillBumped(t *testing.T) {
 				s.change(rand.New(rand.NewPCG(22, 22)), 30)
 			}
 			checkSame(t, x, y, bumped+1)
-			// Bump the revision again with the other tool: keelson after etcdutl, and etcdutl after keelson.
+			// Bump the revision a second time. Each store now gets the tool that it did not get the first time, keelson or etcdutl.
 			p, q := restored(t, x.save(), bump...), start(t, restore(t, y.save(), bump...))
 			checkSame(t, p, q, p.revision())
 		})

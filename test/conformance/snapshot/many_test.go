@@ -22,7 +22,7 @@ var many = flag.Int("keys", 20_000, "how many keys TestMany has")
 // valueSize is the size of each value in TestMany.
 const valueSize = 128
 
-// The memory limit of a server or a restore, in bytes, is floor + perKey * (number of keys in its index).
+// These constants set the memory limit for a server or a restore. The limit in bytes is floor + perKey * (number of keys in the index).
 const (
 	perKey = 700
 	floor  = 200 << 20

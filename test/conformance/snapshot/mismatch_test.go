@@ -105,8 +105,8 @@ const (
 	before    = "has already been bootstrapped"
 )
 
-// TestMismatchedRestore checks that a restored cluster and a member with different data reject each other, and that the cluster
-// keeps serving. The member is restored from another snapshot, restored with other flags, or started with no data.
+// TestMismatchedRestore checks that a restored cluster and a member with different data reject each other. The cluster must keep serving.
+// The test tries a member restored from another snapshot, a member restored with other flags, and a member with no data.
 // The cluster must also reject a member that has already served and is then restored again.
 func TestMismatchedRestore(t *testing.T) {
 	original, from := filledEtcd(t, 91)

@@ -1,4 +1,4 @@
-// Distro uses kine's packages as k3s does with --kine-tls. Each run adds one key.
+// Distro is a test program that uses kine's packages in the same way as "k3s --kine-tls". Each run adds one key.
 //
 //	distro DIR ENDPOINT CERT KEY
 package main
@@ -46,7 +46,7 @@ func main() {
 	key := fmt.Sprint("/runs/", len(runs))
 	check(c.Create(ctx, key, nil))
 	check(c.Close())
-	cancel() // k3s does not wait for the server
+	cancel() // k3s does not wait for the first server to stop
 
 	ctx, cancel = context.WithCancel(context.Background())
 	config.MetricsRegisterer = prometheus.DefaultRegisterer
@@ -55,7 +55,8 @@ func main() {
 	must(secure.TLSConfig.ClientConfig())
 	must(prometheus.DefaultGatherer.Gather())
 
-	// k3s stores the result in its configuration. Listen then starts nothing.
+	// Like k3s, copy the running server's address and TLS settings into the configuration.
+	// With this configuration, endpoint.Listen starts no new server.
 	config.Endpoint, config.BackendTLSConfig = strings.Join(secure.Endpoints, ","), secure.TLSConfig
 	c = must(client.New(must(endpoint.Listen(ctx, config))))
 	check(c.Create(ctx, "/scratch", nil))
