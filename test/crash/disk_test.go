@@ -90,7 +90,8 @@ type filler struct {
 }
 
 // fillUp puts values until the server refuses even the smallest.
-// A writer halves the size after each error, because a smaller value may still fit.
+// fillUp puts values until the server refuses even the smallest value.
+// Each writer halves its value size after an error, because a smaller value may still fit.
 func (f *filler) fillUp(ctx context.Context, most int) error {
 	var g errgroup.Group
 	f.tried++

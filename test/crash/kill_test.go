@@ -24,7 +24,7 @@ var (
 	seed   = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
 )
 
-// keptRevisions is the number of already checked revisions that stay in the history, for verifyReplay.
+// keptRevisions is how many revisions stay in crasher.history after they have been checked. crasher.verifyReplay needs them.
 const keptRevisions = 20_000
 
 // crasher repeatedly kills a server and checks its data.
@@ -141,7 +141,8 @@ func (c *crasher) crash(ctx context.Context, end func() error) error {
 	return nil
 }
 
-// loadDuration returns a random duration. It is usually short, but sometimes long enough for lease checkpoints.
+// loadDuration returns a random duration for one round of load.
+// It is usually short, but sometimes long enough for the server to write a lease checkpoint.
 func (c *crasher) loadDuration() time.Duration {
 	if c.rng.IntN(6) == 0 {
 		return 7 * time.Second
@@ -160,14 +161,15 @@ func (c *crasher) close() {
 	c.client.Close()
 }
 
-// startAndVerify starts the server and checks its data. First it may kill the server during startup, up to twice.
+// startAndVerify starts the server and checks its data. Before that, it makes up to two extra starts and kills the server during each.
 func (c *crasher) startAndVerify(ctx context.Context) error {
 	for range c.rng.IntN(3) {
 		if err := c.killedStart(); err != nil {
 			return err
 		}
 	}
-	if c.ledger.settled > 1 { // otherwise the store may not exist yet
+	// Skip the check until a write has been verified. Before that, the store may not exist.
+	if c.ledger.settled > 1 {
 		if err := checkStore(ctx, c.srv); err != nil {
 			return err
 		}

@@ -57,7 +57,7 @@ type leaseState struct {
 	ttl time.Duration
 	// renewed is the send time of the last renewal that got an answer. The lease must not expire before renewed+ttl.
 	renewed time.Time
-	// left is the most time that the lease could have left at the moment leaseState.at.
+	// left is an upper bound for the lease's remaining TTL, as of the time in leaseState.at.
 	left time.Duration
 	at   time.Time
 	// unsure is set if a grant or revocation had no answer, so the lease may or may not exist.
@@ -158,7 +158,8 @@ func (l *ledger) findRequest(rev int64, r *revision, fail func(string, ...any)) 
 	return nil
 }
 
-// endLease marks a lease as revoked if r deletes the lease's keys. Among the load's requests, only a revocation deletes such keys.
+// endLease marks a lease as revoked if revision r deletes that lease's keys.
+// This is safe because the load never deletes a leased key in any other way.
 func (l *ledger) endLease(r *revision) {
 	if le := l.leaseOf(r.events); le != nil {
 		le.gone = true

@@ -84,8 +84,8 @@ func (l *load) failed(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// saw checks that an answer's revision rev is at least the highest revision answered before the request was sent.
-// The second argument is that earlier revision, taken from l.floor. Then saw raises l.floor to rev.
+// saw checks that the revision has not gone backwards, and then raises l.floor to rev.
+// The first argument is the revision of an answer. The second is the value that l.floor had before the request was sent.
 func (l *load) saw(rev, before int64) error {
 	if rev < before {
 		return fmt.Errorf("header revision %d, but %d was answered before it was asked", rev, before)

@@ -36,7 +36,8 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// TestVersionsFirstStartKilled kills the server during its first start after an upgrade, a millisecond later each time.
+// TestVersionsFirstStartKilled kills the server during its first start after an upgrade.
+// It repeats this many times, and each kill comes one millisecond later than the one before.
 func TestVersionsFirstStartKilled(t *testing.T) {
 	s, original := newServer(t, t.TempDir()), t.TempDir()
 	newer := s.binary
@@ -58,7 +59,8 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	}
 }
 
-// TestVersionsWithWALDir upgrades a single server whose --wal-dir is temporary. The downgrade works without that flag.
+// TestVersionsWithWALDir upgrades a single server that gets a new, empty --wal-dir at every start.
+// It then downgrades the server, and starts the older version without that flag.
 func TestVersionsWithWALDir(t *testing.T) {
 	s := newServer(t, t.TempDir())
 	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {

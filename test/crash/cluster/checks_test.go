@@ -14,7 +14,7 @@ func readAt(server int, rev int64, begin, end time.Duration) *history.Op {
 	return &history.Op{Server: server, Begin: begin, End: end, Request: &pb.RangeRequest{Serializable: true}, Response: &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: rev}}}
 }
 
-// goesBack must report a revision that decreases while one server process runs. It must accept all other histories.
+// TestGoesBack checks that goesBack reports a revision that decreases while one server process runs, and accepts all other histories.
 func TestGoesBack(t *testing.T) {
 	began := [][]time.Duration{{0, 100}, {0}}
 	for name, c := range map[string]struct {
@@ -39,7 +39,7 @@ func TestGoesBack(t *testing.T) {
 	}
 }
 
-// keeper.judge must distinguish a lease that ended before its TTL from a lease that expired on time.
+// TestLeaseJudge checks that keeper.judge can tell a lease that expired early from a lease that expired on time.
 func TestLeaseJudge(t *testing.T) {
 	start := time.Now()
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }

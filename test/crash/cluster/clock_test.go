@@ -58,7 +58,8 @@ func TestClocks(t *testing.T) {
 	}
 	d.step("the leader hands over, and all clocks differ", func() error {
 		for n := range d.members {
-			// The shift must not be 0: setClock waits for a log line, and a member logs only when its shift changes.
+			// The shift must not be 0. drill.setClock waits until the member logs the new time, and a member logs nothing if its
+			// shift stays the same.
 			if err := d.setClock(n, (2*n-1)*24*hour); err != nil {
 				return err
 			}

@@ -17,7 +17,8 @@ const (
 	attemptTimeout = 10 * time.Second
 )
 
-// until polls the given function until that function returns nil. After a timeout, the error includes the end of every member's log.
+// until calls the given function repeatedly until it returns nil.
+// On a timeout, the returned error includes the end of every member's log.
 func (d *drill) until(what string, holds func(ctx context.Context) error) error {
 	all, cancel := context.WithTimeout(d.t.Context(), waitTimeout)
 	defer cancel()
@@ -76,7 +77,8 @@ func (d *drill) settle() error {
 	defer cancel()
 	var errs []error
 	for i, v := range d.views {
-		if n := i / 2; n >= len(d.members) || d.members[n].up { // each member has two watchers; the last watcher uses all members
+		// Skip the watchers of members that are down. d.views has two watchers per member, then one watcher that switches between members.
+		if n := i / 2; n >= len(d.members) || d.members[n].up {
 			errs = append(errs, v.Await(ctx, rev))
 		}
 	}

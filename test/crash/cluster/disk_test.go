@@ -17,7 +17,8 @@ import (
 const (
 	// diskSize is the size of the disk that the test fills, in megabytes. etcd preallocates a part of it.
 	diskSize = 256
-	// The test writes largeWrites values of this size to use up the space that a server has preallocated.
+	// large is the size of a large value, and largeWrites is how many such values the test writes.
+	// These writes use up the disk space that a server has preallocated.
 	large       = 900 << 10
 	largeWrites = 100
 )

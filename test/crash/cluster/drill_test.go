@@ -27,22 +27,22 @@ const (
 	perMember = 2
 	// roaming is the number of clients that switch between members with every request.
 	roaming = 2
-	// The load's clients have IDs below this number. The drill's own requests use the IDs from this number on.
+	// Clients that generate load have IDs below this number. Requests that the test sends directly use client IDs from this number on.
 	clients = 100
 	keys    = 6
 	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
 	pause = 20 * time.Millisecond
-	// requestTimeout is the time in which every request must end, even during a fault.
+	// requestTimeout is the longest time that a request may take, even during a fault.
 	requestTimeout = 40 * time.Second
 	// waitTimeout limits every wait for a condition.
 	waitTimeout = time.Minute
 	// progressRevisions is the number of new revisions that count as progress.
 	progressRevisions = 25
-	// compactBehind is how many revisions compaction stays behind the slowest watcher.
+	// compactBehind is the distance, in revisions, that compactions keep behind the slowest watcher.
 	compactBehind = 50
 )
 
-// drill is one test run on one cluster. Each member index has a fixed address, even if the member is replaced.
+// drill is one test run on one cluster. Members are identified by their index. A member that replaces another gets the same address.
 type drill struct {
 	t        *testing.T
 	seed     uint64
@@ -68,7 +68,7 @@ type drill struct {
 	keepers   []*keeper
 }
 
-// link is a connection for the load's clients. While link.closed is set, their requests fail without being sent.
+// link is a connection for the clients that generate load. While link.closed is set, their requests fail without being sent.
 type link struct {
 	*grpc.ClientConn
 	closed atomic.Bool
@@ -87,7 +87,8 @@ func newDrill(t *testing.T, members int) *drill {
 	s := theSeed()
 	t.Logf("-seed=%d", s)
 	d := &drill{t: t, seed: s, rng: rand.New(rand.NewPCG(s, 0)), recorder: history.NewRecorder(), broken: make([]int, members), began: make([][]time.Duration, members)}
-	dirs := make([]string, members) // created first, so that they are removed last
+	// Create the directories first. Cleanups run in reverse order, so the directories are removed after the servers have stopped.
+	dirs := make([]string, members)
 	for i := range dirs {
 		dirs[i] = t.TempDir()
 	}
@@ -135,7 +136,7 @@ func (d *drill) dial(n int) *link {
 	return &link{ClientConn: conn}
 }
 
-// conn returns the connection to member n for the drill's own requests. This connection works even while link.closed is set.
+// conn returns a connection to member n for requests that the test sends directly. It works even while link.closed blocks the load.
 func (d *drill) conn(n int) *grpc.ClientConn { return d.links[n].ClientConn }
 
 // admit sets whether the load's clients may send requests to the given members.
@@ -147,7 +148,7 @@ func (d *drill) admit(open bool, members ...int) {
 	}
 }
 
-// begin starts member n, and records the start time for goesBack.
+// begin starts member n. It records the start time, which the goesBack check needs to tell the member's processes apart.
 func (d *drill) begin(n int, flags ...string) error {
 	d.began[n] = append(d.began[n], d.recorder.Now())
 	return d.members[n].start(flags...)
@@ -186,7 +187,7 @@ func (d *drill) startCluster(n int) {
 	}
 }
 
-// follow watches all keys through a random one of the members, and reconnects when the stream breaks.
+// follow starts a watcher of all keys. The watcher connects to one of the given members at random, and reconnects when the stream breaks.
 // If maxAge is positive, the watcher also reconnects after a random time below maxAge.
 func (d *drill) follow(name string, maxAge time.Duration, members ...int) {
 	v := history.NewViewFrom(name, []byte("k"), []byte("l"), 1)
@@ -247,7 +248,7 @@ func (d *drill) load() (stop func()) {
 	})
 }
 
-// during calls inject while the cluster is under load. Then the drill heals the network and checks that the cluster recovers.
+// during calls inject while the cluster is under load. Then it repairs the network and checks that the cluster recovers.
 func (d *drill) during(inject func() error) error {
 	stop := d.load()
 	defer stop()

@@ -50,7 +50,7 @@ func (d *drill) verify() error {
 	// Skip the watchers of removed members: they saw only the start of the history.
 	errs = append(errs, history.Check(ops, slices.DeleteFunc(views, func(v *history.View) bool { return v.Reached() < views[0].Reached() && d.memberRemoved(v) })))
 	// For linear.Check, treat requests that failed with "no leader" as never sent.
-	// history.Check above needs those requests: a lease grant that failed with "no leader" explains later errors.
+	// history.Check above needs those requests: if a lease grant failed with "no leader", that explains a later "lease not found" error.
 	v, err := linear.Check(withoutError(ops, rpctypes.ErrGRPCNoLeader), views[0].Events(), checkTimeout)
 	if v != nil {
 		d.t.Logf("settled in %v; judged, with %d of %d requests perhaps done, in %v", settled.Round(time.Millisecond), v.Open, v.Calls, (time.Since(began) - settled).Round(time.Millisecond))
@@ -166,8 +166,8 @@ func (d *drill) checkCounts() error {
 	return errors.Join(errs...)
 }
 
-// goesBack returns an error if a server process answered with a lower revision than in one of its earlier answers.
-// It skips requests that overlap a restart. It looks only at revisions: history.Check verifies the content of all answers.
+// goesBack returns an error if the revision went backwards between two answers of the same server process.
+// It skips requests that overlap a restart. It looks only at revisions, because history.Check verifies the content of all answers.
 func goesBack(ops []*history.Op, members int, began [][]time.Duration) error {
 	type life struct{ n, of int }
 	lives := map[life][]*history.Op{}

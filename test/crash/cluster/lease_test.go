@@ -68,8 +68,10 @@ func (k *keeper) ended() error {
 	return k.over
 }
 
-// renew sends one renewal. A lease is allowed to expire if no renewal succeeded for a whole TTL. After such an expiry,
-// renew adds a fake LeaseRevoke with an unknown outcome to the history, so that the checks accept the deletion of the lease's key.
+// renew sends one renewal of k's lease to member n.
+//
+// The lease may legitimately expire if no renewal succeeded for a whole TTL. The expiry deletes the lease's key, and the history
+// checks need a request that explains this deletion. So renew then records a fake LeaseRevoke with an unknown outcome.
 func (d *drill) renew(k *keeper, n int) error {
 	ctx, cancel := context.WithTimeout(d.ctx, 2*time.Second)
 	defer cancel()
@@ -116,7 +118,7 @@ func (k *keeper) judge(sent, answered time.Time, ttl int64) {
 	}
 }
 
-// checkLeases checks that the lease of every keeper still exists. It skips leases that were not renewed in time.
+// checkLeases checks that the leases from drill.keepLease still exist. It skips leases that were not renewed in time.
 func (d *drill) checkLeases(ctx context.Context, n int) error {
 	var errs []error
 	for _, k := range d.keepers {

@@ -27,7 +27,8 @@ var (
 // insideEnv is set once the tests run in their namespaces. Its value is the directory for saved logs.
 const insideEnv = "CLUSTER_INSIDE"
 
-// Keep other goroutines off the main thread. inNamespace ends the thread that it runs on, and the main thread must not exit.
+// init reserves the main thread for the main goroutine. Otherwise inNamespace could run on the main thread.
+// inNamespace ends the thread that it runs on, and the main thread must not exit.
 func init() { runtime.LockOSThread() }
 
 func TestMain(m *testing.M) {

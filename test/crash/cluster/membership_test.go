@@ -82,8 +82,8 @@ func (d *drill) id(n int) (id uint64, err error) {
 	return id, err
 }
 
-// join adds member n to the cluster and starts it. A learner is also promoted. Then the load's clients may use the member.
-// The membership requests go to d.members[by].
+// join adds member n to the cluster and starts it. If the member joins as a learner, join also promotes it.
+// Afterwards the member receives load. The membership requests go to d.members[by].
 func (d *drill) join(n, by int, learner bool) error {
 	m := d.members[n]
 	cluster := append(d.running(), m)

@@ -144,7 +144,7 @@ func ip(h *host, format string, args ...any) error {
 	return inNamespace(h, func() error { return command(nil, "ip", format, args...) })
 }
 
-// ipWith runs ip with file as descriptor 3.
+// ipWith runs the "ip" command, and passes it the given file as file descriptor 3.
 func ipWith(file *os.File, format string, args ...any) error {
 	return command([]*os.File{file}, "ip", format, args...)
 }

@@ -20,8 +20,8 @@ import (
 // probeTimeout limits each linearizable read of drill.probe. It is short, so that many reads are sent during a partition.
 const probeTimeout = 300 * time.Millisecond
 
-// probe starts clients that keep sending requests to member n. The returned function heals the network and stops the clients.
-// It reports an error if the member failed to answer a serializable read.
+// probe starts clients that keep sending requests to member n. The returned function repairs the network and stops the clients.
+// That function returns an error if the member failed to answer a serializable read.
 func (d *drill) probe(n int) (over func() error) {
 	ctx, cancel := context.WithCancel(d.t.Context())
 	var all sync.WaitGroup
@@ -37,7 +37,7 @@ func (d *drill) probe(n int) (over func() error) {
 						answered.Add(1)
 					}
 				} else {
-					op.Late = false // the client gave up early, so the server is not at fault
+					op.Late = false // a timeout is not the server's fault here, because these requests have a very short deadline
 				}
 				time.Sleep(10 * time.Millisecond)
 			}

@@ -128,7 +128,7 @@ func (j *judge) prepare(ops []*history.Op) []porcupine.Operation {
 }
 
 // couldMake returns the revisions that the unanswered request op may have created.
-// It considers only the unclaimed revisions, which belong to no answered request.
+// It considers only the revisions in unclaimed, which are those that no answered write has created.
 func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 	var makes []int64
 	for _, rev := range unclaimed {

@@ -7,10 +7,10 @@
 //
 // An unanswered request may have taken effect at any time after its call, or never:
 //
-//   - A write may have created any revision that has matching events and belongs to no answered request. If there is no such
-//     revision, the write had no effect. This is certain, because a watcher has recorded every event.
-//   - A lease grant, revocation or compaction may cause no event. The model marks such a request as possibly done until a later
-//     answer shows whether it took effect. The check loses no precision, because nothing else depends on these requests.
+//   - A write may have created any revision whose events match the write, unless an answered request created that revision.
+//     If no revision fits, the write had no effect. This is certain, because a watcher has recorded every event.
+//   - A lease grant, revocation or compaction can take effect without an event. The model marks such a request as possibly done,
+//     until a later answer shows whether it took effect. The check stays exact, because nothing else depends on these requests.
 //   - A read is ignored.
 //
 // Like etcd, a server fills in the header of a lease or compaction response after executing the request.

@@ -182,8 +182,8 @@ func (f *fake) staleRead(request proto.Message) proto.Message {
 }
 
 // staleTxn injects a fault that evaluates txn's compares at an old revision. It returns nil if no fault is injected this time.
-// With staleCompare, the wrongly chosen branch is executed on the current state.
-// With staleRefusal, the whole response comes from the old revision, and nothing changes.
+// The fault staleCompare picks the branch at the old revision, but executes that branch on the current state.
+// The fault staleRefusal takes the whole response from the old revision, and changes nothing.
 func (f *fake) staleTxn(txn *pb.TxnRequest) (proto.Message, error) {
 	_, is := f.states[f.rev].Branch(txn)
 	switch f.fault {

@@ -26,9 +26,9 @@ type kind int
 const (
 	// answered is a request with its answer.
 	answered kind = iota
-	// observed is a response header that counts as a separate read of the revision.
+	// observed is the header of a lease or compaction response. The model treats this header as a separate read of the revision.
 	observed
-	// announced marks the start of an unanswered request that may take effect without an event.
+	// announced marks the start of an unanswered lease grant, revocation or compaction. These can take effect without an event.
 	announced
 	// shownLater is an unanswered request that may have created a revision.
 	shownLater
@@ -137,7 +137,8 @@ func (j *judge) isShown(rev int64, events []*mvccpb.Event) bool {
 	return rev <= j.shown.Last() && history.SameEvents(events, j.shown.Events(rev))
 }
 
-// revoke ends a lease. The response does not say which revision deleted the keys, so revoke uses the watched events.
+// revoke applies an answered lease revocation to s. The response does not say which revision deleted the lease's keys,
+// so revoke finds that revision in the events that the watcher received.
 func (j *judge) revoke(s *state, op *history.Op) *state {
 	id := op.Request.(*pb.LeaseRevokeRequest).ID
 	if s.keys.Holds(id) {
@@ -151,8 +152,8 @@ func (j *judge) revoke(s *state, op *history.Op) *state {
 	return s
 }
 
-// refuse checks a request that the server refused. The result is nil if op's error is impossible in s.
-// Otherwise the result is the state that the error implies: an error can prove that an unanswered request took effect.
+// refuse checks a request that the server refused. It returns nil if op's error is impossible in s, and otherwise the next state.
+// That state may differ from s, because an error can prove that an earlier, unanswered request took effect.
 func (j *judge) refuse(s *state, op *history.Op) *state {
 	leases, revs := s.requirements(op.Request)
 	compaction, compacts := op.Request.(*pb.CompactionRequest)

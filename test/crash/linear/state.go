@@ -120,7 +120,8 @@ func (s *state) assumeLeases(seed maphash.Seed, leases []int64) *state {
 	return s
 }
 
-// assumeLeaseMissing returns s, updated to explain a "lease not found" error for one of the leases. It returns nil if they all exist.
+// assumeLeaseMissing returns s, updated with the fact that at least one of the given leases does not exist.
+// It returns nil if that is impossible in s.
 func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	for _, id := range leases {
 		if l, ok := s.leases[id]; id != 0 && (!ok || l.unsure) {
@@ -137,8 +138,8 @@ func (s *state) assumeLeaseMissing(seed maphash.Seed, leases []int64) *state {
 	return nil
 }
 
-// assumeCompacted returns s, updated with the fact that the compact revision is above rev (or at least rev, if the last
-// argument is true). It returns nil if that is impossible in s.
+// assumeCompacted returns s, updated with the fact that the compact revision is above rev. If the last argument is true,
+// the compact revision may also equal rev. The result is nil if the fact is impossible in s.
 func (s *state) assumeCompacted(rev int64, including bool) *state {
 	gone := func(compacted int64) bool { return rev < compacted || including && rev == compacted }
 	if gone(s.compacted) {

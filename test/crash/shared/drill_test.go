@@ -29,13 +29,13 @@ const (
 	pause = 10 * time.Millisecond
 	// lulls is the number of phases per round in which only one client sends requests (see drill.lull).
 	lulls = 3
-	// requestTimeout is the time in which every request must end, even during a fault.
+	// requestTimeout is the longest time that a request may take, even during a fault.
 	requestTimeout = 20 * time.Second
-	// recoveryTimeout is the time in which every server must serve again after a fault.
+	// recoveryTimeout is the longest time that a server may take to serve again after a fault.
 	recoveryTimeout = 20 * time.Second
-	// catchUpTimeout is the time in which the watchers must see all events.
+	// catchUpTimeout is the longest time that the watchers may take to see all events.
 	catchUpTimeout = 30 * time.Second
-	// compactBehind is how many revisions compaction stays behind the slowest watcher.
+	// compactBehind is the distance, in revisions, that compactions keep behind the slowest watcher.
 	compactBehind = 20
 )
 
@@ -87,7 +87,7 @@ func everything(name string, from int64) *history.View {
 	return history.NewViewFrom(name, []byte("k"), []byte("l"), from)
 }
 
-// follow runs the watcher v on a random one of the servers, and reconnects when the stream breaks.
+// follow starts the watcher v. The watcher connects to one of the given servers at random, and reconnects when the stream breaks.
 // If maxAge is positive, the watcher also reconnects after a random time below maxAge.
 func (d *drill) follow(v *history.View, maxAge time.Duration, servers ...int) {
 	d.views = append(d.views, v)

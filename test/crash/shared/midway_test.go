@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestStoppedMidway checks that a paused server cannot block another server's writes for long by holding a lock in Postgres.
-// The server is paused in the middle of sending a write that is too large to fit in the socket buffers.
-// After the pause, that server must report success only if its write was committed.
+// TestStoppedMidway pauses a server while it holds a lock in Postgres. The lock must not block another server's writes for long.
+// The pause comes while the server is sending a write that is too large to fit in the socket buffers.
+// After it resumes, the server must report success only if its write was committed.
 func TestStoppedMidway(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	line := newValve(t, db.Address())
@@ -69,16 +69,16 @@ func TestStoppedMidway(t *testing.T) {
 		if rerr != nil {
 			t.Fatal(rerr)
 		}
-		// The large write can succeed only by a retry, which comes after the other server's write.
-		// So the key must have the large value if and only if that write succeeded.
+		// The large write can succeed only if its server retries it, and a retry comes after the other server's write.
+		// So the key must have the large value if and only if the large write succeeded.
 		if kv := resp.Kvs[0]; (len(kv.Value) == len(large)) != (err == nil) || kv.Version != int64(2+len(kv.Value)/len(large)) {
 			t.Errorf("server %d has a value of %d bytes, version %d", i, len(kv.Value), kv.Version)
 		}
 	}
 }
 
-// valve is a TCP proxy that stalls a connection after valveLimit bytes.
-// It closes valve.full to report the stall, and continues when the test closes valve.open.
+// valve is a TCP proxy that stalls a connection after valveLimit bytes. To report the stall, it closes the channel valve.full.
+// It forwards data again when the test closes the channel valve.open.
 type valve struct {
 	net.Listener
 	full, open chan struct{}
@@ -110,7 +110,7 @@ func newValve(t *testing.T, to string) *valve {
 	return v
 }
 
-// valveLimit is so high that only the test's large write reaches it.
+// valveLimit is the number of bytes after which the proxy stalls a connection. Only the test's large write reaches this limit.
 const valveLimit = 1 << 20
 
 func (v *valve) forward(to, from net.Conn) {

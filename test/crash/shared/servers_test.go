@@ -81,7 +81,8 @@ func cluster(t *testing.T, members int) *deployment {
 // onPostgres starts Keelson servers that share one database.
 func onPostgres(t *testing.T, servers int) *deployment {
 	t.Helper()
-	var dirs []string // created first, so that they are removed last
+	// Create the directories first. Cleanups run in reverse order, so the directories are removed after the servers have stopped.
+	var dirs []string
 	for range servers {
 		dirs = append(dirs, t.TempDir())
 	}

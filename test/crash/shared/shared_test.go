@@ -61,7 +61,7 @@ func next(faults *[]fault, n int) []fault {
 	return taken
 }
 
-// TestStaleReads tests the checkers: they must detect the stale reads of an etcd whose reads are all serializable.
+// TestStaleReads tests the checkers. It makes all reads on an etcd cluster serializable, and the checkers must detect the stale results.
 func TestStaleReads(t *testing.T) {
 	d := newDrill(t, cluster(t, 3), theSeed())
 	d.pause = time.Millisecond
