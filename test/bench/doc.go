@@ -1,10 +1,12 @@
 // Command bench is the benchmark behind `make bench`.
 //
-// Each load (a workload) runs on each server for several rounds, with a new process and data directory each time. The order of the
-// servers changes every round. The executables are first evicted from the page cache, as after a boot.
+// The benchmark runs each workload (called a load) on each server for several rounds. Every run gets a new process and data directory.
+// The order of the servers changes every round. Before the first round, the servers' executables are evicted from the page cache, so
+// that each starts as it would after a boot.
 //
-// A table shows medians, Keelson's ratio to etcd, and whether each floor (a performance target) is met. Tables are printed
-// and saved as JSON in .build/bench. A complete run also writes each table into its page under docs/.
+// The results are shown in tables. A table has the medians, the ratio of Keelson to etcd, and whether Keelson meets each performance
+// target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete run also writes each table into its page
+// under docs/.
 //
 // There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
 // the cost of durable writes, and the start on an empty store. Each has its own servers, loads and floors.

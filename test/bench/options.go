@@ -33,7 +33,8 @@ type options struct {
 	profile string
 	// tables are the selected tables, reduced to the selected loads and servers. Empty tables are dropped.
 	tables []report.Table
-	// complete is set if the tables run in full with the default settings. Only then are their pages under docs/ updated.
+	// complete is true if each selected table runs with all its loads and servers, the default settings, and at least fullRounds rounds.
+	// Only a complete run updates the tables' pages under docs/.
 	complete bool
 }
 
@@ -134,7 +135,7 @@ func (o *options) narrow(loads, servers string) error {
 	return nil
 }
 
-// choose returns the items that the comma-separated list names. Unlike listed(), it fails for an unknown name.
+// choose returns the items that are named in a comma-separated list. Unlike the function listed, it rejects unknown names.
 func choose[T any](all []T, list string, name func(T) string) ([]T, error) {
 	var names []string
 	for _, item := range all {
@@ -150,7 +151,7 @@ func choose[T any](all []T, list string, name func(T) string) ([]T, error) {
 	return listed(all, list, name), nil
 }
 
-// listed returns the items that the comma-separated list names, in their original order. An empty list selects all items.
+// listed returns the items that are named in a comma-separated list, in their original order. An empty list selects all items.
 func listed[T any](all []T, list string, name func(T) string) []T {
 	if list == "" {
 		return all

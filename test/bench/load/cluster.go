@@ -99,7 +99,8 @@ func (n *node) awaitLeader(ctx context.Context, among []int) (leadership, error)
 	}
 }
 
-// agreedLeader returns the index of the member that all statuses name as the leader of the same term, or -1.
+// agreedLeader returns the index of the leader's status. It returns -1 unless all statuses agree on the leader and the term, and one of
+// them comes from that leader.
 func agreedLeader(statuses []*pb.StatusResponse) int {
 	leader := -1
 	for i, s := range statuses {
@@ -111,7 +112,7 @@ func agreedLeader(statuses []*pb.StatusResponse) int {
 			continue
 		}
 		if leader >= 0 {
-			return -1 // two statuses come from the same member
+			return -1 // the leader appears twice among the statuses
 		}
 		leader = i
 	}

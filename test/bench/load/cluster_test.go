@@ -112,7 +112,8 @@ func etcdCluster(t *testing.T) *Run {
 	}
 }
 
-// The failover load accepts a refused create only if an earlier attempt of the same client has written the key.
+// TestARefusedCreate tests how the failover load treats a create that finds its key already present. The load accepts this if an earlier
+// attempt of the same client wrote the key. Otherwise the load reports an error.
 func TestARefusedCreate(t *testing.T) {
 	r := etcdCluster(t)
 	n, err := r.fresh(t.Context(), atLeader)

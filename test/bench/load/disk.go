@@ -25,9 +25,9 @@ type diskWrites struct {
 	op      func(*writes, *Values) operation
 }
 
-// disk returns a load that measures the bytes written to disk for each client write. The load reports two figures. The first is taken
-// when the server's disk writes pause. The second is taken after shutdown, and so includes deferred writes. With several servers, each
-// figure is the mean over the servers.
+// disk returns a load that measures how many bytes the server writes to disk per client write. The load reports two figures.
+// The first is taken once the server has stopped writing to disk. The second is taken after shutdown, so it includes deferred writes.
+// With several servers, each figure is the mean over the servers.
 func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	name, total := fmt.Sprintf("disk-%d.%s", w.clients, w.name), diskPutsOne
 	if w.clients > 1 {
@@ -62,7 +62,8 @@ func disk(w diskWrites) func(context.Context, *Run) (Figures, error) {
 	}
 }
 
-// warmDisk writes a few keys, so that the server creates and grows its files. It returns the I/O counters once the disk writes pause.
+// warmDisk writes a few keys, so that the server creates and grows its files. Then warmDisk waits until the server stops writing to
+// disk, and returns the I/O counters.
 func (r *Run) warmDisk(ctx context.Context, n *node, w diskWrites) (server.IO, error) {
 	ws := &writes{keys: keyspace{resource: "warm", namespaces: 100}, size: valueSize, clients: w.clients}
 	if _, err := r.drive(ctx, n, plan{clients: w.clients, ops: diskWarmPuts / w.clients}, w.op(ws, r.Values)); err != nil {

@@ -7,5 +7,6 @@
 //   - Clients do not retry, except in the failover load. A whole load is repeated if the cluster's leader changes.
 //   - Writes are verified: the key count and a sample of the values must be right, and each client's revisions must rise.
 //   - Keys look like kube-apiserver's. Values are random bytes.
-//   - Clients must be cheap, because they take half the machine. An operation only reads the clock, builds a key and sends a request.
+//   - Clients must use little CPU time, because they share the machine with the server and take half of it. An operation only reads
+//     the clock, builds a key and sends a request.
 package load

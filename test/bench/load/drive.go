@@ -28,11 +28,12 @@ type worker struct {
 	done   int   // operations answered
 	last   int64 // revision of its last write
 
-	sum  uint64 // checksum of the worker's writes: the sum of their mix() hashes
+	sum  uint64 // checksum of the worker's writes: the sum of mix(index, revision) over all of them
 	hist stats.Histogram
 }
 
-// wrote records an acknowledged write. A client's revisions must rise, because the client waits for each write.
+// wrote records an acknowledged write. Its revision must be higher than that of the client's previous write, because a client sends
+// only one write at a time.
 func (w *worker) wrote(index int, revision int64) error {
 	if revision <= w.last {
 		return fmt.Errorf("%w: a write at revision %d after one at %d", ErrWrong, revision, w.last)
@@ -45,19 +46,19 @@ func (w *worker) wrote(index int, revision int64) error {
 // outcome is the combined result of all workers.
 type outcome struct {
 	done    int           // all answered operations, including those outside the measurement
-	least   int           // operations of the slowest client
+	least   int           // number of operations that the slowest client completed
 	sum     uint64        // the sum of the workers' checksums
 	counted int           // operations that ended during the measurement
 	elapsed time.Duration // length of the measurement
 	hist    stats.Histogram
-	servers []int // counted operations per server
+	servers []int // for each server, the operations that ended during the measurement
 }
 
 func (o *outcome) rate() float64 { return float64(o.counted) / o.elapsed.Seconds() }
 
 func (o *outcome) p99() float64 { return o.hist.Quantile(0.99).Seconds() }
 
-// leastShare returns the slowest server's fraction of the counted operations.
+// leastShare returns the fraction of the measured operations that the slowest server handled.
 func (o *outcome) leastShare() float64 { return float64(slices.Min(o.servers)) / float64(o.counted) }
 
 // drive runs op on p.clients workers until the plan ends or a worker fails. A change of leader is also an error.

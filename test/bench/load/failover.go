@@ -20,7 +20,7 @@ const (
 	failoverClients = 9                      // three per member
 	failoverAttempt = 100 * time.Millisecond // the timeout after which a client tries the next member
 	failoverPause   = 5 * time.Millisecond   // a client's pause after each attempt
-	failoverRest    = 2 * time.Second        // how long the complete cluster runs before the next kill
+	failoverRest    = 2 * time.Second        // how long the cluster runs with all members before the next kill
 )
 
 // failover repeatedly kills and restarts the leader while clients create keys. It measures how long no write succeeds.
@@ -129,7 +129,8 @@ func (f *failoverRun) createOne(ctx context.Context, client, i int) error {
 	}
 }
 
-// try makes one attempt to create a key. The last argument marks a retry, where an earlier attempt may have written the key already.
+// try makes one attempt to create a key. The last argument is true for a retry. A retry also succeeds if the key already has the
+// expected value, because an earlier attempt may have written it.
 func try(ctx context.Context, c *clientv3.Client, k known, again bool) error {
 	ctx, cancel := context.WithTimeout(ctx, failoverAttempt)
 	defer cancel()
@@ -171,7 +172,7 @@ func (f *failoverRun) kill(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := f.awaitWrite(ctx); err != nil { // the time without writes is measured from a successful write
+	if err := f.awaitWrite(ctx); err != nil { // the measurement must start at a successful write
 		return 0, err
 	}
 	f.gap.begin()
@@ -236,7 +237,7 @@ func (g *gap) success() {
 	}
 }
 
-// begin starts a new measurement. Its first gap counts from the last success before the call.
+// begin starts a new measurement. The first gap is measured from the last successful write before this call.
 func (g *gap) begin() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

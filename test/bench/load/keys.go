@@ -5,7 +5,7 @@ import (
 	"strconv"
 )
 
-// poolSize is the size of the random text from which values are cut. It is prime so that offsets do not repeat early.
+// poolSize is the number of random bytes that all values are sliced from. It is prime so that the values' offsets do not repeat early.
 const poolSize = 16<<20 + 43
 
 // Values provides the values that the loads write. Each value is a slice of a fixed pool of random bytes.
@@ -54,7 +54,7 @@ func (k keyspace) key(i int) string {
 	return string(appendPadded(b, i, indexDigits))
 }
 
-// appendPadded appends n in at least the given number of digits.
+// appendPadded appends n, padded with leading zeros to the given number of digits.
 func appendPadded(b []byte, n, digits int) []byte {
 	for limit := pow10(digits - 1); limit > n && limit > 1; limit /= 10 {
 		b = append(b, '0')
@@ -85,7 +85,8 @@ func indexOf(key []byte) int {
 	return n
 }
 
-// mix hashes a write. Two sets of writes with the same sum of hashes are almost certainly equal.
+// mix returns a hash of one write. To compare two sets of writes, add up the hashes of each set. If the sums are equal, the sets are
+// almost certainly equal.
 func mix(index int, revision int64) uint64 {
 	x := uint64(index)<<40 ^ uint64(revision)
 	x ^= x >> 33

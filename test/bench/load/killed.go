@@ -13,8 +13,8 @@ const (
 	killedPuts = 30_000
 )
 
-// killed measures how long a server with a million keys takes to start after a crash. It kills the server while clients write. The
-// first round puts the keys, and later rounds reuse the data.
+// killed measures how long a server with a million keys takes to start after a crash. It kills the server while clients write.
+// The million keys are written in the first round, and later rounds reuse them.
 func killed(ctx context.Context, r *Run) (Figures, error) {
 	total, err := r.filled(ctx)
 	if err != nil {
@@ -40,7 +40,7 @@ func killed(ctx context.Context, r *Run) (Figures, error) {
 }
 
 // killUnderLoad starts the server on the data in r.Keep, and kills the server while clients write. The clients overwrite existing keys
-// with unchanged values. killUnderLoad returns the revision that the acknowledged puts have reached.
+// with the same values. The result is the lowest revision that the server may have after a restart, given the acknowledged puts.
 func (r *Run) killUnderLoad(ctx context.Context, total int) (int64, error) {
 	n, err := r.startBig(ctx, total)
 	if err != nil {

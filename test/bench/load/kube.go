@@ -30,7 +30,7 @@ type controlPlane struct {
 	compact time.Duration // compaction interval; 0: kube-apiserver's default
 }
 
-// Kube lists the loads of a Kubernetes control plane. The argument is the path of the binary of test/kube/cmd/kube-bench.
+// Kube lists the loads that run a Kubernetes control plane. The argument is the path of the kube-bench binary (test/kube/cmd/kube-bench).
 // kube-bench is a separate program because only the module test/kube depends on Kubernetes.
 func Kube(program string) []Load {
 	var (

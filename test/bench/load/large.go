@@ -130,7 +130,7 @@ func (n *node) maintain(ctx context.Context, figures Figures) error {
 	return nil
 }
 
-// longestPut puts small values while the callback runs, and returns the longest latency of a put and the callback's duration.
+// longestPut runs the callback and meanwhile puts small values. It returns the latency of the slowest put, and how long the callback took.
 func (n *node) longestPut(ctx context.Context, do func(context.Context) error) (longest, took time.Duration, err error) {
 	writer, err := dial(n.procs[0].Client, n.user)
 	if err != nil {

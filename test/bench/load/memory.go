@@ -34,8 +34,8 @@ func memory(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"memory.10k": rss.largest}, nil
 }
 
-// lifecycle measures the server's memory twice. The load creates all keys (see Run.keys), and measures the resident memory. Then the
-// load lists, updates and deletes the keys, and measures the anonymous memory (resident memory without mapped files).
+// lifecycle measures the server's memory twice. First it creates the keys and measures the resident memory. Then it lists, updates and
+// deletes the keys, and measures the anonymous memory (resident memory without mapped files). Run.keys gives the number of keys.
 func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {
@@ -67,8 +67,8 @@ func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"lifecycle.created": created.largest, "lifecycle.deleted": float64(anonymous)}, err
 }
 
-// memoryOfMembers measures the members' resident memory after creating all keys, and again after many updates without a
-// compaction. The keys are verified last, because reading them would affect the measurement.
+// memoryOfMembers measures the members' resident memory twice: after creating the keys, and after many updates without a compaction.
+// The keys are verified last, because reading them would affect the measurement.
 func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {
@@ -97,7 +97,7 @@ func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 	}, u.verify(ctx, n)
 }
 
-// resident is the largest and the mean resident memory of the servers, in bytes.
+// resident summarizes the servers' resident memory, in bytes: the largest value and the mean.
 type resident struct{ largest, mean float64 }
 
 // settledRSS lets the servers idle for the given time, and then reads their resident memory.

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Postgres lists the loads for servers on Postgres. They are a subset of All, with extra measures.
+// Postgres lists the loads for servers on Postgres. They are a subset of the loads that All returns, with some extra measures.
 func Postgres() []Load {
 	const (
 		enough = 3 * time.Minute // long enough for Postgres to start, and for kine, which is slow
@@ -32,8 +32,8 @@ func Postgres() []Load {
 	return loads
 }
 
-// countConnections samples the servers' database connections during the measurement.
-// The returned function waits for the sampling to end, and returns the highest count of any one server, or 0 without a database.
+// countConnections samples the number of each server's database connections during the measurement. The returned function waits for
+// the sampling to end, and returns the highest number that a single server reached. Without a database, it returns 0.
 func (n *node) countConnections(ctx context.Context, p plan) func() (int, error) {
 	if n.database == nil {
 		return func() (int, error) { return 0, nil }

@@ -11,7 +11,7 @@ import (
 )
 
 // profile records the server's CPU profile during the measurement, if r.Profile is set. In a cluster it profiles the leader.
-// The returned function waits for the profile. Profiling slows the server, so do not compare the run's figures.
+// The returned function waits for the profile. Profiling slows the server, so do not compare a profiled run with other runs.
 func (r *Run) profile(ctx context.Context, n *node, p plan) func() error {
 	if r.Profile == "" || r.Spec.Pprof == "" {
 		return func() error { return nil }

@@ -123,8 +123,8 @@ func (l *lister) count(ctx context.Context, w *worker) error {
 	return nil
 }
 
-// check verifies a list's length, order and value sizes. In a client's first list it checks every key. In later lists it checks only a
-// sample of the keys.
+// check verifies the length, order and value sizes of a list response. It checks every key of a client's first response, and only a
+// sample of the keys in later responses.
 func (l *lister) check(w *worker, resp *clientv3.GetResponse, size int) error {
 	if len(resp.Kvs) != l.total || resp.Count != int64(l.total) || resp.More {
 		return fmt.Errorf("%w: a list of %d keys, count %d, want %d", ErrWrong, len(resp.Kvs), resp.Count, l.total)

@@ -21,7 +21,7 @@ const (
 var configmaps = keyspace{resource: "configmaps", namespaces: 100}
 
 // restart starts a server that holds a million keys. It measures the time to the first answer, and then the memory.
-// The first round puts the keys, and later rounds reuse the data.
+// The million keys are written in the first round, and later rounds reuse them.
 func restart(ctx context.Context, r *Run) (Figures, error) {
 	total, err := r.filled(ctx)
 	if err != nil {
@@ -58,7 +58,7 @@ func (r *Run) verifyBig(ctx context.Context, n *node, total int) error {
 
 func (r *Run) keptData() string { return filepath.Join(r.Keep, "data") }
 
-// filled creates the data in r.Keep unless it exists, and returns the number of keys.
+// filled makes sure that r.Keep holds the data, and returns the number of keys. It reuses the data of an earlier round if possible.
 func (r *Run) filled(ctx context.Context) (int, error) {
 	total := r.number(bigKeys/bigClients, 10) * bigClients
 	mark := filepath.Join(r.Keep, "filled")

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/test/bench/server"
 )
 
-// Connections is how many connections the clients of a load share, the same for every server.
+// Connections is the number of connections that the clients of a load share. All benchmarked servers get the same number.
 const Connections = 4
 
 // probe is a key that is never written. Clients read it to check that a server answers.
@@ -29,7 +29,7 @@ type Run struct {
 	Spec server.Spec
 	// Scale multiplies durations and numbers of keys. 1 is a full run.
 	Scale float64
-	// Ops, if not 0, replaces time limits by a number of operations per client.
+	// Ops is normally 0. If it is positive, a load that would run for a fixed time performs this many operations per client instead.
 	Ops int
 	// Connections is how many connections the clients share.
 	Connections int
@@ -66,7 +66,7 @@ func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
 
 func (r *Run) time(d time.Duration) time.Duration { return time.Duration(float64(d) * r.Scale) }
 
-// number multiplies n by r.Scale. The second parameter is a lower bound for the result.
+// number returns n multiplied by r.Scale. If the product is lower than the second argument, number returns that argument.
 func (r *Run) number(n, least int) int { return max(least, int(float64(n)*r.Scale)) }
 
 // node is the system under test: one running server, or several that serve the same data. A node also holds the connections.
@@ -89,7 +89,8 @@ type conn struct {
 	at int // the server's index
 }
 
-// start starts the server on dir, with a database if the server needs one, and waits until a linearizable read of k succeeds.
+// start starts the server on dir. If the server needs a database, that is started too. The method returns once a linearizable read
+// of k.key succeeds.
 func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 	n := &node{spec: r.Spec, log: r.LogFile}
 	err := r.startAll(ctx, n, dir)

@@ -15,7 +15,8 @@ const (
 	// starts is the number of starts per round. It is high because etcd's start time varies with a random election timeout.
 	starts        = 15
 	envtestPlanes = 20
-	// startPoll is the pause between attempts to reach a starting server. Timers in an idle Go program are no more precise than this.
+	// startPoll is the pause between attempts to reach a starting server. A shorter pause would not help, because timers in an idle Go
+	// program are only precise to a millisecond.
 	startPoll = time.Millisecond
 )
 
@@ -94,7 +95,7 @@ func idleMemory(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"idle.memory": rss.largest, "idle.anonymous": float64(anonymous)}, err
 }
 
-// strippedSize measures a copy of the binary without symbols and debugging information.
+// strippedSize measures the size of the server's binary. It uses a copy from which symbols and debugging information are removed.
 func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 	stripped := filepath.Join(r.Dir, "stripped")
 	if out, err := exec.CommandContext(ctx, "strip", "-o", stripped, r.Spec.Binary).CombinedOutput(); err != nil {
@@ -104,12 +105,12 @@ func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Evict the binary, which the strip command has read into the page cache. Otherwise the server's resident memory would be higher in
-	// the next round, because the kernel maps cached pages before a process needs them.
+	// The strip command has read the binary into the page cache, so evict it again. The kernel maps cached pages before a process needs
+	// them, which would raise the server's resident memory in the next round.
 	return Figures{"binary.stripped": float64(info.Size())}, r.Spec.Uncache()
 }
 
-// envtest runs one control plane, with the server as its etcd.
+// envtest returns a load that runs one Kubernetes control plane with envtest. The benchmarked server takes the place of etcd.
 func envtest(bin string) func(context.Context, *Run) (Figures, error) {
 	return func(ctx context.Context, r *Run) (Figures, error) {
 		cmd := exec.CommandContext(ctx, filepath.Join(bin, "envtest-bench"))

@@ -25,7 +25,7 @@ func newUpdates(v *Values, count, writers int) *updates {
 	return u
 }
 
-// eachOnce returns the plan with one operation for each key.
+// eachOnce returns a plan that performs exactly one operation on each key.
 func (u *updates) eachOnce() plan { return plan{clients: u.writers, ops: len(u.names) / u.writers} }
 
 func (u *updates) createAll(ctx context.Context, r *Run, n *node) error {

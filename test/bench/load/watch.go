@@ -25,7 +25,7 @@ type watcher struct {
 	events clientv3.WatchChan
 
 	count      int
-	sum        uint64  // checksum of the events: the sum of their mix() hashes
+	sum        uint64  // checksum of the events: the sum of mix(index, revision) over all of them
 	last       int64   // revision of the last event
 	byKey      []int64 // with prevKV: the last revision seen for each key, or 0
 	finishedAt time.Time
@@ -45,7 +45,7 @@ func (w *watcher) watch(ctx context.Context, c *clientv3.Client, from int64) err
 	return nil
 }
 
-// follow records events until the marker key is written. That write signals the end of the writes.
+// follow records events until it sees the marker key. The load writes that key last, to signal that no more events will come.
 func (w *watcher) follow(ctx context.Context, marker string) error {
 	for resp := range w.events {
 		if err := resp.Err(); err != nil {
@@ -82,9 +82,9 @@ func (w *watcher) record(ev *clientv3.Event) error {
 	return nil
 }
 
-// watchUpdates measures the rate of delivered watch events, from the first write to the last delivery. It runs 100 clients that update
-// 1,000 keys, and ten watchers with prev_kv on separate connections. With several servers, the writers use one server (the leader, in
-// a cluster) and the watchers use another.
+// watchUpdates measures the rate of delivered watch events, from the first write to the last delivery. 100 clients update 1,000 keys.
+// Ten watchers receive the events with prev_kv, each on its own connection. If there are several servers, the writers and the watchers
+// use different ones. In a cluster, the writers use the leader.
 func watchUpdates(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {

@@ -120,14 +120,14 @@ func (ws *writes) put(v *Values) operation {
 	}
 }
 
-// result holds the revision before some writes, and their outcome.
+// result describes a batch of writes: the store's revision before the batch, and the workers' combined outcome.
 type result struct {
 	before int64
 	out    *outcome
 }
 
-// verify checks the key count and a sample of the values on every server.
-// The revision must have risen by at least the number of writes. It may rise more, because kine adds revisions of its own.
+// verify checks the key count and a sample of the values on every server. It also checks that the revision has risen by at least the
+// number of writes. A larger rise is allowed, because kine adds revisions of its own.
 func (ws *writes) verify(ctx context.Context, n *node, v *Values, res result) error {
 	for at := range n.procs {
 		if err := ws.verifyAt(ctx, n.first(at).Client, v, res); err != nil {

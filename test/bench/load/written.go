@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	startSettle = 500 * time.Millisecond // the wait for a new server to prepare its files in the background
+	startSettle = 500 * time.Millisecond // time for a new server to prepare its files in the background
 	writtenPuts = 50_000
 	writtenIdle = 6 * time.Second // idle time before the data directory is measured
 	slowPuts    = 300
@@ -53,7 +53,7 @@ func (m *metered) finish(ctx context.Context) (float64, error) {
 	return float64(end.WriteBytes - m.begin.WriteBytes), err
 }
 
-// writtenByOne counts the bytes written for the puts of one client.
+// writtenByOne measures how many bytes the server writes to disk per put, with a single client.
 func writtenByOne(ctx context.Context, r *Run) (Figures, error) {
 	m, err := r.meter(ctx, "put")
 	if err != nil {
@@ -68,7 +68,8 @@ func writtenByOne(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"written-1.put": written / float64(done)}, err
 }
 
-// writtenByMany counts the bytes written for the puts of 100 clients, and reads how much disk the idle server uses afterwards.
+// writtenByMany measures how many bytes the server writes to disk per put, with 100 clients. It also measures how much disk space the
+// idle server uses afterwards.
 func writtenByMany(ctx context.Context, r *Run) (Figures, error) {
 	const clients = 100
 	m, err := r.meter(ctx, "put")
@@ -91,7 +92,7 @@ func writtenByMany(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"written-100.put": written / float64(done), "written-100.used": float64(used)}, err
 }
 
-// trickle is a server that takes 20 puts a second.
+// trickle is a server under a light load of 20 puts a second.
 type trickle struct {
 	*metered
 	name   string // the measure's ID
@@ -102,9 +103,9 @@ type trickle struct {
 // writtenSlowly measures the bytes written to disk and the processor time per put, at 20 puts a second. It tests two value sizes, each
 // on its own server. The puts alternate between the servers, which halves the duration of the load.
 //
-// The byte count includes the shutdown, so that it covers deferred writes. But a shutdown also has a fixed cost, which would distort
-// the result of so few puts. That cost is measured on an unused server and subtracted. The figures whose IDs end in "-running" are
-// taken after the last put, so they leave out deferred writes.
+// The byte count includes the shutdown, so that it covers deferred writes. But every shutdown also writes a fixed number of bytes, which
+// would distort the result for so few puts. So the load first stops an unused server, and subtracts the bytes of that shutdown.
+// The figures whose IDs end in "-running" are taken before the shutdown, so they leave out deferred writes.
 func writtenSlowly(ctx context.Context, r *Run) (Figures, error) {
 	unused, err := r.meter(ctx, "unused")
 	if err != nil {

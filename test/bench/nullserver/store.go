@@ -16,7 +16,7 @@ type store struct {
 	mu       sync.RWMutex
 	rev      int64
 	live     map[string]*mvccpb.KeyValue
-	sorted   []string // the keys in order; nil when a key was added since they were last sorted
+	sorted   []string // the keys in order; adding a key resets this to nil, and sortedKeys rebuilds it
 	watchers map[string][]*watcher
 }
 

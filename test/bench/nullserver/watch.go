@@ -25,7 +25,7 @@ type watcher struct {
 	stream *stream
 }
 
-// stream is one Watch call. The map holds the stream's unsent events by watch ID.
+// stream is the state of one Watch call. stream.pending holds the unsent events by watch ID.
 type stream struct {
 	mu      sync.Mutex
 	control []*pb.WatchResponse
@@ -102,7 +102,8 @@ func (s *store) drop(st *stream) {
 	}
 }
 
-// publishLocked queues the event for every watcher of a prefix of key. It encodes the event at most twice: with and without prev_kv.
+// publishLocked queues the event for every watcher whose prefix matches the key. The event is encoded at most twice: with and without
+// prev_kv.
 func (s *store) publishLocked(key string, kv, prev *mvccpb.KeyValue) {
 	if len(s.watchers) == 0 {
 		return

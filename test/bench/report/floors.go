@@ -8,7 +8,8 @@ import (
 	"github.com/keelson-io/keelson/test/bench/stats"
 )
 
-// Floor is Keelson's target for one measure. It is absolute, or relative to another server in the same run.
+// Floor is Keelson's performance target for one measure. The target is either an absolute number, or relative to another server in
+// the same run.
 type Floor struct {
 	// Measure is the figure's ID.
 	Measure string
@@ -16,7 +17,8 @@ type Floor struct {
 	Of string
 	// Against is the name of the server that Keelson is compared with. It is empty for an absolute target.
 	Against string
-	// Factor is the limit for Keelson's figure divided by the other server's. For an absolute target, it limits the figure itself.
+	// Factor is the limit that Keelson must meet. For a relative target, it applies to the ratio of Keelson's figure to the other
+	// server's figure. For an absolute target, it applies to Keelson's figure itself.
 	// The limit is a minimum if a higher figure is better, and a maximum otherwise.
 	Factor float64
 	// Margin is added to the other server's figure before the ratio is computed. It has the measure's unit.
@@ -154,17 +156,17 @@ func raftFloors() []Floor {
 	return floors
 }
 
-// Verdict records whether a floor was met.
+// Verdict records whether Keelson met a performance target.
 type Verdict struct {
 	Floor Floor        `json:"floor"`
 	Ratio stats.Spread `json:"ratio"`
-	// Known is false if either server was not measured or failed in a round. Met is then meaningless.
+	// Known is true if the compared servers have a figure for every round. If Known is false, Met has no meaning.
 	Known bool `json:"known"`
 	Met   bool `json:"met"`
 }
 
-// Judge decides whether the row meets the floor. A relative target is compared with the median ratio of the rounds. An absolute
-// target is compared with the median figure.
+// Judge decides whether the row's figures meet the target f. For a relative target, Judge computes the ratio in each round and uses the
+// median of these ratios. For an absolute target, it uses the median of Keelson's figures.
 func (f Floor) Judge(row Row) Verdict {
 	v := Verdict{Floor: f}
 	ours, theirs := row.Values[f.Of], row.Values[f.Against]

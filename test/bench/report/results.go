@@ -54,7 +54,7 @@ type Failure struct {
 	Error  string `json:"error"`
 }
 
-// Results are everything one session has measured for a table.
+// Results holds everything that one benchmark session has measured for a table.
 type Results struct {
 	Table    Table
 	Date     time.Time
@@ -132,7 +132,7 @@ func (r *Results) Judgeable() bool {
 	})
 }
 
-// Verdicts judges every floor whose measure was part of the session.
+// Verdicts checks the results against the table's performance targets. It skips targets whose load was not selected.
 func (r *Results) Verdicts() []Verdict {
 	var out []Verdict
 	for _, row := range r.Rows {

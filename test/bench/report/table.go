@@ -66,7 +66,8 @@ func cell(row Row, name string) string {
 	return amount(stats.Of(values).Median, row.Unit)
 }
 
-// floors formats the row's verdicts. It adds a floor's ratio unless the ratio column already shows it.
+// floors formats the row's performance targets, and marks each as met, missed or unknown. A relative target is followed by the measured
+// ratio, unless the table's ratio column already shows that ratio.
 func (r *Results) floors(row Row) string {
 	var parts []string
 	for _, v := range r.verdicts(row) {

@@ -8,8 +8,9 @@ import (
 )
 
 // Uncache evicts the server's executable from the page cache, except for pages that a process has mapped.
-// The kernel caches a freshly built file in large chunks, and maps a whole chunk when a process touches it.
-// Without the eviction, these chunks would add about 10 MB to the server's resident memory.
+//
+// The kernel caches a freshly built file in large chunks. When a process touches one page of a chunk, the kernel maps the whole chunk.
+// Without the eviction, this would add about 10 MB to the server's resident memory.
 func (s Spec) Uncache() error {
 	f, err := os.Open(s.Binary)
 	if err != nil {

@@ -32,7 +32,8 @@ func NewCluster(spec Spec) (*Cluster, error) {
 }
 
 // Members use ports below Linux's ephemeral range, which starts at 32768. Outgoing connections get their local ports from that range.
-// So no connection takes the port of a stopped member, and a client that dials such a port never connects to itself.
+// So an outgoing connection cannot take the port of a stopped member. For the same reason, a client that dials a stopped member cannot
+// connect to itself by accident.
 const (
 	lowestPort = 12_000
 	portsAbove = 20_000

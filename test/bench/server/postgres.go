@@ -56,8 +56,8 @@ func (p *Postgres) URL(i int) string {
 // application returns the application_name that server i uses for its connections.
 func application(i int) string { return "bench-" + strconv.Itoa(i+1) }
 
-// Connections samples pg_stat_activity at regular intervals, and returns the highest connection count of any one server.
-// A connection with an unknown application_name counts for every server.
+// Connections samples pg_stat_activity at regular intervals, and returns the highest number of connections that a single server had.
+// A connection with an unknown application_name is added to every server's number.
 func (p *Postgres) Connections(ctx context.Context, servers int, during time.Duration) (int, error) {
 	const samples = 6
 	var script strings.Builder

@@ -16,7 +16,8 @@ import (
 // ErrNoFigure means that a file of /proc lacks the line that was asked for.
 var ErrNoFigure = errors.New("server: no such figure in /proc")
 
-// IO holds a process's I/O counters from /proc/PID/io. The kernel counts a whole page as written when the page becomes dirty.
+// IO holds a process's I/O counters from /proc/PID/io. As soon as the process changes a clean page in the page cache, the kernel counts
+// the whole page as written.
 type IO struct {
 	WriteBytes int64
 }

@@ -51,7 +51,8 @@ type Process struct {
 
 // Start starts the server and returns at once, usually before it serves.
 func Start(spec Spec, opts Options) (*Process, error) {
-	// kine needs the directory ./db, but creates it only if --endpoint has its default value. The other servers ignore the directory.
+	// kine needs the directory ./db. It creates that directory itself only with the default --endpoint, so create it here.
+	// The other servers ignore the directory.
 	if err := os.MkdirAll(filepath.Join(opts.Dir, "db"), 0o700); err != nil {
 		return nil, fmt.Errorf("make the data directory of %s: %w", spec.Name, err)
 	}
@@ -71,7 +72,7 @@ func Start(spec Spec, opts Options) (*Process, error) {
 	cmd := exec.Command(spec.Binary, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = opts.Dir, logFile, logFile
 	cmd.Env = append(cmd.Environ(), spec.Env...)
-	// The server dies with the benchmark. The server has its own process group, so it does not receive Ctrl-C.
+	// Setpgid gives the server its own process group, so it does not receive Ctrl-C. Pdeathsig kills the server when the benchmark exits.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	proc := &Process{Client: p.client, cmd: cmd, exited: make(chan struct{}), log: opts.Log, Exec: time.Now()}
 	if err := cmd.Start(); err != nil {

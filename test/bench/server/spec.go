@@ -68,7 +68,7 @@ func Specs(bin, self string) []Spec {
 	}
 }
 
-// DiskSpecs lists the servers of Specs, but without kine and with Keelson's released version.
+// DiskSpecs lists the same servers as Specs, except that it leaves out kine and adds Keelson's released version.
 func DiskSpecs(bin, self string) []Spec {
 	return withReleased(Before, slices.DeleteFunc(Specs(bin, self), func(s Spec) bool { return s.Name == Kine || s.Name == KineFull }))
 }
@@ -110,7 +110,7 @@ func LargeSpecs(bin string) []Spec {
 	})
 }
 
-// KubeSpecs lists the servers that serve a control plane. The benchmark of test/kube starts them.
+// KubeSpecs lists the servers that are measured under a Kubernetes control plane. The program test/kube/cmd/kube-bench starts them.
 func KubeSpecs(bin string) []Spec {
 	return withReleased(Before, []Spec{
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd")},
@@ -135,7 +135,7 @@ func kineMemoryArgs(p ports, o Options) []string {
 	return append(kineArgs(p, o), "--endpoint=memory://")
 }
 
-// kineArgs leave kine's storage at its default: SQLite in ./db/state.db with _synchronous=NORMAL.
+// kineArgs returns flags that leave kine's storage at its default: SQLite in ./db/state.db with _synchronous=NORMAL.
 func kineArgs(p ports, _ Options) []string {
 	return []string{"--listen-address=tcp://" + p.client, "--metrics-bind-address=0"}
 }
@@ -165,18 +165,20 @@ func keelsonPostgresArgs(p ports, o Options) []string {
 	return append(etcdArgs(p, o), "--datastore="+o.Database)
 }
 
-// kineAtMost is the max_connections setting for Postgres. It exceeds the number of connections that kine opens by default.
-// If Postgres refuses a connection, kine loses acknowledged writes: the benchmark's checks found 4,990 of 5,000 keys.
+// kineAtMost is the max_connections setting for Postgres. It is higher than the number of connections that kine opens by default.
+// A lower limit is unsafe, because kine loses acknowledged writes when Postgres refuses a connection. In one such run, the benchmark
+// found only 4,990 of 5,000 keys.
 const kineAtMost = 400
 
-// kinePostgresArgs keeps kine's defaults: unlimited open connections, 20 idle ones. With 100 clients, kine reconnects constantly.
+// kinePostgresArgs keeps the defaults of kine's connection pool: no limit on open connections, but at most 20 idle ones.
+// With 100 clients, kine therefore closes and reopens connections all the time.
 func kinePostgresArgs(p ports, o Options) []string {
 	return append(kineArgs(p, o), "--endpoint="+o.Database)
 }
 
-// kineConnections is the connection limit of the tuned kine. With 100 clients, kine is fastest with 110 to 150 connections.
-// Each write holds two connections, one for an empty transaction and one for the insert.
-// So kine deadlocks unless the limit exceeds the number of concurrent writers.
+// kineConnections is the connection limit that kineTunedArgs sets. With 100 clients, kine is fastest with 110 to 150 connections.
+// The limit must be higher than the number of concurrent writers, or kine deadlocks. The reason is that each write needs two
+// connections at once: one for an empty transaction and one for the insert.
 const kineConnections = 120
 
 func kineTunedArgs(p ports, o Options) []string {

@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	subBits = 6            // 64 buckets for each doubling: a bucket's width is at most 1.6 % of its value
-	sub     = 1 << subBits // buckets for each doubling
+	subBits = 6            // each power of two has 64 buckets, so a bucket's width is at most 1.6 % of its value
+	sub     = 1 << subBits // number of buckets per power of two
 	minExp  = 10           // durations below 1,024 ns share the first buckets
 	maxExp  = 37           // durations from 137 s on share the last bucket
 	buckets = (maxExp - minExp + 1) * sub
@@ -52,7 +52,8 @@ func (h *Histogram) Quantile(q float64) time.Duration {
 	return middle(buckets - 1)
 }
 
-// bucket returns the index of d's bucket. Below 2^minExp ns all buckets have the same width. Above, each doubling has 64 buckets.
+// bucket returns the index of d's bucket. Below 2^minExp ns, all buckets have the same width. From there on, the range between two
+// consecutive powers of two is divided into 64 buckets.
 func bucket(d time.Duration) int {
 	if d < 1<<minExp {
 		return int(max(d, 0)) >> (minExp - subBits)
