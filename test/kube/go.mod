@@ -4,7 +4,7 @@ go 1.26.0
 
 godebug default=go1.26
 
-// The Kubernetes components, and kwok for nodes, are built from here; the tests use the same versions.
+// The Kubernetes components and kwok, which simulates nodes, are built from this module. So they have the same versions as the tests.
 tool (
 	k8s.io/kubernetes/cmd/kube-apiserver
 	k8s.io/kubernetes/cmd/kube-controller-manager
@@ -224,7 +224,8 @@ require (
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
 
-// k8s.io/kubernetes asks for these at v0.0.0, since it is developed beside them: each is the release's own.
+// k8s.io/kubernetes requires these modules at v0.0.0, because they are developed in its own repository.
+// Use the published versions that belong to the same Kubernetes release.
 replace (
 	k8s.io/api => k8s.io/api v0.37.3
 	k8s.io/apiextensions-apiserver => k8s.io/apiextensions-apiserver v0.37.3

@@ -28,8 +28,9 @@ const (
 
 	serviceRange = "10.96.0.0/16"
 	podRange     = "10.244.0.0/16"
-	// nodeGrace is how long a node may be silent before it counts as lost. The time is long because nodes are not under test.
-	// kwok sends a heartbeat only every 20 to 25 seconds, resets that timer on a restart, and does not retry failures.
+	// nodeGrace is how long a node may send no heartbeat before Kubernetes considers it lost. The time is long because nodes are not
+	// under test, and because kwok's heartbeats can have long gaps. kwok sends one only every 20 to 25 seconds.
+	// A restart of kwok resets that timer, and a failed heartbeat is not retried.
 	nodeGrace = 10 * time.Minute
 	// advertised is kube-apiserver's --advertise-address. It must not be a loopback address, because it becomes the endpoint
 	// of the service "kubernetes". 192.0.2.1 is reserved for documentation (RFC 5737), and nothing connects to it.
@@ -186,8 +187,8 @@ func (c *Cluster) startKwok() error {
 	if err := os.WriteFile(c.file("stages.yaml"), stages(), 0o644); err != nil {
 		return fmt.Errorf("start kwok: %w", err)
 	}
-	// Node leases are off because of a race in kwok. kwok lists a node's pods right after it takes the node's lease.
-	// If kwok's watch has not yet reported the lease, kwok skips those pods and never returns to them.
+	// Turn node leases off to avoid a race in kwok. With leases, kwok lists a node's pods right after it takes the node's lease.
+	// If kwok's own watch has not reported the lease by then, kwok skips those pods and never processes them.
 	_, err := c.run("kwok",
 		"--config="+c.file("stages.yaml"),
 		"--kubeconfig="+c.Kubeconfig("kwok"),
@@ -197,7 +198,8 @@ func (c *Cluster) startKwok() error {
 	return err
 }
 
-// RestartKwok makes kwok process all pending objects again. Unlike a kubelet, kwok does not retry after an internal API error.
+// RestartKwok restarts kwok, so that it processes all pending objects again. This is needed after a storage outage: unlike a kubelet,
+// kwok does not retry a request that failed with an internal error.
 func (c *Cluster) RestartKwok() error {
 	for i, p := range c.processes {
 		if p.Name() == "kwok" {

@@ -102,7 +102,8 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	if err := os.Symlink(keelson, link); err != nil {
 		t.Fatal(err)
 	}
-	// Turn off the watch cache for config maps, so that watches reach the store. The cache has no events from before its own start.
+	// Turn off the watch cache for config maps, so that watches reach the storage server. The test watches from a revision before
+	// kube-apiserver's restart, and the cache would not have those events.
 	api := Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}}
 	stop := func() {
 		t.Helper()
@@ -157,8 +158,8 @@ type mapChange struct {
 	object *corev1.ConfigMap
 }
 
-// changeMaps updates a config map that writeObjects created.
-// Then changeMaps creates two new config maps, and deletes one of the two.
+// changeMaps makes four changes and returns them. It updates a config map that writeObjects created, creates two new config maps, and
+// deletes the second new one.
 func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	t.Helper()
 	ctx, maps := t.Context(), h.kube.CoreV1().ConfigMaps(kineNamespace)
@@ -180,8 +181,8 @@ func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	return []mapChange{{watch.Modified, updated}, {watch.Added, kept}, {watch.Added, gone}, {watch.Deleted, gone}}
 }
 
-// watchAcross checks a watch after the storage server was replaced. The given changes were written by a previous server.
-// A watch that starts after earlier[0] must report earlier[1:], and then new changes.
+// watchAcross checks that a watch can start in the history that a previous storage server wrote. That server made the changes in the
+// slice "earlier". A watch that starts after the first of them must report the others, and then new changes.
 func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -195,7 +196,8 @@ func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 		event := <-w.ResultChan()
 		got, ok := event.Object.(*corev1.ConfigMap)
 		if ok && event.Type == watch.Deleted {
-			got.ResourceVersion = want.object.ResourceVersion // Delete does not return the version of the deletion
+			// Ignore the resource version of a deletion. The test cannot know it, because Delete does not return it.
+			got.ResourceVersion = want.object.ResourceVersion
 		}
 		if event.Type != want.kind || !reflect.DeepEqual(got, want.object) {
 			t.Fatalf("%s: the watch reports %s %v, want %s %v", name, event.Type, event.Object, want.kind, want.object)

@@ -49,7 +49,7 @@ func newHosts(t *testing.T, dir string, names ...string) []*host {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// kubeadm's ports are fixed, so use random addresses to avoid conflicts.
+	// kubeadm always uses the same ports. So use random loopback addresses, to avoid conflicts with other tests.
 	network := fmt.Sprintf("127.%d.%d", 1+rand.IntN(254), rand.IntN(256))
 	var hosts []*host
 	for i, name := range names {
@@ -76,7 +76,7 @@ func kubeadmConfig(dir, name, address string) *kubeadmapi.InitConfiguration {
 	c.EncryptionAlgorithm = kubeadmapi.EncryptionAlgorithmRSA2048
 	c.Etcd.Local = &kubeadmapi.LocalEtcd{
 		DataDir: filepath.Join(dir, "data"),
-		// The nodes share one loopback interface, so they cannot each listen on 127.0.0.1.
+		// By default every node also listens on 127.0.0.1. These nodes share one machine, so each must listen only on its own address.
 		ExtraArgs: []kubeadmapi.Arg{
 			{Name: "listen-client-urls", Value: etcdutil.GetClientURLByIP(address)},
 			{Name: "listen-metrics-urls", Value: "http://" + net.JoinHostPort(address, strconv.Itoa(constants.EtcdMetricsPort))},

@@ -16,9 +16,10 @@ import (
 )
 
 // TestMigrated migrates a control plane from kine on SQLite (the setup of k3s) to Keelson and back.
-// The objects must stay the same, and the controllers must keep working. Only the first migration keeps the revisions.
-// The migration back must renumber them: kine allows one change per revision, but Keelson deletes
-// several expired Kubernetes events in one revision.
+// The objects must stay the same, and the controllers must keep working.
+//
+// The migration to Keelson keeps the revisions. The migration back must renumber them, because kine allows only one change per revision.
+// Keelson's history breaks that rule when several Kubernetes events expire and are deleted in one revision.
 func TestMigrated(t *testing.T) {
 	h := emptyHarness(t)
 	first := filepath.Join(h.dir, "state.db")

@@ -22,7 +22,8 @@ import (
 // restorable is a storage server whose data can be lost and restored.
 type restorable interface {
 	server
-	// Lose deletes a stopped server's data. A server on a shared database switches to the given datastore instead.
+	// Lose simulates the loss of a stopped server's data. It deletes the data directory. If the server keeps its data in a shared
+	// database, Lose switches the server to the given empty datastore instead.
 	Lose(storage.Datastore) error
 	// Place returns the flags that make `keelson snapshot restore` write to this server's storage.
 	Place() []string

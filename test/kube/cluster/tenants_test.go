@@ -185,7 +185,8 @@ func testTenantObjects(t *testing.T, h *harness) {
 	})
 }
 
-// testTenantQuota makes the tenants write twice the quota in total. No write may be refused, because the server compacts meanwhile.
+// testTenantQuota makes the tenants write twice the quota in total. Every write must succeed, because the server's compactions free
+// space in the meantime.
 func testTenantQuota(t *testing.T, root *clientv3.Client, tenants ...*harness) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

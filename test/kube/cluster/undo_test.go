@@ -62,7 +62,7 @@ func compact(t *testing.T, c *clientv3.Client) {
 	if err == nil {
 		_, err = c.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical())
 	}
-	// kube-apiserver may have compacted a later revision just now.
+	// Ignore the error "has been compacted": kube-apiserver may just have compacted to a later revision.
 	if err != nil && !strings.Contains(err.Error(), "has been compacted") {
 		t.Fatal(err)
 	}

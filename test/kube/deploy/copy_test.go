@@ -98,8 +98,8 @@ func (b *busy) acknowledged() int64 {
 	return b.last
 }
 
-// backUp copies the data directory and stops the load. It returns a revision that the copy must contain.
-// Like kubeadm, backUp starts over if a file vanishes.
+// backUp copies the data directory and then stops the load. It returns the copy's directory and a revision that the copy must contain.
+// If a file disappears during the copy, backUp starts again, as kubeadm does.
 func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir string, revision int64) {
 	defer b.stop()
 	for {
@@ -185,7 +185,8 @@ func TestRollback(t *testing.T) {
 	}
 }
 
-// Older kubeadm versions roll back into a subdirectory of the data directory. The server ignores that copy, as etcd does.
+// TestRollbackIntoDataDir imitates older versions of kubeadm, whose rollback puts the backup into a subdirectory of the data directory.
+// The server must ignore that subdirectory, as etcd does.
 func TestRollbackIntoDataDir(t *testing.T) {
 	t.Parallel()
 	b := startBusy(t)

@@ -30,7 +30,8 @@ func TestControllerInMemory(t *testing.T) {
 	t.Setenv("TEST_ASSET_ETCD", filepath.Join(bin, "keelson"))
 	t.Setenv("KEELSON_DATASTORE", "memory:")
 
-	// dir is the server's data directory, working directory and TMPDIR. So one check finds files in any of the three.
+	// The server uses dir as its data directory, its working directory and its TMPDIR. So checking dir is enough to find any file that
+	// the server writes to these places.
 	dir := t.TempDir()
 	t.Chdir(dir)
 	t.Setenv("TMPDIR", dir)

@@ -25,7 +25,7 @@ const (
 
 // Options configure a server.
 type Options struct {
-	// Binary is the path of the server's executable. If it is empty, Start uses the result of the function Binary.
+	// Binary is the path of the server's executable. If it is empty, Start calls this package's function Binary to find one.
 	Binary string
 	// Dir is the parent of the data directory and of the log file. Dir must exist.
 	Dir string
@@ -33,8 +33,8 @@ type Options struct {
 	Flags []string
 	// Name is the server's name, or "default" if empty. Servers that share a Datastore need different names.
 	Name string
-	// Datastore holds the server's data.
-	// If this field is zero, the environment variable STORAGE_DATASTORE chooses Postgres or Dir.
+	// Datastore holds the server's data. If this field is zero, the data goes into a directory under Dir. The environment variable
+	// STORAGE_DATASTORE=postgres changes that default to a new datastore in Postgres.
 	Datastore Datastore
 	// Secure makes the client URL use https. Flags must then name the certificate files.
 	Secure bool
@@ -131,7 +131,8 @@ func (s *Server) arguments() []string {
 	}, s.options.Datastore.flags(), s.options.Flags)
 }
 
-// Lose deletes a stopped server's data. A server on a datastore switches to the given, empty datastore instead.
+// Lose simulates the loss of a stopped server's data. It deletes the data directory. If the server keeps its data in a datastore, Lose
+// switches the server to the given empty datastore instead.
 func (s *Server) Lose(another Datastore) error {
 	if s.options.Datastore.URL != "" {
 		s.options.Datastore = another
@@ -146,7 +147,8 @@ func (s *Server) DataDir() string { return filepath.Join(s.options.Dir, s.name+"
 // Place returns the flags that make `keelson snapshot restore` write to this server's storage.
 func (s *Server) Place() []string { return Place(s.arguments()) }
 
-// Place returns the flags of a server's command line that `keelson snapshot restore` needs: data location and member identity.
+// Place takes a server's command line and returns the flags that `keelson snapshot restore` needs. These flags say where the data is
+// stored and which member it belongs to.
 func Place(arguments []string) []string {
 	names := []string{"--data-dir=", "--name=", "--initial-cluster=", "--initial-advertise-peer-urls="}
 	if slices.ContainsFunc(arguments, func(a string) bool { return strings.HasPrefix(a, "--datastore=") }) {

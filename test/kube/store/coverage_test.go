@@ -32,7 +32,8 @@ func TestEveryUpstreamFunctionIsCalled(t *testing.T) {
 	}
 }
 
-// upstreamTests returns the exported functions that take a *testing.T or a testing.TB and are named Run…
+// upstreamTests returns the names of the test functions in dir. A test function has a name that starts with "Run", and takes a
+// *testing.T or a testing.TB.
 func upstreamTests(t *testing.T, dir string) []string {
 	var names []string
 	inspect(t, dir, func(name string) bool { return !strings.HasSuffix(name, "_test.go") }, func(_ *ast.File, n ast.Node) {
@@ -55,7 +56,7 @@ func takesT(f *ast.FuncDecl) bool {
 	})
 }
 
-// calls returns the functions of upstream's package that the tests in dir call.
+// calls scans the test files in dir, and returns the names of the functions that they call in the upstream package.
 func calls(t *testing.T, dir string) []string {
 	var names []string
 	inspect(t, dir, func(name string) bool { return strings.HasSuffix(name, "_test.go") }, func(file *ast.File, n ast.Node) {

@@ -79,7 +79,8 @@ func newFixture(t *testing.T, s setup) *fixture {
 	return f
 }
 
-// resetServerFeatures clears the process-wide cache of server features. An earlier test's server may have had the same address.
+// resetServerFeatures clears the process-wide cache of the features that each server address supports. The cache could be stale,
+// because an earlier test's server may have used the same address.
 func resetServerFeatures(t *testing.T) {
 	before := etcdfeature.DefaultFeatureSupportChecker
 	etcdfeature.DefaultFeatureSupportChecker = etcdfeature.NewDefaultFeatureSupportChecker()
@@ -173,7 +174,8 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 		t.Fatal(err)
 	}
 	revision := int64(rv)
-	// Compact needs the current version of the compaction key. Try 0 first. If that is wrong, Compact returns the right version.
+	// etcd3.Compact needs the current version of kube-apiserver's compaction key. Try version 0 first. If that is wrong, the call returns
+	// the right version for a second attempt.
 	version, _, compacted, err := etcd3.Compact(ctx, f.client.Client, 0, revision)
 	if err == nil && compacted != revision {
 		_, _, compacted, err = etcd3.Compact(ctx, f.client.Client, version, revision)

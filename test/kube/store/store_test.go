@@ -26,7 +26,8 @@ var (
 	noUnsafeDeletion = map[featuregate.Feature]bool{features.AllowUnsafeMalformedObjectDeletion: false}
 	paged            = map[featuregate.Feature]bool{features.EtcdRangeStream: false}
 	streamed         = map[featuregate.Feature]bool{features.EtcdRangeStream: true}
-	// ListFromCacheSnapshot lets the cache list at old revisions. The store watches the compaction key only if this gate is on.
+	// The feature gate ListFromCacheSnapshot lets the watch cache serve lists at old revisions. The store watches for compactions only if
+	// this gate is on.
 	compactionWatched   = map[featuregate.Feature]bool{features.ListFromCacheSnapshot: true}
 	compactionUnwatched = map[featuregate.Feature]bool{features.ListFromCacheSnapshot: false}
 )

@@ -78,7 +78,8 @@ func TestWatches(t *testing.T) {
 	})
 }
 
-// TestInitialEvents tests the first events of a watch, which report the existing objects. It uses paged and streamed reads.
+// TestInitialEvents tests the first events of a watch, which report the existing objects. The store reads these objects either in pages
+// or as a stream, and the test covers both ways.
 func TestInitialEvents(t *testing.T) {
 	for name, gates := range map[string]map[featuregate.Feature]bool{"paged": paged, "streamed": streamed} {
 		t.Run(name, func(t *testing.T) {

@@ -52,7 +52,7 @@ func replaceTestServer(t *testing.T) (modfile string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A fixed path lets the go command reuse its build cache.
+	// Always use the same path, so that the go command can reuse its build cache.
 	dir := filepath.Join(filepath.Dir(bin), "upstream")
 	module := filepath.Join(dir, "apiserver")
 	if err := os.RemoveAll(dir); err != nil {

@@ -22,7 +22,8 @@ const (
 	namespace = "default"
 	// deploymentSize is the number of pods in a deployment.
 	deploymentSize = 100
-	// rate limits the requests per second of the controllers and the scheduler. With their defaults, a run takes many minutes longer.
+	// rate is how many requests a second each controller and the scheduler may send. With their lower default limits, a run would take
+	// many minutes longer.
 	rate = 500
 	// waitTimeout limits the wait for running pods.
 	waitTimeout = 20 * time.Minute

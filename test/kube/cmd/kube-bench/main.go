@@ -120,7 +120,8 @@ func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures
 	}, err
 }
 
-// busy measures the resources that the server has used so far, then kills the server and times the restart.
+// busy returns the figures for a server that has just handled the creation of the pods. It reads the resources that the server has used
+// so far. Then it kills the server and measures how long the restart takes.
 func busy(ctx context.Context, server *storage.Server) (figures, error) {
 	used, err := process.Used(server.PID())
 	if err != nil {
