@@ -180,7 +180,7 @@ const (
 	inProgress = "keelson_backup_in_progress"
 )
 
-// hang pauses the S3 server while n makes a backup.
+// hang pauses the S3 server at a moment when n is making a backup, so that the backup hangs.
 func (p place) hang(t *testing.T, n node) {
 	t.Helper()
 	until(t, "the store hangs while a backup is made", func() bool {
@@ -517,8 +517,8 @@ func (n node) checkNoSecretsLogged(t *testing.T) {
 func TestWrongCredentials(t *testing.T) {
 	p := bucket(t)
 	file := filepath.Join(t.TempDir(), "credentials")
-	// The secret in this file is wrong, but contains the real secret. The access key is real. So checkNoSecretsLogged, which looks for
-	// the real credentials, also detects a leak of this file.
+	// The file holds the real access key and a wrong secret. The wrong secret is the real one with a prefix. So if the server logs the
+	// file's content, checkNoSecretsLogged notices, although it searches only for the real credentials.
 	text := "[default]\naws_access_key_id = " + s3.AccessKey + "\naws_secret_access_key = not-" + s3.SecretKey + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

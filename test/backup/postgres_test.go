@@ -7,8 +7,8 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// TestPostgres checks that only one of two servers on a database makes backups: the keeper, which does the housekeeping. When the
-// keeper stops, the other server must take over the backups.
+// TestPostgres runs two servers on one database. Only the server that does the housekeeping (the keeper) may make backups.
+// When that server stops, the other one must take over the backups.
 func TestPostgres(t *testing.T) {
 	database, err := pg.Start(t.Context(), pg.Options{})
 	if err != nil {

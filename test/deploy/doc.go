@@ -1,4 +1,9 @@
-// Package deploy checks the files under deploy/ against the server. The server must serve the metrics that the alert rules and
-// the dashboard use. It must accept the options of the systemd unit and the manifests, and notify systemd. With the build tag "image"
-// (make test-release), the tests also run the programs of the container image. Tests that need kubeadm are in test/kube/deploy.
+// Package deploy checks that the files under deploy/ match the server:
+//
+//   - The server must serve the metrics that the alert rules and the dashboard use.
+//   - The server must accept the options in the systemd unit and in the manifests.
+//   - The server must notify systemd when it is ready.
+//
+// With the build tag "image" (make test-release), the tests also run the programs of the container image.
+// Tests that need kubeadm are in test/kube/deploy.
 package deploy

@@ -57,7 +57,7 @@ func TestSystemdUnit(t *testing.T) {
 	if opts := load(t, config.Input{Environ: slices.Concat(environ, given)}); opts.ListenClientURLs.String() != "http://127.0.0.1:2379" {
 		t.Errorf("%q is read as %+v", given, opts)
 	}
-	// Uncommenting the backup lines must enable scheduled backups, in a directory that the unit may write.
+	// Uncommenting the backup variables must enable scheduled backups. The unit must allow writes to the backup directory.
 	var backups []string
 	for _, m := range regexp.MustCompile(`(?m)^#(KEELSON_BACKUP_(?:SCHEDULE|KEEP|DIR)=.*)$`).FindAllStringSubmatch(variables, -1) {
 		backups = append(backups, m[1])

@@ -72,7 +72,8 @@ func goOutput(t *testing.T, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// copyUpstream copies etcd's test module, so that its files can be changed. "go build -overlay" does not work in the module cache.
+// copyUpstream copies etcd's test module, so that its files can be changed. A copy is needed because "go build -overlay" cannot replace
+// files in the module cache.
 func copyUpstream(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -238,7 +239,7 @@ func (r *results) judge(t *testing.T, name, cases string) {
 		switch {
 		case test != name && !strings.HasPrefix(test, name+"/"), verdict == "pass":
 		case verdict == "skip" && strings.Count(test, "/") > 1 && tables[path.Dir(test)]:
-			// Allow etcd's test to skip single cases of a table.
+			// A case of a table test may be skipped, as long as another case of that table has passed.
 		default:
 			t.Errorf("%s: verdict %s, want pass", test, verdict)
 		}

@@ -1,11 +1,11 @@
 // Package etcd runs etcd's own tests/common and tests/e2e on a server under test.
 //
-// The tests are compiled with the build tag e2e, from a copy of the module in the cache. They start the server as "etcd",
-// from a directory that also has etcdctl and etcdutl. TestCluster runs tests/common unchanged: clusters have three members
-// by default, and use peer TLS where a test asks for it. TestOne changes the default to one member, and is faster.
+// The tests are compiled with the build tag e2e, from a copy of etcd's test module. They start the server under the name "etcd", from a
+// directory that also has etcdctl and etcdutl. TestCluster runs tests/common unchanged: clusters have three members by default, and use
+// peer TLS where a test asks for it. TestOne changes the default to one member, and is faster.
 //
 // RUN.md lists the tests that TestCluster and TestOne run. LEFT_OUT.md lists the others, with reasons. The run fails if a test is
 // in neither list or skips itself. So an update of etcd cannot drop a test unnoticed.
 //
-// TestE2E runs tests/e2e, except tests that listen on or dial non-loopback addresses. E2E.md lists which tests run and which do not.
+// TestE2E runs tests/e2e, but only the tests that stay on loopback addresses. E2E.md lists which tests run and which do not.
 package etcd

@@ -11,7 +11,7 @@ import (
 // all is the word in RUN.md's table that selects every case of a test.
 const all = "all"
 
-// lists selects the tests of a run. It is read from RUN.md and LEFT_OUT.md, or from E2E.md.
+// lists says which of etcd's tests to run and which to leave out. The lists come from RUN.md and LEFT_OUT.md, or from E2E.md.
 type lists struct {
 	name    string            // name of the run
 	run     map[string]string // for each test, the pattern that selects its cases, or the word "all"
@@ -82,7 +82,8 @@ func readTable(t *testing.T, file string) [][3]string {
 	return rows
 }
 
-// faults returns the errors in the lists: missing, doubly listed or unknown tests, and exclusions without a reason.
+// faults compares the lists with the tests that etcd has, and returns the errors. It reports tests that are in neither list or in both,
+// listed tests that etcd does not have, and tests that are left out without a reason.
 func (l lists) faults(upstream []string) []string {
 	var faults []string
 	fault := func(format string, args ...any) { faults = append(faults, l.name+": "+fmt.Sprintf(format, args...)) }
@@ -126,7 +127,7 @@ func (l lists) leavesOutCases(test string) bool {
 	return false
 }
 
-// TestCheckLists checks that no test can be left out unnoticed.
+// TestCheckLists checks that lists.faults reports mistakes in the lists, such as a test that is missing from them.
 func TestCheckLists(t *testing.T) {
 	type table = map[string]string
 	for name, wrong := range map[string]struct {

@@ -58,7 +58,7 @@ func Context(t testing.TB) context.Context {
 	return ctx
 }
 
-// Await polls until check returns nil.
+// Await calls the given function repeatedly until it returns nil. The test fails after one minute.
 func Await(t testing.TB, check func() error) {
 	t.Helper()
 	for ctx, err := Context(t), check(); err != nil; err = check() {
@@ -78,7 +78,7 @@ func Dir(t testing.TB) string {
 	return dir
 }
 
-// Database locates an SQLite or Postgres database for kine's table. Either File or URL is set.
+// Database is the location of an SQLite or Postgres database that can hold kine's table. Either File or URL is set.
 type Database struct{ File, URL string }
 
 // File returns an SQLite file that does not exist yet.

@@ -133,7 +133,8 @@ func (b *Bouncer) configure(program string, opts BouncerOptions) error {
 	return errors.Join(w.writeFile(b.path("ini"), []byte(ini.String())), w.writeFile(b.path("users"), []byte(users)))
 }
 
-// start starts pgbouncer and waits until it listens. start also checks the log, because another process may own the port.
+// start starts pgbouncer and waits until it listens. An open port is not enough proof, because another process may own the port.
+// So pgbouncer's log must also say that it is up.
 func (b *Bouncer) start(ctx context.Context, program string) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()

@@ -10,8 +10,8 @@
 //
 // # Users
 //
-// Postgres refuses to run as root. So if the current user is root, the programs run as the user "postgres", or as "nobody" if
-// "postgres" does not exist. The chosen user also owns the directories. Any user other than root runs the programs directly.
+// Normally the programs run as the current user. But Postgres refuses to run as root. So under root they run as the user "postgres",
+// or as "nobody" if that user does not exist. The user that runs the programs also owns the directories.
 // The database superuser is "postgres". Its password contains a character that URLs must escape.
 //
 // # Speed

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// shortTimeout is long enough for a working server to answer, and short enough to wait for in a test.
+// shortTimeout is long enough for a working server to answer. It is also short enough that a test can wait for it to expire.
 const shortTimeout = 500 * time.Millisecond
 
 func TestPause(t *testing.T) {

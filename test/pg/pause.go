@@ -25,7 +25,7 @@ func (s *Server) Pause() error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("pg: pause: %d processes do not stop", moving)
 		}
-		time.Sleep(pollInterval / 10) // poll, because only the parent is notified when a process stops
+		time.Sleep(pollInterval / 10) // poll, because the kernel reports a stopped process only to its parent
 	}
 }
 
@@ -49,7 +49,7 @@ func (s *Server) Resume() error {
 	return nil
 }
 
-// TerminateBackends disconnects all other clients, as an administrator or a failover does, and returns their number.
+// TerminateBackends disconnects all clients, as an administrator or a failover would. It returns how many clients it disconnected.
 func (s *Server) TerminateBackends(ctx context.Context) (int, error) {
 	n, err := s.Query(ctx, `SELECT count(*) FILTER (WHERE pg_terminate_backend(pid)) FROM pg_stat_activity
 		WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()`)

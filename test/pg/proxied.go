@@ -34,7 +34,7 @@ var errMessage = errors.New("not a message of Postgres")
 type proxied struct {
 	proxy          *Proxy
 	client, server net.Conn
-	// ctx ends with the connection. ctx is a field, so that other goroutines can cancel it through c.cut.
+	// ctx is canceled when the connection ends. It is stored here so that other goroutines can cancel it by calling proxied.cut.
 	ctx    context.Context
 	cancel context.CancelFunc
 	abort  sync.Once
@@ -44,7 +44,7 @@ type proxied struct {
 
 	mu      sync.Mutex
 	asked   int      // number of answers that the client has requested, including the answer to its startup message
-	cutting *trigger // the scheduled cut, or nil; the connection is cut instead of forwarding answer number dropAt
+	cutting *trigger // the scheduled cut, or nil; dropAt is the number of the answer at which the cut happens
 	dropAt  int
 }
 
@@ -121,7 +121,7 @@ func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 		_ = read(queue) // ignore the error: the connection is closed in the same way after any error
 	})
 	if c.write(to, queue) == nil {
-		_ = c.proxy.awaitGate(c.ctx) // an error means that the connection has ended, too
+		_ = c.proxy.awaitGate(c.ctx) // fails only if the connection has already ended
 	}
 	c.end(false)
 	for range queue { // drain the queue, so that the reader does not block
@@ -129,7 +129,7 @@ func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	reading.Wait()
 }
 
-// write sends each queued message when it is due. Messages that are already due go out in one write.
+// write sends each queued message, but not before the time in message.due. Messages that need no more delay are combined into one write.
 func (c *proxied) write(to net.Conn, queue <-chan message) error {
 	w := bufio.NewWriter(to)
 	for m := range queue {
@@ -159,7 +159,8 @@ func (c *proxied) write(to net.Conn, queue <-chan message) error {
 	return nil
 }
 
-// readClient reads the client's messages. If one matches the pattern of CutAt, readClient cuts the connection or schedules the cut.
+// readClient reads and queues the client's messages. If a message matches the pattern that was given to Proxy.CutAt, readClient cuts the
+// connection at once (BeforeRequest) or schedules the cut (BeforeAnswer).
 func (c *proxied) readClient(queue chan<- message) error {
 	r := bufio.NewReader(c.client)
 	if err := c.readGreeting(r, queue); err != nil {
@@ -238,7 +239,8 @@ func matches(t *trigger, text []byte, m message) bool {
 	return bytes.Contains(bytes.ToLower(text), pattern) || bytes.Contains(bytes.ToLower(m.body()), pattern)
 }
 
-// readServer reads the server's messages. It drops answer number dropAt, and cuts the connection when that answer ends.
+// readServer reads and queues the server's messages. If a cut is scheduled, readServer discards the answer whose number is c.dropAt.
+// It cuts the connection when the server has finished that answer.
 func (c *proxied) readServer(queue chan<- message) error {
 	r := bufio.NewReader(c.server)
 	for answered := 0; ; {

@@ -39,7 +39,7 @@ type Proxy struct {
 	target   Target
 	listener net.Listener // nil while connections are refused
 	conns    map[*proxied]struct{}
-	gate     chan struct{} // data waits until this channel is closed; BlackHole replaces it with a new channel
+	gate     chan struct{} // forwarding waits until this is closed; BlackHole replaces it with an open channel
 	delay    time.Duration
 	trigger  *trigger // the pending cut, or nil
 
@@ -131,9 +131,9 @@ func (p *Proxy) Delay(d time.Duration) {
 	p.delay = d
 }
 
-// CutAt cuts the first connection that executes a statement whose text or arguments contain the pattern, ignoring case.
-// Statements that were prepared earlier also match. The returned channel is closed after the cut.
-// Only one cut can be pending: a second call replaces the pending cut.
+// CutAt schedules a cut of one connection. The proxy cuts the first connection that executes a statement with the pattern in its text
+// or arguments. The match ignores case, and also covers statements that were prepared earlier. The returned channel is closed after
+// the cut. Only one cut can be pending: a second call replaces the first.
 //
 // With BeforeAnswer, the proxy drops the server's output and cuts when the answer is complete. So the client must end
 // its request with a Sync message. A client that sends Flush instead, and waits for a partial answer, blocks forever.
@@ -185,7 +185,7 @@ func (p *Proxy) listen() error {
 	return nil
 }
 
-// accept serves connections until the listener is closed. A connection that races with Refuse is cut.
+// accept serves connections until the listener is closed. If Refuse is called while a connection is being accepted, that connection is cut.
 func (p *Proxy) accept(l net.Listener) {
 	for {
 		client, err := l.Accept()
@@ -193,7 +193,7 @@ func (p *Proxy) accept(l net.Listener) {
 			return
 		}
 		if err != nil {
-			time.Sleep(pollInterval) // usually out of file descriptors; retry later
+			time.Sleep(pollInterval) // the usual cause is a lack of file descriptors, so retry later
 			continue
 		}
 		c := newProxied(p, client)

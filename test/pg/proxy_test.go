@@ -53,7 +53,8 @@ func TestProxyRefusesAndCuts(t *testing.T) {
 	sleepers := "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	check(t, s.Await(t.Context(), sleepers, "1"))
 	p.Refuse()
-	// Test with a query, because a dial could still succeed: a process that another test has just forked may hold the port.
+	// Test with a query, because a plain dial could still succeed. If another test has just forked a process, that process holds a copy
+	// of the listening socket until it calls exec.
 	if _, err := queryThrough(t.Context(), s, p, "SELECT 1"); err == nil {
 		t.Error("a new connection worked after Refuse")
 	}

@@ -21,8 +21,8 @@ import (
 type Options struct {
 	// Settings go into postgresql.conf, and override this package's defaults.
 	Settings map[string]string
-	// Durable keeps fsync on, as Postgres does by default. Without fsync, a commit survives Kill but not a crash of the machine.
-	// Only benchmarks and tests of disk failures need this option.
+	// Durable keeps fsync on, which is Postgres's own default. Otherwise fsync is off: a commit then survives Server.Kill, but not a crash
+	// of the machine. Only benchmarks and tests of disk failures need this option.
 	Durable bool
 	// TLS makes the server also accept TLS connections. Clients use the password, or TLSUser's certificate. See TLSURL.
 	TLS bool
@@ -132,7 +132,7 @@ func (s *Server) startOnFreePort(ctx context.Context) error {
 }
 
 // start starts the server and waits until it accepts connections.
-// The addresses go on the command line. In a configuration file they would be copied to a standby, which needs other addresses.
+// The listen addresses are passed on the command line and not in postgresql.conf. A standby copies that file, but needs its own addresses.
 func (s *Server) start(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
@@ -262,7 +262,8 @@ func (s *Server) Kill() error {
 		if time.Now().After(deadline) {
 			return errors.New("pg: killed processes do not end")
 		}
-		time.Sleep(pollInterval / 10) // poll, because only the parent can wait for a process, and init is now the parent
+		// Poll, because only a parent can wait for a process. The postmaster is dead, so its children now belong to init.
+		time.Sleep(pollInterval / 10)
 	}
 	return nil
 }

@@ -8,9 +8,10 @@ import (
 	"path/filepath"
 )
 
-// Standby starts a read-only replica and waits until it streams from s. To make the replica synchronous, put its Name
-// in the synchronous_standby_names of s.
-// The replica inherits all settings except synchronous_standby_names, so after a promotion it waits for no standby.
+// Standby starts a read-only replica and waits until it streams from s. To make the replica synchronous, add its Name to the setting
+// synchronous_standby_names of s.
+//
+// The replica inherits all settings except synchronous_standby_names. So once it is promoted, its commits do not wait for a standby.
 func (s *Server) Standby(ctx context.Context) (*Server, error) {
 	standby, err := newServer(s.workspace, s.opts)
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// Free picks ports below the kernel's ephemeral range, because ephemeral ports are unsafe. While a server is stopped, an outgoing
-// connection or a listener on port 0 could take the server's port.
-// A client that dials an ephemeral port can even connect to itself.
+// Free picks ports from this range, which is below the kernel's ephemeral range. Ephemeral ports are unsafe while a server is stopped.
+// The kernel could give the server's port to an outgoing connection, or to a listener that asks for port 0. A client that dials the
+// stopped server could even get that port as its own, and connect to itself.
 const (
 	first = 20000
 	last  = 32000

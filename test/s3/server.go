@@ -191,7 +191,7 @@ func (s *Server) Pause() error {
 	}
 }
 
-// stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine the signal may act late.
+// stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine, the signal can take a while to do so.
 func (s *Server) stopped() (bool, error) {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.cmd.Process.Pid))
 	if err != nil || len(threads) == 0 {
