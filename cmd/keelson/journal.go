@@ -1,53 +1,31 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"log/slog"
-	"net"
+	"strings"
+
+	"github.com/coreos/go-systemd/v22/journal"
 )
 
-// journalSocket is where systemd's journal listens.
-const journalSocket = "/run/systemd/journal/socket"
-
-// journal is a connection to systemd's journal. It uses the native protocol: one datagram per line, with a priority field.
-// go-systemd's package journal is not used, because its socket path is fixed and tests cannot redirect it.
-type journal struct {
-	conn   *net.UnixConn
-	stderr io.Writer // receives the lines that cannot be sent
-}
-
-func openJournal(socket string, stderr io.Writer) (*journal, error) {
-	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
-	if err != nil {
-		return nil, fmt.Errorf("--log-outputs: there is no systemd journal: %w", err)
-	}
-	return &journal{conn: conn, stderr: stderr}, nil
-}
-
-// handler returns a handler that sends each line to the journal, with a priority that matches the line's level.
-func (j *journal) handler(format func(io.Writer) slog.Handler) slog.Handler {
-	const debug, info, warning, failure = 7, 6, 4, 3 // syslog priorities
-	h := make(byLevel, 0, 4)
-	for _, priority := range []int{debug, info, warning, failure} {
-		h = append(h, format(journalWriter{j, priority}))
+// journalHandler returns a handler that sends each line to systemd's journal, with a priority that matches the line's level.
+func journalHandler(sinks logSinks, format func(io.Writer) slog.Handler) slog.Handler {
+	var h byLevel
+	for _, priority := range []journal.Priority{journal.PriDebug, journal.PriInfo, journal.PriWarning, journal.PriErr} {
+		h = append(h, format(journalWriter{sinks, priority}))
 	}
 	return h
 }
 
-// journalWriter writes lines of one priority.
+// journalWriter sends lines of one priority to the journal. A line that cannot be sent goes to stderr.
 type journalWriter struct {
-	*journal
-	priority int
+	logSinks
+	priority journal.Priority
 }
 
 func (w journalWriter) Write(line []byte) (int, error) {
-	// Remove newlines, which would end the MESSAGE field. slog's handlers already escape newlines inside a message.
-	text := bytes.ReplaceAll(bytes.TrimRight(line, "\n"), []byte("\n"), []byte(" "))
-	message := fmt.Appendf(nil, "PRIORITY=%d\nSYSLOG_IDENTIFIER=keelson\nMESSAGE=%s\n", w.priority, text)
-	if _, err := w.conn.Write(message); err != nil {
+	if w.toJournal(strings.TrimRight(string(line), "\n"), w.priority, map[string]string{"SYSLOG_IDENTIFIER": "keelson"}) != nil {
 		return w.stderr.Write(line)
 	}
 	return len(line), nil

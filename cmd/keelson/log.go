@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/coreos/go-systemd/v22/journal"
 	"gopkg.in/natefinch/lumberjack.v2"
 
 	"github.com/keelson-io/keelson/server/config"
@@ -18,7 +19,9 @@ import (
 // logSinks holds the log destinations other than files.
 type logSinks struct {
 	stdout, stderr io.Writer
-	journal        string // the socket of systemd's journal
+	// These two fields are journal.Enabled and journal.Send. Tests replace them.
+	hasJournal func() bool
+	toJournal  func(message string, priority journal.Priority, fields map[string]string) error
 }
 
 // newLogger makes the logger that the options ask for: JSON lines with etcd's keys, or text.
@@ -35,11 +38,10 @@ func newLogger(opts config.Options, sinks logSinks) (*slog.Logger, func() error,
 		return slog.NewJSONHandler(w, h)
 	}
 	if slices.Contains(opts.LogOutputs, config.LogOutputJournal) {
-		j, err := openJournal(sinks.journal, sinks.stderr)
-		if err != nil {
-			return nil, nil, err
+		if !sinks.hasJournal() {
+			return nil, nil, errors.New("--log-outputs: there is no systemd journal: cannot connect to /run/systemd/journal/socket")
 		}
-		return slog.New(j.handler(format)), j.conn.Close, nil
+		return slog.New(journalHandler(sinks, format)), func() error { return nil }, nil
 	}
 	out, closeOut, err := logOutputs(opts, sinks)
 	if err != nil {

@@ -4,13 +4,16 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+
+	"github.com/coreos/go-systemd/v22/journal"
 
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -91,17 +94,17 @@ func TestLogFileRefused(t *testing.T) {
 }
 
 func TestJournal(t *testing.T) {
-	socket := filepath.Join(t.TempDir(), "journal")
-	listener, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
 	var stderr bytes.Buffer
+	var got string
+	var failure error
+	send := func(message string, priority journal.Priority, fields map[string]string) error {
+		got = fmt.Sprintf("%d %s %s", priority, fields["SYSLOG_IDENTIFIER"], message)
+		return failure
+	}
 	journalled := func(o *config.Options) {
 		o.LogOutputs, o.LogLevel, o.LogFormat = []string{config.LogOutputJournal}, "debug", config.LogConsole
 	}
-	l, closeLog := logger(t, logSinks{stderr: &stderr, journal: socket}, journalled)
+	l, closeLog := logger(t, logSinks{stderr: &stderr, hasJournal: func() bool { return true }, toJournal: send}, journalled)
 	defer closeLog()
 	l = l.With("a", 1).WithGroup("g")
 	for _, c := range []struct {
@@ -109,23 +112,14 @@ func TestJournal(t *testing.T) {
 		priority string
 	}{{slog.LevelDebug, "7"}, {slog.LevelInfo, "6"}, {slog.LevelWarn, "4"}, {slog.LevelError, "3"}} {
 		l.Log(t.Context(), c.level, "two\nlines", "b", 2)
-		buf := make([]byte, 4096)
-		n, err := listener.Read(buf)
-		if err != nil {
-			t.Fatal(err)
-		}
-		got := string(buf[:n])
-		if !strings.HasPrefix(got, "PRIORITY="+c.priority+"\nSYSLOG_IDENTIFIER=keelson\nMESSAGE=") ||
-			!strings.HasSuffix(got, `msg="two\nlines" a=1 g.b=2`+"\n") {
+		if !strings.HasPrefix(got, c.priority+" keelson ") || !strings.HasSuffix(got, `msg="two\nlines" a=1 g.b=2`) {
 			t.Errorf("%v: the journal got %q", c.level, got)
 		}
 	}
 	if stderr.Len() > 0 {
 		t.Errorf("stderr got %q", stderr.String())
 	}
-	if err := listener.Close(); err != nil {
-		t.Fatal(err)
-	}
+	failure = syscall.ECONNREFUSED
 	l.Info("nobody listens")
 	if !strings.Contains(stderr.String(), "nobody listens") {
 		t.Errorf("stderr got %q", stderr.String())
@@ -135,7 +129,7 @@ func TestJournal(t *testing.T) {
 func TestJournalMissing(t *testing.T) {
 	opts := config.Default()
 	opts.LogOutputs = []string{config.LogOutputJournal}
-	_, _, err := newLogger(opts, logSinks{journal: filepath.Join(t.TempDir(), "none")})
+	_, _, err := newLogger(opts, logSinks{hasJournal: func() bool { return false }})
 	if err == nil || !strings.Contains(err.Error(), "there is no systemd journal") {
 		t.Errorf("got %v, want an error about the missing journal", err)
 	}

@@ -9,6 +9,8 @@ import (
 	"runtime/debug"
 	"strings"
 
+	"github.com/coreos/go-systemd/v22/journal"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
@@ -34,7 +36,7 @@ func (p *program) serve(ctx context.Context) int {
 		}
 		return code
 	}
-	logger, closeLog, err := newLogger(opts, logSinks{stdout: p.stdout, stderr: p.stderr, journal: journalSocket})
+	logger, closeLog, err := newLogger(opts, logSinks{stdout: p.stdout, stderr: p.stderr, hasJournal: journal.Enabled, toJournal: journal.Send})
 	if err != nil {
 		return p.fail(err)
 	}
