@@ -210,12 +210,12 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 	start := time.Now()
 	left := snap.Size() - etcdfile.HashSize
 	s.opts.Logger.Info("sending database snapshot to client", "total-bytes", left, "storage-version", etcdfile.StorageVersion)
+	buf := make([]byte, snapshotChunk) // one buffer is enough, because Send copies it when it encodes the message
 	for size := int64(0); ; {
 		if size = min(left, snapshotChunk); size == 0 {
 			size = etcdfile.HashSize
 		}
-		// Send returns before the message is written, so each message needs its own buffer.
-		chunk := make([]byte, size)
+		chunk := buf[:size]
 		if _, err := io.ReadFull(snap, chunk); err != nil {
 			return s.snapshotError(fmt.Errorf("read the snapshot: %w", err))
 		}
