@@ -17,8 +17,8 @@ import (
 var _ group = (*cluster)(nil)
 
 func (c *cluster) wireLessor(o *lessor.Options) {
-	o.Halted = c.log.Halted
-	o.Lead = func() (uint64, bool) {
+	o.Stalled = c.log.Halted
+	o.Leadership = func() (uint64, bool) {
 		_, term, leading, _ := c.log.Leader()
 		return term, leading
 	}
@@ -36,7 +36,7 @@ func (c *cluster) wireStore(o *sqllog.Options) {
 
 func (c *cluster) wireAPI(api *etcdv3.Options) {
 	o := &c.node.opts
-	api.Members, api.Lead, api.Timeout = c, leaderFinder{c}, o.RequestTimeout()
+	api.Members, api.LeaderFinder, api.Timeout = c, leaderFinder{c}, o.RequestTimeout()
 	api.StrictReconfigCheck, api.MaxLearners = o.StrictReconfigCheck, o.MaxLearners
 	api.Learner, api.LeaderLost = c.isLearner, c.leaderLost
 	api.Cluster.Leader, api.Cluster.Raft = c.leaderID, c.indexes

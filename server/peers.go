@@ -52,9 +52,9 @@ func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 		Count: c.peerCounter,
 		Seen:  c.connections().Retry,
 	})
-	// Setting api.Lead to nil keeps a request from being forwarded twice. If this server is not the leader, it answers a forwarded
+	// A nil LeaderFinder keeps a request from being forwarded twice. If this server is not the leader, it answers a forwarded
 	// write with NotLeader. The member that sent the write then looks for the leader again.
-	api.Lead, api.Learner, api.ForMembers, api.Stopping = nil, nil, true, ctx.Done()
+	api.LeaderFinder, api.Learner, api.ForMembers, api.Stopping = nil, nil, true, ctx.Done()
 	api.Observe = c.node.counted.Forwarded() // a forwarded request is counted by the member that received it from the client
 	options := append(peer.ServerOptions(), grpc.Creds(peer.Credentials(listen.Credentials())),
 		grpc.ChainUnaryInterceptor(guard.Unary), grpc.ChainStreamInterceptor(guard.Stream))

@@ -17,7 +17,7 @@ import (
 // or if authentication is off.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()
-	if !ix.AuthEnabled() && s.opts.Lead == nil && !s.opts.Cluster.Equal {
+	if !ix.AuthEnabled() && s.opts.LeaderFinder == nil && !s.opts.Cluster.Equal {
 		return nil, ix, nil
 	}
 	token, shown := tokenOf(ctx)

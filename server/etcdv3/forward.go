@@ -146,7 +146,7 @@ func reads(method string) bool {
 
 // route runs a unary call on this server, or forwards the call to the leader.
 func (s *Server) route(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
-	if s.opts.Lead == nil {
+	if s.opts.LeaderFinder == nil {
 		return handler(ctx, req)
 	}
 	resp := forwarded(method)
@@ -179,7 +179,7 @@ func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string
 	case pb.Cluster_MemberPromote_FullMethodName:
 		bounded, cancel := context.WithTimeout(ctx, s.opts.Timeout)
 		defer cancel()
-		if _, err := s.opts.Lead.Leader(bounded); err != nil && ctx.Err() == nil {
+		if _, err := s.opts.LeaderFinder.Leader(bounded); err != nil && ctx.Err() == nil {
 			return nil, rpctypes.ErrGRPCNoLeader
 		}
 	}
@@ -229,7 +229,7 @@ func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 	deadline := time.Now().Add(s.opts.Timeout)
 	// Usually the leader is known. So first ask without waiting, because a timer for each write is expensive.
-	if leader, err := s.opts.Lead.Leader(noWait); err == nil {
+	if leader, err := s.opts.LeaderFinder.Leader(noWait); err == nil {
 		if err := fn(leader); !errors.Is(err, errNotLeading) {
 			return err
 		}
@@ -237,7 +237,7 @@ func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 	bounded, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	for {
-		leader, err := s.opts.Lead.Leader(bounded)
+		leader, err := s.opts.LeaderFinder.Leader(bounded)
 		switch {
 		case err == nil:
 		case ctx.Err() != nil:
@@ -312,7 +312,7 @@ func (s *Server) await(ctx context.Context, position int64) error {
 
 // renew renews a lease on the server that runs the lease timers. It returns the TTL, or 0 for an unknown lease.
 func (s *Server) renew(ctx context.Context, lease int64) (ttl int64, err error) {
-	if s.opts.Lead == nil {
+	if s.opts.LeaderFinder == nil {
 		return s.renewHere(ctx, lease)
 	}
 	err = s.withLeader(ctx, func(leader Leader) error {

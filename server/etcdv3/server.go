@@ -1,6 +1,7 @@
 package etcdv3
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"math"
@@ -72,11 +73,13 @@ type Options struct {
 	Cluster   Cluster
 	// Members manages the members of a Raft cluster, and is nil without Raft. It replaces Cluster.Members, Cluster.Update and Cluster.Equal.
 	Members Members
-	// Lead finds the leader for forwarding. If the field is nil, this server answers all requests itself.
+	// LeaderFinder finds the leader for forwarding. If the field is nil, this server answers all requests itself.
+	LeaderFinder LeaderFinder
+	// Deprecated: use LeaderFinder.
 	Lead LeaderFinder
 	// ForMembers is set for the API on the peer port, which other members of the cluster use.
 	ForMembers bool
-	// Timeout is how long a request may take to find a leader. Required with Lead.
+	// Timeout is how long a request may take to find a leader. Required with LeaderFinder.
 	Timeout time.Duration
 	// StrictReconfigCheck refuses member changes that would lose the quorum (--strict-reconfig-check).
 	StrictReconfigCheck bool
@@ -164,6 +167,7 @@ const grpcOverhead = 512 << 10
 // New makes a Server.
 func New(opts Options) *Server {
 	s := &Server{opts: opts, sending: make(chan struct{}, maxSnapshots), idleCheck: snapshotIdleCheck}
+	s.opts.LeaderFinder = cmp.Or(opts.LeaderFinder, opts.Lead)
 	s.passwords = newPasswords()
 	if opts.Tokens == nil {
 		s.opts.Tokens = token.Simple(0)

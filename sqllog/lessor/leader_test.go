@@ -27,7 +27,7 @@ func (s *member) intercept(fn func(request any) error) { s.hook.Store(&fn) }
 
 func startMember(t *testing.T) *member {
 	s := &member{fakeStore: &fakeStore{ix: mvcc.NewIndex()}}
-	s.lessor = New(Options{Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), Lead: func() (uint64, bool) {
+	s.lessor = New(Options{Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), Leadership: func() (uint64, bool) {
 		term := s.term.Load()
 		return term, term > 0
 	}})
@@ -116,7 +116,7 @@ func TestRenewalStopsWaitingWhenLeaderIsDeposed(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := startMember(t)
 			stalled := make(chan struct{})
-			s.lessor.opts.Halted = func() <-chan struct{} { return stalled }
+			s.lessor.opts.Stalled = func() <-chan struct{} { return stalled }
 			s.becomeLeader(5)
 			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 			s.intercept(func(request any) error {

@@ -40,10 +40,15 @@ type Options struct {
 	// Keeper must be set if the log is shared. The function reports whether this server is the keeper: the one server that writes
 	// checkpoints and expires leases on time. The other servers expire a lease a moment later, if the lease still exists.
 	Keeper func() bool
-	// Lead is set if the servers have a leader. It returns the term, and whether this server is the leader. The lessor counts down
-	// from Promote until the leadership of that term ends. Without Lead, the server acts as the leader of term 0.
+	// Leadership returns the term, and whether this server is the leader. The lessor counts down from Promote until the leadership
+	// of that term ends. Leave the field nil if the servers elect no leader. This server then acts as the leader of term 0.
+	Leadership func() (term uint64, leads bool)
+	// Stalled returns a channel that is closed while this server is stalled, and so cannot learn of a new leader. Optional.
+	Stalled func() <-chan struct{}
+
+	// Deprecated: use Leadership.
 	Lead func() (term uint64, leads bool)
-	// Halted returns a channel that is closed while this server is stalled, and so cannot learn of a new leader. Optional.
+	// Deprecated: use Stalled.
 	Halted func() <-chan struct{}
 }
 
@@ -99,6 +104,7 @@ type lease struct {
 
 // New returns a lessor. Call Attach before any other method.
 func New(opts Options) *Lessor {
+	opts.acceptFormerNames()
 	return &Lessor{opts: opts, wake: make(chan struct{}, 1), leases: make(map[int64]*lease), termEnded: make(chan struct{})}
 }
 
@@ -166,13 +172,13 @@ func (l *Lessor) Counting() bool {
 	return l.countingLocked()
 }
 
-// countingLocked is like Counting, but the caller must hold mu. It also checks Options.Lead, because l.idle may be out of date.
+// countingLocked is like Counting, but the caller must hold mu. It also checks Options.Leadership, because l.idle may be out of date.
 // Demote sets l.idle, but may be called late. After a short loss of the leadership, Demote may not be called at all.
 func (l *Lessor) countingLocked() bool {
-	if l.idle || l.opts.Lead == nil {
+	if l.idle || l.opts.Leadership == nil {
 		return !l.idle
 	}
-	term, leads := l.opts.Lead()
+	term, leads := l.opts.Leadership()
 	return leads && term == l.term
 }
 

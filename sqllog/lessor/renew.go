@@ -33,8 +33,8 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	if le.expiring || !time.Now().Before(le.deadline) {
 		l.mu.Unlock()
 		var stalled <-chan struct{}
-		if l.opts.Halted != nil {
-			stalled = l.opts.Halted()
+		if l.opts.Stalled != nil {
+			stalled = l.opts.Stalled()
 		}
 		select {
 		case <-le.gone:
@@ -70,7 +70,7 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 // another leader may have revoked or granted the lease. A change of leader after this check is safe. The renewal has cleared the
 // checkpoint, so the next leader starts from the full TTL.
 func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
-	if l.opts.Lead == nil {
+	if l.opts.Leadership == nil {
 		return answer
 	}
 	if _, err := l.store.Linearizable(ctx); err != nil {
