@@ -12,7 +12,7 @@ import (
 // Larger flushes and rarer saves reduce disk writes. They cost memory, and a longer replay after a crash.
 const (
 	// The tail is flushed when flushBytes are pending, or when a batch has waited for flushDelay. The delay also triggers a save.
-	flushDelay = 30 * time.Second
+	flushDelay = 5 * time.Minute
 	flushBytes = 1 << 20
 	// burstDelay replaces flushDelay during a burst of writes, so that memory is freed soon after the burst. A burst means that flushBytes
 	// arrive in less than burstDelay.
