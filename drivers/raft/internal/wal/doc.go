@@ -13,6 +13,8 @@
 // A frame's CRC (Castagnoli) covers the frame and the segment's salt. The frame's magic also derives from the salt. So client data
 // and leftovers of another segment are never mistaken for a frame. A frame is proven once it is known to be on disk.
 //
+// Frames are written as whole sectors, with direct I/O where the file system supports it (sectors.go). Reads use the page cache.
+//
 // # Invariants
 //
 // W1. Each change to the log is one frame, which is atomic. Sequence numbers increase by one per frame, across segments.

@@ -216,6 +216,8 @@ func (f *fakeFile) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), err
 }
 
+func (f *fakeFile) WriteSectors(p []byte, off int64) (int, error) { return f.WriteAt(p, off) }
+
 func (f *fakeFile) Truncate(size int64) error {
 	err, done := f.d.step("truncate")
 	if done {

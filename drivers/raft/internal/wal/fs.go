@@ -31,6 +31,8 @@ type fsys interface {
 type file interface {
 	ReadAt(p []byte, off int64) (int, error)
 	WriteAt(p []byte, off int64) (int, error)
+	// WriteSectors is like WriteAt, but bypasses the page cache if it can. The data is still not durable before a sync.
+	WriteSectors(p []byte, off int64) (int, error)
 	Truncate(size int64) error
 	// Sync is fsync, and Datasync is fdatasync.
 	Sync() error
@@ -67,8 +69,16 @@ type countedFile struct {
 }
 
 func (f countedFile) WriteAt(p []byte, off int64) (int, error) {
+	return f.count(f.file.WriteAt, p, off)
+}
+
+func (f countedFile) WriteSectors(p []byte, off int64) (int, error) {
+	return f.count(f.file.WriteSectors, p, off)
+}
+
+func (f countedFile) count(write func([]byte, int64) (int, error), p []byte, off int64) (int, error) {
 	start := time.Now()
-	n, err := f.file.WriteAt(p, off)
+	n, err := write(p, off)
 	f.written(n, time.Since(start))
 	return n, err
 }
@@ -80,25 +90,20 @@ func (readOnlyFS) open(path string) (file, error) {
 	if err != nil {
 		return nil, err
 	}
-	return osFile{f}, nil
+	return osFile{File: f}, nil
 }
 
 type osFS struct{}
 
-func (osFS) open(path string) (file, error) {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return nil, err
-	}
-	return osFile{f}, nil
-}
+func (osFS) open(path string) (file, error)   { return openWritable(path, 0) }
+func (osFS) create(path string) (file, error) { return openWritable(path, os.O_CREATE|os.O_TRUNC) }
 
-func (osFS) create(path string) (file, error) {
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+func openWritable(path string, flags int) (file, error) {
+	f, err := os.OpenFile(path, os.O_RDWR|flags, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	return osFile{f}, nil
+	return osFile{File: f, direct: openDirect(path)}, nil
 }
 
 func (osFS) mkdir(path string) error      { return os.Mkdir(path, 0o700) }
@@ -124,7 +129,27 @@ func (osFS) exists(path string) (bool, error) {
 
 func (osFS) syncDir(dir string) error { return syncdir.Strict(dir) }
 
-type osFile struct{ *os.File }
+type osFile struct {
+	*os.File
+	direct *os.File // the same file, opened for direct I/O; nil if the file system has none
+}
+
+func (f osFile) WriteSectors(p []byte, off int64) (int, error) {
+	if f.direct != nil {
+		// EINVAL means that the write is not aligned, for example because a limit on the file's size has shortened it.
+		if n, err := f.direct.WriteAt(p, off); !errors.Is(err, syscall.EINVAL) {
+			return n, err
+		}
+	}
+	return f.WriteAt(p, off)
+}
+
+func (f osFile) Close() error {
+	if f.direct == nil {
+		return f.File.Close()
+	}
+	return errors.Join(f.direct.Close(), f.File.Close())
+}
 
 func (f osFile) Size() (int64, error) {
 	info, err := f.Stat()

@@ -3,9 +3,25 @@ package wal
 import (
 	"errors"
 	"io/fs"
+	"os"
 
 	"golang.org/x/sys/unix"
 )
+
+// openDirect opens a file for direct writes of single sectors. It returns nil unless the kernel reports that such writes work.
+// Some file systems accept O_DIRECT without that promise, and then write more slowly.
+func openDirect(path string) *os.File {
+	var st unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_DIOALIGN, &st)
+	if err != nil || st.Mask&unix.STATX_DIOALIGN == 0 || st.Dio_offset_align == 0 || max(st.Dio_offset_align, st.Dio_mem_align) > sectorBytes {
+		return nil
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|unix.O_DIRECT, 0)
+	if err != nil {
+		return nil // the page cache works too
+	}
+	return f
+}
 
 func (f osFile) Datasync() error {
 	return f.retry("fdatasync", unix.Fdatasync)

@@ -19,7 +19,7 @@ type Options struct {
 	CacheBytes int64
 	// ReadOnly opens the log for reading, and changes nothing on disk.
 	ReadOnly bool
-	// Synced is called after each fsync of frames, with the log locked. Optional.
+	// Synced is called after each fsync of frames, with the log locked. The duration includes the write just before. Optional.
 	Synced func(took time.Duration)
 	// Written is called after each write to a segment, with the log locked. Optional.
 	Written func(bytes int, took time.Duration)
@@ -84,6 +84,7 @@ type WAL struct {
 	broken  error
 	garbage []uint64 // segments that could not be deleted yet
 	spare   bool     // an old file is available for reuse
+	sectors sectors  // builds the writes to the current segment
 	metas   []meta   // buffer that each append reuses
 
 	mu       sync.RWMutex

@@ -47,15 +47,17 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 	}
 	buf = w.current.seal.close(buf, start, w.seq, w.unproven)
 	w.pending = buf
-	if _, err := w.current.f.WriteAt(w.wholeBlocks(buf[start:]), w.end); err != nil {
+	began := time.Now()
+	if err := w.writeFrame(buf[start:]); err != nil {
 		return nil, w.rollback(fmt.Errorf("write to the Raft log: %w", err))
 	}
 	if sync || len(buf) > maxPending {
-		if err := w.datasync(); err != nil {
+		if err := w.datasync(began); err != nil {
 			return nil, w.rollback(fmt.Errorf("sync the Raft log: %w", err))
 		}
 	}
 	w.end += int64(len(buf) - start)
+	w.sectors.advance(buf[start:])
 	w.seq++
 	w.unproven++
 	if sync || len(buf) > maxPending {
@@ -64,18 +66,14 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 	return metas, nil
 }
 
-// blockBytes is the smallest unit that a file system writes.
-const blockBytes = 4096
-
-// wholeBlocks avoids a disk read: before writing part of a block, the kernel would fetch the block's old content. So if the frame ends
-// in a new block, wholeBlocks appends zeros up to the end of that block.
-func (w *WAL) wholeBlocks(frame []byte) []byte {
-	end := w.end + int64(len(frame))
-	rest := -end & (blockBytes - 1)
-	if w.growing || end+rest-blockBytes < w.end || end+rest > w.o.withReserve() {
-		return frame
+// writeFrame writes a frame at the end of the current segment.
+func (w *WAL) writeFrame(frame []byte) (err error) {
+	if w.growing {
+		_, err = w.current.f.WriteAt(frame, w.end) // without zeros after the frame, because a copy could read them as a hole (W12)
+	} else {
+		_, err = w.current.f.WriteSectors(w.sectors.around(frame, w.end, w.o.withReserve()))
 	}
-	return append(frame, make([]byte, rest)...)
+	return err
 }
 
 // pad extends a frame to the end of its disk block, so that the next frame need not write this block again. It pads only if the rest
@@ -98,10 +96,11 @@ func (w *WAL) pad(buf []byte, start int) []byte {
 	return append(buf, body[:length]...)
 }
 
-func (w *WAL) datasync() error {
-	start := time.Now()
+// datasync syncs the current segment, and reports the time since began. That time must include a direct write of the frame: a disk
+// without a write cache does all its work during the write, and its syncs would look fast.
+func (w *WAL) datasync(began time.Time) error {
 	err := w.current.f.Datasync()
-	w.o.Synced(time.Since(start))
+	w.o.Synced(time.Since(began))
 	return err
 }
 
@@ -117,7 +116,7 @@ func (w *WAL) syncPending() error {
 	if w.unproven == 0 {
 		return nil
 	}
-	if err := w.datasync(); err != nil {
+	if err := w.datasync(time.Now()); err != nil {
 		return w.rollback(fmt.Errorf("sync the Raft log: %w", err))
 	}
 	w.markSynced()
@@ -178,7 +177,8 @@ func (w *WAL) rotate(im image) error {
 	w.mu.Unlock()
 	w.current, w.fresh, w.growing = s, false, size == im.initialSize
 	w.seq += im.frames
-	w.end = im.initialSize
+	w.end, w.sectors = im.initialSize, sectors{}
+	w.sectors.advance(im.bytes)
 	w.unproven = 0
 	w.markSynced()
 	return nil
