@@ -1,20 +1,34 @@
 package etcdv3
 
 import (
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/encoding"
 	_ "google.golang.org/grpc/encoding/gzip"  // the one compression that etcd knows
 	_ "google.golang.org/grpc/encoding/proto" // the codec for everything not encoded already
 	"google.golang.org/grpc/mem"
 )
 
-// codec is gRPC's protobuf codec, except that it passes encoded messages through unchanged.
+// codec is gRPC's protobuf codec with two shortcuts. It passes encoded messages through, and handles the writes of Kubernetes by hand.
 type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2("proto")} }
 
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
-	if m, ok := v.(*encoded); ok {
+	switch m := v.(type) {
+	case *encoded:
 		return m.pieces, nil
+	case *pb.TxnResponse:
+		if b := encodeKubeTxn(m); b != nil {
+			return mem.BufferSlice{mem.SliceBuffer(b)}, nil
+		}
 	}
 	return c.CodecV2.Marshal(v)
+}
+
+func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	// A message in several pieces is large, so the library's overhead matters little.
+	if r, ok := v.(*pb.TxnRequest); ok && len(data) == 1 && decodeKubeTxn(data[0].ReadOnlyData(), r) {
+		return nil
+	}
+	return c.CodecV2.Unmarshal(data, v)
 }

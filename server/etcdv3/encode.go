@@ -68,12 +68,16 @@ func (s *Server) encodeRange(sel *mvcc.Selection, values [][]byte) *encoded {
 
 // appendHeader appends a ResponseHeader as the first field of a response.
 func (s *Server) appendHeader(b []byte, rev int64) []byte {
-	c := s.opts.Cluster
-	var header [48]byte
-	h := appendUint(header[:0], tagClusterID, c.ID)
-	h = appendUint(h, tagMemberID, c.Member)
-	h = appendUint(h, tagRevision, uint64(rev))
-	h = appendUint(h, tagRaftTerm, c.Term())
+	c := &s.opts.Cluster
+	return appendHeader(b, &pb.ResponseHeader{ClusterId: c.ID, MemberId: c.Member, Revision: rev, RaftTerm: c.Term()})
+}
+
+func appendHeader(b []byte, header *pb.ResponseHeader) []byte {
+	var buf [48]byte
+	h := appendUint(buf[:0], tagClusterID, header.ClusterId)
+	h = appendUint(h, tagMemberID, header.MemberId)
+	h = appendUint(h, tagRevision, uint64(header.Revision))
+	h = appendUint(h, tagRaftTerm, header.RaftTerm)
 	b = append(b, tagHeader, byte(len(h))) // four varint fields take less than 128 bytes, so the length fits in one byte
 	return append(b, h...)
 }
