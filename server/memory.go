@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"os"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -14,6 +15,14 @@ const (
 	quietFor = 30
 	// minRelease is the least amount of memory that is worth a garbage collection.
 	minRelease = 4 << 20
+
+	// A server is busy if it allocates busyBytes between two checks. That takes about 3,000 writes a second.
+	busyBytes = 32 << 20
+	// busyGrowth is how much the heap of a busy server may grow between two garbage collections. By default the heap may only double,
+	// so a small heap would be collected several times a second.
+	busyGrowth = 64 << 20
+	// These are the limits for GOGC: the growth of the heap between two collections, in percent.
+	defaultGCPercent, maxGCPercent = 100, 400
 )
 
 // usage is a sample of the heap statistics, in bytes.
@@ -24,13 +33,14 @@ type usage struct {
 	free      uint64 // reserved for future objects
 }
 
-// releaseMemory returns spare memory to the system after each burst of requests. By itself, Go's runtime would collect an idle heap
-// only after two minutes, and keep part of the freed memory.
-func releaseMemory(ctx context.Context) error {
+// manageMemory lets a small heap grow during a burst of requests, and returns the spare memory to the system afterwards. By itself,
+// Go's runtime would collect an idle heap only after two minutes, and keep part of the freed memory.
+func manageMemory(ctx context.Context) error {
 	tick := time.NewTicker(quietCheck)
 	defer tick.Stop()
 	read := usageReader()
-	last := read()
+	last, percent := read(), defaultGCPercent
+	tune := os.Getenv("GOGC") == "" // the operator's value wins
 	for first := true; ; first = false {
 		select {
 		case <-tick.C:
@@ -41,12 +51,24 @@ func releaseMemory(ctx context.Context) error {
 			releaseProgram() // startup is finished, so most pages of the executable are no longer needed
 		}
 		now := read()
+		if want := now.gcPercent(last); tune && want != percent {
+			percent = want
+			debug.SetGCPercent(percent)
+		}
 		if now.quiet(last) {
 			debug.FreeOSMemory()
 			now = read()
 		}
 		last = now
 	}
+}
+
+// gcPercent returns the value of GOGC that suits the current load.
+func (now usage) gcPercent(last usage) int {
+	if now.allocated-last.allocated < busyBytes {
+		return defaultGCPercent
+	}
+	return int(min(max(100*busyGrowth/max(now.live, 1), defaultGCPercent), maxGCPercent))
 }
 
 // quiet reports whether the server allocates so little that its spare memory should be released.

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -34,6 +36,46 @@ func TestQuiet(t *testing.T) {
 	}
 }
 
+func TestGCPercent(t *testing.T) {
+	const mb = 1 << 20
+	for _, test := range []struct {
+		allocated, live uint64
+		want            int
+	}{{31 * mb, 8 * mb, 100}, {32 * mb, 0, 400}, {32 * mb, 8 * mb, 400}, {32 * mb, 32 * mb, 200}, {900 * mb, 500 * mb, 100}} {
+		if got := (usage{allocated: test.allocated, live: test.live}).gcPercent(usage{}); got != test.want {
+			t.Errorf("%d MiB allocated, %d MiB live: GOGC is %d, want %d", test.allocated/mb, test.live/mb, got, test.want)
+		}
+	}
+}
+
+// A burst raises GOGC, and the end of the burst restores it. If the operator has set GOGC, it never changes.
+func TestBurstRaisesGCPercent(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
+	percent := func() uint64 {
+		sample := []metrics.Sample{{Name: "/gc/gogc:percent"}}
+		metrics.Read(sample)
+		return sample[0].Value.Uint64()
+	}
+	for variable, raised := range map[string]bool{"": true, "100": false} {
+		t.Setenv("GOGC", variable)
+		synctest.Test(t, func(t *testing.T) {
+			go manageMemory(t.Context())
+			time.Sleep(quietCheck / 2)
+			garbage = make([]byte, busyBytes)
+			garbage = nil
+			runtime.GC()
+			time.Sleep(quietCheck)
+			if got := percent(); got > defaultGCPercent != raised {
+				t.Errorf("GOGC=%q: the value during a burst is %d", variable, got)
+			}
+			time.Sleep(quietCheck)
+			if got := percent(); got != defaultGCPercent {
+				t.Errorf("GOGC=%q: the value after a burst is %d", variable, got)
+			}
+		})
+	}
+}
+
 func TestUsage(t *testing.T) {
 	read := usageReader()
 	before := read()
@@ -56,7 +98,7 @@ func TestIdleServerReleasesMemory(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
-		go func() { ended <- releaseMemory(ctx) }()
+		go func() { ended <- manageMemory(ctx) }()
 		garbage = make([]byte, 64<<20)
 		garbage = nil
 		before := collections()

@@ -30,7 +30,7 @@ func (n *Node) Run(ctx context.Context) error {
 	spawn(n.store.Run)
 	spawn(n.store.Follow)
 	if n.host.OwnsProcess {
-		spawn(releaseMemory)
+		spawn(manageMemory)
 	}
 
 	serving, stopServing := context.WithCancel(storeCtx)
