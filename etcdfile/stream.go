@@ -35,9 +35,11 @@ type Stream struct {
 	left int64 // unread bytes of the database
 	hash hash.Hash
 	tail []byte // unread bytes of the hash; set when the database has been read
+	// unlinked is the same file, open for writing. It is nil unless Unlink was called.
+	unlinked *os.File
 }
 
-// OpenStream opens a database that has no hash, as written by Writer.Finish. The caller may then unlink the file, and must call Close.
+// OpenStream opens a database that has no hash, as written by Writer.Finish. The caller must call Close.
 func OpenStream(path string) (*Stream, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -102,8 +104,30 @@ func (s *Stream) readTail(b []byte) (int, error) {
 	return n, nil
 }
 
-// Close closes the file.
-func (s *Stream) Close() error { return s.file.Close() }
+// Unlink removes the file's name. The stream stays readable, and Close frees the file's disk space.
+func (s *Stream) Unlink() (err error) {
+	if s.unlinked, err = os.OpenFile(s.file.Name(), os.O_WRONLY, 0); err != nil {
+		return err
+	}
+	return os.Remove(s.file.Name())
+}
+
+// freeBytes is how much disk space Close frees in one step. A file system may tell the disk about freed space (the mount option
+// "discard"). For a whole large file that blocks the disk for seconds, and delays a server that writes to the same disk.
+const freeBytes = 8 << 20
+
+// Close closes the file. After Unlink, it first shrinks the file step by step.
+func (s *Stream) Close() error {
+	if s.unlinked == nil {
+		return s.file.Close()
+	}
+	for size := s.size - freeBytes; size > 0; size -= freeBytes {
+		if s.unlinked.Truncate(size) != nil || s.unlinked.Sync() != nil {
+			break // closing the file frees the rest
+		}
+	}
+	return errors.Join(s.unlinked.Close(), s.file.Close())
+}
 
 // AppendHash turns a database into a snapshot, and syncs the file. Open detects a partly written hash from the file's length.
 func AppendHash(path string) (err error) {

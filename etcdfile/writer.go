@@ -18,8 +18,6 @@ const (
 	// A transaction is held in memory, so it is committed at this many rows or bytes.
 	batchRows  = 10_000
 	batchBytes = 4 << 20
-	// batchesUnsynced is the number of batches between two syncs. A large backlog would delay a server that syncs to the same disk.
-	batchesUnsynced = 4
 
 	// pageSize is fixed on all platforms, so that the same content produces the same file.
 	pageSize = 4096
@@ -57,9 +55,8 @@ type Writer struct {
 	arena []byte    // keeps the batch's values until the commit, because bbolt does not copy them earlier
 	key   []byte    // reusable buffer for a row's key
 
-	unsynced int            // batches since the last sync
-	syncing  errgroup.Group // the background sync
-	last     Revision       // revision of the last row
+	syncing errgroup.Group // the background sync
+	last    Revision       // revision of the last row
 }
 
 // Create creates a new file in an existing directory. The file is valid only after Finish. The caller must always call Close.
@@ -159,10 +156,7 @@ func (w *Writer) commit() error {
 		return w.fail(errors.Join(err, rollback(tx)))
 	}
 	w.arena = w.arena[:0]
-	if w.unsynced++; w.unsynced < batchesUnsynced {
-		return nil
-	}
-	w.unsynced = 0
+	// Sync each batch while the next one is built. One large sync would delay a server that writes to the same disk.
 	if err := w.syncing.Wait(); err != nil {
 		return w.fail(err)
 	}
@@ -172,7 +166,6 @@ func (w *Writer) commit() error {
 
 // sync makes the committed batches durable.
 func (w *Writer) sync() error {
-	w.unsynced = 0
 	if err := cmp.Or(w.syncing.Wait(), w.db.Sync()); err != nil {
 		return w.fail(err)
 	}

@@ -102,7 +102,11 @@ func (m *Maker) makeUnlinked(ctx context.Context) (file, error) {
 		return file{}, fmt.Errorf("snapshot: %w", err)
 	}
 	f, err := m.make(ctx, filepath.Join(dir, "db"))
-	if rerr := os.RemoveAll(dir); rerr != nil {
+	var rerr error
+	if err == nil {
+		rerr = f.stream.Unlink()
+	}
+	if rerr = errors.Join(rerr, os.RemoveAll(dir)); rerr != nil {
 		m.o.Logger.Warn("a snapshot's file could not be removed", "path", dir, "error", rerr)
 	}
 	if err != nil {

@@ -1,0 +1,45 @@
+package etcdfile
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// Close shrinks an unlinked file in steps, and leaves a file that still has its name alone.
+func TestStreamShrinksOnlyUnlinkedFile(t *testing.T) {
+	const size = 3*freeBytes + sector
+	for unlink, want := range map[bool]int64{false: size, true: sector} {
+		path := filepath.Join(t.TempDir(), "db")
+		f, err := os.Create(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if err := f.Truncate(size); err != nil {
+			t.Fatal(err)
+		}
+		s, err := OpenStream(path)
+		if err == nil && unlink {
+			err = s.Unlink()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) != unlink {
+			t.Errorf("unlink %v: Stat returns %v", unlink, err)
+		}
+		if err := errors.Join(VerifyHash(s), s.Close()); err != nil {
+			t.Fatalf("unlink %v: %v", unlink, err)
+		}
+		info, err := f.Stat()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if info.Size() != want {
+			t.Errorf("unlink %v: the file has %d bytes after Close, want %d", unlink, info.Size(), want)
+		}
+	}
+}
