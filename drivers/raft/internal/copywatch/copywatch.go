@@ -16,7 +16,7 @@ const (
 type Watcher struct {
 	mu      sync.Mutex
 	kernel  *kernel
-	matches map[int32]func(name string) bool // by directory
+	matches map[int32]func(name string) bool // selects the watched files of each directory
 	open    map[file]readers
 	closed  time.Time // when a watched file was last closed
 }

@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is an inotify instance. It uses no inotify library: those deliver events later, from a goroutine, but Watcher.Active needs
-// each event at once.
+// kernel is an inotify instance. It makes the system calls itself, because Watcher.Active needs each event at once. The inotify
+// libraries deliver events later, from a goroutine.
 type kernel struct {
 	fd  int
 	buf [4096]byte

@@ -231,7 +231,7 @@ func isFault(err error) bool {
 	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.ENOSPC)
 }
 
-// faulty makes operations fail from now on.
+// faulty makes disk operations fail at random from now on, and cuts the power after a random number of them.
 func (l *simulation) faulty() {
 	r := l.d.r
 	rate, long := 1+r.IntN(8), r.IntN(3) == 0
@@ -257,12 +257,13 @@ func (l *simulation) faulty() {
 	}
 }
 
-// again reopens the log after a power loss, a kill or a clean Close. The first attempts run with faults.
+// The method "again" reopens the log after a power loss, a kill or a clean Close. The first attempts to open the log
+// run with injected faults.
 func (l *simulation) again() error {
 	if l.d.off || l.d.r.IntN(2) == 0 {
 		l.powerLoss()
 	} else if l.d.r.IntN(2) == 0 {
-		_ = l.w.Close() // an injected fault may fail it
+		_ = l.w.Close() // Close may fail because of an injected fault
 	}
 	if l.d.off {
 		l.powerLoss()

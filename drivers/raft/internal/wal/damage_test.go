@@ -57,7 +57,7 @@ func (l *simulation) copyOf() *simulation {
 	return &c
 }
 
-// tailOf returns the byte range of the last segment's final frames, which no later frame records as synced.
+// tailOf returns the byte range of the unproven frames at the end of the last segment. No later frame records that they were synced.
 func (l *simulation) tailOf(t *testing.T, name string) (from, end int64) {
 	t.Helper()
 	data := l.files()[name].data
@@ -143,7 +143,8 @@ func TestMissingSegments(t *testing.T) {
 			}
 		}
 	}
-	for _, name := range names { // replace each segment with another log's; then add it again under a wrong name
+	// Try two defects for each segment: replace it with a segment of another log, and add a duplicate of it under a wrong name.
+	for _, name := range names {
 		c := l.copyOf()
 		c.d.find(c.o.Dir).entries[name] = damaged(t, 4).files()[name]
 		if _, err := Open(c.o); name != names[len(names)-1] && !errors.Is(err, drivers.ErrCorrupt) {

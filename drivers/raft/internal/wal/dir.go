@@ -50,7 +50,8 @@ func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// Replace is like Create, but replaces a closed log. After a crash or an error, either the old or the new log is intact.
+// Replace is like Create, but replaces an existing log, which must be closed. After a crash or an error, either the
+// old or the new log is intact.
 func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 	o = o.withDefaults()
 	if err := recoverDirs(o); err != nil {
@@ -88,7 +89,7 @@ func Remove(o Options) error {
 	return nil
 }
 
-// build creates and syncs a complete log in the directory with newSuffix.
+// build creates and syncs a complete log in a temporary directory, whose name ends in newSuffix.
 func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	dir := o.Dir + newSuffix
 	if err := removeAll(o.fs, dir); err != nil {
@@ -125,7 +126,8 @@ func moveDir(fsys fsys, from, to string) error {
 	return fsys.syncDir(filepath.Dir(to))
 }
 
-// undo reverts a rename, if it happened. The log stays intact even if the revert is not synced. The next Open syncs the directory.
+// undo reverts a rename, if the rename happened. If the sync of the parent directory fails, the log is still intact, and the next
+// Open repeats the sync.
 func undo(fsys fsys, from, to string) error {
 	renamed, err := fsys.exists(from)
 	if err != nil || !renamed {

@@ -1,6 +1,7 @@
 // Package wal stores a member's Raft log on disk, and implements raft.Storage. In this package "log" means the Raft log.
 //
-// The package does not interpret entries or know the state machine. A snapshot is a small marker, and the caller stores the data.
+// The package does not interpret entries or know the state machine. A snapshot here is only a small record. The caller stores the
+// state machine's data.
 //
 // # On disk
 //
@@ -11,7 +12,8 @@
 //	frame body:   records: entry, hard state, snapshot, identity, or mark (compacted index and first needed segment)
 //
 // A frame's CRC (Castagnoli) covers the frame and the segment's salt. The frame's magic also derives from the salt. So client data
-// and leftovers of another segment are never mistaken for a frame. A frame is proven once it is known to be on disk.
+// and leftovers of another segment are never mistaken for a frame. A frame is called "proven" once it is known to be on disk, and
+// "unproven" until then.
 //
 // Frames are written as whole sectors, with direct I/O where the file system supports it (sectors.go). Reads use the page cache.
 //
@@ -22,8 +24,8 @@
 // W2. Frames are written in order. A Save that syncs returns only after an fsync has covered its frame and all earlier ones. That fsync
 // is trusted only if no fsync has failed since those frames were last written. Each frame records which earlier frames were proven.
 //
-// W3. A failed call leaves nothing in the log, now or later. If the WAL cannot ensure that, it is broken and refuses writes. The
-// next Open then decides the outcome of the call.
+// W3. A failed call leaves nothing in the log, now or later. If the WAL cannot ensure that, it marks itself as broken and refuses
+// writes. Only the next Open shows whether the call took effect.
 //
 // W4. Unproven frames are rewritten after a failed fsync and in Open. A failed fsync, even in an earlier process, can leave pages
 // that are readable and marked clean, but are not on disk.
@@ -31,21 +33,22 @@
 // W5. A frame never overwrites the remains of a failed write. So after a failure and after Open, the next frame starts a new segment.
 // In the older segment, only frames below the new segment's first sequence number belong to the log.
 //
-// W6. A segment gets its final name only after the previous segment and its own initial content are synced. That content is the
-// header, a frame with the current state (identity, hard state, snapshot, mark), and the caller's frame. The segment belongs to the
-// log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
+// W6. A segment gets its final name only after two things are synced: the previous segment, and the new segment's initial content. That
+// content is the header, a frame with the current state (identity, hard state, snapshot, mark), and the caller's frame. The segment belongs
+// to the log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
 // W7. The mark names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
-// (partly written) frames at the end. An invalid frame counts as torn if it lies after the last segment's initial content, and no
-// later frame records it as proven. Any other defect is an error, and never shortens the log. Two defects go unnoticed: a damaged
-// unproven frame, and a deleted last segment.
+// (partly written) frames at the end. An invalid frame counts as torn under two conditions: it lies after the last segment's initial
+// content, and no later frame records it as proven. Open reports any other defect as an error, and never shortens the log because of
+// it. Open cannot detect two defects: damage to an unproven frame, and the deletion of the last segment.
 //
 // W8. A segment is deleted only after a mark on disk names a later segment as the first needed one. Unneeded segments are garbage.
 //
 // W9. After every frame, the indexes satisfy compacted ≤ snapshot ≤ commit ≤ last. So Raft can restart from any frame.
 //
-// W10. A log's directory must be complete before it gets its final name. Replace durably renames the old log to .old, durably renames
-// the new log, and deletes the old one. While the final name is missing, .old is the log.
+// W10. A log's directory must be complete before it gets its final name. Replace first adds the suffix .old to the old directory, and
+// then gives the new directory the final name. Each rename is synced. Last, Replace deletes the old directory. While no directory has
+// the final name, the .old directory is the log.
 //
 // W11. The file of a garbage segment may be reused, once it has no readers and is durably renamed. Its old frames have a different
 // salt, so they are ignored.
@@ -57,8 +60,8 @@
 //
 // A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each of these is atomic.
 // After a failed fsync the data is marked clean. It may or may not be on disk, and reads may return the old or the new bytes.
-// Metadata (file lengths, directories) is different: a file system stops if it cannot write metadata. So a later successful fsync
-// covers the metadata.
+// Metadata (file lengths, directories) is not lost in that way, because a file system stops working if it cannot write metadata. So
+// if a later fsync succeeds, the metadata is on disk.
 //
 // # Concurrency
 //

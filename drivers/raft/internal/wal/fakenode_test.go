@@ -35,7 +35,7 @@ func (d *disk) afterPowerLoss() *disk {
 	return out
 }
 
-// image returns n after a power loss. Each pending change survives with the given chance, in percent.
+// image returns the state of a file or directory after a power loss. Each pending change survives with the given chance, in percent.
 func (d *disk) image(n *node, chance int) *node {
 	keep := func() bool { return d.r.IntN(100) < chance }
 	if n.entries == nil {

@@ -46,8 +46,8 @@ func script(l *simulation, r *rand.Rand) []func() error {
 	return steps
 }
 
-// ready wraps an action generator, so that the generator runs only when the log can be both snapshotted and compacted. Until then the
-// wrapper returns a Save or a snapshot, to prepare the log.
+// ready wraps an action generator that needs a prepared log. The wrapper calls the generator only if both a new snapshot and a
+// compaction are possible. Otherwise the wrapper returns a Save or a snapshot action, which prepares the log.
 func (a *actor) ready(do func(m model) action) func(m model) action {
 	return func(m model) action {
 		if m.snap >= m.last() || m.compacted >= m.snap {
@@ -266,7 +266,8 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// The state that Open returns must survive a power loss. Before that Open, creating a segment fails and cannot be undone.
+// The creation of a segment fails and cannot be undone. The test then opens the log again. The state that this Open returns must
+// survive a power loss.
 func TestSegmentInDoubt(t *testing.T) {
 	for seed := range uint64(30) {
 		l := newSimulation(seed)

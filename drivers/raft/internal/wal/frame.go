@@ -13,9 +13,11 @@ import (
 const (
 	fileMagic   = "keelraft"
 	fileVersion = 1
-	// fileHeader is the length of a segment's header: magic 8, CRC 4, version 4, salt 8, number 8, first sequence number 8, initial size 8.
+	// fileHeader is the length of a segment's header. Its fields and their sizes in bytes are: magic (8), CRC (4), version (4), salt
+	// (8), segment number (8), first sequence number (8) and initial size (8).
 	fileHeader = 48
-	// frameHeader is the length of a frame's header: magic 4, CRC 4, length 4, unproven frames 4, sequence number 8.
+	// frameHeader is the length of a frame's header. Its fields and their sizes in bytes are: magic (4), CRC (4), length (4), number
+	// of unproven frames (4) and sequence number (8).
 	frameHeader = 24
 	frameAlign  = 8
 	// maxRecords limits the bytes of records in one frame.
@@ -28,7 +30,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 type header struct {
 	number      uint64
 	first       uint64 // sequence number of its first frame
-	initialSize int64  // bytes that were synced before the segment got its name
+	initialSize int64  // bytes that were synced before the segment file got its final name
 	seal        seal
 }
 
@@ -45,7 +47,8 @@ func (h header) append(buf []byte) []byte {
 	return buf
 }
 
-// decodeHeader decodes the header of a segment. It checks the CRC first, because the CRC has the same offset in every format version.
+// decodeHeader decodes the header of a segment. It checks the CRC before the version. That works because the CRC has the same offset
+// in every format version.
 func decodeHeader(path string, b []byte) (header, error) {
 	if len(b) < fileHeader {
 		return header{}, corrupt(path, 0, "the segment has no header")
@@ -65,7 +68,7 @@ func decodeHeader(path string, b []byte) (header, error) {
 	}, nil
 }
 
-// seal ties frames to one segment: its salt determines their magic and CRC.
+// seal ties frames to one segment. The segment's random salt determines the magic number and the CRC of each frame.
 type seal struct {
 	salt  uint64
 	magic uint32
@@ -148,7 +151,8 @@ func (h header) scan(segment []byte, until uint64) []frame {
 	return frames
 }
 
-// proof searches the segment, from the given offset, for the first frame that records frame number seq as synced.
+// proof looks for evidence that the frame with sequence number seq was synced. It searches the segment from the given offset, and
+// returns the first frame that records such a sync.
 func (h header) proof(segment []byte, off int64, seq uint64) (frame, bool) {
 	for ; off+frameHeader <= int64(len(segment)); off += frameAlign {
 		if binary.LittleEndian.Uint32(segment[off:]) != h.seal.magic {

@@ -131,12 +131,13 @@ func (osFS) syncDir(dir string) error { return syncdir.Strict(dir) }
 
 type osFile struct {
 	*os.File
-	direct *os.File // the same file, opened for direct I/O; nil if the file system has none
+	direct *os.File // the same file, opened for direct I/O; nil if the file system does not support that
 }
 
 func (f osFile) WriteSectors(p []byte, off int64) (int, error) {
 	if f.direct != nil {
-		// EINVAL means that the write is not aligned, for example because a limit on the file's size has shortened it.
+		// Fall back to a normal write after EINVAL. That error means that the write is not aligned, for example because a limit on
+		// the file's size has shortened the write.
 		if n, err := f.direct.WriteAt(p, off); !errors.Is(err, syscall.EINVAL) {
 			return n, err
 		}

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openDirect opens a file for direct writes of single sectors. It returns nil unless the kernel reports that such writes work.
-// Some file systems accept O_DIRECT without that promise, and then write more slowly.
+// openDirect opens a file for direct writes of single sectors, if the kernel reports that it supports such writes. Otherwise
+// openDirect returns nil. Some file systems accept O_DIRECT without reporting that support, and then write more slowly.
 func openDirect(path string) *os.File {
 	var st unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_DIOALIGN, &st)
@@ -18,7 +18,7 @@ func openDirect(path string) *os.File {
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|unix.O_DIRECT, 0)
 	if err != nil {
-		return nil // the page cache works too
+		return nil // the caller then writes through the page cache
 	}
 	return f
 }

@@ -83,7 +83,8 @@ func (m numbered) append(buf []byte) []byte {
 func uvarintSize(v uint64) int   { return (bits.Len64(v|1) + 6) / 7 }
 func recordSize(body int) uint64 { return 1 + uint64(uvarintSize(uint64(body))+body) }
 
-// append encodes the records into buf, and adds each entry's location to metas. base is buf's offset in the segment.
+// append encodes the records into buf, and adds each entry's location to metas. The last two arguments are the segment's number, and
+// the offset of buf in that segment.
 func (b *batch) append(buf []byte, metas []meta, number uint64, base int64) ([]byte, []meta, error) {
 	for _, m := range b.numbers() {
 		body := m.append(nil)

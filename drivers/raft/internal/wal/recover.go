@@ -28,7 +28,7 @@ func Open(o Options) (*WAL, error) {
 	if o.ReadOnly {
 		o.fs = readOnlyFS{}
 		if there, err := o.fs.exists(o.Dir); err == nil && !there {
-			o.Dir += oldSuffix // Replace was interrupted (W10)
+			o.Dir += oldSuffix // Replace was interrupted, so the old directory is still the log (W10)
 		}
 	} else if err := recoverDirs(o); err != nil {
 		return nil, err
@@ -47,20 +47,20 @@ func Open(o Options) (*WAL, error) {
 // recovery is the state of Open while it reads the log.
 type recovery struct {
 	o        Options
-	numbers  []uint64 // of all segment files
+	numbers  []uint64 // the numbers of all segment files
 	temps    []string
 	segments []*segment // the segments that are still needed, from state.mark.segment on
 	state    state
 
-	frames []frame // of the last segment
+	frames []frame // the frames of the last segment
 	tail   tail
 }
 
 // tail describes the end of the last segment.
 type tail struct {
 	end      int64  // offset after the last valid frame
-	seq      uint64 // of the next frame
-	unproven []byte // the final frames, which no later frame records as synced
+	seq      uint64 // sequence number of the next frame
+	unproven []byte // the last frames of the segment; no later frame records that they were synced
 	garbage  int    // number of bytes after the last valid frame, if a partly written frame begins there
 }
 
@@ -152,7 +152,8 @@ func (r *recovery) readLast() (*segment, error) {
 	return s, nil
 }
 
-// findTail finds the end of the last segment, and distinguishes a torn write from damage (W7).
+// findTail finds the end of the last segment. It tolerates a partly written frame at the end, and returns an error
+// for any other damage (W7).
 func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 	t := tail{end: fileHeader, seq: s.first}
 	proven := s.first - 1
@@ -173,7 +174,8 @@ func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 		from = f.off
 	}
 	t.unproven = slices.Clone(data[from:t.end])
-	// An unfinished write begins with this segment's magic. Do not report other trailing bytes: they may be left from a reused file (W11).
+	// Report trailing bytes as an unfinished write only if they begin with this segment's magic number. Other trailing bytes may be
+	// the old content of a reused file (W11).
 	if rest := data[t.end:]; len(rest) >= frameHeader && binary.LittleEndian.Uint32(rest) == s.seal.magic {
 		t.garbage = len(rest)
 	}
@@ -289,7 +291,8 @@ func (r *recovery) check(last *segment) error {
 	return nil
 }
 
-// finish makes the recovered frames durable (W4) and deletes unneeded files. The next frame starts a new segment (W5).
+// finish makes the recovered frames durable by writing the unproven ones again (W4), and deletes unneeded files. The next frame
+// starts a new segment, so that it cannot overwrite the remains of a failed write (W5).
 func (r *recovery) finish(last *segment) (*WAL, error) {
 	t, o := r.tail, r.o
 	if o.ReadOnly {

@@ -46,7 +46,7 @@ func (w *WAL) Save(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) err
 	return nil
 }
 
-// checkSave rejects a batch that would leave a log that Raft cannot start from (W9).
+// checkSave rejects a batch if Raft could not restart from the resulting log (W9).
 func (w *WAL) checkSave(b *batch) error {
 	s := &w.state
 	last := s.last()
@@ -89,7 +89,8 @@ func (s *state) checkHardState(hard *raftpb.HardState) error {
 // SetSnapshot durably records that the state machine has saved everything up to the snapshot's index. The commit index is raised to
 // that index if needed. No entries are removed.
 //
-// The errors are Save's, raft.ErrSnapOutOfDate if the snapshot is not newer, and raft.ErrUnavailable if its index exceeds LastIndex.
+// SetSnapshot returns raft.ErrSnapOutOfDate if the snapshot is not newer than the current one, and raft.ErrUnavailable if its index
+// exceeds LastIndex. It may also return any error of Save.
 func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -121,10 +122,11 @@ func (w *WAL) SetSnapshot(snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// Compact drops the entries up to and including index, and deletes unneeded segments. Term(index) remains available. A crash may
-// undo a compaction that deleted no segment.
+// Compact drops the entries up to and including index, and deletes unneeded segments. Term(index) remains available. The change is
+// synced only if it deletes a segment. Otherwise a crash may undo it.
 //
-// It returns Save's errors, raft.ErrCompacted if index is already compacted, and raft.ErrUnavailable if index is above the snapshot.
+// Compact returns raft.ErrCompacted if the index is already compacted, and raft.ErrUnavailable if the index is above the snapshot's.
+// It may also return any error of Save.
 func (w *WAL) Compact(index uint64) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -163,7 +165,7 @@ func (w *WAL) Compact(index uint64) error {
 // Install atomically replaces all entries with a snapshot from another member. FirstIndex becomes the snapshot's index+1. If hs is
 // nil or empty, the current hard state is used. In both cases the commit index and term are raised to at least the snapshot's.
 //
-// Install returns Save's errors, and raft.ErrSnapOutOfDate if the index is below the current snapshot's.
+// Install returns raft.ErrSnapOutOfDate if the new snapshot is older than the current one. It may also return any error of Save.
 func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()

@@ -11,7 +11,8 @@ import "unsafe"
 //	         +----------+---------------------+-----+
 //	         ^ start of a sector                    ^ end of a sector or a block
 //
-// The write repeats the "carried" bytes, which belong to earlier frames. A crash keeps the old or the new sector, and both have them.
+// The write repeats the "carried" bytes, which belong to earlier frames. That is safe: a crash leaves either the old or the new
+// sector, and both contain those bytes.
 
 const (
 	// sectorBytes is the smallest unit that a disk writes.
@@ -39,14 +40,15 @@ func (s *sectors) advance(data []byte) {
 	}
 }
 
-// around returns the whole sectors that contain a frame at the given offset, and the offset of the first sector. The zeros after the
-// frame stop at the limit, so that they never extend the file. The result is valid until the next call.
+// around returns the whole sectors that contain a frame at the given offset, and the offset of the first sector. The last sector is filled
+// up with zeros, but only up to the offset "limit", so that the zeros never extend the file. The result is valid until the next call.
 func (s *sectors) around(frame []byte, offset, limit int64) (data []byte, start int64) {
 	start = offset - int64(len(s.carried))
 	frameEnd := offset + int64(len(frame))
 	end := roundUp(frameEnd, sectorBytes)
 	if frameEnd > roundUp(offset, blockBytes) {
-		// The frame ends in a new block. Write all of that block, or the kernel would first read or clear the rest.
+		// The frame ends in a new block. Write that whole block. Otherwise the kernel would first have to read or
+		// clear the rest of the block.
 		end = roundUp(frameEnd, blockBytes)
 	}
 	size := int(max(min(end, limit), frameEnd) - start)

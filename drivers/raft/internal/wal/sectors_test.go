@@ -10,7 +10,8 @@ import (
 	"unsafe"
 )
 
-// Each write is aligned, keeps the earlier frames, and adds only zeros. It is no longer than the sectors and new blocks of its frame.
+// Each write is aligned, keeps the earlier frames, and adds only zeros after its frame. It ends with the frame's last sector. If the
+// frame ends in a new block, the write ends with that block instead.
 func TestSectors(t *testing.T) {
 	const limit = 4 << 20
 	r := rand.New(rand.NewPCG(1, 2))
@@ -49,7 +50,8 @@ func TestSectorsStopAtLimit(t *testing.T) {
 	}
 }
 
-// Reads go through the page cache, and must see the writes that bypass it. A write that is not aligned works too.
+// Reads go through the page cache, and must see the writes that bypass the cache. WriteSectors must also accept a
+// write that is not aligned.
 func TestWriteSectorsIsVisibleToReads(t *testing.T) {
 	dir, err := os.MkdirTemp("/var/tmp", "wal") // the usual temporary directory may be in memory, which has no direct I/O
 	must(err)

@@ -19,7 +19,7 @@ const (
 // withReserve returns SegmentBytes plus a reserve. The reserve almost always lets Compact and SetSnapshot succeed on a full disk.
 func (o Options) withReserve() int64 { return o.SegmentBytes + min(64<<10, o.SegmentBytes/4) }
 
-// segment is an open segment. Readers hold it open while they read.
+// segment is an open segment file. It counts its references, so that the file stays open until the last reader is done.
 type segment struct {
 	header
 	path string
@@ -93,8 +93,8 @@ func newImage(number, first uint64, head, body *batch) (image, error) {
 // errUndoFailed means that creating a segment failed, but the segment may exist after a crash.
 var errUndoFailed = errors.New("a failed write could not be undone")
 
-// make durably creates the segment (W6). If reuse is not "", it is the path of an old file to overwrite. After an error the segment
-// does not exist, unless the error is errUndoFailed.
+// make durably creates the segment (W6). If the argument "reuse" is set, it is the path of an old file to overwrite. After most
+// errors the segment does not exist. After errUndoFailed it may exist.
 func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segment, error) {
 	path := segmentPath(dir, im.number)
 	temp := path + tempSuffix
@@ -125,7 +125,7 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 // overwrite writes the image into the file of an old segment (W11), which makes later syncs cheaper. The file's blocks already exist,
 // so a sync changes no metadata. On most file systems a sync then costs one disk write instead of two or three.
 func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
-	// The rename must be durable before the content changes.
+	// The file's rename must be durable before its content changes. Otherwise a crash could leave the new content under the old name.
 	if err := fsys.syncDir(dir); err != nil {
 		return nil, err
 	}
@@ -133,7 +133,8 @@ func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.Uncache() // the kernel may cache the file in large units (folios), and a small write would make a whole unit dirty
+	// Drop the cached pages. The kernel may cache the file in large units (folios), and a small write would make a whole unit dirty.
+	f.Uncache()
 	if _, err = f.WriteAt(im.bytes, 0); err == nil {
 		err = f.Sync()
 	}

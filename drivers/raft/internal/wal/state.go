@@ -27,14 +27,14 @@ type state struct {
 	snap *raftpb.Snapshot  // immutable; nil if there is none yet
 	mark mark
 
-	metas []meta // of the entries from mark.index+1 on
+	metas []meta // the locations of the entries, from index mark.index+1 on
 	// bodies caches the newest entries.
 	bodies    []*raftpb.Entry
 	bodyBytes int64
 	maxBytes  int64
 
-	// gap is set when Open replays an entry whose predecessor is missing. It is cleared when a later record overwrites that entry.
-	// Open fails if gap is still set after the replay.
+	// gap is set when Open replays an entry whose predecessor is missing. The flag is cleared when a later record overwrites that
+	// entry. Open fails if the flag is still set after the replay.
 	gap bool
 }
 
@@ -50,7 +50,7 @@ func (s *state) termOf(index uint64) uint64 {
 	return s.metas[index-s.mark.index-1].term
 }
 
-// put appends e, and drops any older entries from its index on.
+// put appends e. It first drops any stored entries whose index is the same or higher.
 func (s *state) put(e *raftpb.Entry, m meta) {
 	index := e.GetIndex()
 	if index <= s.mark.index {

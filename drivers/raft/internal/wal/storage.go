@@ -60,7 +60,7 @@ func (w *WAL) Snapshot() (*raftpb.Snapshot, error) {
 func (w *WAL) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	entries, err := w.entries(lo, hi, maxSize)
 	if errors.Is(err, drivers.ErrCorrupt) {
-		// After a failed fsync, unproven frames may read as old data. Wait until the writer has rewritten them, and retry.
+		// After a failed fsync, a read of unsynced frames may return old data. Wait until the writer has rewritten those frames, and retry.
 		w.writing.Lock()
 		defer w.writing.Unlock()
 		return w.entries(lo, hi, maxSize)

@@ -19,7 +19,8 @@ type Options struct {
 	CacheBytes int64
 	// ReadOnly opens the log for reading, and changes nothing on disk.
 	ReadOnly bool
-	// Synced is called after each fsync of frames, with the log locked. The duration includes the write just before. Optional.
+	// Synced is called after each fsync of frames, with the log locked. The duration includes the write that comes
+	// just before the fsync. Optional.
 	Synced func(took time.Duration)
 	// Written is called after each write to a segment, with the log locked. Optional.
 	Written func(bytes int, took time.Duration)
@@ -78,7 +79,7 @@ type WAL struct {
 	pending  []byte
 	synced   int64
 	unproven uint32
-	// fresh is set if the next frame must start a new segment (W5).
+	// fresh is set if the next frame must start a new segment, because the current one may have the remains of a failed write (W5).
 	fresh   bool
 	growing bool // the current segment has no preallocated space, so each frame extends its file (W12)
 	broken  error

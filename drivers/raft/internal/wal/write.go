@@ -10,11 +10,12 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// maxPending limits the unsynced bytes, because they stay in memory for a possible rewrite (W4).
+// maxPending limits the unsynced bytes. They stay in memory, because they must be written again if an fsync fails (W4).
 const maxPending = 1 << 20
 
-// write writes one frame, and returns the locations of the entries, in a slice that is valid until the next write. A new segment is
-// started if the current segment would exceed the given size. For the state after an error, see W3 in doc.go.
+// write writes one frame, and returns the locations of its entries. The returned slice is valid until the next write. If the frame
+// would make the current segment larger than "room" bytes, a new segment is started. After an error the log is either unchanged or
+// marked as broken (W3).
 func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	size := b.size()
 	if size > maxRecords {
@@ -69,15 +70,18 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 // writeFrame writes a frame at the end of the current segment.
 func (w *WAL) writeFrame(frame []byte) (err error) {
 	if w.growing {
-		_, err = w.current.f.WriteAt(frame, w.end) // without zeros after the frame, because a copy could read them as a hole (W12)
+		// Write no zeros after the frame. A program that copies the file could read the zeros before the next frame replaces them,
+		// and its copy would then have a hole (W12).
+		_, err = w.current.f.WriteAt(frame, w.end)
 	} else {
 		_, err = w.current.f.WriteSectors(w.sectors.around(frame, w.end, w.o.withReserve()))
 	}
 	return err
 }
 
-// pad extends a frame to the end of its disk block, so that the next frame need not write this block again. It pads only if the rest
-// of the block is smaller than this frame. The padding repeats the identity record, with trailing zeros that every version ignores.
+// pad extends a frame to the end of its disk block, so that the next frame does not have to write this block again. It pads only if
+// the rest of the block is smaller than this frame. The padding is a copy of the identity record, followed by zeros. Every Keelson
+// version ignores those zeros.
 func (w *WAL) pad(buf []byte, start int) []byte {
 	size := frameSize(uint64(len(buf) - start - frameHeader))
 	end := w.end + size
@@ -96,8 +100,8 @@ func (w *WAL) pad(buf []byte, start int) []byte {
 	return append(buf, body[:length]...)
 }
 
-// datasync syncs the current segment, and reports the time since began. That time must include a direct write of the frame: a disk
-// without a write cache does all its work during the write, and its syncs would look fast.
+// datasync syncs the current segment, and reports the time since "began" to Options.Synced. If the frame was written with direct I/O, that
+// time must include the write. A disk without a write cache does all its work during the write, so the sync alone would look fast.
 func (w *WAL) datasync(began time.Time) error {
 	err := w.current.f.Datasync()
 	w.o.Synced(time.Since(began))
@@ -184,7 +188,8 @@ func (w *WAL) rotate(im image) error {
 	return nil
 }
 
-// inPlace returns an error if the log's files were deleted or moved. A restored backup may now be at their path, and must not be changed.
+// inPlace returns an error if the log's files were deleted or moved. In that case their path may now hold a restored backup, which
+// the log must not change.
 func (w *WAL) inPlace() error {
 	if !w.current.f.IsAt(w.current.path) {
 		return fmt.Errorf("%s was deleted, moved or replaced while the server runs", w.current.path)
@@ -192,7 +197,8 @@ func (w *WAL) inPlace() error {
 	return nil
 }
 
-// dropBefore deletes the segments before the given one. A mark that declares them unneeded must already be on disk (W8).
+// dropBefore deletes the segments before the given one. The disk must already have a mark record which says that these segments are
+// no longer needed (W8).
 func (w *WAL) dropBefore(number uint64) {
 	w.mu.Lock()
 	n := 0
