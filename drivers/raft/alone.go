@@ -25,9 +25,9 @@ func (l *Log) Alone() bool {
 	return id != nil && onlyVoter(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
 }
 
-// updateLocalReads decides whether reads may skip Raft. They may if this member is the only voter and has applied every acknowledged
-// write. If it has been the only voter since it started, Open has applied those writes. Otherwise it must first become the leader
-// and apply an entry of its own term, because the writes of all earlier leaders come before that entry.
+// updateLocalReads decides whether reads may skip Raft. Reads may do so if this member is the only voter and has applied every
+// acknowledged write. If the member has been the only voter since it started, Open has applied those writes. Otherwise the member
+// must first become the leader and apply an entry of its own term. The writes of all earlier leaders come before that entry.
 func (n *node) updateLocalReads() {
 	only := onlyVoter(n.conf.Load(), n.id)
 	n.onlyVoterSinceStart = n.onlyVoterSinceStart && only
@@ -49,8 +49,9 @@ func (n *node) updateTicker(tick *time.Ticker) {
 	tick.Reset(n.log.opts.HeartbeatInterval)
 }
 
-// refuse fails the appends whose entries could not be persisted. It empties those entries, so that a retry writes them as no-ops. This
-// is safe only on a single server. In a cluster refuse does nothing, because other members may have received the entries.
+// refuse fails the appends whose entries could not be persisted. It removes the data from those entries, so that they are no-ops when
+// the write is retried. This is safe only on a single server. In a cluster refuse does nothing, because other members may have
+// received the entries.
 func (n *node) refuse(entries []*raftpb.Entry, why error) {
 	if !n.alone() {
 		return

@@ -25,7 +25,7 @@ func TestReplicationAfterLeaderRestart(t *testing.T) {
 	id, _ := c.leader(0)
 	c.close(id)
 	var end drivers.End
-	for range 200 { // more than the Raft log keeps
+	for range 200 { // more entries than the Raft log retains
 		end = c.put(100)
 	}
 	c.open(id)
@@ -218,7 +218,8 @@ func TestForceNewRefused(t *testing.T) {
 // After ForceNew a member ignores the old leader, and does not disturb the old cluster.
 func TestForceNewWhileOthersRun(t *testing.T) {
 	c := newCluster(t)
-	var forced, sent atomic.Int64 // sent counts the messages to the forced member
+	// "forced" becomes 1 after ForceNew. From then on, "sent" counts the messages to member 2.
+	var forced, sent atomic.Int64
 	c.fabric.loses = func(m *raftpb.Message) bool {
 		if m.GetTo() == 2 {
 			sent.Add(forced.Load())
@@ -516,8 +517,8 @@ func TestAppendRejectsOtherTerm(t *testing.T) {
 	}
 }
 
-// The last remaining member must become the leader on its own after a crash. The test removes one of two members. It kills the
-// other before the next write, and restarts it.
+// The last remaining member must become the leader on its own after a crash. The test removes one of two members. It then kills the
+// remaining member before any further write, and restarts it.
 func TestLastMemberLeadsAfterKill(t *testing.T) {
 	c := newCluster(t)
 	c.found(2)

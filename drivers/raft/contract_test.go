@@ -46,7 +46,8 @@ func (r *running) Scrub(ctx context.Context, positions []int64) error {
 	return r.uncertain(func() error { return r.Log.Scrub(ctx, positions) })
 }
 
-// uncertain runs a write. If r.doubt is set, it simulates ErrUncertain instead. Doubt.Done then decides whether the write happens.
+// uncertain normally just runs a write. If the test has set r.doubt, the method returns ErrUncertain, and runs the
+// write only if Doubt.Done is set.
 func (r *running) uncertain(do func() error) error {
 	d := r.doubt.Swap(nil)
 	if d == nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Part is one message of a database copy. Each part sets one field. The header (Stand) comes first, then any Rows, and then Last.
+// Part is one message of a database copy. Each message sets one of the three fields. The first message sets Stand, which is the
+// header. The following messages set Rows, and the final message sets Last.
 type Part struct {
 	Stand *CopyHeader
 	Rows  []sqlite.Row
@@ -153,16 +154,18 @@ func (l *Log) rows(ctx context.Context, epoch uint64, after, upTo int64) (rows [
 // copySuffix is appended to the database's path to name a fetched copy.
 const copySuffix = ".copy"
 
-// fetched is a copy of another member's database, from the start of its fetch until it is installed or deleted. There is at most one.
-// A copy has only committed data, so it stays valid when the leader or the term changes.
+// fetched is a copy of another member's database. The value exists from the start of the fetch until the copy is installed or
+// deleted. A member has at most one such copy. A copy has only committed data, so it stays valid when the leader or the term changes.
 type fetched struct {
 	// header is nil until the copy is complete.
 	header *CopyHeader
-	// snap is the marker to install with the copy. If the copy also covers a newer marker, that marker replaces snap.
+	// snap is the marker (Raft's snapshot) to install with the copy. If a leader offers a newer marker and the copy has all its
+	// batches, the newer marker is stored here instead.
 	snap *raftpb.Snapshot
 	// later is the newest marker that a leader offered during the fetch.
 	later *raftpb.Snapshot
-	// The flag "given" is set once giveCopy is done with the copy. The flag "installed" is set once the copy has replaced the database.
+	// The flag "given" is set once node.giveCopy has passed the copy's marker to Raft, or has found the copy obsolete. The flag
+	// "installed" is set once the copy has replaced the database.
 	given, installed bool
 	// dropped is set while the copy is being deleted.
 	dropped bool
@@ -190,8 +193,9 @@ func (f *fetched) arrived(header *CopyHeader) {
 	}
 }
 
-// covers reports whether the copy has all batches up to the marker snap. If the copy and the marker end at the same batch, their hashes
-// must match. The marker's Raft index may then be higher than the copy's, because some Raft entries append no batch.
+// covers reports whether the copy has all batches up to the given marker (Raft's snapshot). If the copy and the
+// marker end at the same batch, their hashes must match. In that case the marker may have a higher Raft index than
+// the copy, because some Raft entries append no batch.
 func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {
@@ -200,7 +204,8 @@ func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	entry, hash := decodeMark(s.Mark)
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if s.End == markerEnd {
-		// Accept a copy that records no Raft entry (index 0). Such a copy has no hash, because its rows are older than the Raft log.
+		// If the copy records no Raft entry (index 0), accept it without comparing hashes. Its rows were written before the Raft log
+		// existed, so it has no hash.
 		return entry.index == 0 || entry.index <= index && entry.term <= term && hash == chained
 	}
 	return s.End.Position > markerEnd.Position && entry.index > index && entry.term >= term
@@ -212,7 +217,7 @@ func (n *node) handleSnapshot(m *raftpb.Message) {
 	snap, now := m.GetSnapshot(), n.rn.BasicStatus()
 	switch {
 	case m.GetTerm() < now.GetTerm(), snap.GetMetadata().GetIndex() <= now.GetCommit():
-		n.pass(m) // the offer is obsolete, and Raft answers it
+		n.pass(m) // this member already has the snapshot's entries, or the term is old; let Raft answer
 	case n.fetched != nil:
 		n.fetched.offer(snap)
 	case n.unackedMarker > 0 && n.unackedMarker == now.GetCommit():
@@ -222,15 +227,15 @@ func (n *node) handleSnapshot(m *raftpb.Message) {
 	}
 }
 
-// resendSnapshotAck acknowledges this member's marker again, in case the first acknowledgement was lost. The member resends only once.
-// If the leader needs a later marker, the next offer starts a fetch.
+// resendSnapshotAck tells the leader again that this member has its marker (Raft's snapshot), in case the first acknowledgement was lost.
+// The member does this only once. If the member really needs a newer marker, the leader repeats its MsgSnap, and the fetch starts then.
 func (n *node) resendSnapshotAck(m *raftpb.Message) {
 	n.unackedMarker = 0
 	own, err := n.wal.Snapshot()
 	if err != nil {
 		return
 	}
-	// Raft answers a marker that it already has with an acknowledgement.
+	// Pass this member's own marker to Raft, as if the leader had sent it. Raft already has that marker, and so sends an acknowledgement.
 	n.pass(&raftpb.Message{
 		Type: raftpb.MsgSnap.Enum(), From: new(m.GetFrom()), To: new(n.id), Term: new(m.GetTerm()), Snapshot: own,
 	})
@@ -256,7 +261,8 @@ func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
 	})
 }
 
-// giveCopy passes the marker of a complete copy to Raft, as a message from the current leader. Without a leader, nothing happens.
+// giveCopy tells Raft about a copy that has been fetched completely. It passes the copy's marker to Raft in a MsgSnap, as if the
+// current leader had sent the message. While no leader is known, the marker is held back.
 func (n *node) giveCopy() {
 	f := n.fetched
 	if f == nil || f.header == nil || f.given {
@@ -352,7 +358,8 @@ func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raf
 	return header, nil
 }
 
-// install replaces the database with the fetched copy, and then resets the Raft log to snap (R6). It may be retried after an error.
+// install replaces the database with the fetched copy, and then resets the Raft log to the given snapshot. In this order, a crash
+// between the two steps is safe (R6). install may be retried after an error.
 func (n *node) install(snap *raftpb.Snapshot) error {
 	n.counts.installing.Store(true)
 	defer n.counts.installing.Store(false)
@@ -383,7 +390,7 @@ func (n *node) install(snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// replace swaps the fetched copy in for the database, and opens it.
+// replace closes the database, moves the fetched copy into its place, and opens the copy.
 func (l *Log) replace(snap *raftpb.Snapshot) error {
 	markerEnd, _, err := decodeMarkerData(snap.GetData())
 	if err != nil {

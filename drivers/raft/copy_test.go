@@ -16,7 +16,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// joining returns a cluster with data, a new member that has fetched a copy but not installed it, and the copy's marker.
+// joining sets up a cluster with data, and a new member that has fetched a copy of the database but not installed it. It returns the
+// cluster, the new member's node and the copy's marker.
 func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 	c = newCluster(t)
 	c.found(1)
@@ -40,7 +41,7 @@ func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 	return c, n, snap
 }
 
-// install can be retried after it has replaced the database but failed to write the Raft log.
+// node.install can be retried after it has replaced the database but failed to write the Raft log.
 func TestInstallCanBeRetried(t *testing.T) {
 	c, n, snap := joining(t)
 	dir := c.options(2).Dir
@@ -85,7 +86,8 @@ func TestStopDuringReplace(t *testing.T) {
 	c.open(2)
 }
 
-// install must work if the commit index is above the marker's index. That happens when one raft.Ready has a marker and later entries.
+// node.install must work if the commit index is above the marker's index. That happens when one raft.Ready has both a marker
+// (snapshot) and later entries.
 func TestInstallWithEntries(t *testing.T) {
 	_, n, snap := joining(t)
 	var err error
@@ -102,7 +104,7 @@ func TestInstallWithEntries(t *testing.T) {
 	}
 }
 
-// A member rejects a database copy that is older than its own log, even if the copy covers the marker.
+// A member rejects a database copy that is older than its own log, even if the copy has all batches up to the leader's marker.
 func TestCopyOfAnEarlierState(t *testing.T) {
 	c, n, snap := joining(t)
 	end := c.log(1).Known().End
@@ -208,7 +210,7 @@ func TestLoadFailsIfDatabaseIsReplaced(t *testing.T) {
 	}
 }
 
-// A slow copy does not block a replacement of the database. A scrub that waits for the copy can be canceled.
+// A slow ServeCopy call does not block a replacement of the database. A scrub that waits for that call can be canceled.
 func TestSlowCopy(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -313,7 +315,8 @@ func (c *cluster) await(leader *Log, id uint64, so func(Progress) bool) {
 	}
 }
 
-// held counts database copies and blocks the first one. The channel "begun" is closed when that copy starts. Close "hold" to unblock it.
+// held makes the first database copy block, and counts all copies. The channel "begun" is closed when the first copy starts. Close
+// the channel "hold" to let that copy continue.
 func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	begun, hold, copies = make(chan struct{}), make(chan struct{}), new(atomic.Int64)
 	c.fabric.copying = func(ctx context.Context) {
@@ -362,7 +365,7 @@ func TestCatchUpAfterSlowCopy(t *testing.T) {
 	}
 }
 
-// A copy stays usable when a new leader offers later markers during the fetch.
+// A database copy stays usable if the leader changes during the fetch, and the new leader offers newer markers.
 func TestCopySurvivesLeaderChange(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()
@@ -515,7 +518,7 @@ func TestCopyToAHungMember(t *testing.T) {
 	}()
 	<-begun
 	go func() { scrubbed <- l.Scrub(t.Context(), []int64{1}) }()
-	for range 10 { // repeat, so that some calls start after the scrub
+	for range 10 { // repeat, so that some calls start while the scrub is already waiting
 		if err := l.ServeCopy(t.Context(), 3, func(Part) error { return nil }); err != nil {
 			t.Errorf("another member's copy: %v", err)
 		}

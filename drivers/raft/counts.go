@@ -7,7 +7,8 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// Counts has the Raft metrics since this member started. Unlike Status, Counts is available while the loop waits for the disk.
+// Counts holds this member's Raft metrics, counted since its start. Unlike Log.Status, Log.Counts does not block
+// while the Raft loop waits for the disk.
 type Counts struct {
 	// Committed and Applied are the indexes of the last committed and the last applied Raft entry.
 	Committed, Applied uint64

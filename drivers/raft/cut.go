@@ -31,7 +31,8 @@ func (l *Log) requestCut(n *node) {
 	n.post(n.cut)
 }
 
-// cut advances the marker (Raft's snapshot) and removes the Raft entries before it, except those retained for other members.
+// cut advances the marker (Raft's snapshot) and removes the Raft entries before the marker. It keeps some of those entries for slow
+// members; see keepFrom.
 func (n *node) cut() {
 	if size, err := n.wal.Size(); err == nil && size < 2*raftLogBytes && n.log.held() {
 		return
@@ -52,7 +53,8 @@ func (n *node) cut() {
 
 // moveMarker advances the marker to the end of the saved database, and returns the new index. It returns 0 if the marker cannot move.
 //
-// A marker records the configuration and the log's end as they were at its index. So the marker cannot move if either is unknown:
+// A marker records the configuration and the log's end as they were at its index. So the marker can move only to an
+// index at which both are known:
 //   - The configuration is unknown for an index below n.confIndex.
 //   - The log's end is unknown while the database is ahead of the applied index. That can happen after a start or node.install.
 func (n *node) moveMarker() (uint64, error) {
@@ -82,7 +84,8 @@ func (n *node) moveMarker() (uint64, error) {
 	return entry.index, nil
 }
 
-// keepFrom returns the last Raft index that may be removed. It retains entries for slow members, but fewer in a large Raft log.
+// keepFrom returns the last Raft index that may be removed. Some entries before the marker are retained, so that slow members can
+// catch up. Fewer entries are retained when the Raft log is large.
 func (n *node) keepFrom(marked uint64) uint64 {
 	keep := n.log.opts.CatchUpEntries
 	size, err := n.wal.Size()
@@ -99,9 +102,11 @@ func (n *node) keepFrom(marked uint64) uint64 {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {
 			case !n.active(id) && !n.log.copies.fetches(id):
-				// The member is down, so retain nothing for it. A member that is fetching is up, even if n.active is still false.
+				// The member is down, so retain no entries for it. A member that is fetching a copy counts as up,
+				// even if Raft has not heard from it.
 			case pr.State == tracker.StateSnapshot && !n.log.copies.begun(id):
-				// Retain all entries. The member may be fetching from the previous leader, whose copy may end before our marker.
+				// The member needs a copy, but has not asked this leader for one. It may be fetching from the previous leader, and
+				// that copy may end before this leader's marker. So retain all entries.
 				index = 0
 			case pr.State == tracker.StateSnapshot:
 				// Retain the entries that follow the member's database copy. Without them the member would have to fetch another copy.

@@ -12,7 +12,8 @@ import (
 // unnamed is the placeholder identity that startAlone gives to a server.
 var unnamed = Identity{Member: 1}
 
-// whileStarted calls fn, and blocks Grow until fn returns. If Start has not been called, whileStarted first calls startAlone.
+// whileStarted calls fn once the log is started. If Start has not been called, whileStarted first calls startAlone. Log.Grow cannot
+// run until fn returns.
 func (l *Log) whileStarted(fn func() error) error {
 	if l.node.Load() == nil {
 		if err := l.startAlone(l.ctx); err != nil {
@@ -74,7 +75,7 @@ func (l *Log) Grow(ctx context.Context, id Identity, net func(Identity) (Network
 	return l.AwaitLeader(ctx)
 }
 
-// removeRaftLog deletes the Raft log. The database must already have all its batches.
+// removeRaftLog deletes the Raft log. The database must already have all batches of the Raft log.
 func (l *Log) removeRaftLog() error {
 	l.node.Store(nil)
 	l.identity.Store(nil)

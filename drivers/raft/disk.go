@@ -14,8 +14,8 @@ type disk struct {
 	reminder reminder.Reminder
 }
 
-// setDiskError records the result of a write to d. When a failure begins or ends, setDiskError closes the channel from Log.Leader. This
-// wakes the server, so that a leader that cannot write can transfer the leadership.
+// setDiskError records the result of a write to d. When a failure begins or ends, setDiskError closes the channel that Log.Leader
+// returns. This wakes the server, which can then transfer the leadership away from a member with a failing disk.
 func (l *Log) setDiskError(d *disk, err error) {
 	old := d.failure.Load()
 	switch {

@@ -7,9 +7,10 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Logs can diverge: members that lost their data may bootstrap the cluster again while a member with the old log is down. Raft does not
-// notice when that member returns, because Raft assumes that committed entries are equal everywhere. The leader notices if the member
-// acknowledges entries that the leader lacks (isDivergent). The member notices if a command does not fit its log (applyToTail).
+// The logs of two members can diverge. Suppose that some members lose their data and bootstrap the cluster again, while a member with
+// the old log is down. When that member returns, Raft notices nothing: it assumes that committed entries are equal everywhere. So
+// this package has two checks. The leader checks whether a member acknowledges entries that the leader lacks (isDivergent). Each
+// member checks whether a command fits its log (applyToTail).
 
 // isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.
 func (n *node) isDivergent(m *raftpb.Message) bool {

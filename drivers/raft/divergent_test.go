@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A member with the only copy of the data must not join a cluster that was bootstrapped again, and --force-new-cluster must still
-// recover that data. In this test, two of three members lose their data and bootstrap again while the third is down.
+// Two of three members lose their data, and bootstrap the cluster again while the third is down. The third member now has the only
+// copy of the data. It must not join the new cluster, and --force-new-cluster must still recover its data.
 func TestRefoundedCluster(t *testing.T) {
 	for name, more := range map[string]int{"shorter": 3, "longer": 100} {
 		t.Run(name, func(t *testing.T) {

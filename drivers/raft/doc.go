@@ -12,7 +12,7 @@
 //   - flush: move batches from the tail into the database, which keeps them in memory.
 //   - save: write the database to its file. The database decides when. Log.flusher also asks for a save after a delay.
 //   - mark: the index and term of a batch's Raft entry, and the hash of the log. The database stores the mark.
-//   - marker: Raft's snapshot, without data. The Raft entries up to the marker may be removed.
+//   - marker: Raft's snapshot. It has none of the database's rows. The Raft entries up to the marker may be removed.
 //   - alone: there is no other member. In contrast, a cluster with an "only voter" may also have learners.
 //
 // # The path of a write
@@ -36,22 +36,23 @@
 // saved batches. A mark is saved before the first write is acknowledged. So a later start can detect a lost Raft log:
 // the mark proves that a Raft log existed.
 //
-// R3. Applying a command a second time changes nothing. A command always expects an end that the log has already reached. After the
-// first time, the log is past that end, so a replay skips the command.
+// R3. Applying a command a second time changes nothing. A command names the end of the log that its batch must follow. The log is
+// never shorter than that end. Once the command is applied, the log is longer. So a replay skips the command.
 //
 // R4. The tail continues the database without a gap, and has only committed batches.
 //
 // R5. A member persists its entries, term and vote before it sends a message that depends on them. The one exception is the leader,
 // which sends new entries while it persists them. It counts itself towards the majority only after its own sync.
 //
-// R6. A fetched copy may be newer than the marker that is installed with it, but never older. The copy replaces the database before
-// the Raft log is reset. A crash in between leaves the database ahead, which is safe by R3.
+// R6. A member that is far behind fetches a copy of another member's database, and installs the copy together with a marker. The copy
+// may be newer than the marker, but never older. The copy replaces the database before the Raft log is reset. A crash in between
+// leaves the database ahead of the Raft log. That is safe, because commands that the database already has are skipped (R3).
 //
 // R7. A scrub changes only this member's database, and never runs during ServeCopy or Load. A scrub is refused if the database was
 // replaced after the caller read it (Epoch).
 //
 // R8. All members of a cluster start from the same log, and so have the same Identity.Origin. A founding member publishes its client
-// URLs only after it has applied its first Raft entry. So a member with published URLs that still awaits that entry has lost its data.
-// The network (server/peer) must keep such a member out, and also any member with a different Origin. This package only reports
-// Origin and AwaitsFirstEntry.
+// URLs only after it has applied its first Raft entry. So if a member has published its URLs but still awaits that entry, it has lost
+// its data. The network (server/peer) must refuse such a member, and also any member with a different Origin. This package only
+// reports Origin and AwaitsFirstEntry.
 package raft

@@ -24,7 +24,7 @@ type fabric struct {
 	mu   sync.Mutex
 	logs map[uint64]*Log
 	cut  map[[2]uint64]bool
-	// The hooks are optional, and must be set before the members start. snoop observes each message.
+	// The three hooks below are optional, and must be set before the members start. The hook "snoop" is called with each message.
 	snoop func(*raftpb.Message)
 	// loses reports whether to drop a message.
 	loses func(*raftpb.Message) bool

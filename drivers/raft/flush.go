@@ -11,11 +11,12 @@ import (
 
 // Larger flushes and rarer saves reduce disk writes. They cost memory, and a longer replay after a crash.
 const (
-	// The tail is flushed when flushBytes are pending, or when a batch has waited for flushDelay. The delay also triggers a save.
+	// The tail is flushed to the database when its unflushed batches reach flushBytes, or when a batch has waited for flushDelay. In
+	// the second case the database is also saved.
 	flushDelay = 5 * time.Minute
 	flushBytes = 1 << 20
-	// burstDelay replaces flushDelay during a burst of writes, so that memory is freed soon after the burst. A burst means that flushBytes
-	// arrive in less than burstDelay.
+	// burstDelay replaces flushDelay during a burst of writes, so that memory is freed soon after the burst. Writes count as a burst
+	// if their size reaches flushBytes in less than burstDelay.
 	burstDelay = time.Second
 	// maxPending limits the unflushed bytes. At the limit the loop stops applying entries.
 	maxPending = 64 << 20
@@ -66,7 +67,7 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 type flushReason int
 
 const (
-	full   flushReason = iota // flushBytes are pending
+	full   flushReason = iota // the unflushed batches have reached flushBytes
 	late                      // flushDelay or burstDelay has passed
 	urgent                    // the database must be saved now
 )
@@ -82,7 +83,8 @@ func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 	return nil
 }
 
-// awaitFlush waits until a flush is due. If delay is nil, a timer of flushDelay starts once a batch is pending.
+// awaitFlush waits until the tail must be flushed, and returns the reason. The channel "delay" limits the wait. If that channel is
+// nil, the wait ends at most flushDelay after there is an unflushed batch.
 func (l *Log) awaitFlush(ctx context.Context, delay <-chan time.Time) flushReason {
 	for {
 		filled := l.tail.filled.Next()

@@ -135,8 +135,8 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 	}
 }
 
-// A single server can stop while its disk is full. An append that does not fit in the Raft log is refused. An append that is in the
-// Raft log, but waits for room in the database, returns ErrUncertain. That append's batch is present after a restart.
+// A single server can stop while its disk is full. If an append does not fit in the Raft log, it is refused. If it reaches the Raft
+// log but waits for room in the database, it returns ErrUncertain, and its batch is present after a restart.
 func TestStopWithoutRoom(t *testing.T) {
 	const raftLog, database = "for the Raft log", "for the database"
 	for full, want := range map[string]error{raftLog: drivers.ErrNoSpace, database: drivers.ErrUncertain} {
@@ -256,7 +256,7 @@ func TestWritesRefusedWhileSaveFails(t *testing.T) {
 	}
 }
 
-// awaitFailure waits until l.Failure returns an error (fails is true) or nil (fails is false).
+// awaitFailure waits until l.Failure returns an error. If the last argument is false, it waits until l.Failure returns nil instead.
 func awaitFailure(t *testing.T, l *Log, fails bool) {
 	t.Helper()
 	for _, _, _, changed := l.Leader(); (l.Failure() != nil) != fails; _, _, _, changed = l.Leader() {

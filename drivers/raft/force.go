@@ -15,9 +15,9 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// ForceNew makes this member the only member of its cluster, after the majority is permanently lost. Every Raft entry is treated as
-// committed, because the entry may have been acknowledged. Call ForceNew before Start. Nothing changes if the callback returns an
-// error, or if the Raft log shows that the member was removed (ErrRemoved).
+// ForceNew makes this member the only member of its cluster. Use it when a majority of the members is permanently lost. Every Raft
+// entry is treated as committed, because the entry may have been acknowledged. Call ForceNew before Start. Nothing changes if the
+// callback returns an error, or if the Raft log shows that the member was removed (ErrRemoved).
 //
 // If the process ends before it calls EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe: the log
 // still lists the other members, but the database may have batches that those members never committed.
@@ -45,7 +45,9 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	end, hash := l.tail.ends()
 	l.logger.Warn("this member becomes the only member of its cluster", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
 	_, mark := l.fileEnd()
-	inFile, _ := decodeMark(mark) // the new Raft log must begin after this entry, or Open would skip new entries
+	// The new Raft log must begin after the last Raft entry that the database has. Otherwise Open would skip the new entries, because
+	// their indexes would look already applied.
+	inFile, _ := decodeMark(mark)
 	at := entryID{max(l.known.last.index, inFile.index, 1), max(l.known.last.term, inFile.term, hs.GetTerm()) + 1}
 	if err := l.wal.Close(); err != nil {
 		return err

@@ -2,15 +2,16 @@ package raft
 
 import "sort"
 
-// Hash is the hash of all commands up to Position, which is the end of a command. Members with the same log have the same hashes.
+// Hash is the hash of all commands up to a position of the log. Position is normally the end of a batch. Members with the same log
+// have the same hashes.
 type Hash struct {
 	Position int64
 	// Sum is the hash. It is 0 if HashesAt was given a position in the middle of a command.
 	Sum uint64
 }
 
-// Hashes returns up to the given number of hashes, ordered by position. They are spread evenly over the batches in memory. The last
-// hash is at the end of the log.
+// Hashes returns hashes of the log at positions that are spread evenly over the batches in memory. The argument limits the number of
+// hashes. The result is ordered by position, and its last hash is at the end of the log.
 func (l *Log) Hashes(most int) []Hash {
 	return l.tail.hashes(most)
 }

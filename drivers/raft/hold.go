@@ -8,8 +8,9 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// A copy of a running server's data directory is valid if a crash could have left the same files. So while another program copies
-// the directory, the database is not saved and the Raft log only grows. See DESIGN.md, "A copy of a running directory".
+// Another program may copy the data directory of a running server. Such a copy is valid if it looks like the files
+// after a crash. To ensure that, the server does not save the database during the copy, and only appends to the Raft
+// log. See DESIGN.md, "A copy of a running directory".
 
 // watchOutsiders starts to detect programs that copy the data directory. The database and the Raft log must be open.
 func (l *Log) watchOutsiders() {

@@ -114,7 +114,8 @@ func TestHold(t *testing.T) {
 	}
 	defer f.Close()
 	before, _ := l.saved()
-	c.put(10) // wait for any running node.cut: the Raft loop handles this write afterwards
+	// Wait for any running node.cut to finish. The Raft loop handles this write only afterwards.
+	c.put(10)
 	names, err := filepath.Glob(filepath.Join(c.options(1).Dir, "*"))
 	if err != nil || len(names) == 0 {
 		t.Fatal(names, err)
@@ -135,7 +136,8 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// A copy of a Raft log file stays valid if the copying program pauses in the file's unused space while the server writes.
+// Another program copies a file of the Raft log, and pauses in the file's unused space. The server writes meanwhile.
+// The copy must still be valid.
 func TestReaderPauses(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)

@@ -36,7 +36,7 @@ func sizeOf(m *raftpb.Message) int {
 	return size
 }
 
-// push queues or drops m. It returns ErrBusy if the sender must learn of the drop.
+// push queues m, or drops m if the inbox is full. It returns ErrBusy if the sender must be told that m was dropped.
 func (b *inbox) push(m *raftpb.Message) error {
 	size := sizeOf(m)
 	b.mu.Lock()

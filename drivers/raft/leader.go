@@ -9,7 +9,7 @@ import (
 )
 
 // Leader returns the leader's ID, the term, and whether this member is the leader. The ID is 0 before Start and while no leader is
-// known. The channel is closed when any of these values changes, and when a disk failure begins or ends.
+// known. The channel is closed when any of these values changes, and when a disk failure or a stall (see Halted) begins or ends.
 func (l *Log) Leader() (leader, term uint64, leading bool, changed <-chan struct{}) {
 	started := l.started.Next() // subscribe before loading l.node, so that a concurrent Start is not missed
 	n := l.node.Load()
@@ -87,9 +87,9 @@ func (l *Log) Resign(ctx context.Context, fit func(id uint64) bool) error {
 	return l.Transfer(ctx, to)
 }
 
-// RotateLeadership transfers the leadership to the next voter, in ID order, that the callback accepts. If the transfer times out, the
-// following voter is tried. On a follower nothing happens. Use this method for a problem that other members may share, such as a full
-// disk. Repeated calls give every voter a turn, whereas Resign could alternate between two voters.
+// RotateLeadership transfers the leadership to the next voter in ID order. It skips voters that the callback rejects. If a transfer times
+// out, the following voter is tried. On a follower nothing happens. Use this method for a problem that other members may share, such as a
+// full disk. Repeated calls make every voter the leader in turn, whereas repeated calls of Resign could alternate between two voters.
 func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) error {
 	s, err := l.Status(ctx)
 	if err != nil || s.ID == 0 || s.Leader != s.ID {
@@ -106,7 +106,8 @@ func (l *Log) RotateLeadership(ctx context.Context, fit func(id uint64) bool) er
 	return err
 }
 
-// ring returns the other voters in cyclic order, starting after this member. Voters that need a copy cannot lead, and are omitted.
+// ring returns the other voters in cyclic ID order, starting after this member. It omits voters that need a copy of the database,
+// because they cannot lead.
 func ring(s Status) []uint64 {
 	var after, before []uint64
 	for _, m := range s.Members {

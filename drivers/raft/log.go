@@ -36,10 +36,11 @@ type Log struct {
 	wal   *wal.WAL
 	known recovered
 	tail  *tail
-	// marked is set once the saved database has a mark (R2). After Start only the loop uses this field.
+	// marked is set once the database file has a mark, which proves to a later start that a Raft log existed (R2). After Start only
+	// the Raft loop uses this field.
 	marked   bool
 	identity atomic.Pointer[Identity] // the cluster and member that own the Raft log
-	growing  sync.RWMutex             // only for deprecated.go
+	growing  sync.RWMutex             // held by Grow and startAlone, and read-locked by appends; see deprecated.go
 	// node is nil before Start.
 	node    atomic.Pointer[node]
 	started wake.Signal // signaled when Start has set Log.node
@@ -54,18 +55,20 @@ type Log struct {
 	epoch         atomic.Uint64 // counts how often a fetched copy has replaced the database
 
 	flushing          sync.Mutex          // held during a flush
-	copying           *semaphore.Weighted // see lockForCopy and lockForScrub
+	copying           *semaphore.Weighted // keeps scrubs from running during ServeCopy or Load; see lockForCopy and lockForScrub
 	freed             wake.Signal         // signaled when the semaphore above is released
 	saveRequests      chan struct{}
 	raftLog, database disk
 	// unresolved is set while the outcome of an append is not known.
 	unresolved atomic.Bool
 	copies     copies
-	forced     bool        // ForceNew or ForceNewFromDatabase was called; not used after Start
-	unbegun    atomic.Bool // see AwaitsFirstEntry; set by Start before it creates the network
+	forced     bool // ForceNew or ForceNewFromDatabase was called; not used after Start
+	// unbegun is set if this member still awaited its first Raft entry at Start; see AwaitsFirstEntry. Start sets the
+	// field before it creates the network.
+	unbegun atomic.Bool
 
-	// outsiders detects other programs that copy the data directory. Log.holding is the watcher's last result,
-	// so that each copy is logged once.
+	// outsiders detects other programs that copy the data directory. The field "holding" remembers whether such a copy was running at
+	// the last check, so that each copy is logged only once.
 	outsiders copywatch.Watcher
 	holding   atomic.Bool
 
@@ -79,7 +82,8 @@ type Log struct {
 	closeErr       error
 }
 
-// withFile calls fn with the database, and is for slow operations: fn's context is canceled when the database is about to be replaced.
+// withFile calls fn with the database. Use it for slow operations. When a fetched copy is about to replace the
+// database, fn's context is canceled.
 func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
@@ -100,7 +104,8 @@ func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log
 	return err
 }
 
-// withFileLocked calls fn with the database, and is only for quick operations: a replacement of the database waits until fn returns.
+// withFileLocked calls fn with the database. Use it only for quick operations, because a fetched copy cannot replace
+// the database until fn returns.
 func (l *Log) withFileLocked(fn func(*sqlite.Log) error) error {
 	l.fileMu.RLock()
 	defer l.fileMu.RUnlock()
@@ -121,8 +126,8 @@ func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	return func() { l.release(1) }, nil
 }
 
-// lockForScrub waits until no ServeCopy or Load is running, and then blocks both until release is called. TryAcquire is retried,
-// because a waiting Acquire would already block new calls of ServeCopy and Load, until the slowest running call has ended.
+// lockForScrub waits until no ServeCopy or Load is running, and then blocks both until release is called. It retries TryAcquire
+// instead of calling Acquire. A waiting Acquire would block new calls of ServeCopy and Load until the slowest running call has ended.
 func (l *Log) lockForScrub(ctx context.Context) (release func(), err error) {
 	for {
 		freed := l.freed.Next()
@@ -152,7 +157,7 @@ func (l *Log) fileEnd() (end drivers.End, mark sqlite.Mark) {
 	return end, mark
 }
 
-// saved returns the end and the mark of the database file, without the changes that are only in memory.
+// saved returns the log's end and the last mark as they are in the database file. Changes that are only in memory do not count.
 func (l *Log) saved() (end drivers.End, mark sqlite.Mark) {
 	_ = l.withFileLocked(func(f *sqlite.Log) error {
 		end, mark = f.Saved()
@@ -297,8 +302,8 @@ func (l *Log) scanFile(ctx context.Context, opts drivers.ScanOptions, fn func([]
 	}
 }
 
-// Load implements drivers.Followed. It blocks scrubs. It returns drivers.ErrEpoch if a copy replaces the database meanwhile, because
-// entries that Load needs may be scrubbed in the copy.
+// Load implements drivers.Followed. It blocks scrubs. If a fetched copy replaces the database meanwhile, Load returns
+// drivers.ErrEpoch, because the other member may have scrubbed entries that Load needs.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	release, err := l.lockForCopy(ctx)
 	if err != nil {

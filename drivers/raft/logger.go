@@ -5,7 +5,8 @@ import (
 	"log/slog"
 )
 
-// raftLogger adapts slog to Raft. Info becomes Debug, because this package logs the important events itself.
+// raftLogger lets the Raft library log to slog. Raft's Info messages are logged at the Debug level, because this package logs the
+// important events itself.
 type raftLogger struct{ to *slog.Logger }
 
 func (l raftLogger) Debug(v ...any)            { l.to.Debug(fmt.Sprint(v...)) }

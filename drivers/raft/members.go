@@ -176,7 +176,7 @@ func (l *Log) Configure(ctx context.Context, want []Member) error {
 	return l.ConfigureIn(ctx, term, want)
 }
 
-// ConfigureIn is like Configure, but proposes changes only in the given term. In a later term, the member list may be out of date.
+// ConfigureIn is like Configure, but proposes changes only in the given term. In a later term, the caller's member list may be out of date.
 func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error {
 	n := l.node.Load()
 	if n == nil {
@@ -237,7 +237,8 @@ func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	return false, err
 }
 
-// nextChange returns the next change that brings conf closer to the wanted members, or nil if they match. This member leaves last.
+// nextChange returns the next change that brings conf closer to the wanted members, or nil if they match. If this member must be
+// removed, that change comes last.
 func nextChange(conf *raftpb.ConfState, self uint64, want []Member) *raftpb.ConfChange {
 	have := members(conf)
 	for _, m := range want {
@@ -284,7 +285,7 @@ func (l *Log) Unreachable(id uint64) {
 }
 
 // SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching a copy from this
-// leader, because the leader must go on retaining the entries that follow the copy.
+// leader. The member needs the entries that follow the copy, and after such a report the leader might no longer retain them.
 func (l *Log) SnapshotLost(id uint64) {
 	n := l.node.Load()
 	if n == nil {

@@ -50,17 +50,17 @@ type node struct {
 	confIndex uint64
 	// appliedTerm is the term of the last entry applied since the start.
 	appliedTerm uint64
-	// stuck counts, by member, the ticks during which the member needed a copy but was not fetching.
+	// stuck counts, for each member, the ticks during which the member needed a copy of the database but was not fetching one.
 	stuck map[uint64]int
 	// divergent is the set of members whose log differs from this member's.
 	divergent map[uint64]bool
 	// silent counts, by member, the consecutive ticks during which Raft reported the member as inactive.
 	silent map[uint64]int
-	// hard is Raft's hard state; hardDirty is set while its commit index is newer than on disk.
+	// hard is Raft's hard state. hardDirty is set while the commit index in memory is newer than the commit index on disk.
 	hard      *raftpb.HardState
 	hardDirty bool
 
-	// localReads is set while this member has applied all acknowledged writes. ReadIndex then needs no messages.
+	// localReads is set while this member is the only voter and has applied all acknowledged writes. ReadIndex then needs no messages.
 	localReads          atomic.Bool
 	onlyVoterSinceStart bool
 	tickless            bool // the loop's ticker is stopped
@@ -78,11 +78,11 @@ type node struct {
 	failure   atomic.Pointer[error]
 	failed    chan struct{} // closed when failure is set
 	fetched   *fetched
-	// placed is the index of the marker whose copy has replaced the database, so that a retry of node.install can skip that step.
-	// It returns to 0 once the Raft log is reset.
+	// placed lets a retry of node.install skip the replacement of the database. Once a fetched copy has replaced the database, the
+	// field holds the index of the copy's marker. The field returns to 0 when the Raft log has been reset too.
 	placed uint64
-	// unackedMarker is the index of this member's marker while the leader may not know that this member has the marker. The field is
-	// set at startup and by node.install. resendSnapshotAck resets the field to 0.
+	// unackedMarker is the index of this member's marker (Raft's snapshot), if the leader may have missed the acknowledgement of that
+	// marker. The field is set at startup and by node.install. resendSnapshotAck resets the field to 0.
 	unackedMarker uint64
 	counts        counts
 }
@@ -155,7 +155,8 @@ func (n *node) run(ctx context.Context) error {
 		}
 		n.dropCopy()
 		n.updateTicker(tick)
-		// Wait only after the work above. A single server has already started its election, which must finish without a tick.
+		// Wait at the end of each iteration, not at the beginning. A single server starts its election before this loop runs, and the
+		// election must finish without waiting for a tick.
 		select {
 		case <-ctx.Done():
 			return n.persistCommitIndex()
@@ -185,8 +186,8 @@ func (n *node) drain() {
 
 // step handles a message from another member. A MsgSnap is held back from Raft until the database copy has been fetched.
 //
-// If this member is the only voter, it ignores senders outside its configuration. Such senders exist after ForceNew, if the old
-// cluster still runs. The old leader must not take this member back, and this member's answers must not disturb the old cluster.
+// If this member is the only voter, it ignores senders outside its configuration. Such senders exist after ForceNew, if the old cluster
+// still runs. The old leader must not make this member its follower again, and this member's answers must not disturb the old cluster.
 func (n *node) step(m *raftpb.Message) {
 	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) {
 		return
@@ -290,8 +291,8 @@ func (n *node) dropWaiters(why error) {
 	}
 }
 
-// commandBuffers holds the buffers in which commands are encoded. Raft copies each proposal, so a buffer is free after Propose.
-// TestRaftCopiesProposals checks that for each version of the library.
+// commandBuffers holds the buffers in which commands are encoded. Raft copies each proposal, so a buffer can be reused after Propose.
+// TestRaftCopiesProposals fails if a new version of the Raft library stops copying.
 var commandBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // append proposes a command and waits until this member has applied it.
@@ -305,7 +306,8 @@ func (n *node) append(after drivers.End, batch *drivers.Batch) error {
 	term := batch.Term
 	propose := func() {
 		defer commandBuffers.Put(data)
-		// The member may have lost and regained the leadership. Only the Raft loop can check the term without a race.
+		// Check the batch's term, because the member may have lost and regained the leadership. The check runs on the Raft loop,
+		// because elsewhere the term could change before the proposal.
 		if term != 0 && term != n.rn.BasicStatus().GetTerm() {
 			answer <- n.notLeading()
 			return

@@ -36,14 +36,15 @@ func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 }
 
 // Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. The last
-// argument is the end of the log in the member's database. That end is zero except after a restore, and determines id.Origin.
+// argument is the end of the log in the member's database. That end is zero for a new database, and nonzero after a restore.
+// Bootstrap derives id.Origin from it.
 func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	id.Origin = origin(end)
 	return create(o.withDefaults(), id, beginning(voters, end, 0))
 }
 
-// origin identifies a cluster's initial log, and is 0 for an empty log. The result comes from the ID of the last batch. After a
-// restore, that ID is a hash of all data before the batch.
+// origin returns a number that identifies the log with which a cluster starts, or 0 for an empty log. The number is taken from the ID
+// of the last batch. After a restore, that ID is a hash of all data before the batch.
 func origin(end drivers.End) uint64 {
 	if end == (drivers.End{}) {
 		return 0
@@ -82,7 +83,7 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	l.file.HoldWhile(l.held)
 	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
 	if !o.Database.ReadOnly {
-		l.removeCopy() // left over from an interrupted fetch
+		l.removeCopy() // an interrupted fetch may have left a copy behind
 	}
 	end, mark := l.file.LastMark()
 	_, hash := decodeMark(mark)
@@ -111,8 +112,8 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	return err
 }
 
-// Found creates a new cluster with this server as the only member, and creates a Raft log for the open database. Call Found before
-// Start. If dir is not "", it overrides Options.Dir.
+// Found (as in "to found a company") creates a new cluster with this server as the only member, and creates a Raft log for the open
+// database. Call Found before Start. If dir is not "", it overrides Options.Dir.
 func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	l.opts.Dir = cmp.Or(dir, l.opts.Dir)
 	end, mark := l.fileEnd()
@@ -127,8 +128,8 @@ func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
 	return l.openRaftLog(ctx)
 }
 
-// Start starts Raft on the network that net returns. If this member is the only voter, Start waits until the member leads or its disk
-// fails. Start returns ErrRemoved if the Raft log records the member's removal.
+// Start starts Raft. The callback creates the network. If this member is the only voter, Start waits until the member leads or its
+// disk fails. Start returns ErrRemoved if the Raft log records the member's removal.
 func (l *Log) Start(net func(Identity) (Network, error)) error {
 	if _, err := os.Stat(l.forcing()); !l.forced && !errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(errForcing, err)
@@ -153,8 +154,8 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 	return nil
 }
 
-// AwaitsFirstEntry reports whether this member is one of several founders and still waits for its first Raft entry. The result is valid
-// from the moment when Start creates the network. Once the result is false, it stays false across restarts.
+// AwaitsFirstEntry reports whether this member has bootstrapped a cluster together with others, and still waits for its first Raft
+// entry. The method may be called as soon as Start creates the network. Once the result is false, it stays false across restarts.
 func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
 
 // awaitsFirstEntry reports whether w is unchanged since Bootstrap, apart from a vote. It always returns false for the only voter.

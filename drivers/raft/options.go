@@ -18,7 +18,7 @@ type Options struct {
 	// HeartbeatInterval is the time between a leader's heartbeats. ElectionTimeout is how long a follower waits for a heartbeat before
 	// starting an election. Defaults, as in etcd: 100 ms and 1 s.
 	HeartbeatInterval, ElectionTimeout time.Duration
-	// PreVote makes a member check that it could win before it starts an election.
+	// PreVote makes a member ask the others whether it could win an election, before it starts one.
 	PreVote bool
 	// SnapshotCount is the number of new Raft entries after which old ones are removed. CatchUpEntries is the number that are retained
 	// for slow members. A member that is further behind fetches a copy of the database. Defaults, as in etcd: 10,000 and 5,000.
@@ -27,10 +27,12 @@ type Options struct {
 	Timeout time.Duration
 	// CopyTimeout aborts a database copy that makes no progress for this long. Default: 30 s.
 	CopyTimeout time.Duration
-	// Synced is called after each fsync of the Raft log, and Flushed after each database save. Optional; they must not block.
+	// Synced is called after each fsync of the Raft log. Flushed is called after each save of the database. Both callbacks are
+	// optional, and must not block.
 	Synced, Flushed func(took time.Duration)
-	// Written receives the size and duration of each write to the Raft log. Marked receives the time taken to record a Raft snapshot
-	// (marker). Copied receives the time taken to fetch a database copy and store it on disk. Optional; the callbacks must not block.
+	// Written receives the size and duration of each write to the Raft log. Marked receives the time taken to record
+	// a Raft snapshot (marker). Copied receives the time taken to fetch a database copy and store it on disk. All
+	// three callbacks are optional, and must not block.
 	Written        func(bytes int, took time.Duration)
 	Marked, Copied func(took time.Duration)
 	// Logger receives messages for operators. Default: slog.Default().
@@ -62,7 +64,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// electionTicks is ElectionTimeout in heartbeats.
+// electionTicks returns ElectionTimeout as a number of heartbeat intervals.
 func (o Options) electionTicks() int { return max(int(o.ElectionTimeout/o.HeartbeatInterval), 2) }
 
 func (o Options) wal() wal.Options {

@@ -48,8 +48,8 @@ func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	return unbegun
 }
 
-// AwaitsFirstEntry is true for a founding member until it persists an entry, even after restarts and votes. The result is always false
-// for joining members and single servers.
+// AwaitsFirstEntry is true for a founding member until the member persists an entry. Restarts and votes do not change that. The
+// result is always false for joining members and single servers.
 func TestAwaitsFirstEntry(t *testing.T) {
 	c := newCluster(t)
 	c.restored(3)
@@ -116,7 +116,7 @@ func TestAwaitsFirstEntry(t *testing.T) {
 	}
 }
 
-// The origin survives a cut of the Raft log, an installed copy and ForceNew.
+// Identity.Origin stays the same after a cut of the Raft log, after the installation of a database copy, and after ForceNew.
 func TestOrigin(t *testing.T) {
 	c := newCluster(t)
 	end := c.restored(3)

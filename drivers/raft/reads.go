@@ -25,16 +25,16 @@ import (
 //  1. The caller joins the queue for the next round (readIndex). The first caller in the queue wakes the loop.
 //  2. The loop starts a round: one request to the leader for all queued readers (reads.send). One round runs at a time. A later reader
 //     waits for the next round, because the running round may miss a write that this reader must see.
-//  3. The leader notes its commit index, confirms by heartbeats that a majority still follows, and returns the index.
+//  3. The leader notes its commit index, confirms by heartbeats that it is still the leader, and returns the index.
 //  4. The loop records the index (reads.confirmed) and starts the next round. Under load a short pause comes first (scheduleNext).
 //  5. Once this member has applied that index, the round's readers get the bounds of the log (reads.applied).
 //
 // A round is repeated if it gets no answer or the leader changes (reads.retry). No step trusts a clock, so reads stay correct
 // after a process was suspended.
 //
-// There are two shortcuts. The only voter of a cluster skips all steps (updateLocalReads). And a leader skips the heartbeats if it and
-// the asking follower are a majority in the same term (answerDirectly). That is safe, because a newer leader would have
-// needed one of their two votes. CLUSTER.md has the proof.
+// There are two shortcuts. The only voter of a cluster skips all steps (updateLocalReads). A leader skips the heartbeats for a
+// follower's request if the two members are in the same term and form a majority (answerDirectly). That is safe, because no newer
+// leader can be elected without a vote from one of the two. CLUSTER.md has the proof.
 
 // reads is the state of the ReadIndex rounds. The mutex guards the field "next". Only the Raft loop uses the other fields.
 type reads struct {
@@ -44,7 +44,7 @@ type reads struct {
 
 	seq     uint64
 	current []*reader
-	id      []byte // of the current round
+	id      []byte // identifies the current round's request
 	ticks   int    // age of the current round
 	began   time.Time
 	// paused is set during the pause between two rounds.
@@ -71,7 +71,8 @@ type readAnswer struct {
 // retryTicks is how long a round waits for an answer.
 const retryTicks = 5
 
-// join queues w for the next round. If w is first, the caller must make the loop call beginIfIdle.
+// join queues a reader for the next round, and reports whether the queue was empty. If so, the caller must make the
+// Raft loop call beginIfIdle.
 func (r *reads) join(w *reader) (first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -93,15 +94,16 @@ func (r *reads) beginIfIdle(n *node) {
 	}
 }
 
-// These constants delay the next read round under load, so that more readers share the cost of one round. The delay is roundPause for
-// every roundCrowd readers of the previous round, up to maxPause. Fewer than roundCrowd readers cause no delay.
+// These constants delay the next read round under load, so that more readers share the cost of one round. The delay grows with the
+// number of readers in the previous round: each group of roundCrowd readers adds one roundPause, up to maxPause. So a round with
+// fewer than roundCrowd readers causes no delay.
 const (
 	roundPause = 500 * time.Microsecond
 	roundCrowd = 8
 	maxPause   = 2 * time.Millisecond
 )
 
-// scheduleNext starts the next round, now or after a pause. crowd is the number of readers in the previous round.
+// scheduleNext starts the next round, now or after a pause. The last argument is the number of readers in the previous round.
 func (r *reads) scheduleNext(n *node, crowd int) {
 	pause := min(time.Duration(crowd/roundCrowd)*roundPause, maxPause) - time.Since(r.began)
 	if pause <= 0 {
@@ -147,7 +149,7 @@ func termAsked(m *raftpb.Message) uint64 {
 func (n *node) answerDirectly(m *raftpb.Message) bool {
 	status := n.rn.BasicStatus()
 	term := status.GetTerm()
-	// Require an applied entry of this term. Only then does the commit index cover the writes of earlier leaders.
+	// The leader must have applied an entry of its own term. Before that, its commit index may not cover the writes of earlier leaders.
 	if status.RaftState != raft.StateLeader || n.appliedTerm != term || termAsked(m) != term || !isMajority(n.conf.Load(), n.id, m.GetFrom()) {
 		return false
 	}
@@ -159,7 +161,8 @@ func (n *node) answerDirectly(m *raftpb.Message) bool {
 
 func (r *reads) tick(n *node) {
 	if r.paused {
-		r.resume(n) // end the pause here too: node.post drops the timer's call if the work queue is full
+		// The timer normally ends the pause. End it here too, because node.post drops the timer's call if the work queue is full.
+		r.resume(n)
 	}
 	if len(r.current) == 0 {
 		r.begin(n) // readers may still be queued, if the first reader gave up before it woke the loop

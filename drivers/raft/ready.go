@@ -15,7 +15,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// ready handles one raft.Ready. A follower persists before it sends. The leader sends first (R5; Raft thesis, 10.2.1).
+// ready handles one raft.Ready. A follower persists its state before it sends messages. The leader sends first, so that it and the
+// followers write to disk in parallel (R5; Raft thesis, 10.2.1).
 func (n *node) ready(ctx context.Context) error {
 	rd := n.rn.Ready()
 	if rd.SoftState != nil {
@@ -127,8 +128,8 @@ func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 	}
 }
 
-// retryable reports whether a failed write may be retried. Every member retries on a full disk. A single server has no other member to
-// take over, and so also retries after other errors, if the write certainly changed nothing.
+// retryable reports whether a failed write may be retried. Every member retries on a full disk. A single server also retries after
+// other errors, because no other member can take over. It does so only if the failed write certainly changed nothing.
 func (n *node) retryable(err error) bool {
 	certain := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
 	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
@@ -195,7 +196,8 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 		return nil
 	}
 	if err == nil && !n.log.marked {
-		// Save the first batch to the database file at once. Its mark lets a later start detect a missing Raft log (R2).
+		// Save the first batch to the database file at once. The batch carries a mark, which proves that a Raft log existed. So a
+		// later start can detect that the Raft log is missing (R2).
 		err = n.retryWrite(ctx, func() error { return n.log.saveAll(ctx) })
 		n.log.marked = err == nil
 	}
@@ -205,9 +207,9 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 	return err
 }
 
-// applyToTail is Raft's state machine. It appends the command's batch if the log ends where the command expects. If the log is already
-// longer, applyToTail returns drivers.ErrConflict. This also skips the commands that an installed copy contains (R3). Any other
-// mismatch returns drivers.ErrDiverged.
+// applyToTail is Raft's state machine. It appends the command's batch if the log ends where the command expects. If the log is
+// already longer, applyToTail returns drivers.ErrConflict. That is also how a member skips the commands that came with a fetched copy
+// of the database (R3). Any other mismatch returns drivers.ErrDiverged.
 func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
 	c, err := decodeCommand(e.Data)
 	if err != nil {
@@ -245,14 +247,15 @@ func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 	return nil
 }
 
-// setConf publishes the configuration of the entry at index. conf must not be modified afterwards.
+// setConf publishes the configuration that the Raft entry at the given index has produced. The caller must not modify conf afterwards.
 func (n *node) setConf(conf *raftpb.ConfState, index uint64) {
 	n.conf.Store(conf)
 	n.confIndex = index
 	n.updateLocalReads()
 }
 
-// isMajority reports whether the distinct ids are a majority of the voters. It returns false for a joint configuration.
+// isMajority reports whether the given members are a majority of the voters. The IDs must be distinct. The result is always false for
+// a joint configuration.
 func isMajority(conf *raftpb.ConfState, ids ...uint64) bool {
 	votes := 0
 	for _, id := range ids {

@@ -26,8 +26,8 @@ type recovered struct {
 	diverged error
 }
 
-// recoverState replays the Raft log up to the persisted commit index. While this member is the only voter, recoverState also replays
-// later entries, because they were committed as soon as they were persisted.
+// recoverState replays the Raft log up to the persisted commit index. If this member is the only voter, recoverState also replays the
+// later entries. With one voter, an entry is committed as soon as it is persisted.
 func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 	snap, err := l.wal.Snapshot()
 	if err != nil {
@@ -53,8 +53,8 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 
 var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To go on with the data of the database, start the server once with --force-new-cluster", drivers.ErrCorrupt)
 
-// aheadOf reports whether the database has a batch that is newer than the last Raft entry. That is valid only after this member has
-// fetched a copy of another member's database.
+// aheadOf reports whether the database has a batch that is newer than the last Raft entry. The database may be ahead only after this
+// member has fetched a copy of another member's database.
 func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	end, mark := l.file.LastMark()
 	entry, _ := decodeMark(mark)
@@ -62,7 +62,7 @@ func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	return err == nil && end != markerEnd && entry.index > last.index
 }
 
-// replay applies the Raft entries after r.last. It stops as soon as more(), called before each entry, returns false.
+// replay applies the Raft entries after r.last. It calls the callback before each entry, and stops when the callback returns false.
 func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error {
 	last, err := l.wal.LastIndex()
 	if err != nil {
@@ -137,7 +137,7 @@ func changed(conf *raftpb.ConfState, cc raftpb.ConfChangeI) *raftpb.ConfState {
 	return out
 }
 
-// beginTail checks the database against the marker, and resets the tail to the end of the database.
+// beginTail checks that the database fits the marker (Raft's snapshot). It then resets the tail to the end of the database.
 func (l *Log) beginTail(snap *raftpb.Snapshot) error {
 	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {

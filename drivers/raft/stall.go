@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/internal/reminder"
 )
 
-// watchdog tells other goroutines whether the loop is stalled. A loop that waits for its disk reads no messages, so it may miss a
-// change of leader. The watchdog affects only the reported status, and how long calls wait.
+// watchdog tells other goroutines whether the Raft loop is stalled. While the loop waits for its disk it reads no messages, so it may miss
+// a change of leader. The watchdog does not affect Raft. It affects only the status that this member reports, and how long calls wait.
 type watchdog struct {
 	// count increases whenever the loop makes progress.
 	count atomic.Uint64
@@ -26,8 +26,8 @@ type watchdog struct {
 // minStall is the shortest delay that counts as a stall. Even a healthy disk sometimes takes a second.
 const minStall = time.Second
 
-// stallTicks returns the watchdog's limit: two election timeouts, but at least minStall. By then every follower without a leader has
-// started an election. A leader often survives a shorter hang without harm.
+// stallTicks returns the number of ticks without progress that count as a stall: two election timeouts, but at least minStall. After that
+// time, every follower of a hanging leader has started an election. After a shorter hang, a leader can often continue without harm.
 func (o Options) stallTicks() int {
 	return max(2*o.electionTicks(), int(minStall/o.HeartbeatInterval))
 }
@@ -83,8 +83,8 @@ func (p *stallDetector) tick(n *node) {
 	}
 }
 
-// replaceable reports whether the other members can elect a leader without this member. If they cannot, the watchdog reports no stall,
-// because it is better to let requests wait.
+// replaceable reports whether the other members can elect a leader without this member. If they cannot, the watchdog reports no
+// stall: no other member could serve the requests, so they might as well wait here.
 func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
 
 // markStalled marks the Raft loop as stalled. The argument is the last observed watchdog.count. If the count has changed since then,

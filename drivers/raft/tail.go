@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// applied is a batch in the tail.
+// The type "applied" is a committed batch that the tail holds in memory.
 type applied struct {
 	after drivers.End
 	batch *drivers.Batch
@@ -18,7 +18,7 @@ type applied struct {
 	entry entryID
 	chain uint64
 	bytes int
-	// foreign is set if no Append call of this process waits for the batch.
+	// foreign is set if no Append call of this process waits for the batch, for example because another member proposed it.
 	foreign bool
 }
 
@@ -29,25 +29,25 @@ func (a *applied) end() drivers.End {
 // entryID identifies a Raft entry.
 type entryID struct{ index, term uint64 }
 
-// keptBytes is how much flushed data the tail retains for Follow.
+// keptBytes is how many bytes of already flushed batches the tail retains, so that Log.Follow can read them from memory.
 const keptBytes = 1 << 20
 
 // tail is the end of the log, in memory. It has every committed batch that is not flushed yet, and some flushed ones.
 type tail struct {
 	mu sync.RWMutex
-	// batches has no gaps, and reaches up to the end of the log. batches[:flushed] are also in the database.
+	// batches holds consecutive batches, up to the end of the log. Those in batches[:flushed] are also in the database.
 	batches      []*applied
 	flushed      int
-	bytes        int // of all batches
-	pendingBytes int // of the unflushed batches
+	bytes        int // total size of all batches
+	pendingBytes int // total size of the unflushed batches
 	end          drivers.End
 	chain        uint64
-	// foreign is the end of the last batch that has applied.foreign set.
+	// foreign is the end of the last batch that no local Append call waited for (see applied.foreign).
 	foreign drivers.End
 
 	moved  wake.Signal // a batch was added
 	filled wake.Signal // pendingBytes rose above 0, or reached flushBytes
-	other  wake.Signal // a foreign batch was added, or the tail was reset
+	other  wake.Signal // a batch with applied.foreign set was added, or the tail was reset
 	room   wake.Signal // batches were flushed
 }
 
@@ -157,7 +157,8 @@ func (t *tail) since(after drivers.End) (batches []*applied, ok bool, err error)
 	return t.batches[i:len(t.batches):len(t.batches)], true, nil
 }
 
-// movedByOthers reports whether the log has a foreign batch (see applied.foreign) after the given end, or ends before that end.
+// movedByOthers reports whether something other than this process's appends has moved the log away from the given end. That is the
+// case if a later batch has applied.foreign set, or if the log is now shorter.
 func (t *tail) movedByOthers(than drivers.End) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
