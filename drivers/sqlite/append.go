@@ -128,7 +128,7 @@ func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
 	}
 	last, err := l.writer.insert(after.Position, batches)
 	if err != nil {
-		// Roll back and report a definite failure. Nothing can have become durable before COMMIT.
+		// Roll back. The append has certainly failed, because nothing can become durable before COMMIT.
 		if isConstraint(err) {
 			err = fmt.Errorf("%w: another process has written to the file: %w", drivers.ErrConflict, err)
 		}

@@ -14,9 +14,9 @@ import (
 // errCheckInterrupted is the error of an SQLite integrity check that was cancelled because it would block commits.
 var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
-// Check implements drivers.Checker. It checks the rows range by range, and then runs SQLite's page check. The page check reads one
-// snapshot, and no save can run meanwhile. So the page check is interrupted if too many unsaved changes accumulate or Save is called.
-// Check returns an interruption as an error, and does not report it as a finding.
+// Check implements drivers.Checker. It checks the rows range by range, and then runs SQLite's integrity check of the pages. That
+// check reads one snapshot, so no save can run meanwhile. If Save is called or too many unsaved changes accumulate, the integrity
+// check is interrupted. Check then returns an error, and does not report the interruption as a finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	c := rowCheck{report: report, after: math.MinInt64}
 	for !c.done {

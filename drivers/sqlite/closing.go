@@ -8,8 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Mark is opaque data that the writer stores in a batch's last row. The zero value means that the batch has no Mark. A Mark is
-// unrelated to the scrub mark.
+// Mark is opaque data that the caller stores with a batch, in the batch's last row. The zero value means that the batch has no Mark.
+// A Mark is unrelated to the scrub mark (Bounds.Scrubbed).
 type Mark [24]byte
 
 // Marked is a batch with its mark.

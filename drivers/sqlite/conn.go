@@ -39,7 +39,7 @@ func (o connOptions) dsn() string {
 		"_synchronous":  {"FULL"},
 	}
 	if o.wal != nil {
-		q.Set("_synchronous", "OFF") // the saver does the syncing
+		q.Set("_synchronous", "OFF") // the saver syncs the files, not SQLite
 		q.Set(memwal.Param, o.wal.ID())
 	}
 	switch {

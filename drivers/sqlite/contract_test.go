@@ -67,8 +67,8 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// doubts lists the kinds of write with an unknown outcome that drivertest should test. A Lazy log has no such writes. In any other
-// log, such a write always takes effect.
+// doubts lists the cases of ErrUncertain that drivertest should test. A Lazy log never returns that error. In any other log, a write
+// that returns it always takes effect.
 func doubts(o Options) []drivertest.Doubt {
 	if o.Lazy {
 		return []drivertest.Doubt{}

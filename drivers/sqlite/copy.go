@@ -18,8 +18,8 @@ const (
 	copySync = 32 << 20
 )
 
-// Copy builds a new log file from the rows of another log. Open refuses an unfinished copy with ErrForeign: Open requires WAL mode in
-// the file's header, and only Finish sets that mode. A Copy is not safe for concurrent use.
+// Copy builds a new log file from the rows of another log. Only Finish sets WAL mode in the file's header, and Open requires that
+// mode. So Open refuses an unfinished copy with ErrForeign. A Copy is not safe for concurrent use.
 //
 // The file has no journal: each page is written once, and an interrupted copy is discarded.
 type Copy struct {
@@ -38,8 +38,8 @@ type Copy struct {
 	ended    bool    // Finish has succeeded, or Abort was called
 }
 
-// NewCopy starts a copy at path, ignoring opts.Path and opts.ReadOnly. An existing file counts as an abandoned copy, and is removed as
-// in RemoveCopy. NewCopy returns ErrLocked if that file is open.
+// NewCopy starts a copy at path, ignoring opts.Path and opts.ReadOnly. If a file exists at that path, NewCopy treats it as an
+// abandoned copy and removes it, as RemoveCopy does. NewCopy returns ErrLocked if that file is open.
 func NewCopy(path string, opts Options) (*Copy, error) {
 	c, err := newCopy(path, opts)
 	if err != nil {
@@ -208,8 +208,8 @@ func (c *Copy) commit() error {
 }
 
 // Finish turns the copy into a log: a single file, closed and durable. The parameter "end" must match the last row written. The
-// parameter "scrubbed" is the source log's scrub mark, read after all rows. Finish fails if there is a hole above that mark, or if
-// the last row was scrubbed meanwhile. After an error, call Abort.
+// parameter "scrubbed" is the source log's scrub mark, which the caller must read after it has read all rows. Finish fails if a row
+// above the scrub mark is missing, or if the last row was scrubbed meanwhile. After an error, call Abort.
 func (c *Copy) Finish(scrubbed int64, end drivers.End) error {
 	err := c.usable()
 	if err == nil {

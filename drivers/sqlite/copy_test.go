@@ -146,7 +146,7 @@ func TestCopyWhileScrubbing(t *testing.T) {
 	var rows []Row
 	err = l.Rows(t.Context(), 0, end.Position, func(rs []Row) error {
 		rows = append(rows, rs...)
-		for i := 0; i < 10 && next < end.Position; i++ { // scrub both before and after the read position
+		for i := 0; i < 10 && next < end.Position; i++ { // scrub rows that are already copied, and rows that are not copied yet
 			if err := l.Scrub(t.Context(), []int64{next}); err != nil {
 				t.Fatal(err)
 			}
@@ -357,8 +357,8 @@ func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.E
 	return err
 }
 
-// TestCopyWithOneFault checks that a power loss during a copy leaves a whole log or no log, and that a finished copy survives a power
-// loss. Each round makes a different disk operation fail, and simulates a power loss at that point.
+// A power loss during a copy must leave a whole log or no log. A finished copy must survive a power loss. Each round of the test
+// makes a different disk operation fail, and simulates a power loss at that point.
 func TestCopyWithOneFault(t *testing.T) {
 	if err := faultfs.Register(); err != nil {
 		t.Fatal(err)

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// create creates an empty log, unless the path exists.
+// create creates an empty log. It does nothing if the path exists.
 //
 // The file is built under a temporary name, and then hard-linked to the path. So even a crash never leaves a partial database
 // there. A link never replaces a file, so two racing processes end up with the same file.
@@ -49,7 +49,7 @@ func create(o Options) error {
 	return syncdir.Strict(filepath.Dir(o.Path))
 }
 
-// tmpInfix marks the temporary names that create uses.
+// tmpInfix is part of the temporary name under which a new log file is built.
 const tmpInfix = ".new-"
 
 // noLeftovers returns an error if a -wal or -journal file exists without its database. If a new database were created there, SQLite
@@ -83,8 +83,9 @@ func initialise(c *conn, o Options) error {
 	return migrate(c)
 }
 
-// removeLeftovers deletes the temporary files that a crash during the creation of a log has left. This is safe even if another
-// process is creating the log: the caller has locked the database, so that process has already lost the race.
+// removeLeftovers deletes the temporary files that remain after a crash during the creation of a log. The caller has locked the
+// database, so the database exists. If another process is still trying to create it, that process cannot succeed, and its temporary
+// file may be deleted too.
 func removeLeftovers(path string) {
 	names, err := filepath.Glob(globEscape(path+tmpInfix) + "*")
 	if err != nil {

@@ -15,7 +15,8 @@ const (
 	packRows  = 2048
 	// rowOverhead is the approximate size of a row without its meta and value.
 	rowOverhead = 24
-	// A rewrite of rows is committed only if it frees at least one page for every packGain pages that it writes.
+	// packGain decides whether a rewrite of rows is worth committing. The rewrite must free at least one page for every packGain
+	// pages that it writes.
 	packGain = 8
 )
 
@@ -38,7 +39,7 @@ func (l *Log) Defragment(ctx context.Context) error {
 	return nil
 }
 
-// vacuum releases as many pages as are free when it is called. Concurrent scrubs may free more.
+// vacuum releases as many pages as are free when it is called. It does not release the additional pages that concurrent scrubs free.
 func (l *Log) vacuum(ctx context.Context) error {
 	total, inUse, err := l.Size(ctx)
 	if err != nil {
@@ -72,7 +73,8 @@ func (l *Log) pack(ctx context.Context) error {
 // run is a range of rows: its first and last position, the number of rows, and their size.
 type run struct{ first, last, rows, bytes int64 }
 
-// nextRun measures the next range of rows after a position. It stops at the scrub mark, above which there are no holes.
+// nextRun measures the next range of rows after a position. It stops at the scrub mark, because no rows are missing above the mark,
+// and so the pages there are full.
 func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	var n run
 	err := l.read(ctx, func(r *reader) error {
@@ -90,8 +92,8 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	return n, err
 }
 
-// mayBeSparse reports whether rewriting the rows of r may free pages. The result is false if r has no holes, because such rows are
-// already packed. The result is also false for large rows, because they fill most of their pages alone.
+// mayBeSparse reports whether rewriting the given range of rows may free pages. The result is false if no row of the range was scrubbed,
+// because such rows are already packed. The result is also false for large rows, because a large row fills most of its pages by itself.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }

@@ -28,7 +28,8 @@
 //
 // S6. SQLite may reset the WAL only after a save has succeeded. Until then, each save writes the whole WAL.
 //
-// S7. The scrub mark in Bounds is at or above every hole that a reader can see. A missing row above the mark is corruption.
+// S7. A scrub deletes rows, which leaves holes. The scrub mark (Bounds.Scrubbed) is at or above every hole that a reader can see. A
+// missing row above the scrub mark is corruption.
 //
 // S8. Before a journal is created, the log's directory entry is durable. If the log has replaced an older file, the removal of the
 // old journal is also durable by then.
@@ -40,7 +41,7 @@
 //
 // # Concurrency
 //
-// One connection writes, guarded by the semaphore Log.token. Appends, scrubs, vacuum slices and saves get the token in order of
-// arrival. Options.Readers connections read. The lock order is Log.token, Log.checking, Log.gate. A reader connection is acquired
-// before the gate, and never while the token is held.
+// One connection writes, guarded by the semaphore Log.token. Appends, scrubs, vacuum steps and saves get the token in order of
+// arrival. A pool of connections reads; Options.Readers sets its size. The lock order is Log.token, Log.checking, Log.gate. A reader
+// connection is acquired before Log.gate, and never while Log.token is held.
 package sqlite

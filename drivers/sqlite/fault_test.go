@@ -164,8 +164,8 @@ func (g *ledger) compareFiles(t *testing.T, path string) error {
 	return compareFiles(t, path, g, g.with())
 }
 
-// work is a random workload of appends, scrubs and defragmentations. A ledger has the expected content. After a failure the workload
-// retries ReadIndex a few times, because faults are temporary.
+// The type "work" is a random workload of appends, scrubs and defragmentations. Its ledger holds the expected content of the log.
+// After a failure the workload retries ReadIndex a few times, because faults are temporary.
 type work struct {
 	t      *testing.T
 	log    *Log
@@ -211,7 +211,8 @@ func (w *work) end(done bool) {
 	w.past = append(w.possible(), past{w.log.state.Load(), w.ledger.clone()})
 }
 
-// possible returns the states that the file may have, ignoring the operation in flight.
+// possible returns the earlier states of the log that the file may still have, because later changes are unsaved. It
+// ignores the operation in flight.
 func (w *work) possible() []past {
 	if !w.log.opts.Lazy {
 		return nil
@@ -330,7 +331,8 @@ func newWork(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, lazy
 	t.Helper()
 	l, err := Open(t.Context(), Options{
 		Path: filepath.Join(t.TempDir(), "log.db"), CheckpointBytes: 32 << 10, Lazy: lazy,
-		// Odd seeds get a small cache, so that a transaction has to spill pages into the WAL, and then read and change them there.
+		// Odd seeds get a small cache. A transaction then has to write pages to the WAL before it commits, and to
+		// read and change them there.
 		WriterCache: []int64{4 << 20, 8 << 10}[seed%2],
 		Logger:      slog.New(slog.DiscardHandler),
 	})

@@ -33,7 +33,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 type follower struct {
 	log *Log
 	fn  func(*drivers.Batch) error
-	// position is the last position read. The entries up to it were passed to fn, or wait in the field "part".
+	// position is the last position read. Each entry up to that position was either passed to fn, or waits in the field "part".
 	position int64
 	// part holds the entries of a partly read batch.
 	part  []drivers.Entry
@@ -57,8 +57,8 @@ func (f *follower) check(ctx context.Context, after drivers.End) error {
 		case err != nil:
 			return err
 		case !ok && after.Position > 0:
-			// The row is scrubbed, so its batch ID cannot be compared. The check above misses this case if the row is exactly at the scrub
-			// mark, or if the mark has moved since then.
+			// The row is scrubbed, so its batch ID cannot be compared. The earlier comparison with the scrub mark misses two cases:
+			// the row is exactly at the mark, or the mark has moved since that comparison.
 			return drivers.ErrScrubbed
 		case !ok || r.closing.row[0] == nil:
 			return drivers.ErrDiverged
@@ -91,7 +91,8 @@ func (f *follower) readAll(ctx context.Context) error {
 	}
 }
 
-// deliver checks that f.slice has no missing positions, and passes its batches to f.fn. The slice was queried up to position upTo.
+// deliver checks that f.slice has no missing positions, and passes its batches to f.fn. upTo is the upper limit of
+// the query that filled the slice.
 func (f *follower) deliver(ctx context.Context, upTo int64) error {
 	last := f.position
 	for i := range f.slice.entries {

@@ -57,7 +57,7 @@ func (q *quota) Before(op faultfs.Op) faultfs.Verdict {
 
 func (q *quota) Synced(string) {}
 
-// small is a disk that a test can fill up and then enlarge.
+// The interface "small" is a disk that a test can fill up and then enlarge.
 type small interface {
 	open(t *testing.T, lazy bool) *Log
 	more(t *testing.T) // makes room

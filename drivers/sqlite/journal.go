@@ -12,8 +12,8 @@ import (
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
 // of the pages that a save overwrites. After an interrupted save, SQLite restores that content when it opens the database.
 //
-// Each call of journal.add can append a segment: a header of one sector, and then the pages. The header stays zero until the pages are
-// durable. SQLite stops reading at a header of zeros, so it never restores an incomplete segment.
+// Each call of journal.add can append a segment: a header of one sector, and then the pages. The header is all zeros until the pages
+// are durable. SQLite stops reading at a header of zeros, so it never restores an incomplete segment.
 type journal struct {
 	disk     disk
 	path     string
@@ -27,8 +27,9 @@ type journal struct {
 	nonce   uint32          // the checksum seed
 	pages   map[uint32]bool // pages that are journaled, or need no journaling
 	headers []segment       // headers that may not be durable yet
-	// stamp is the sequence number of this save: the database's old stamp, plus one per segment. stampUsed is set when the stamp is
-	// written to the database's header. A retry of the save then needs a new segment, to get a new stamp.
+	// stamp is the sequence number of this save. It starts at the database's old stamp, and each journal segment adds one. stampUsed
+	// is set once the stamp has been written to the database's header. If the save is retried after that, it needs a new stamp, and
+	// so must add a segment.
 	stamp     uint32
 	stampUsed bool
 }
@@ -41,8 +42,8 @@ type segment struct {
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
-	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part of a
-	// unit changes later, Linux counts all of it as written. With writes of 1 MiB, Linux counted 0.5 kB more for each put of 1 KiB.
+	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part of a unit
+	// changes later, Linux counts the whole unit as written. With writes of 1 MiB, the count was 0.5 kB higher for each put of 1 KiB.
 	ioBytes = 64 << 10
 )
 

@@ -15,8 +15,9 @@ import (
 // lockFile uses flock on the file itself. The kernel releases this lock when the process dies. Unlike a lock file, the lock cannot be
 // deleted by a cleanup job. The lock also covers other paths to the file, such as links and bind mounts.
 //
-// SQLite's own fcntl locks do not conflict with flock, and would not be enough. A process loses its fcntl locks when it closes any
-// descriptor of the file. A second Open in the same process closes such a descriptor when it fails with ErrLocked.
+// SQLite also takes fcntl locks, which do not conflict with flock. Those locks alone would not be enough, because a process loses
+// them when it closes any descriptor of the file. That would happen after a second Open in the same process, which fails with
+// ErrLocked and closes its descriptor.
 func lockFile(path string, readOnly bool) (*os.File, error) {
 	flag, how := os.O_RDWR, syscall.LOCK_EX
 	if readOnly {

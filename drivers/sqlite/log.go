@@ -34,13 +34,13 @@ type Log struct {
 	memvfs string
 	wal    *memwal.WAL
 
-	// token is a semaphore that guards writer and saver. Appends, scrubs, vacuum slices and saves hold it.
+	// token is a semaphore that guards Log.writer and Log.saver. Appends, scrubs, vacuum steps and saves hold it.
 	token  chan struct{}
 	writer *writer
 	saver  *saver
 
 	// gate lets a save wait for readers of older snapshots. Each short read holds the read lock, and a save briefly takes the write
-	// lock. Lock the gate last: after Log.token, or after taking a connection from Log.readers.
+	// lock. This lock comes last in the lock order: take it after Log.token, or after taking a connection from Log.readers.
 	gate    sync.RWMutex
 	readers chan *reader
 
@@ -49,8 +49,8 @@ type Log struct {
 	checking       chan struct{}
 	interruptCheck chan struct{}
 	freed          chan struct{} // signals new free pages; capacity 1
-	// These fields apply to a ReadOnly log. "immutable" means that there is no -wal file. "leftover" means that SQLite creates a -shm
-	// file to read the -wal, and Close must remove the -shm file.
+	// These two fields apply to a ReadOnly log. "immutable" is set if there is no -wal file. "leftover" is set if SQLite creates a
+	// -shm file in order to read the -wal file. Close must then remove the -shm file.
 	immutable, leftover bool
 
 	// state is the committed state. Changing it requires holding Log.token.
@@ -111,8 +111,9 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	if err := l.open(); err != nil {
 		err = classify(err)
 		if l.mustStayOpen(err) {
-			// Do not change a database that Open refuses. Closing the connection that recoverFiles opened would copy an older Keelson's -wal
-			// into the database, and delete the -wal. So keep the connection and the file lock until the process exits.
+			// Do not change a database that Open refuses. The database may have a -wal file from an older Keelson, and recoverFiles
+			// has left a connection open. Closing that connection would copy the -wal into the database, and delete the -wal. So keep
+			// the connection and the file lock until the process exits.
 			return nil, fmt.Errorf("open the log %s: %w", opts.Path, err)
 		}
 		return nil, errors.Join(fmt.Errorf("open the log %s: %w", opts.Path, err), l.closeAll())
@@ -120,8 +121,8 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	return l, nil
 }
 
-// mustStayOpen reports whether closing the connection would change a damaged, foreign or newer database.
-// Closing copies a non-empty -wal file into the database, unless the log is read-only.
+// mustStayOpen reports whether closing the connection would change a database that is damaged, foreign or too new. When SQLite closes
+// a writable connection, it copies a non-empty -wal file into the database.
 func (l *Log) mustStayOpen(err error) bool {
 	if !errors.Is(err, drivers.ErrCorrupt) && !errors.Is(err, drivers.ErrForeign) && !errors.Is(err, drivers.ErrNewer) {
 		return false
@@ -270,8 +271,8 @@ func (l *Log) lockWriter(ctx context.Context) error {
 
 func (l *Log) unlockWriter() { <-l.token }
 
-// Close waits for running calls, fails blocked calls with ErrClosed, saves, and closes the file. It reports a failed save
-// only for a Lazy log.
+// Close waits for running calls, and fails blocked calls with ErrClosed. It then saves the log and closes the file. If the save
+// fails, only a Lazy log returns the error. Any other log has already saved every acknowledged write.
 func (l *Log) Close() error {
 	l.closeOnce.Do(func() {
 		close(l.closed)

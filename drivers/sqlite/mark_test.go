@@ -124,7 +124,7 @@ func TestAppendAllRefuses(t *testing.T) {
 	}
 }
 
-// An uncertain AppendAll is resolved for all its batches together.
+// If AppendAll returns ErrUncertain, all its batches have the same outcome.
 func TestAppendAllInDoubt(t *testing.T) {
 	l := openLog(t, Options{})
 	want := ledger{}

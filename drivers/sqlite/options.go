@@ -29,8 +29,8 @@ type Options struct {
 	// Readers is the number of read connections. Further concurrent reads wait. Default: 4.
 	Readers int
 
-	// WriterCache and ReaderCache limit the page cache of the writer and of each reader, in bytes. A reader's cache helps
-	// little during writes, because each commit empties it. Defaults: 4 MiB and 1 MiB.
+	// WriterCache and ReaderCache limit the page cache of the writer and of each reader, in bytes. While the log is being written, a
+	// reader's cache helps little, because each commit empties that cache. Defaults: 4 MiB and 1 MiB.
 	WriterCache, ReaderCache int64
 
 	// CheckpointBytes is how many bytes of changed pages accumulate in memory before Run saves them. A larger value reduces
@@ -44,17 +44,18 @@ type Options struct {
 	// measurements.
 	PageSize int
 
-	// FreePages is the percentage of the file that may be free before Run releases pages. Appends reuse free pages, so releasing all of
-	// them would only make the file shrink and grow. Defragment releases all free pages. With -1, Run releases none. Default: 25. With
-	// the default, Run also lets 16 MiB stay free for ten minutes after a scrub, even if that is more than 25%.
+	// FreePages is the percentage of the file that may be free. Above that limit, Run releases free pages to the file system.
+	// Releasing all of them would only make the file shrink and grow, because appends reuse free pages. Defragment does release all
+	// of them. With -1, Run releases none. Default: 25. With the default, Run also lets 16 MiB stay free for ten minutes after a
+	// scrub, even if that is more than 25%.
 	FreePages int
 
 	// Logger receives warnings from the background work. Default: slog.Default().
 	Logger *slog.Logger
 
-	// vfs is the SQLite file system of a log that is not ReadOnly. Tests set this field. Default: unix-excl.
+	// vfs names the SQLite VFS that a writable log uses. Tests set this field. Default: unix-excl.
 	vfs string
-	// reserve is the number of bytes that stay free for reserveTime after a scrub.
+	// reserve is how many bytes of free pages the file keeps after a scrub, so that appends can reuse them. They are kept for reserveTime.
 	reserve int64
 }
 

@@ -55,7 +55,8 @@ func newReader(o connOptions) (*reader, error) {
 }
 
 const (
-	// A long read is split into slices of this many rows or bytes. A save then waits only for one slice, not for the whole read.
+	// A long read is split into slices. Each slice is a separate read transaction, and ends at this many rows or bytes. A save then
+	// waits only for one slice, not for the whole read.
 	sliceRows  = 2048
 	sliceBytes = 1 << 20
 )
@@ -116,17 +117,18 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	return nil
 }
 
-// positions exposes the positions of the rows in one slice.
+// The interface "positions" gives the log positions of the rows that one read transaction has returned.
 type positions interface {
 	len() int
 	position(i int) int64
 	more() bool // reports whether more rows may follow
 }
 
-// checkHoles returns ErrCorrupt if a slice lacks a row above the scrub mark. Otherwise checkHoles returns the last position that the
-// slice covers, which is upTo for the final slice.
+// checkHoles checks the rows of one read transaction, and returns ErrCorrupt if a row above the scrub mark is missing. Otherwise it
+// returns the last position that the read has covered. If no more rows follow, that position is upTo.
 func (l *Log) checkHoles(after, upTo int64, rows positions) (int64, error) {
-	// This scrub mark covers every hole in rows, because Scrub raises the mark before the new holes become visible (S7).
+	// The scrub mark loaded here covers every scrubbed row that the read has missed. Scrub raises the mark before its
+	// deletions become visible (S7).
 	scrubbed := l.state.Load().scrubbed
 	for i := range rows.len() {
 		p := rows.position(i)
@@ -262,7 +264,7 @@ type valueFetch struct {
 	log       *Log
 	positions []int64
 	dst       [][]byte
-	order     []int32 // the remaining indexes into positions, sorted by position
+	order     []int32 // indexes into f.positions of the values still to fetch, sorted by position
 }
 
 // slice fetches the next values in one read transaction, so that each page is read once.

@@ -23,7 +23,7 @@ func (l *Log) recoverFiles() error {
 	}
 	if err := l.checkpointWAL(c); err != nil {
 		if l.mustStayOpen(classify(err)) {
-			return err // leave the connection open: see Open
+			return err // leave the connection open, because closing it would change the database; see Open
 		}
 		return errors.Join(err, c.close())
 	}
@@ -83,7 +83,8 @@ func (l *Log) checkpointWAL(c *conn) error {
 	if err := l.readState(c); err != nil {
 		return err
 	}
-	l.state.Store(nil) // undo readState: closeAll takes a non-nil state to mean that Open has succeeded
+	// Undo readState. If the state were set, closeAll would assume that Open has succeeded.
+	l.state.Store(nil)
 	row, err := c.get("PRAGMA wal_checkpoint(TRUNCATE)", 3)
 	if err == nil && asInt(row[0]) != 0 {
 		err = errors.New("the write-ahead log could not be copied into the database: something else reads the file")

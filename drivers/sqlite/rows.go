@@ -30,9 +30,9 @@ func rowOf(columns []driver.Value) (Row, error) {
 	return Row{Position: position, Kind: uint8(kind), Closing: closing, Meta: meta, Value: value}, nil
 }
 
-// Rows passes the raw rows in (after, upTo] to fn, in order, for a Copy. Like Scan, Rows holds no snapshot for long, and may miss rows
-// that are scrubbed meanwhile. So read this log's scrub mark for Copy.Finish only after Rows returns. The slice is valid only until fn
-// returns, but fn may keep the bytes of the rows. If fn fails, Rows returns fn's error.
+// Rows passes the raw rows in (after, upTo] to fn, in order. They are the input for a Copy. Like Scan, Rows uses many short transactions,
+// and may miss rows that are scrubbed meanwhile. So the scrub mark that the caller passes to Copy.Finish must be read after Rows returns.
+// The slice is valid only until fn returns, but fn may keep the bytes of the rows. If fn fails, Rows returns fn's error.
 func (l *Log) Rows(ctx context.Context, after, upTo int64, fn func([]Row) error) error {
 	if err := l.usable(ctx); err != nil {
 		return fmt.Errorf("rows: %w", err)

@@ -28,7 +28,7 @@ type saver struct {
 	saved atomic.Pointer[state]
 	// size is the number of unsaved WAL bytes, as of the last commit.
 	size    atomic.Int64
-	due     chan struct{} // signals that size has reached CheckpointBytes; capacity 1
+	due     chan struct{} // signals that the unsaved bytes have reached CheckpointBytes; capacity 1
 	changed chan struct{} // signals unsaved changes; capacity 1
 	// retryAt is the WAL size at which an append retries a failed save. It is 0 if the last save succeeded.
 	retryAt atomic.Int64
@@ -39,9 +39,9 @@ type saver struct {
 }
 
 const (
-	// These limits for the WAL's size are multiples of CheckpointBytes. At hardLimit, an append saves the log itself instead of
-	// leaving that to Run. At stopLimit, an append must save first, and fails if the save fails. During a Check, saves are delayed
-	// until stopLimit.
+	// These limits for the WAL's size are multiples of CheckpointBytes. At hardLimit, an append does not wait for Run to save, but
+	// saves the log itself. At stopLimit, an append must save before it writes, and fails if the save fails. While Check runs,
+	// automatic saves are delayed until the WAL reaches stopLimit.
 	hardLimit = 4
 	stopLimit = 16
 	// retryDivisor spaces out retries. After a failed save, the WAL must grow by CheckpointBytes/retryDivisor before an append retries.
@@ -97,7 +97,7 @@ func (l *Log) held() bool {
 
 func never() bool { return false }
 
-// errHeld ends a running save when HoldWhile pauses saves. The files are left as after a failed save.
+// errHeld ends a running save when the callback of HoldWhile asks for a pause. The files are left in the same state as after a failed save.
 var errHeld = errors.New("another program copies the database")
 
 func (l *Log) save(ctx context.Context, held func() bool) error {
@@ -195,7 +195,8 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 		return 0, err
 	}
 	if held() {
-		return 0, errHeld // keep the journal: another program may have copied new pages, and its copy needs the journal to undo them
+		// Keep the journal. The other program may already have copied some new pages, and its copy needs the journal to undo them.
+		return 0, errHeld
 	}
 	if err := s.journal.remove(); err != nil {
 		return 0, fmt.Errorf("end the journal: %w", err)
@@ -252,7 +253,7 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	}
 	packed := origin
 	if free := binary.BigEndian.Uint32(header[36:]); size < origin {
-		packed -= min(origin, free+free/64) // vacuuming also drops the pointer map pages of free pages
+		packed -= min(origin, free+free/64) // when vacuuming drops free pages, it also drops their pointer map pages
 	}
 	unneeded, err := s.freeLeaves(binary.BigEndian.Uint32(header[32:]), packed, frames)
 	if err != nil {
@@ -261,7 +262,8 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	return s.journal.begin(stamp, origin, unneeded)
 }
 
-// freeLeaves returns the changed pages that are still free on disk (leaves of the free list). Their old content needs no journaling.
+// freeLeaves returns the pages that have changed in memory, but are still free (leaves of the free list) in the file. Their old
+// content needs no journaling.
 //
 // The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the front of the chain, and changes each
 // trunk that it uses. So the search can stop at the first unchanged trunk. The exception is a trunk whose page number is above
@@ -287,7 +289,7 @@ func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[u
 	return leaves, nil
 }
 
-// newestFrames returns the newest frame of each unsaved page, and the new page count. It omits pages beyond that count.
+// newestFrames returns the newest WAL frame of each unsaved page, and the database's new page count. It omits pages beyond that count.
 func (s *saver) newestFrames(p progress) (frames map[uint32]int64, size uint32, err error) {
 	wal := s.log.wal
 	frames = make(map[uint32]int64)
@@ -369,7 +371,9 @@ func signal(c chan<- struct{}) {
 func (s *saver) ensureRoom() error {
 	size, limit := s.size.Load(), stopLimit*s.log.opts.CheckpointBytes
 	if !s.log.opts.Lazy {
-		limit = 1 // without Lazy, save any leftover change before the next write; no such change was acknowledged
+		// Without Lazy, save any leftover change before the next write. Acknowledged appends and scrubs are already saved, so a
+		// leftover change comes from a failed write or from reclaiming space.
+		limit = 1
 	}
 	if size < limit {
 		return nil
@@ -408,7 +412,7 @@ func (s *saver) run(ctx context.Context) error {
 	}
 }
 
-// report records the result of a save. It logs a lasting failure once a minute, and logs the recovery.
+// report records the result of a save. While saves keep failing, it logs the error once a minute. It also logs when a save succeeds again.
 func (s *saver) report(err error) {
 	s.mu.Lock()
 	was := s.failed

@@ -16,10 +16,10 @@ const applicationID = 0x4b65656c
 //
 //	ID (16 bytes) | Unix milliseconds (8, big-endian) | server (8, big-endian) | optional Mark (24, since schema 2)
 //
-// So the last row identifies the end of the log, and a commit writes no extra page for that.
+// So the last row identifies the end of the log, and a commit does not have to write an extra page to record the end.
 //
 // The table "head" has one row, which only scrubs update. Its column "changes" counts the scrubs. An older Keelson uses that count to
-// resolve a scrub with an unknown outcome.
+// find out whether a scrub with an unknown outcome took effect.
 var migrations = [...]string{
 	`CREATE TABLE log (
 	position INTEGER PRIMARY KEY,
@@ -34,11 +34,12 @@ CREATE TABLE head (
 	changes INTEGER NOT NULL
 ) STRICT;
 INSERT INTO head (id, scrubbed, changes) VALUES (1, 0, 0)`,
-	// Schema 2 changes no table. It allows a Mark in the column "batch". An older Keelson would report a Mark as corruption.
+	// Schema 2 changes no table. It only allows a Mark in the column "batch". That needs a new version, because an older Keelson
+	// would report a Mark as corruption.
 	``,
 }
 
-// This code writes schemaVersion. It can read readableVersion and later without a migration.
+// schemaVersion is the schema that this code writes. readableVersion is the oldest schema that it can read without a migration.
 const (
 	schemaVersion   = int64(len(migrations))
 	readableVersion = 1

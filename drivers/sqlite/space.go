@@ -30,7 +30,8 @@ func (l *Log) Run(ctx context.Context) error {
 	return l.saver.run(ctx)
 }
 
-// reserveTime is how long Options.reserve stays free after a scrub. It is twice the compaction interval of Kubernetes.
+// reserveTime is how long the file keeps some free pages after a scrub (Options.reserve). It is twice the compaction
+// interval of Kubernetes.
 const reserveTime = 10 * time.Minute
 
 // vacuumer releases free pages until ctx ends.
@@ -53,7 +54,8 @@ func (l *Log) vacuumer(ctx context.Context) {
 	}
 }
 
-// releaseFreePages vacuums until the free space is within the limit of Options.FreePages. It always leaves the reserve free.
+// releaseFreePages vacuums until the free space is within the limit of Options.FreePages. It also stops when only
+// "reserve" bytes are still free.
 func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 	if l.opts.FreePages < 0 {
 		return nil
@@ -92,8 +94,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// vacuumSlice moves some pages from the end of the file into free pages. It first waits until no page check runs. Saves are delayed
-// during a check, so the moved pages would fill the WAL. That would force a save, which interrupts the check.
+// vacuumSlice moves some pages from the end of the file into free pages. It first waits for any running page check (checkPages). During
+// such a check saves are delayed, so the moved pages would fill the WAL. A full WAL would force a save, which would interrupt the check.
 func (l *Log) vacuumSlice(ctx context.Context) error {
 	select {
 	case l.checking <- struct{}{}:

@@ -281,7 +281,7 @@ func TestNoVacuumDuringCheck(t *testing.T) {
 	}
 }
 
-// Defragment moves pages into free pages. The old content of a free page must not be written to the journal.
+// Defragment moves pages from the end of the file into free pages. The old content of those free pages must not be written to the journal.
 func TestDefragmentWritesPagesOnce(t *testing.T) {
 	const rows, size = 2000, 10_000
 	l := openLog(t, Options{Lazy: true, CheckpointBytes: 256 << 10})

@@ -35,8 +35,8 @@ func (s *saver) writeTrailer(pages uint32) error {
 	return writeAt(s.file, binary.BigEndian.AppendUint32([]byte(trailerMagic), s.journal.stamp), int64(pages)*s.pageSize)
 }
 
-// stampEnd writes the trailer before any page is saved. If the file grows, stampEnd writes a trailer at both the old and the new end. A
-// program such as tar might stop reading at the old end, because tar takes the file's size before copying.
+// stampEnd writes the trailer before any page is saved. If the file grows, stampEnd writes a trailer at both the old and the new end.
+// The old end needs one because a copy may stop there: tar, for example, reads the file's size before it copies the file.
 func (s *saver) stampEnd(pages uint32) error {
 	if err := s.writeTrailer(s.length); err != nil || pages <= s.length {
 		return err
@@ -61,8 +61,8 @@ func (s *saver) stampHeader(frames map[uint32]int64) error {
 	return writeAt(s.file, page, 0)
 }
 
-// shrink truncates the file to the given number of pages. It first makes the new trailer durable. So the file ends in a trailer whether
-// or not a crash undoes the truncation.
+// shrink truncates the file to the given number of pages. It first makes a trailer at the new end durable. So the file ends in a
+// trailer even after a crash, whether or not the truncation survives.
 func (s *saver) shrink(pages uint32) error {
 	if pages >= s.length {
 		return nil
@@ -77,14 +77,15 @@ func (s *saver) shrink(pages uint32) error {
 		return err
 	}
 	if err := s.file.Sync(); err != nil {
-		return err // a crash may undo the truncation, so keep s.length: the next save must write a trailer at the old end
+		// Leave s.length unchanged. A crash may undo the truncation, so the next save must still write a trailer at the old end.
+		return err
 	}
 	s.length = pages
 	return nil
 }
 
-// checkStamps refuses a database that mixes pages of several saves, unless the journal undoes exactly those saves. After a crash the
-// journal always does, so checkStamps accepts every state that a crash can leave.
+// checkStamps refuses a database that mixes pages of several saves. The exception is a database whose journal undoes exactly those
+// saves. A crash always leaves such a journal, so checkStamps accepts every state that a crash can leave.
 func checkStamps(db *os.File) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {
@@ -118,7 +119,7 @@ func checkStamps(db *os.File) error {
 	return nil
 }
 
-// undo says which saves a journal undoes.
+// undo describes the effect of rolling back a journal.
 type undo struct {
 	stamp uint32 // the stamp of the database after the rollback
 	bytes int64  // the size of that database

@@ -13,8 +13,8 @@ import (
 // Swap replaces a closed log with a finished copy in the same directory. After a crash or an error, path holds either the
 // whole old log or the whole new one. See "A copy in place of the log" in DESIGN.md.
 //
-// Swap returns ErrLocked if either file is open, and ErrForeign if the copy is unfinished. Swap also fails if either file has a -wal or
-// -journal, which means that this file was not closed cleanly.
+// Swap returns ErrLocked if either file is open, and ErrForeign if the copy is unfinished. Swap also fails if either file has a -wal
+// or -journal file beside it, because the database was then not closed cleanly.
 func Swap(path, copyPath string) error {
 	s := swap{sync: syncdir.Strict, rename: os.Rename}
 	if err := s.do(path, copyPath); err != nil {

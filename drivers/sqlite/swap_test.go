@@ -22,7 +22,7 @@ type swapFixture struct {
 	journal, closed, copied []byte
 }
 
-// keeper is a disk that remembers the content of the journal that was removed last.
+// keeper is a disk that remembers the content of a journal before it deletes the file. It remembers only the latest journal.
 type keeper struct {
 	disk
 	journal []byte

@@ -71,7 +71,8 @@ func TestWALIsBounded(t *testing.T) {
 	}
 }
 
-// As soon as a reader can see a hole, ReadIndex returns a scrub mark that covers the hole.
+// A scrub must raise the scrub mark first. As soon as a reader can see that a row is gone, ReadIndex must return a
+// mark that covers the row.
 func TestScrubMarkRisesBeforeRowsDisappear(t *testing.T) {
 	var once sync.Once
 	committed, looked := make(chan struct{}), make(chan struct{})

@@ -20,7 +20,7 @@ type Disk struct {
 	Fail func(op Op) Verdict
 
 	mu sync.Mutex
-	// These maps hold files by path: first the files that exist now, then the files whose directory entries are durable.
+	// Both maps are keyed by path. "names" has the files that exist now. "lasting" has the files whose directory entries are durable.
 	names, lasting map[string]*file
 }
 
@@ -28,13 +28,14 @@ var _ Hook = (*Disk)(nil)
 
 type file struct {
 	durable []byte
-	// dirty holds the sectors that may differ from the durable content. The value is false if a failed sync dropped the sector.
+	// dirty holds the sectors that may differ from the durable content. A sector's value is true if the next sync will write it. The
+	// value is false after a failed sync, because later syncs skip the sector.
 	dirty map[int64]bool
 	// last is the file's content when it was removed.
 	last []byte
 }
 
-// at returns the state of a file. A file seen for the first time counts as durable.
+// The method "at" returns the state of a file. A file seen for the first time counts as durable.
 func (d *Disk) at(path string) *file {
 	f := d.names[path]
 	if f == nil {
@@ -180,7 +181,7 @@ func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 				continue
 			}
 		}
-		// Any dirty sector may survive, even one that a failed sync dropped.
+		// Any dirty sector may survive, even if its sync has failed.
 		if err := os.WriteFile(filepath.Join(dir, filepath.Base(path)), f.mix(now, keep), fs.FileMode(0o600)); err != nil {
 			return err
 		}

@@ -35,7 +35,7 @@ func Register(parent string) (string, error) {
 	return C.GoString(name), nil
 }
 
-// WAL is the write-ahead log of one database. Connections select the WAL with Param in their URI.
+// WAL is the write-ahead log of one database. A connection selects a WAL by setting the URI parameter Param to the WAL's ID.
 type WAL struct {
 	wal *C.memwal
 	id  int64
