@@ -133,7 +133,7 @@ func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 func (m *migration) refuseStale(p Place, several bool, log server.Datastore) error {
 	there := false
 	if l, ok := log.(*raft.Log); ok {
-		_, there = l.Clustered()
+		_, there = l.Identity()
 	}
 	switch {
 	case several && m.IgnoreWAL:

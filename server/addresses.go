@@ -214,20 +214,16 @@ func (c *cluster) connections() *peer.Network {
 }
 
 // network connects this member to the others.
-func (c *cluster) network(id raft.Identity) (raft.Network, error) {
+func (c *cluster) network(id raft.Identity) raft.Network {
 	net := peer.NewNetwork(peer.NetworkOptions{
 		Count:   c.peerCounter,
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin, TLS: c.dialing.TLS, LocalAddr: c.dialing.LocalAddr, Logger: c.logger,
 		Unreachable: c.log.Unreachable, SnapshotLost: c.log.SnapshotLost, Removed: c.removedBy,
-		Unbegun: c.log.AwaitsFirstEntry, Begun: c.reportedDataLoss,
+		AwaitsFirstEntry: c.log.AwaitsFirstEntry, LostData: c.reportedDataLoss,
 	})
 	c.mu.Lock()
-	old := c.net
 	c.net, c.id = net, id
 	net.SetPeers(c.addresses.urls)
 	c.mu.Unlock()
-	if old != nil {
-		old.Close() // created by an earlier call of this method
-	}
-	return copier{net, c.node.counted}, nil
+	return copier{net, c.node.counted}
 }

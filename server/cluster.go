@@ -93,12 +93,12 @@ func RaftDir(o config.Options) string {
 // Such a store has never used --wal-dir, so the flag is not trusted: it might name a temporary disk.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
-	there, err := raft.Clustered(dir)
+	there, err := raft.HasRaftLog(dir)
 	if err != nil || there || o.WALDir == "" {
 		return dir, err
 	}
 	o.WALDir = ""
-	if there, err = raft.Clustered(RaftDir(o)); there {
+	if there, err = raft.HasRaftLog(RaftDir(o)); there {
 		dir = RaftDir(o)
 	}
 	return dir, err
@@ -163,7 +163,7 @@ func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 		c.warnUnusedWALDir()
 	}
 	o := raftOptions(n.opts, path, dir, n.logger)
-	o.Synced, o.Flushed, o.Written, o.Marked, o.Copied = n.counted.Synced, n.counted.Committed, n.counted.Written, n.counted.Marked, n.counted.Copied
+	o.Synced, o.Saved, o.Written, o.MarkerMoved, o.Copied = n.counted.Synced, n.counted.Committed, n.counted.Written, n.counted.Marked, n.counted.Copied
 	if err := c.bootstrap(ctx, o); err != nil {
 		return nil, err
 	}
@@ -173,8 +173,8 @@ func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	if err := guard(n.opts.DataDir); err != nil {
 		c.logger.Warn("the data directory could not be protected from an etcd that starts on it", "error", err)
 	}
-	clustered, err := raft.Clustered(o.Dir)
-	if err == nil && clustered && n.opts.ForceNewCluster {
+	hasRaftLog, err := raft.HasRaftLog(o.Dir)
+	if err == nil && hasRaftLog && n.opts.ForceNewCluster {
 		err = advise(c.log.ForceNew(ctx, c.mayForce(ctx)))
 	}
 	if err != nil {
@@ -185,7 +185,7 @@ func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 
 func (c *cluster) start(ctx context.Context) error {
 	ix := c.node.store.Index()
-	if _, clustered := c.log.Clustered(); !clustered {
+	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {
 		err := c.lacksRaft(ix)
 		switch {
 		case err == nil:
@@ -211,12 +211,9 @@ func (c *cluster) start(ctx context.Context) error {
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
 			return nil, err
 		}
-		net, err := c.network(id)
-		if err == nil {
-			c.membersChanged(ix)
-			err = c.initialCheck(ctx)
-		}
-		return net, err
+		net := c.network(id)
+		c.membersChanged(ix)
+		return net, c.initialCheck(ctx)
 	})
 	if err != nil {
 		return advise(err)
@@ -230,7 +227,7 @@ func (c *cluster) start(ctx context.Context) error {
 }
 
 func (c *cluster) self() raft.Identity {
-	id, _ := c.log.Clustered()
+	id, _ := c.log.Identity()
 	return id
 }
 

@@ -17,17 +17,17 @@ import (
 const discoveredName = "discovered"
 
 // discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead.
-func (c *cluster) discover(ctx context.Context, clustered, data bool) error {
+func (c *cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 	opts := &c.node.opts
 	if !opts.Discovers() || opts.InitialCluster != "" {
 		return nil
 	}
 	path := filepath.Join(opts.DataDir, "member", discoveredName)
-	if clustered || data {
+	if hasRaftLog || data {
 		c.logger.Info("discovery is ignored: this member has data")
 	}
 	switch {
-	case clustered:
+	case hasRaftLog:
 		list, err := os.ReadFile(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("read the discovered cluster: %w", err)

@@ -120,12 +120,12 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()
-	unbegun, delay := c.log.AwaitsFirstEntry(), leaveTime
-	if unbegun {
+	empty, delay := c.log.AwaitsFirstEntry(), leaveTime
+	if empty {
 		delay = 0
 	}
 	c.mu.Lock()
-	believed := unbegun || !leading && leader == id || c.removalReports.believed(led, time.Now(), c.leaderTimeout())
+	believed := empty || !leading && leader == id || c.removalReports.believed(led, time.Now(), c.leaderTimeout())
 	news := !c.removalReports.heard[id]
 	c.removalReports.heard[id] = true
 	c.mu.Unlock()

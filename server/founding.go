@@ -33,12 +33,13 @@ import (
 // bootstrap creates the Raft log of a new server, by founding or joining a cluster.
 func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 	opts := &c.node.opts
-	clustered, err := raft.Clustered(o.Dir)
+	hasRaftLog, err := raft.HasRaftLog(o.Dir)
 	if err != nil {
 		return err
 	}
-	_, none := os.Stat(o.Database.Path)
-	if err := c.discover(ctx, clustered, none == nil); err != nil {
+	_, err = os.Stat(o.Database.Path)
+	hasDatabase := err == nil
+	if err := c.discover(ctx, hasRaftLog, hasDatabase); err != nil {
 		return err
 	}
 	others, err := opts.Others()
@@ -46,19 +47,19 @@ func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 		return err
 	}
 	switch alone := len(others) == 0 && opts.ClusterState == config.ClusterStateNew; {
-	case none == nil && !clustered:
+	case hasDatabase && !hasRaftLog:
 		return nil // cluster.start creates the Raft log, or refuses the database
-	case alone && clustered:
+	case alone && hasRaftLog:
 		return nil
 	case alone:
 		return c.foundAlone(ctx, o)
-	case clustered && (opts.ClusterState != config.ClusterStateNew || opts.Discovers() && opts.InitialCluster == ""):
+	case hasRaftLog && (opts.ClusterState != config.ClusterStateNew || opts.Discovers() && opts.InitialCluster == ""):
 		return nil
 	case opts.ClusterState != config.ClusterStateNew:
 		return c.join(ctx, o)
 	}
 	// Call c.found after a restart too: the server may have stopped before the log listed the initial members.
-	if err := c.found(ctx, o, !clustered); err != nil && !clustered {
+	if err := c.found(ctx, o, !hasRaftLog); err != nil && !hasRaftLog {
 		return err
 	}
 	return nil
@@ -111,7 +112,7 @@ func (c *cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	}
 	o := c.node.opts
 	o.WALDir = ""
-	return c.log.Found(ctx, id, RaftDir(o))
+	return c.log.Adopt(ctx, id, RaftDir(o))
 }
 
 // warnUnusedWALDir is called at each start of a store that ignores its --wal-dir (see FindRaftDir).

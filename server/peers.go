@@ -48,7 +48,7 @@ func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	id := c.self()
 	guard := peer.NewGuard(peer.GuardOptions{
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin,
-		Removed: c.removed, Begun: c.hasPublished,
+		Removed: c.removed, HadEntries: c.hasPublished,
 		Count: c.peerCounter,
 		Seen:  c.connections().Retry,
 	})

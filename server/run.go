@@ -110,7 +110,7 @@ func (n *Node) apiOptions(member *mvcc.Member, snapshots *snapshot.Maker) etcdv3
 		ClientCertAuth:       n.opts.ClientTLS.ClientCertAuth,
 		MayEnableAuth:        n.mayEnableAuth,
 	}
-	api.Cluster.Single = n.opts.InMemory() || len(n.opts.ListenPeerURLs) == 0 && n.hasFiles()
+	api.Cluster.CannotGrow = n.opts.InMemory() || len(n.opts.ListenPeerURLs) == 0 && n.hasFiles()
 	n.group.wireAPI(&api)
 	return api
 }

@@ -266,7 +266,7 @@ func TestForceNewFromDatabase(t *testing.T) {
 	if err := errors.Join(os.RemoveAll(o.Dir), os.Mkdir(o.Dir, 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	if there, err := Clustered(o.Dir); there || err != nil {
+	if there, err := HasRaftLog(o.Dir); there || err != nil {
 		t.Errorf("there is a Raft log in an empty directory: %v", err)
 	}
 	l, err := Open(t.Context(), o)

@@ -64,7 +64,7 @@ func (r *running) uncertain(do func() error) error {
 
 func TestContract(t *testing.T) {
 	for _, member := range []bool{false, true} {
-		t.Run(map[bool]string{false: "Alone", true: "Member"}[member], func(t *testing.T) {
+		t.Run(map[bool]string{false: "WithoutStart", true: "Started"}[member], func(t *testing.T) {
 			options := func(place string) Options {
 				return Options{
 					Database: sqlite.Options{Path: filepath.Join(place, "keelson.db")}, Dir: filepath.Join(place, "raft"),

@@ -106,7 +106,7 @@ func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) err
 func (l *Log) serveCopy(ctx context.Context, fn func(Part) error) error {
 	var s CopyHeader
 	var epoch uint64
-	err := l.withFile(ctx, func(_ context.Context, f *sqlite.Log) error {
+	err := l.withDB(ctx, func(_ context.Context, f *sqlite.Log) error {
 		epoch, s.Scrubbed = l.Epoch(), f.Bounds().Scrubbed
 		s.End, s.Mark = f.LastMark()
 		return nil
@@ -133,7 +133,7 @@ func (l *Log) serveCopy(ctx context.Context, fn func(Part) error) error {
 // rows returns the first few rows in (after, upTo]. The row upTo must exist. Each call locks the database only briefly, so the
 // database can be replaced during a slow copy. In that case rows returns errReplaced.
 func (l *Log) rows(ctx context.Context, epoch uint64, after, upTo int64) (rows []sqlite.Row, err error) {
-	err = l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error {
+	err = l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error {
 		if l.Epoch() != epoch {
 			return errReplaced
 		}
@@ -398,14 +398,14 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	}
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
-	l.cancelFileCtx()
-	l.fileMu.Lock()
-	defer l.fileMu.Unlock()
-	if l.file != nil {
-		if err := l.file.Close(); err != nil {
+	l.cancelDBCtx()
+	l.dbMu.Lock()
+	defer l.dbMu.Unlock()
+	if l.db != nil {
+		if err := l.db.Close(); err != nil {
 			return err
 		}
-		l.file = nil
+		l.db = nil
 	}
 	if !l.swapped {
 		if err := sqlite.Swap(l.opts.Database.Path, l.opts.Database.Path+copySuffix); err != nil {
@@ -421,11 +421,11 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	if end.Position < markerEnd.Position {
 		return errors.Join(fmt.Errorf("%w: the copy ends at %d, before %d", drivers.ErrCorrupt, end.Position, markerEnd.Position), file.Close())
 	}
-	file.OnSave(l.opts.Flushed)
+	file.OnSave(l.opts.Saved)
 	file.HoldWhile(l.held)
 	l.outsiders.Reset() // the sqlite.Open above must not count as a copy by another program
-	l.file, l.swapped = file, false
-	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
+	l.db, l.swapped = file, false
+	l.dbCtx, l.cancelDBCtx = context.WithCancel(l.ctx)
 	l.epoch.Add(1)
 	_, hash := decodeMark(mark)
 	l.tail.reset(end, hash)

@@ -28,7 +28,7 @@ func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 	if err := from.saveAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	end, mark := from.fileEnd()
+	end, mark := from.flushedEnd()
 	entry, hash := decodeMark(mark)
 	snap = marker(entry, &raftpb.ConfState{Voters: []uint64{1, 2}}, end, hash)
 	if err := Join(c.options(2), Identity{Cluster: 7, Member: 2}); err != nil {
@@ -111,7 +111,7 @@ func TestCopyOfAnEarlierState(t *testing.T) {
 	ahead := drivers.End{Position: end.Position + 1, Batch: drivers.BatchID{1}}
 	if err := n.do(t.Context(), func() {
 		n.log.tail.reset(ahead, 0)
-		_, mark := c.log(1).fileEnd()
+		_, mark := c.log(1).flushedEnd()
 		n.fetched = &fetched{snap: snap, header: &CopyHeader{End: end, Mark: mark}}
 	}); err != nil {
 		t.Fatal(err)
@@ -137,7 +137,7 @@ func TestCopyIsRemoved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, mark := c.log(1).fileEnd()
+	_, mark := c.log(1).flushedEnd()
 	if err := n.do(t.Context(), func() {
 		// Put the member ahead of the copy.
 		n.log.tail.reset(drivers.End{Position: c.log(1).Known().End.Position + 1}, 0)
@@ -165,8 +165,8 @@ func TestCopyIsRemoved(t *testing.T) {
 
 // replacedBySame simulates a replacement of the database. No other goroutine may be using the database.
 func (l *Log) replacedBySame() {
-	l.cancelFileCtx()
-	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
+	l.cancelDBCtx()
+	l.dbCtx, l.cancelDBCtx = context.WithCancel(l.ctx)
 	l.epoch.Add(1)
 }
 
@@ -179,7 +179,7 @@ func TestFollowEndsWhenReplaced(t *testing.T) {
 	if err := l.saveAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	l.tail.cut()
+	l.tail.dropFlushed()
 	for range 100 {
 		calls := 0
 		err := l.Follow(t.Context(), drivers.End{}, func(*drivers.Batch) error {
@@ -223,11 +223,11 @@ func TestSlowCopy(t *testing.T) {
 		if p.Rows == nil {
 			return nil
 		}
-		if !l.fileMu.TryLock() {
+		if !l.dbMu.TryLock() {
 			t.Fatal("the file is held while rows are sent")
 		}
 		l.replacedBySame()
-		l.fileMu.Unlock()
+		l.dbMu.Unlock()
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if err := l.Scrub(ctx, []int64{1}); !errors.Is(err, context.Canceled) {

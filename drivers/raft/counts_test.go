@@ -118,14 +118,14 @@ func TestSyncsAndSavesAreReported(t *testing.T) {
 	c := newCluster(t)
 	var synced, flushed atomic.Int64
 	o := c.options(1)
-	o.Synced, o.Flushed = func(time.Duration) { synced.Add(1) }, func(time.Duration) { flushed.Add(1) }
+	o.Synced, o.Saved = func(time.Duration) { synced.Add(1) }, func(time.Duration) { flushed.Add(1) }
 	l, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
 	net, stopNet := c.network(l)
 	defer stopNet()
-	if err := errors.Join(l.Found(t.Context(), Identity{Cluster: 1, Member: 1}, ""), l.Start(net), l.AwaitLeader(t.Context())); err != nil {
+	if err := errors.Join(l.Adopt(t.Context(), Identity{Cluster: 1, Member: 1}, ""), l.Start(net), l.AwaitLeader(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	before := synced.Load()

@@ -32,7 +32,7 @@ func (l *Log) requestCut(n *node) {
 }
 
 // cut advances the marker (Raft's snapshot) and removes the Raft entries before the marker. It keeps some of those entries for slow
-// members; see keepFrom.
+// members; see lastRemovable.
 func (n *node) cut() {
 	if size, err := n.wal.Size(); err == nil && size < 2*raftLogBytes && n.log.held() {
 		return
@@ -41,7 +41,7 @@ func (n *node) cut() {
 	if err == nil && index > 0 {
 		// The message is the same as etcd's, because operators search for it.
 		n.logger.Info("saved snapshot to disk", "snapshot-index", index)
-		keep := n.keepFrom(index)
+		keep := n.lastRemovable(index)
 		if err = n.wal.Compact(keep); err == nil {
 			n.logger.Debug("compacted Raft logs", "compact-index", keep)
 		}
@@ -80,24 +80,24 @@ func (n *node) moveMarker() (uint64, error) {
 	if err := n.wal.SetSnapshot(marker(entry, n.conf.Load(), end, hash)); err != nil {
 		return entry.index, err
 	}
-	n.log.opts.Marked(time.Since(start))
+	n.log.opts.MarkerMoved(time.Since(start))
 	return entry.index, nil
 }
 
-// keepFrom returns the last Raft index that may be removed. Some entries before the marker are retained, so that slow members can
+// lastRemovable returns the last Raft index that may be removed. Some entries before the marker are retained, so that slow members can
 // catch up. Fewer entries are retained when the Raft log is large.
-func (n *node) keepFrom(marked uint64) uint64 {
+func (n *node) lastRemovable(markerIndex uint64) uint64 {
 	keep := n.log.opts.CatchUpEntries
 	size, err := n.wal.Size()
 	switch {
 	case n.alone():
-		return marked
+		return markerIndex
 	case err != nil, size > tooLarge*raftLogBytes:
 		keep = 0
 	case size > raftLogBytes:
 		keep /= 8
 	}
-	index := marked - min(marked, keep)
+	index := markerIndex - min(markerIndex, keep)
 	if n.state == raft.StateLeader && size <= tooLarge*raftLogBytes {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {

@@ -34,7 +34,7 @@ func (l *Log) startAlone(ctx context.Context) error {
 		return nil
 	}
 	if id == nil {
-		if err := l.Found(ctx, unnamed, ""); err != nil {
+		if err := l.Adopt(ctx, unnamed, ""); err != nil {
 			return err
 		}
 	}
@@ -54,7 +54,7 @@ func (noNetwork) Copy(context.Context, uint64, func(Part) error) error {
 
 // Grow sets the identity and the network of a server that has none yet. The server goes on serving.
 //
-// Deprecated: use Found and Start.
+// Deprecated: use Adopt and Start.
 func (l *Log) Grow(ctx context.Context, id Identity, net func(Identity) (Network, error)) error {
 	l.growing.Lock()
 	defer l.growing.Unlock()
@@ -66,8 +66,8 @@ func (l *Log) Grow(ctx context.Context, id Identity, net func(Identity) (Network
 			return err
 		}
 	}
-	if err := l.Found(ctx, id, ""); err != nil {
-		return err // do not call removeRaftLog: Found may have failed because a Raft log exists
+	if err := l.Adopt(ctx, id, ""); err != nil {
+		return err // do not call removeRaftLog: Adopt may have failed because a Raft log exists
 	}
 	if err := l.Start(net); err != nil {
 		return errors.Join(err, l.removeRaftLog())
@@ -124,3 +124,25 @@ func (l *Log) Follows(want []Member) bool { return l.ConfigMatches(want) }
 //
 // Deprecated: use AwaitsFirstEntry.
 func (l *Log) Unbegun() bool { return l.AwaitsFirstEntry() }
+
+// Clustered is the former name of HasRaftLog.
+//
+// Deprecated: use HasRaftLog.
+func Clustered(dir string) (bool, error) { return HasRaftLog(dir) }
+
+// Clustered is the former name of Identity.
+//
+// Deprecated: use Identity.
+func (l *Log) Clustered() (Identity, bool) { return l.Identity() }
+
+// Found is the former name of Adopt.
+//
+// Deprecated: use Adopt.
+func (l *Log) Found(ctx context.Context, id Identity, dir string) error { return l.Adopt(ctx, id, dir) }
+
+// acceptFormerNames copies the deprecated field to its replacement, unless the replacement is set.
+func (o *Options) acceptFormerNames() {
+	if o.Saved == nil {
+		o.Saved = o.Flushed
+	}
+}

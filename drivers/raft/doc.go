@@ -13,6 +13,9 @@
 //   - save: write the database to its file. The database decides when. Log.flusher also asks for a save after a delay.
 //   - mark: the index and term of a batch's Raft entry, and the hash of the log. The database stores the mark.
 //   - marker: Raft's snapshot. It has none of the database's rows. The Raft entries up to the marker may be removed.
+//   - cut: remove the entries up to the marker from the Raft log.
+//   - copy: the rows of the database, which a member fetches from another member (copy.go).
+//   - hold: pause saves and cuts while another program, such as cp, reads the data directory (hold.go).
 //   - alone: there is no other member. In contrast, a cluster with an "only voter" may also have learners.
 //
 // # The path of a write
@@ -23,7 +26,7 @@
 //  1. Log.Append checks the batch, and node.append proposes it. If Batch.Term is set, the batch is proposed only in that term.
 //  2. node.persist syncs the command to the Raft log. Once a majority has done so, the command is committed and durable.
 //  3. node.applyCommand adds the batch to the tail if the log ends where the command expects. Otherwise the command is skipped. All
-//     members decide alike. Readers now see the batch, and Append returns.
+//     members decide alike. Readers now see the batch, and Append returns. Only the very first batch also waits for a save (R2).
 //  4. Log.flusher moves the tail into the database, many batches in one transaction. The database is saved later.
 //  5. node.cut removes the saved entries from the Raft log.
 //

@@ -166,7 +166,7 @@ func (c *cluster) open(id uint64) *Log {
 			c.t.Errorf("close member %d: %v", id, err)
 		}
 	}
-	if in, err := Clustered(o.Dir); err != nil {
+	if in, err := HasRaftLog(o.Dir); err != nil {
 		c.t.Fatal(err)
 	} else if in {
 		if err := l.Start(net); err != nil {

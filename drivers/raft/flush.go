@@ -44,7 +44,7 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 		}
 		err := l.flush(context.WithoutCancel(ctx))
 		if err == nil {
-			err = l.withFileLocked(func(f *sqlite.Log) error { return why.save(context.WithoutCancel(ctx), f) })
+			err = l.withDBLocked(func(f *sqlite.Log) error { return why.save(context.WithoutCancel(ctx), f) })
 		}
 		l.setDiskError(&l.database, err)
 		switch {
@@ -115,7 +115,7 @@ func (l *Log) flush(ctx context.Context) error {
 		if pendingBytes == 0 {
 			return nil
 		}
-		err := l.withFileLocked(func(f *sqlite.Log) error { return f.AppendAll(ctx, batches[0].after, marked(batches)) })
+		err := l.withDBLocked(func(f *sqlite.Log) error { return f.AppendAll(ctx, batches[0].after, withMarks(batches)) })
 		if err != nil {
 			return fmt.Errorf("write the database: %w", err)
 		}
@@ -126,7 +126,7 @@ func (l *Log) flush(ctx context.Context) error {
 func (l *Log) saveAll(ctx context.Context) error { return errors.Join(l.flush(ctx), l.save(ctx)) }
 
 func (l *Log) save(ctx context.Context) error {
-	return l.withFileLocked(func(f *sqlite.Log) error { return f.Save(ctx) })
+	return l.withDBLocked(func(f *sqlite.Log) error { return f.Save(ctx) })
 }
 
 func (l *Log) awaitRoom(ctx context.Context) error {
@@ -138,7 +138,7 @@ func (l *Log) awaitRoom(ctx context.Context) error {
 		select {
 		case <-room:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", errStoppedWhileFull, ctx.Err())
+			return fmt.Errorf("%w: %w", errStoppedUnwritable, ctx.Err())
 		}
 	}
 }

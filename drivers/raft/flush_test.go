@@ -22,10 +22,10 @@ func TestTailKeepsBatchesWithoutDatabase(t *testing.T) {
 	c.found(1)
 	end := c.put(10) // the first batch is saved at once
 	_, l := c.leader(0)
-	l.fileMu.Lock()
-	file := l.file
-	l.file = nil
-	l.fileMu.Unlock()
+	l.dbMu.Lock()
+	file := l.db
+	l.db = nil
+	l.dbMu.Unlock()
 	b := newBatch(1, 10)
 	if err := l.Append(t.Context(), end, b); err != nil {
 		t.Error(err)
@@ -33,9 +33,9 @@ func TestTailKeepsBatchesWithoutDatabase(t *testing.T) {
 	if err := l.flush(t.Context()); !errors.Is(err, drivers.ErrClosed) {
 		t.Error(err)
 	}
-	l.fileMu.Lock()
-	l.file = file
-	l.fileMu.Unlock()
+	l.dbMu.Lock()
+	l.db = file
+	l.dbMu.Unlock()
 	if err := l.flush(t.Context()); err != nil || l.tail.pending() > 0 {
 		t.Errorf("flush = %v with %d bytes pending, want nil and 0", err, l.tail.pending())
 	}
@@ -124,8 +124,8 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 				if active {
 					continue
 				}
-				if from := n.keepFrom(n.applied.Load()); from > match {
-					t.Errorf("keepFrom = %d, want at most %d", from, match)
+				if from := n.lastRemovable(n.applied.Load()); from > match {
+					t.Errorf("lastRemovable = %d, want at most %d", from, match)
 				}
 				return
 			}
@@ -147,7 +147,7 @@ func TestStopWithoutRoom(t *testing.T) {
 			_, l := c.leader(0)
 			n, saved := l.node.Load(), make(chan struct{}, 100)
 			if err := n.do(t.Context(), func() {
-				n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
+				n.writeRaftLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 					defer func() { saved <- struct{}{} }()
 					if full == raftLog {
 						return drivers.ErrNoSpace
@@ -197,7 +197,7 @@ func testTwoDisks(t *testing.T, failure error) {
 	n := l.node.Load()
 	var room atomic.Bool
 	if err := n.do(t.Context(), func() {
-		n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
+		n.writeRaftLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 			if !room.Load() {
 				return failure
 			}

@@ -44,11 +44,11 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	}
 	end, hash := l.tail.ends()
 	l.logger.Warn("this member becomes the only member of its cluster", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
-	_, mark := l.fileEnd()
+	_, mark := l.flushedEnd()
 	// The new Raft log must begin after the last Raft entry that the database has. Otherwise Open would skip the new entries, because
 	// their indexes would look already applied.
-	inFile, _ := decodeMark(mark)
-	at := entryID{max(l.known.last.index, inFile.index, 1), max(l.known.last.term, inFile.term, hs.GetTerm()) + 1}
+	inDB, _ := decodeMark(mark)
+	at := entryID{max(l.known.last.index, inDB.index, 1), max(l.known.last.term, inDB.term, hs.GetTerm()) + 1}
 	if err := l.wal.Close(); err != nil {
 		return err
 	}
@@ -69,25 +69,25 @@ func (l *Log) EndForcing() error {
 
 // HadRaftLog reports whether the database was used with a Raft log. If so, the newest acknowledged writes may be only in that log.
 func (l *Log) HadRaftLog() bool {
-	_, mark := l.fileEnd()
+	_, mark := l.flushedEnd()
 	return mark != sqlite.Mark{}
 }
 
 // LostRaftLog reports whether the database belongs to a Raft log that is not there.
 func (l *Log) LostRaftLog() bool {
-	_, there := l.Clustered()
+	_, there := l.Identity()
 	return !there && l.HadRaftLog()
 }
 
 // ForceNewFromDatabase is like ForceNew for a member that has lost its Raft log. The data in the database is kept.
 func (l *Log) ForceNewFromDatabase(id Identity) error {
-	end, _ := l.fileEnd()
+	end, _ := l.flushedEnd()
 	l.logger.Warn("this member has lost its Raft log; it becomes the only member of its cluster, with the data of its database", "member", fmt.Sprintf("%x", id.Member), "position", end.Position)
 	if err := l.createForcingFile(); err != nil {
 		return err
 	}
 	l.forced = true
-	return l.Found(l.ctx, id, "")
+	return l.Adopt(l.ctx, id, "")
 }
 
 // forcing returns the path of the file that marks an unfinished ForceNew or ForceNewFromDatabase. EndForcing deletes the file.

@@ -17,7 +17,7 @@ func TestGrowFails(t *testing.T) {
 	if !errors.Is(err, errSeen) {
 		t.Fatal(err)
 	}
-	if there, err := Clustered(c.options(1).Dir); there || err != nil {
+	if there, err := HasRaftLog(c.options(1).Dir); there || err != nil {
 		t.Fatalf("there is a Raft log: %v", err)
 	}
 	if err := l.Append(t.Context(), drivers.End{}, b); err != nil {

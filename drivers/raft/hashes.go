@@ -13,7 +13,7 @@ type Hash struct {
 // Hashes returns hashes of the log at positions that are spread evenly over the batches in memory. The argument limits the number of
 // hashes. The result is ordered by position, and its last hash is at the end of the log.
 func (l *Log) Hashes(most int) []Hash {
-	return l.tail.hashes(most)
+	return l.tail.hashes(max(most, 1))
 }
 
 // HashesAt returns the hashes at the given positions. It omits positions that are not in memory.

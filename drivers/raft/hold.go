@@ -14,7 +14,7 @@ import (
 
 // watchOutsiders starts to detect programs that copy the data directory. The database and the Raft log must be open.
 func (l *Log) watchOutsiders() {
-	err := l.withFileLocked(func(f *sqlite.Log) error {
+	err := l.withDBLocked(func(f *sqlite.Log) error {
 		name := filepath.Base(f.Path())
 		return l.outsiders.Add(filepath.Dir(f.Path()), func(n string) bool { return n == name })
 	})

@@ -177,7 +177,7 @@ func TestFailedSaveIsRepeated(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer os.Remove(journal)
-	if l.saveAll(t.Context()) == nil || full.save(t.Context(), l.file) == nil {
+	if l.saveAll(t.Context()) == nil || full.save(t.Context(), l.db) == nil {
 		t.Error("the failure is not reported")
 	}
 }

@@ -36,23 +36,23 @@ type Log struct {
 	wal   *wal.WAL
 	known recovered
 	tail  *tail
-	// marked is set once the database file has a mark, which proves to a later start that a Raft log existed (R2). After Start only
+	// markSaved is set once the database file has a mark, which proves to a later start that a Raft log existed (R2). After Start only
 	// the Raft loop uses this field.
-	marked   bool
-	identity atomic.Pointer[Identity] // the cluster and member that own the Raft log
-	growing  sync.RWMutex             // held by Grow and startAlone, and read-locked by appends; see deprecated.go
+	markSaved bool
+	identity  atomic.Pointer[Identity] // the cluster and member that own the Raft log
+	growing   sync.RWMutex             // held by Grow and startAlone, and read-locked by appends; see deprecated.go
 	// node is nil before Start.
 	node    atomic.Pointer[node]
 	started wake.Signal // signaled when Start has set Log.node
 
-	// fileMu guards Log.file. Users of the database take the read lock. Log.replace cancels fileCtx, then takes the write lock.
-	fileMu        sync.RWMutex
-	file          *sqlite.Log
-	fileCtx       context.Context
-	cancelFileCtx context.CancelFunc
-	swapped       bool // a copy was renamed into place, but is not open yet
-	replaced      wake.Signal
-	epoch         atomic.Uint64 // counts how often a fetched copy has replaced the database
+	// dbMu guards Log.db. Users of the database take the read lock. Log.replace cancels dbCtx, then takes the write lock.
+	dbMu        sync.RWMutex
+	db          *sqlite.Log
+	dbCtx       context.Context
+	cancelDBCtx context.CancelFunc
+	swapped     bool // a copy was renamed into place, but is not open yet
+	replaced    wake.Signal
+	epoch       atomic.Uint64 // counts how often a fetched copy has replaced the database
 
 	flushing          sync.Mutex          // held during a flush
 	copying           *semaphore.Weighted // keeps scrubs from running during ServeCopy or Load; see lockForCopy and lockForScrub
@@ -65,7 +65,7 @@ type Log struct {
 	forced     bool // ForceNew or ForceNewFromDatabase was called; not used after Start
 	// unbegun is set if this member still awaited its first Raft entry at Start; see AwaitsFirstEntry. Start sets the
 	// field before it creates the network.
-	unbegun atomic.Bool
+	awaitsFirst atomic.Bool
 
 	// outsiders detects other programs that copy the data directory. The field "holding" remembers whether such a copy was running at
 	// the last check, so that each copy is logged only once.
@@ -82,18 +82,18 @@ type Log struct {
 	closeErr       error
 }
 
-// withFile calls fn with the database. Use it for slow operations. When a fetched copy is about to replace the
+// withDB calls fn with the database. Use it for slow operations. When a fetched copy is about to replace the
 // database, fn's context is canceled.
-func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log) error) error {
-	l.fileMu.RLock()
-	defer l.fileMu.RUnlock()
-	if l.file == nil {
+func (l *Log) withDB(ctx context.Context, fn func(context.Context, *sqlite.Log) error) error {
+	l.dbMu.RLock()
+	defer l.dbMu.RUnlock()
+	if l.db == nil {
 		return drivers.ErrClosed
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(l.fileCtx, func() { cancel(errReplaced) })()
-	err := fn(ctx, l.file)
+	defer context.AfterFunc(l.dbCtx, func() { cancel(errReplaced) })()
+	err := fn(ctx, l.db)
 	switch {
 	case err == nil:
 	case l.ctx.Err() != nil:
@@ -104,15 +104,15 @@ func (l *Log) withFile(ctx context.Context, fn func(context.Context, *sqlite.Log
 	return err
 }
 
-// withFileLocked calls fn with the database. Use it only for quick operations, because a fetched copy cannot replace
+// withDBLocked calls fn with the database. Use it only for quick operations, because a fetched copy cannot replace
 // the database until fn returns.
-func (l *Log) withFileLocked(fn func(*sqlite.Log) error) error {
-	l.fileMu.RLock()
-	defer l.fileMu.RUnlock()
-	if l.file == nil {
+func (l *Log) withDBLocked(fn func(*sqlite.Log) error) error {
+	l.dbMu.RLock()
+	defer l.dbMu.RUnlock()
+	if l.db == nil {
 		return drivers.ErrClosed
 	}
-	return fn(l.file)
+	return fn(l.db)
 }
 
 // allCopies is the full capacity of the semaphore Log.copying. A scrub acquires all of it, and a copy or a load acquires 1.
@@ -149,8 +149,8 @@ func (l *Log) release(n int64) {
 
 var errReplaced = errors.New("the database is being replaced by a newer copy")
 
-func (l *Log) fileEnd() (end drivers.End, mark sqlite.Mark) {
-	_ = l.withFileLocked(func(f *sqlite.Log) error {
+func (l *Log) flushedEnd() (end drivers.End, mark sqlite.Mark) {
+	_ = l.withDBLocked(func(f *sqlite.Log) error {
 		end, mark = f.LastMark()
 		return nil
 	})
@@ -159,7 +159,7 @@ func (l *Log) fileEnd() (end drivers.End, mark sqlite.Mark) {
 
 // saved returns the log's end and the last mark as they are in the database file. Changes that are only in memory do not count.
 func (l *Log) saved() (end drivers.End, mark sqlite.Mark) {
-	_ = l.withFileLocked(func(f *sqlite.Log) error {
+	_ = l.withDBLocked(func(f *sqlite.Log) error {
 		end, mark = f.Saved()
 		return nil
 	})
@@ -167,6 +167,8 @@ func (l *Log) saved() (end drivers.End, mark sqlite.Mark) {
 }
 
 // Append implements drivers.Log. On a follower it returns drivers.ErrNotLeader.
+//
+// Call Start first. Older programs append without Start, and Append then starts a single server for them (deprecated.go).
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if err := errors.Join(batch.Validate(), l.usable(ctx)); err != nil {
 		return fmt.Errorf("append: %w", err)
@@ -228,7 +230,7 @@ func (l *Log) Known() drivers.Bounds { return l.bounds() }
 
 func (l *Log) bounds() drivers.Bounds {
 	var b drivers.Bounds
-	_ = l.withFileLocked(func(f *sqlite.Log) error {
+	_ = l.withDBLocked(func(f *sqlite.Log) error {
 		b = f.Bounds()
 		return nil
 	})
@@ -242,21 +244,21 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 		return fmt.Errorf("scan: %w", err)
 	}
 	// Read the tail first, so that a batch that is flushed during the scan is returned exactly once.
-	batches := l.tail.beyondFile()
+	batches := l.tail.allUnflushed()
 	upTo := opts.UpTo
 	if upTo == 0 {
 		upTo = math.MaxInt64
 	}
-	inFile := opts
-	inFile.UpTo = upTo
+	inDB := opts
+	inDB.UpTo = upTo
 	if len(batches) > 0 {
-		inFile.UpTo = min(upTo, batches[0].after.Position)
+		inDB.UpTo = min(upTo, batches[0].after.Position)
 	}
-	if inFile.UpTo == math.MaxInt64 {
-		inFile.UpTo = 0
+	if inDB.UpTo == math.MaxInt64 {
+		inDB.UpTo = 0
 	}
-	if len(batches) == 0 || inFile.UpTo > opts.After {
-		if err := l.scanFile(ctx, inFile, fn); err != nil {
+	if len(batches) == 0 || inDB.UpTo > opts.After {
+		if err := l.scanDB(ctx, inDB, fn); err != nil {
 			return err
 		}
 	}
@@ -279,12 +281,12 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	return nil
 }
 
-// scanFile scans the database. If a fetched copy replaces the database meanwhile, the scan continues in the copy. That is safe because
+// scanDB scans the database. If a fetched copy replaces the database meanwhile, the scan continues in the copy. That is safe because
 // the copy has the same entries, except for scrubbed ones.
-func (l *Log) scanFile(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
+func (l *Log) scanDB(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
 	for {
 		var ended error
-		err := l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error {
+		err := l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error {
 			return f.Scan(ctx, opts, func(entries []drivers.Entry) error {
 				opts.After = entries[len(entries)-1].Position
 				ended = fn(entries)
@@ -369,7 +371,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 func (l *Log) followFile(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) (drivers.End, error) {
 	at := after
 	var ended error
-	err := l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error {
+	err := l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error {
 		upTo, _ := f.LastMark()
 		return f.Follow(ctx, after, func(b *drivers.Batch) error {
 			if ended = fn(b); ended != nil {
@@ -412,7 +414,7 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 		return nil
 	}
 	got := make([][]byte, len(missing))
-	if err := l.withFileLocked(func(f *sqlite.Log) error { return f.Values(ctx, missing, got) }); err != nil {
+	if err := l.withDBLocked(func(f *sqlite.Log) error { return f.Values(ctx, missing, got) }); err != nil {
 		return err
 	}
 	for i, v := range got {
@@ -447,9 +449,9 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 		if err := l.flush(ctx); err != nil {
 			return fmt.Errorf("scrub: %w", err)
 		}
-		l.tail.cut()
+		l.tail.dropFlushed()
 	}
-	return l.withFileLocked(func(f *sqlite.Log) error {
+	return l.withDBLocked(func(f *sqlite.Log) error {
 		if l.epoch.Load() != epoch {
 			return fmt.Errorf("scrub: %w", drivers.ErrEpoch)
 		}
@@ -476,7 +478,7 @@ func (l *Log) Moved(ctx context.Context, than drivers.End) error {
 
 // Size implements drivers.Sizer. It counts the database and the unflushed batches. Like etcd, it leaves out the Raft log.
 func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
-	err = l.withFileLocked(func(f *sqlite.Log) error {
+	err = l.withDBLocked(func(f *sqlite.Log) error {
 		total, inUse, err = f.Size(ctx)
 		return err
 	})
@@ -486,7 +488,7 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 
 // Reading returns how many reads of the database are open.
 func (l *Log) Reading() (n int) {
-	_ = l.withFileLocked(func(f *sqlite.Log) error {
+	_ = l.withDBLocked(func(f *sqlite.Log) error {
 		n = f.Reading()
 		return nil
 	})
@@ -496,7 +498,7 @@ func (l *Log) Reading() (n int) {
 // Check implements drivers.Checker.
 func (l *Log) Check(ctx context.Context, report func(string)) error {
 	defer l.outsiders.Reset() // Check opens the database file again, which must not count as a copy by another program
-	return l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Check(ctx, report) })
+	return l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Check(ctx, report) })
 }
 
 // Defragment implements drivers.Defragmenter.
@@ -504,5 +506,5 @@ func (l *Log) Defragment(ctx context.Context) error {
 	if err := l.flush(ctx); err != nil {
 		return fmt.Errorf("defragment: %w", err)
 	}
-	return l.withFile(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Defragment(ctx) })
+	return l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Defragment(ctx) })
 }

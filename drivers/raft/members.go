@@ -114,8 +114,8 @@ func members(conf *raftpb.ConfState) []Member {
 	return out
 }
 
-// Clustered returns this member's identity, or false if there is no Raft log yet.
-func (l *Log) Clustered() (Identity, bool) {
+// Identity returns this member's identity, or false if there is no Raft log yet.
+func (l *Log) Identity() (Identity, bool) {
 	if id := l.identity.Load(); id != nil {
 		return *id, true
 	}

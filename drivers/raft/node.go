@@ -27,13 +27,13 @@ type Network interface {
 
 // node drives Raft for this member. The loop (run) owns every field that is not atomic and has no lock.
 type node struct {
-	log      *Log
-	logger   *slog.Logger
-	id       uint64
-	rn       *raft.RawNode
-	wal      *wal.WAL
-	writeLog func(*raftpb.HardState, []*raftpb.Entry, bool) error // wal.Save, except in tests
-	net      Network
+	log          *Log
+	logger       *slog.Logger
+	id           uint64
+	rn           *raft.RawNode
+	wal          *wal.WAL
+	writeRaftLog func(*raftpb.HardState, []*raftpb.Entry, bool) error // wal.Save, except in tests
+	net          Network
 
 	inbox    *inbox
 	work     chan func()
@@ -100,7 +100,7 @@ const maxDrained = 4096
 
 func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n := &node{
-		log: l, logger: l.logger, id: w.Identity().Member, wal: w, writeLog: w.Save, net: net,
+		log: l, logger: l.logger, id: w.Identity().Member, wal: w, writeRaftLog: w.Save, net: net,
 		inbox: newInbox(), work: make(chan func(), 64), done: make(chan struct{}),
 		waiters: make(map[drivers.BatchID]chan error), removed: make(chan struct{}), failed: make(chan struct{}), stuck: make(map[uint64]int), silent: make(map[uint64]int), divergent: make(map[uint64]bool),
 	}
@@ -146,7 +146,7 @@ func (n *node) run(ctx context.Context) error {
 		n.giveCopy()
 		for n.rn.HasReady() {
 			if err := n.ready(n.log.diskWaitCtx); err != nil {
-				if errors.Is(err, errStoppedWhileFull) {
+				if errors.Is(err, errStoppedUnwritable) {
 					return nil
 				}
 				n.fail(err)

@@ -21,8 +21,8 @@ import (
 // Identity says which member of which cluster a Raft log belongs to.
 type Identity = wal.Identity
 
-// Clustered reports whether dir contains a Raft log.
-func Clustered(dir string) (bool, error) {
+// HasRaftLog reports whether dir contains a Raft log.
+func HasRaftLog(dir string) (bool, error) {
 	if entries, err := os.ReadDir(dir); err == nil && len(entries) == 0 {
 		return false, nil
 	}
@@ -76,19 +76,19 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	l.diskWaitCtx, l.cancelDiskWait = context.WithCancel(l.ctx)
 	l.copies.init()
 	var err error
-	if l.file, err = sqlite.Open(ctx, l.opts.Database); err != nil {
+	if l.db, err = sqlite.Open(ctx, l.opts.Database); err != nil {
 		return nil, err
 	}
-	l.file.OnSave(l.opts.Flushed)
-	l.file.HoldWhile(l.held)
-	l.fileCtx, l.cancelFileCtx = context.WithCancel(l.ctx)
+	l.db.OnSave(l.opts.Saved)
+	l.db.HoldWhile(l.held)
+	l.dbCtx, l.cancelDBCtx = context.WithCancel(l.ctx)
 	if !o.Database.ReadOnly {
 		l.removeCopy() // an interrupted fetch may have left a copy behind
 	}
-	end, mark := l.file.LastMark()
+	end, mark := l.db.LastMark()
 	_, hash := decodeMark(mark)
-	l.tail, l.marked = newTail(end, hash), mark != sqlite.Mark{}
-	there, err := Clustered(l.opts.Dir)
+	l.tail, l.markSaved = newTail(end, hash), mark != sqlite.Mark{}
+	there, err := HasRaftLog(l.opts.Dir)
 	if err == nil && there {
 		err = l.openRaftLog(ctx)
 	}
@@ -112,11 +112,11 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	return err
 }
 
-// Found (as in "to found a company") creates a new cluster with this server as the only member, and creates a Raft log for the open
-// database. Call Found before Start. If dir is not "", it overrides Options.Dir.
-func (l *Log) Found(ctx context.Context, id Identity, dir string) error {
+// Adopt creates a Raft log for the open database, with this server as the only member. Call Adopt before Start. If dir is not "", it
+// overrides Options.Dir.
+func (l *Log) Adopt(ctx context.Context, id Identity, dir string) error {
 	l.opts.Dir = cmp.Or(dir, l.opts.Dir)
-	end, mark := l.fileEnd()
+	end, mark := l.flushedEnd()
 	snap := beginning([]uint64{id.Member}, end, 0)
 	if entry, hash := decodeMark(mark); entry.index > 0 {
 		// The database was used with an earlier Raft log. Begin the new Raft log after the last Raft entry that the database has.
@@ -156,7 +156,7 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 
 // AwaitsFirstEntry reports whether this member has bootstrapped a cluster together with others, and still waits for its first Raft
 // entry. The method may be called as soon as Start creates the network. Once the result is false, it stays false across restarts.
-func (l *Log) AwaitsFirstEntry() bool { return l.unbegun.Load() && l.Applied() <= 1 }
+func (l *Log) AwaitsFirstEntry() bool { return l.awaitsFirst.Load() && l.Applied() <= 1 }
 
 // awaitsFirstEntry reports whether w is unchanged since Bootstrap, apart from a vote. It always returns false for the only voter.
 func awaitsFirstEntry(w *wal.WAL) (bool, error) {
@@ -188,7 +188,7 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.unbegun.Store(unbegun)
+	l.awaitsFirst.Store(unbegun)
 	network, err := net(w.Identity())
 	if err != nil {
 		return nil, err
@@ -225,16 +225,16 @@ func (l *Log) Run(ctx context.Context) error {
 	defer l.cancelDiskWait()
 	for {
 		replaced := l.replaced.Next()
-		l.fileMu.RLock()
-		file, fileCtx := l.file, l.fileCtx
-		l.fileMu.RUnlock()
+		l.dbMu.RLock()
+		file, dbCtx := l.db, l.dbCtx
+		l.dbMu.RUnlock()
 		if file != nil { // nil after Close, or after a failed replacement
 			runCtx, cancel := context.WithCancel(ctx)
-			end := context.AfterFunc(fileCtx, cancel)
+			end := context.AfterFunc(dbCtx, cancel)
 			err := file.Run(runCtx)
 			end()
 			cancel()
-			if fileCtx.Err() == nil { // ignore the error of a replaced database
+			if dbCtx.Err() == nil { // ignore the error of a replaced database
 				return err
 			}
 		}
@@ -257,11 +257,11 @@ func (l *Log) Close() error {
 		if l.wal != nil {
 			l.closeErr = errors.Join(l.closeErr, l.wal.Close())
 		}
-		l.fileMu.Lock()
-		defer l.fileMu.Unlock()
-		if l.file != nil {
-			l.closeErr = errors.Join(l.closeErr, l.file.Close())
-			l.file = nil
+		l.dbMu.Lock()
+		defer l.dbMu.Unlock()
+		if l.db != nil {
+			l.closeErr = errors.Join(l.closeErr, l.db.Close())
+			l.db = nil
 		}
 	})
 	return l.closeErr

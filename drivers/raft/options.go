@@ -27,19 +27,27 @@ type Options struct {
 	Timeout time.Duration
 	// CopyTimeout aborts a database copy that makes no progress for this long. Default: 30 s.
 	CopyTimeout time.Duration
-	// Synced is called after each fsync of the Raft log. Flushed is called after each save of the database. Both callbacks are
-	// optional, and must not block.
-	Synced, Flushed func(took time.Duration)
-	// Written receives the size and duration of each write to the Raft log. Marked receives the time taken to record
-	// a Raft snapshot (marker). Copied receives the time taken to fetch a database copy and store it on disk. All
-	// three callbacks are optional, and must not block.
-	Written        func(bytes int, took time.Duration)
-	Marked, Copied func(took time.Duration)
 	// Logger receives messages for operators. Default: slog.Default().
 	Logger *slog.Logger
+
+	// The following callbacks report durations for metrics. They are optional, and must not block.
+
+	// Written is called after each write to the Raft log, and Synced after each sync of it.
+	Written func(bytes int, took time.Duration)
+	Synced  func(took time.Duration)
+	// Saved is called after each save of the database.
+	Saved func(took time.Duration)
+	// MarkerMoved is called after a marker (Raft's snapshot) was written to the Raft log.
+	MarkerMoved func(took time.Duration)
+	// Copied is called after a copy of another member's database was fetched and stored.
+	Copied func(took time.Duration)
+
+	// Deprecated: use Saved.
+	Flushed func(took time.Duration)
 }
 
 func (o Options) withDefaults() Options {
+	o.acceptFormerNames()
 	o.HeartbeatInterval = cmp.Or(o.HeartbeatInterval, 100*time.Millisecond)
 	o.ElectionTimeout = cmp.Or(o.ElectionTimeout, time.Second)
 	o.SnapshotCount = cmp.Or(o.SnapshotCount, 10_000)
@@ -51,12 +59,12 @@ func (o Options) withDefaults() Options {
 	if o.Synced == nil {
 		o.Synced = func(time.Duration) {}
 	}
-	if o.Flushed == nil {
-		o.Flushed = func(time.Duration) {}
+	if o.Saved == nil {
+		o.Saved = func(time.Duration) {}
 	}
 	o.Database.Lazy = true // the database may save late, because the Raft log has the unsaved batches
-	if o.Marked == nil {
-		o.Marked = func(time.Duration) {}
+	if o.MarkerMoved == nil {
+		o.MarkerMoved = func(time.Duration) {}
 	}
 	if o.Copied == nil {
 		o.Copied = func(time.Duration) {}

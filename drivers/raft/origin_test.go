@@ -126,7 +126,7 @@ func TestOrigin(t *testing.T) {
 	}
 	is := func(what string, l *Log) {
 		t.Helper()
-		if id, _ := l.Clustered(); id.Origin != want {
+		if id, _ := l.Identity(); id.Origin != want {
 			t.Errorf("%s: the origin is %x, and was %x", what, id.Origin, want)
 		}
 	}

@@ -90,7 +90,7 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 		if n.hardDirty {
 			hs = n.hard
 		}
-		err := n.writeLog(hs, rd.Entries, rd.MustSync)
+		err := n.writeRaftLog(hs, rd.Entries, rd.MustSync)
 		if n.retryable(err) {
 			n.refuse(rd.Entries, err)
 		}
@@ -123,7 +123,7 @@ func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 		select {
 		case <-time.After(writeRetryDelay):
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", errStoppedWhileFull, ctx.Err())
+			return fmt.Errorf("%w: %w", errStoppedUnwritable, ctx.Err())
 		}
 	}
 }
@@ -135,7 +135,7 @@ func (n *node) retryable(err error) bool {
 	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
 }
 
-var errStoppedWhileFull = errors.New("the server stops while its disk is full")
+var errStoppedUnwritable = errors.New("the server stops while its disk is full")
 
 func (n *node) applyAll(ctx context.Context, entries []*raftpb.Entry) error {
 	for _, e := range entries {
@@ -195,11 +195,11 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 		}
 		return nil
 	}
-	if err == nil && !n.log.marked {
+	if err == nil && !n.log.markSaved {
 		// Save the first batch to the database file at once. The batch carries a mark, which proves that a Raft log existed. So a
 		// later start can detect that the Raft log is missing (R2).
 		err = n.retryWrite(ctx, func() error { return n.log.saveAll(ctx) })
-		n.log.marked = err == nil
+		n.log.markSaved = err == nil
 	}
 	if err == nil && waiter != nil {
 		waiter <- nil

@@ -56,7 +56,7 @@ var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so 
 // aheadOf reports whether the database has a batch that is newer than the last Raft entry. The database may be ahead only after this
 // member has fetched a copy of another member's database.
 func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
-	end, mark := l.file.LastMark()
+	end, mark := l.db.LastMark()
 	entry, _ := decodeMark(mark)
 	markerEnd, _, err := decodeMarkerData(snap.GetData())
 	return err == nil && end != markerEnd && entry.index > last.index
@@ -68,8 +68,8 @@ func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error 
 	if err != nil {
 		return err
 	}
-	_, mark := l.file.LastMark()
-	inFile, _ := decodeMark(mark)
+	_, mark := l.db.LastMark()
+	inDB, _ := decodeMark(mark)
 	for r.last.index < last && r.diverged == nil && more() {
 		entries, err := l.wal.Entries(r.last.index+1, last+1, flushBytes)
 		if err != nil {
@@ -79,7 +79,7 @@ func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error 
 			if !more() {
 				break
 			}
-			err := l.replayEntry(r, e, inFile.index)
+			err := l.replayEntry(r, e, inDB.index)
 			if errors.Is(err, drivers.ErrDiverged) {
 				r.diverged = err
 				break
@@ -99,7 +99,7 @@ func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error 
 	return nil
 }
 
-func (l *Log) replayEntry(r *recovered, e *raftpb.Entry, inFile uint64) error {
+func (l *Log) replayEntry(r *recovered, e *raftpb.Entry, inDB uint64) error {
 	cc, err := confChangeOf(e)
 	switch {
 	case err != nil:
@@ -111,7 +111,7 @@ func (l *Log) replayEntry(r *recovered, e *raftpb.Entry, inFile uint64) error {
 				r.removed = change.GetType() == raftpb.ConfChangeRemoveNode
 			}
 		}
-	case len(e.Data) > 0 && e.GetIndex() > inFile:
+	case len(e.Data) > 0 && e.GetIndex() > inDB:
 		err = l.applyToTail(e, func(drivers.BatchID) bool { return true })
 		if errors.Is(err, drivers.ErrConflict) {
 			return nil // every member skips this command
@@ -143,7 +143,7 @@ func (l *Log) beginTail(snap *raftpb.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	end, mark := l.file.LastMark()
+	end, mark := l.db.LastMark()
 	entry, hash := decodeMark(mark)
 	switch {
 	case end.Position < markerEnd.Position:

@@ -21,7 +21,7 @@ func TestStalledLeader(t *testing.T) {
 	n, hang := l.node.Load(), make(chan struct{})
 	l.opts.Timeout = time.Hour // a read must fail because of the stall, not because of the timeout
 	if err := n.do(t.Context(), func() {
-		n.writeLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
+		n.writeRaftLog = func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 			<-hang
 			return n.wal.Save(hs, entries, sync)
 		}

@@ -165,8 +165,8 @@ func (t *tail) movedByOthers(than drivers.End) bool {
 	return t.foreign.Position > than.Position || t.end.Position < than.Position
 }
 
-// beyondFile returns all unflushed batches.
-func (t *tail) beyondFile() []*applied {
+// allUnflushed returns all unflushed batches.
+func (t *tail) allUnflushed() []*applied {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.batches[t.flushed:len(t.batches):len(t.batches)]
@@ -183,8 +183,8 @@ func (t *tail) entry(position int64) (*drivers.Entry, bool) {
 	return &a.batch.Entries[position-a.after.Position-1], true
 }
 
-// cut drops the flushed batches, so that the tail cannot return entries that are scrubbed from the database.
-func (t *tail) cut() {
+// dropFlushed drops the flushed batches, so that the tail cannot return entries that are scrubbed from the database.
+func (t *tail) dropFlushed() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, a := range t.batches[:t.flushed] {
@@ -215,7 +215,7 @@ func cloned(entries []drivers.Entry, values bool) []drivers.Entry {
 	return out
 }
 
-func marked(batches []*applied) []sqlite.Marked {
+func withMarks(batches []*applied) []sqlite.Marked {
 	out := make([]sqlite.Marked, len(batches))
 	for i, a := range batches {
 		out[i] = sqlite.Marked{Batch: a.batch, Mark: encodeMark(a.entry, a.chain)}

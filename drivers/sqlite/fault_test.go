@@ -98,7 +98,8 @@ func (g *ledger) compare(l *Log) error {
 		return fmt.Errorf("the last mark is %x at %v, want %x at %v", mark, end, g.mark, g.end)
 	}
 	err = g.compareRows(l)
-	return errors.Join(err, l.Check(context.Background(), func(f string) { err = errors.Join(err, errors.New(f)) }), err)
+	checkErr := l.Check(context.Background(), func(f string) { err = errors.Join(err, errors.New(f)) })
+	return errors.Join(err, checkErr)
 }
 
 // compareRows is like compare, but checks only the rows. It does not wait for a save.

@@ -10,13 +10,13 @@ import (
 // unary returns an interceptor that adds the caller's metadata to each call, and passes errors through checkRefusal.
 func (n *Network) unary(who caller) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		return n.checkRefusal(who.to, next(n.withUnbegun(who).attach(ctx), method, req, reply, conn, opts...))
+		return n.checkRefusal(who.to, next(n.withState(who).attach(ctx), method, req, reply, conn, opts...))
 	}
 }
 
 func (n *Network) stream(who caller) grpc.StreamClientInterceptor {
 	return func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-		s, err := next(n.withUnbegun(who).attach(ctx), desc, conn, method, opts...)
+		s, err := next(n.withState(who).attach(ctx), desc, conn, method, opts...)
 		if err != nil {
 			return nil, n.checkRefusal(who.to, err)
 		}
@@ -24,13 +24,13 @@ func (n *Network) stream(who caller) grpc.StreamClientInterceptor {
 	}
 }
 
-func (n *Network) withUnbegun(who caller) caller {
-	who.unbegun = n.o.Unbegun()
+func (n *Network) withState(who caller) caller {
+	who.noEntries = n.o.AwaitsFirstEntry()
 	return who
 }
 
 // checkRefusal converts a refusal by the other member's Guard to an error such as ErrRemoved.
-// For ErrRemoved and ErrBegun, checkRefusal also schedules the matching callback of NetworkOptions.
+// For ErrRemoved and ErrLostData, checkRefusal also schedules the matching callback of NetworkOptions.
 func (n *Network) checkRefusal(to uint64, err error) error {
 	if err == nil {
 		return nil
@@ -39,8 +39,8 @@ func (n *Network) checkRefusal(to uint64, err error) error {
 	switch {
 	case errors.Is(err, ErrRemoved):
 		n.reports.removedFrom(to)
-	case errors.Is(err, ErrBegun):
-		n.reports.begunFor(to)
+	case errors.Is(err, ErrLostData):
+		n.reports.lostDataBy(to)
 	}
 	return err
 }

@@ -25,3 +25,25 @@ func MembersAt(ctx context.Context, text string, config func() *tls.Config) (*pb
 //
 // Deprecated: use ClusterView.
 type Known = ClusterView
+
+// ErrBegun is the former name of ErrLostData.
+//
+// Deprecated: use ErrLostData.
+var ErrBegun = ErrLostData
+
+// acceptFormerNames copies the deprecated fields to their replacements, unless the replacements are set.
+func (o *NetworkOptions) acceptFormerNames() {
+	if o.AwaitsFirstEntry == nil {
+		o.AwaitsFirstEntry = o.Unbegun
+	}
+	if o.LostData == nil {
+		o.LostData = o.Begun
+	}
+}
+
+// acceptFormerNames copies the deprecated field to its replacement, unless the replacement is set.
+func (o *GuardOptions) acceptFormerNames() {
+	if o.HadEntries == nil {
+		o.HadEntries = o.Begun
+	}
+}

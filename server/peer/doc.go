@@ -21,7 +21,7 @@
 // with the log position that set those URLs.
 //
 // Every call names its cluster, sender and recipient (metadata.go). A call also carries the origin, an ID of the cluster's initial log.
-// A founding member without any Raft entry marks its calls as "unbegun". The receiver's Guard refuses a call whose metadata contradicts
+// A founding member without any Raft entry says so in the metadata of its calls. The receiver's Guard refuses a call whose metadata contradicts
 // what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
 // Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
 //

@@ -21,8 +21,10 @@ type GuardOptions struct {
 	// Removed reports whether a member was removed from the cluster. It is called concurrently, for every call and message. It must
 	// return false for an unknown member, which may have just been added.
 	Removed func(id uint64) bool
-	// Begun reports whether the given member is known to have had Raft entries. The Guard calls Begun when a caller claims to have none
-	// (see NetworkOptions.Unbegun). If the result is true, that caller has lost its data, and its call is refused with ErrBegun. Optional.
+	// HadEntries reports whether a member is known to have had Raft entries. If such a member claims to have none, it has lost its
+	// data, and the Guard refuses its call with ErrLostData. Optional.
+	HadEntries func(id uint64) bool
+	// Deprecated: use HadEntries.
 	Begun func(id uint64) bool
 	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter
@@ -36,7 +38,10 @@ type GuardOptions struct {
 type Guard struct{ o GuardOptions }
 
 // NewGuard returns a Guard. It holds no resources.
-func NewGuard(o GuardOptions) *Guard { return &Guard{o: o} }
+func NewGuard(o GuardOptions) *Guard {
+	o.acceptFormerNames()
+	return &Guard{o: o}
+}
 
 // Unary is a grpc.UnaryServerInterceptor.
 func (g *Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
@@ -87,7 +92,7 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	if c.origin != g.o.Origin {
 		return c, refuse(peerpb.Refusal_ORIGIN, "request origin mismatch: got %x, want %x", c.origin, g.o.Origin)
 	}
-	if c.unbegun && g.o.Begun != nil && g.o.Begun(c.from) {
+	if c.noEntries && g.o.HadEntries != nil && g.o.HadEntries(c.from) {
 		return c, refuse(peerpb.Refusal_BEGUN, "%x has been here before", c.from)
 	}
 	g.count(ctx, c.from)

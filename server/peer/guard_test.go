@@ -150,22 +150,22 @@ func TestOrigin(t *testing.T) {
 	}
 }
 
-// ErrBegun needs two conditions: the caller claims to have no Raft entries, and the receiver knows that the caller had entries earlier.
+// ErrLostData needs two conditions: the caller claims to have no Raft entries, and the receiver knows that the caller had entries earlier.
 func TestRefusesMemberThatLostData(t *testing.T) {
-	var unbegun, begun atomic.Bool
-	m := start(t, memberOptions{GuardOptions: GuardOptions{Begun: func(id uint64) bool { return id == self && begun.Load() }}})
+	var empty, hadEntries atomic.Bool
+	m := start(t, memberOptions{GuardOptions: GuardOptions{HadEntries: func(id uint64) bool { return id == self && hadEntries.Load() }}})
 	reported := make(chan uint64, 1<<16)
-	n := NewNetwork(NetworkOptions{Cluster: testCluster, Self: self, Unbegun: unbegun.Load, Begun: func(by uint64) { reported <- by }})
+	n := NewNetwork(NetworkOptions{Cluster: testCluster, Self: self, AwaitsFirstEntry: empty.Load, LostData: func(by uint64) { reported <- by }})
 	defer n.Close()
 	n.SetPeers(map[uint64][]string{other: {m.url}})
-	for _, c := range []struct{ unbegun, begun bool }{{false, false}, {false, true}, {true, false}, {true, true}, {false, true}} {
-		unbegun.Store(c.unbegun)
-		begun.Store(c.begun)
+	for _, c := range []struct{ noEntries, hadEntries bool }{{false, false}, {false, true}, {true, false}, {true, true}, {false, true}} {
+		empty.Store(c.noEntries)
+		hadEntries.Store(c.hadEntries)
 		_, err := client(t, n).Hashes(t.Context(), &peerpb.HashesRequest{}, grpc.WaitForReady(true))
-		if refused := c.unbegun && c.begun; refused && !errors.Is(err, ErrBegun) || !refused && err != nil {
-			t.Errorf("%+v: Hashes = %v, want ErrBegun if both are set, else nil", c, err)
+		if refused := c.noEntries && c.hadEntries; refused && !errors.Is(err, ErrLostData) || !refused && err != nil {
+			t.Errorf("%+v: Hashes = %v, want ErrLostData if both are set, else nil", c, err)
 		} else if refused && await(t, reported, "the report") != other {
-			t.Error("Begun was called with the wrong member")
+			t.Error("LostData was called with the wrong member")
 		}
 	}
 }

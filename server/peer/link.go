@@ -193,7 +193,7 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 			continue
 		case <-began:
 			began = nil
-			streamUp = l.begun()
+			streamUp = l.streamAccepted()
 			continue
 		case <-streamUp:
 			l.healthLog.streamUp(l.name)
@@ -217,9 +217,9 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 	}
 }
 
-// begun records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy. Normally
+// streamAccepted records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy. Normally
 // the channel fires at once. After an outage it fires one second later, because the new stream may also fail soon.
-func (l *link) begun() <-chan time.Time {
+func (l *link) streamAccepted() <-chan time.Time {
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())
 	if l.healthLog.troubled() {

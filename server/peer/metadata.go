@@ -11,11 +11,11 @@ import (
 
 // The metadata keys of a call. IDs are in hex.
 const (
-	keyCluster = "keelson-cluster-id"
-	keyFrom    = "keelson-from"
-	keyTo      = "keelson-to"
-	keyOrigin  = "keelson-origin"  // left out if it is 0
-	keyUnbegun = "keelson-unbegun" // present if the caller has never had a Raft entry
+	keyCluster   = "keelson-cluster-id"
+	keyFrom      = "keelson-from"
+	keyTo        = "keelson-to"
+	keyOrigin    = "keelson-origin"  // left out if it is 0
+	keyNoEntries = "keelson-unbegun" // present if the caller has never had a Raft entry
 )
 
 // keyAbilities is a header of the MemberList response. It lists the features that this member has and older versions lack.
@@ -28,7 +28,7 @@ const (
 type caller struct {
 	cluster, from, to uint64
 	origin            uint64
-	unbegun           bool
+	noEntries         bool
 }
 
 func hex(id uint64) string { return strconv.FormatUint(id, 16) }
@@ -43,9 +43,9 @@ func (c caller) attach(ctx context.Context) context.Context {
 	md.Set(keyFrom, hex(c.from))
 	md.Set(keyTo, hex(c.to))
 	md.Delete(keyOrigin)
-	md.Delete(keyUnbegun)
-	if c.unbegun {
-		md.Set(keyUnbegun, "1")
+	md.Delete(keyNoEntries)
+	if c.noEntries {
+		md.Set(keyNoEntries, "1")
 	}
 	if c.origin != 0 {
 		md.Set(keyOrigin, hex(c.origin))
@@ -71,7 +71,7 @@ func readCaller(ctx context.Context) (caller, bool, error) {
 	switch missing {
 	case 0:
 		var err error
-		c.unbegun = len(metadata.ValueFromIncomingContext(ctx, keyUnbegun)) > 0
+		c.noEntries = len(metadata.ValueFromIncomingContext(ctx, keyNoEntries)) > 0
 		c.origin, err = readOrigin(metadata.ValueFromIncomingContext(ctx, keyOrigin))
 		return c, true, err
 	case 3:

@@ -40,11 +40,14 @@ type NetworkOptions struct {
 	SnapshotLost func(id uint64)
 	// Removed is called whenever another member refuses a call with ErrRemoved. Optional.
 	Removed func(by uint64)
-	// Unbegun reports whether this member is a founding member that has no Raft entry yet. Such a member is new, or has lost its data.
-	// Each outgoing call carries the result, and the receiver checks that result with GuardOptions.Begun. Optional.
+	// AwaitsFirstEntry reports whether this is a founding member without any Raft entry. Such a member is new, or has lost its data.
+	// Each outgoing call carries the result, and the receiver checks it with GuardOptions.HadEntries. Optional.
+	AwaitsFirstEntry func() bool
+	// LostData is called when another member refuses a call with ErrLostData. Optional.
+	LostData func(by uint64)
+	// Deprecated: use AwaitsFirstEntry.
 	Unbegun func() bool
-	// Begun is called when another member refuses a call with ErrBegun, which means that this member has lost its data.
-	// Despite the name, Begun is not the opposite of Unbegun. Optional.
+	// Deprecated: use LostData.
 	Begun func(by uint64)
 	// DialTimeout bounds one attempt to connect to one address; 0 means 1.5 s.
 	DialTimeout time.Duration
@@ -81,6 +84,7 @@ type peer struct {
 
 // NewNetwork returns a Network without peers. It must be closed.
 func NewNetwork(o NetworkOptions) *Network {
+	o.acceptFormerNames()
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -93,11 +97,11 @@ func NewNetwork(o NetworkOptions) *Network {
 	if o.Removed == nil {
 		o.Removed = func(uint64) {}
 	}
-	if o.Unbegun == nil {
-		o.Unbegun = func() bool { return false }
+	if o.AwaitsFirstEntry == nil {
+		o.AwaitsFirstEntry = func() bool { return false }
 	}
-	if o.Begun == nil {
-		o.Begun = func(uint64) {}
+	if o.LostData == nil {
+		o.LostData = func(uint64) {}
 	}
 	if o.DialTimeout == 0 {
 		o.DialTimeout = defaultDialTimeout

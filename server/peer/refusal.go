@@ -19,8 +19,8 @@ var (
 	ErrOtherMember = errors.New("the peer is another member")
 	// ErrOtherOrigin means that the peer and this member started from different logs.
 	ErrOtherOrigin = errors.New("the peer was restored from another snapshot than this member, or only one of the two was restored: restore the same file with the same program and flags on all members")
-	// ErrBegun means that this member has lost its data. This member has no Raft entries, but the peer knows that it had some.
-	ErrBegun = errors.New("the peer knows this member as one that was there before")
+	// ErrLostData means that this member has lost its data. This member has no Raft entries, but the peer knows that it had some.
+	ErrLostData = errors.New("the peer knows this member as one that was there before")
 	// ErrUnknownPeer means that the Network has no URLs for the member.
 	ErrUnknownPeer = errors.New("no such peer")
 )
@@ -69,7 +69,7 @@ func decodeRefusal(err error) error {
 		case peerpb.Refusal_MEMBER:
 			return &refusedError{ErrOtherMember, s}
 		case peerpb.Refusal_BEGUN:
-			return &refusedError{ErrBegun, s}
+			return &refusedError{ErrLostData, s}
 		case peerpb.Refusal_ORIGIN:
 			return &refusedError{ErrOtherOrigin, s}
 		}

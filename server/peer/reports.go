@@ -14,11 +14,11 @@ type reports struct {
 	unreachable map[uint64]bool
 	snapshots   map[uint64]bool
 	removed     map[uint64]bool // peers that returned ErrRemoved
-	begun       map[uint64]bool // peers that returned ErrBegun
+	lostData    map[uint64]bool // peers that returned ErrLostData
 }
 
 func newReports(o *NetworkOptions) *reports {
-	return &reports{o: o, wake: make(chan struct{}, 1), unreachable: map[uint64]bool{}, snapshots: map[uint64]bool{}, removed: map[uint64]bool{}, begun: map[uint64]bool{}}
+	return &reports{o: o, wake: make(chan struct{}, 1), unreachable: map[uint64]bool{}, snapshots: map[uint64]bool{}, removed: map[uint64]bool{}, lostData: map[uint64]bool{}}
 }
 
 func (r *reports) reportLoss(id uint64, l loss) {
@@ -43,10 +43,10 @@ func (r *reports) removedFrom(id uint64) {
 	r.signal()
 }
 
-func (r *reports) begunFor(id uint64) {
+func (r *reports) lostDataBy(id uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.begun[id] = true
+	r.lostData[id] = true
 	r.signal()
 }
 
@@ -67,8 +67,8 @@ func (r *reports) run(ctx context.Context) {
 		case <-r.wake:
 		}
 		r.mu.Lock()
-		unreachable, snapshots, removed, begun := r.unreachable, r.snapshots, r.removed, r.begun
-		r.unreachable, r.snapshots, r.removed, r.begun = map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}
+		unreachable, snapshots, removed, lostData := r.unreachable, r.snapshots, r.removed, r.lostData
+		r.unreachable, r.snapshots, r.removed, r.lostData = map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}
 		r.mu.Unlock()
 		for id := range unreachable {
 			r.o.Unreachable(id)
@@ -79,8 +79,8 @@ func (r *reports) run(ctx context.Context) {
 		for id := range removed {
 			r.o.Removed(id)
 		}
-		for id := range begun {
-			r.o.Begun(id)
+		for id := range lostData {
+			r.o.LostData(id)
 		}
 	}
 }

@@ -52,8 +52,8 @@ func TestDir(t *testing.T) {
 			t.Fatal(err)
 		}
 		ix := serve(t, log).Index()
-		if clustered, err := raft.Clustered(server.RaftDir(*o)); !clustered || err != nil || len(ix.Members()) != 3 || ix.Rev != f.Meta().Revision {
-			t.Errorf("Clustered = %v, %v with %d members at revision %d; want true, 3 members and the file's revision", clustered, err, len(ix.Members()), ix.Rev)
+		if hasRaftLog, err := raft.HasRaftLog(server.RaftDir(*o)); !hasRaftLog || err != nil || len(ix.Members()) != 3 || ix.Rev != f.Meta().Revision {
+			t.Errorf("HasRaftLog = %v, %v with %d members at revision %d; want true, 3 members and the file's revision", hasRaftLog, err, len(ix.Members()), ix.Rev)
 		}
 		t.Cleanup(func() { log.Close() })
 		if got := tree(t, base); bytes.Contains(got, []byte(server.Restoring)) {
@@ -92,8 +92,8 @@ func TestDirAlone(t *testing.T) {
 	if _, err := Dir(t.Context(), f, o, Options{Bump: 5}, discard()); err != nil {
 		t.Fatal(err)
 	}
-	if clustered, err := raft.Clustered(server.RaftDir(*o)); clustered || err != nil {
-		t.Errorf("Clustered = %v, %v; want false, nil", clustered, err)
+	if hasRaftLog, err := raft.HasRaftLog(server.RaftDir(*o)); hasRaftLog || err != nil {
+		t.Errorf("HasRaftLog = %v, %v; want false, nil", hasRaftLog, err)
 	}
 }
 
@@ -240,9 +240,9 @@ func TestDirPlaces(t *testing.T) {
 			t.Errorf("%s: Dir failed: %v", name, err)
 			continue
 		}
-		clustered, err := raft.Clustered(filepath.Join(c.wal, "raft"))
-		if _, serr := os.Stat(filepath.Join(c.data, "member", "keelson.db")); serr != nil || err != nil || !clustered {
-			t.Errorf("%s: database error %v, Raft log exists %v, error %v; want a database and a Raft log", name, serr, clustered, err)
+		hasRaftLog, err := raft.HasRaftLog(filepath.Join(c.wal, "raft"))
+		if _, serr := os.Stat(filepath.Join(c.data, "member", "keelson.db")); serr != nil || err != nil || !hasRaftLog {
+			t.Errorf("%s: database error %v, Raft log exists %v, error %v; want a database and a Raft log", name, serr, hasRaftLog, err)
 		}
 		for path, info := range there {
 			if now, err := os.Lstat(path); err != nil || !os.SameFile(info, now) {

@@ -12,7 +12,7 @@ import (
 func Postgres() []Load {
 	const (
 		enough = 3 * time.Minute // long enough for Postgres to start, and for kine, which is slow
-		same   = "it is read as from one"
+		same   = "several servers read no differently from one"
 	)
 	var loads []Load
 	for _, name := range []string{"create-100", "get-100", "watch-10", "list"} {

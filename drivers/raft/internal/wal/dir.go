@@ -156,7 +156,7 @@ func recoverDirs(o Options) error {
 		}
 	}
 	if err := o.fs.syncDir(filepath.Dir(o.Dir)); err != nil {
-		return fmt.Errorf("sync the directory of the Raft log's: %w", classify(err))
+		return fmt.Errorf("sync the parent directory of the Raft log: %w", classify(err))
 	}
 	removeLeftover(o, o.Dir+oldSuffix)
 	removeLeftover(o, o.Dir+newSuffix)
