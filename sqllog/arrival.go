@@ -17,7 +17,8 @@ type arrival struct {
 	reached  chan struct{}
 }
 
-// arrived wakes the callers that wait for this position or an earlier one. The commit loop calls this method.
+// arrived is called by the commit loop when the index reaches a position. It wakes the callers that wait for that
+// position or an earlier one.
 func (a *arrivals) arrived(position int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// cache keeps recently used values by log position, up to a number of bytes. It evicts by SIEVE (Zhang and others, NSDI 2024). A hit
-// only marks the value as visited, so a read lock is enough. A cursor (the "hand") moves from the oldest value to the newest, and
-// evicts the first value that is not marked. One long scan does not empty the cache.
+// cache keeps recently used values by log position, up to a number of bytes. It evicts with the SIEVE algorithm (Zhang and others, NSDI
+// 2024). A cache hit only marks the value as visited, so a read lock is enough. A cursor (the "hand") moves from the oldest value to the
+// newest, and evicts the first value that is not marked. One long scan does not empty the cache.
 type cache struct {
 	shards [cacheShards]shard
 }
@@ -104,8 +104,8 @@ func (c *cache) drop(position int64) {
 	}
 }
 
-// retire records that the value at a position was replaced. Watchers read such a value at once, as prev_kv, but later reads are
-// rare. So the cache keeps only the newest replaced values, in an eighth of its space.
+// retire records that the value at a position was replaced. Watchers need a replaced value right away, as prev_kv, but later reads are
+// rare. So replaced values may take only an eighth of the cache, and the oldest ones are dropped.
 func (c *cache) retire(position int64) {
 	s := c.shard(position)
 	s.mu.Lock()

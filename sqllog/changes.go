@@ -21,8 +21,8 @@ type Change struct {
 	Gone bool
 	// User names the user who made the change. It is empty if authentication was off, or if the server itself made the change.
 	User string
-	// Written is the time of the change's batch, in Unix milliseconds by the writing server's clock. Only the last entry of a batch
-	// stores the time. If that entry was scrubbed, Written comes from the next entry that stores a time.
+	// Written is the time at which the change's batch was written, in Unix milliseconds by the clock of the server that wrote it. Only
+	// the last entry of a batch stores the time. If that entry was scrubbed, Written comes from the next entry that stores a time.
 	Written int64
 }
 
@@ -64,7 +64,7 @@ type Extent struct {
 // ErrNotKept means that the log no longer has the state at a revision.
 var ErrNotKept = errors.New("the log does not go back that far")
 
-// Has returns ErrNotKept unless the log has the complete state at rev.
+// Has returns nil if the log has the complete state at rev, and ErrNotKept otherwise.
 func (e *Extent) Has(rev int64) error {
 	if rev+1 < e.Complete {
 		return fmt.Errorf("revision %d: %w: it is complete only from revision %d on", rev, ErrNotKept, e.Complete)
@@ -89,8 +89,8 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}
-	// The history is complete from the first revision whose changes all lie above the highest scrubbed position. It is always complete
-	// from ix.Compact+1, because only compacted changes are scrubbed.
+	// No entry above the highest scrubbed position is missing. So the complete history starts at the first revision that lies entirely
+	// above that position. It starts at ix.Compact+1 at the latest, because only compacted changes are scrubbed.
 	first, err := s.changeAfter(ctx, scrubbed, ix.End.Position)
 	from := first.Main
 	switch {
@@ -114,7 +114,7 @@ func (s *Store) scrubMark(ctx context.Context) (int64, error) {
 	return bounds.Scrubbed, err
 }
 
-// scanRecords calls fn with each entry that opts selects, and its decoded form.
+// scanRecords calls fn for each log entry that opts selects. fn receives the entry and the record decoded from it.
 func (s *Store) scanRecords(ctx context.Context, opts drivers.ScanOptions, fn func(*drivers.Entry, mvcc.Record) error) error {
 	return s.log.Scan(ctx, opts, func(entries []drivers.Entry) error {
 		for i := range entries {
@@ -199,7 +199,7 @@ func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, writte
 		case revision > 0:
 			return revision, written, nil
 		}
-		// The batch was found, but the scanned entries have no revision at or before that batch. Search further back for the revision.
+		// The batch is in this range of the log, but no entry of the range up to that batch has a revision. Search the earlier entries.
 		for w := backward(0, found); w.next(0); {
 			last := int64(0)
 			err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
@@ -266,8 +266,8 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 	return s.divergedErr()
 }
 
-// window returns the changes in the current range of win that match the filter w, oldest first and without values. To limit memory
-// use, the range is shortened when the total size of the changes reaches windowBytes.
+// window reads the range of log positions that win currently selects. It returns the changes that match the filter w, oldest first and
+// without values. To limit memory use, it shortens the range when the total size of the changes reaches windowBytes.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {

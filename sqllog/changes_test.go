@@ -232,7 +232,7 @@ func TestRevisionAt(t *testing.T) {
 	})
 }
 
-// TestChangesOfManyKeys: the result does not depend on the sizes of windows, slices and messages.
+// TestChangesOfManyKeys: the result is correct even if it is too large for one scan window, slice or message.
 func TestChangesOfManyKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
@@ -418,7 +418,8 @@ func TestWindowsAdaptToScrubbedGaps(t *testing.T) {
 	}
 }
 
-// TestSlicesAreSmall: a slow client can receive each slice within seconds. The store does not keep delivered values.
+// TestSlicesAreSmall: each slice of results is small enough for a slow client to receive it within seconds. The store does
+// not keep delivered values.
 func TestSlicesAreSmall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const small = 128 << 10

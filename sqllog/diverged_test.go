@@ -57,7 +57,8 @@ func (s *server) refusesAll() {
 	}
 }
 
-// TestDiverged: the log loses entries. Whichever operation notices, Options.Diverged is called once, and all later requests are refused.
+// TestDiverged: when the log loses entries, Options.Diverged is called once, and all later requests are refused. This holds no matter
+// which operation notices the loss.
 func TestDiverged(t *testing.T) {
 	for name, find := range map[string]func(*server){
 		"write":     func(s *server) { _, _ = s.do(put("k", "v")) },
@@ -172,7 +173,8 @@ func TestDivergenceIsPermanent(t *testing.T) {
 	s.refusesAll()
 }
 
-// TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log. The positions due for deletion may now hold live entries.
+// TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log. Live entries may now be at the positions that the
+// server was going to delete.
 func TestDivergedLogIsNotScrubbed(t *testing.T) {
 	mem := memory.NewStore()
 	p := &peers{keeper: true}
@@ -220,7 +222,7 @@ func (p *peers) Reached(ctx context.Context, position int64) error {
 	return p.reached(ctx, position)
 }
 
-// checkLog fails the test if verify.Walk has a finding.
+// checkLog fails the test if verify.Walk finds a problem in the log.
 func checkLog(t *testing.T, mem *memory.Store) {
 	t.Helper()
 	_, err := verify.Walk(context.Background(), mem.Open(), verify.Options{Report: func(f verify.Finding) { t.Errorf("the log: %v", f) }})

@@ -9,16 +9,18 @@
 //
 //	I8  Each commit is published once, whole, and in order.
 //	I10 An acknowledged write is durable. Each result was true at some moment while its request was in progress. The store responds
-//	    after it has appended the batch. With nothing to append, the store first checks with ReadIndex that the index is current.
+//	    after it has appended the batch. If there is nothing to append, the store first checks with ReadIndex that the index is current.
 //	I13 The index changes only in the commit loop, and only as a result of entries in the log.
 //
-// The revision in response headers advances after the index does, so readers see only durable data.
+// The index advances only after an append is durable, and the revision in response headers advances after the index. So
+// readers see only durable data.
 //
 // # Values
 //
-// The index holds positions. Values for a response are fetched from the log outside the commit loop, through a bounded cache.
-// [Store.Prune] waits for older reads before it scrubs, so those reads find their values. If a value is gone anyway, a read of the
-// current revision is retried, and a read of an older revision returns ErrCompacted.
+// The index holds the log positions of values, not the values themselves. Values for a response are fetched from the log outside the
+// commit loop, through a bounded cache.
+// [Store.Prune] waits for running reads before it scrubs (deletes entries from the log), so those reads find their values. If a value is
+// gone anyway, a read of the current revision is retried, and a read of an older revision returns ErrCompacted.
 //
 // # Concurrency
 //

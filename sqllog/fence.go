@@ -6,8 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// fence lets Prune wait for the reads that may still need the entries to be scrubbed. Readers take no lock. There are two epochs, and a
-// reader is counted in the epoch in which it entered. fence.pass switches epochs, and waits until the old epoch has no readers.
+// fence lets Prune wait for running reads, which may still need the entries that Prune is about to delete. Readers take no
+// lock. There are two epochs, and a reader is counted in the epoch in which it entered. fence.pass switches epochs, and
+// waits until the old epoch has no readers.
 type fence struct {
 	mu      sync.Mutex // serializes calls of fence.pass
 	epoch   atomic.Uint32
@@ -49,7 +50,8 @@ func (f *fence) pass(ctx context.Context) error {
 	c := make(chan struct{}, 1)
 	f.drained.Store(&c)
 	defer f.drained.Store(nil)
-	// A cancelled call of fence.pass may have left readers in the next epoch. Wait for those readers before switching.
+	// The two counters are used alternately. If an earlier call was cancelled, the next epoch's counter may still count old readers.
+	// Wait for those readers before switching.
 	if err := f.drain(ctx, c, (f.epoch.Load()+1)&1); err != nil {
 		return err
 	}

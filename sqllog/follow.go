@@ -13,9 +13,9 @@ import (
 // After an append conflict, the server locks the log for its next contendedBatches batches, to avoid more conflicts (see takeTurn).
 const contendedBatches = 32
 
-// doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. The append succeeded
-// (doubt.landed) if its batch comes next in the log. The append failed if another batch comes next, or if ReadIndex still reports
-// the old end.
+// doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. If the append's
+// batch follows that end, the append succeeded, and doubt.landed is set. The append failed if another batch follows, or if
+// ReadIndex still reports the old end.
 type doubt struct {
 	after  drivers.End
 	id     drivers.BatchID
@@ -123,8 +123,8 @@ func (s *Store) applyKnown(ctx context.Context) error {
 // followAgain is how long Follow waits after an error.
 const followAgain = time.Second
 
-// takeTurn locks a shared log, so that only this server can append. It then brings the index to the end of the log. It does nothing
-// and returns nil if the log is not shared, or if there was no recent append conflict.
+// takeTurn locks a shared log after a recent append conflict, so that only this server can append. It then brings the index to the end
+// of the log. If no lock is needed, takeTurn does nothing and returns nil.
 func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
 	if s.shared == nil || s.contended == 0 {
 		return nil, nil
@@ -159,8 +159,8 @@ func (s *Store) catchUp(ctx context.Context) error {
 	return s.applyToEnd(ctx, bounds.End)
 }
 
-// applyToEnd brings the index to the given end of the log. That end must have been read after this server's last append. If the index
-// is already past that end, the log has lost entries, and applyToEnd marks the store as diverged.
+// applyToEnd brings the index to the given end of the log. The caller must have read that end after this server's last append. So an
+// index that is already past that end proves that the log has lost entries. applyToEnd then marks the store as diverged.
 func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	seen := s.index.Load().End
 	if behind(end, seen) {
@@ -214,7 +214,8 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", why)
 	old, load := s.index.Load(), s.load
 	if s.opts.Retain > 0 {
-		// Leave all superseded entries out of the new index. Some are already in the scrub queue, and Prune would queue them again.
+		// Leave all superseded entries out of the new index. Some of them are already in the scrub queue. If they stayed in the index,
+		// Prune would queue them a second time.
 		load = s.loadFreed
 	}
 	dropped := false

@@ -92,7 +92,8 @@ func TestFollowFails(t *testing.T) {
 	})
 }
 
-// Follow publishes an append that succeeded but returned ErrUncertain. This happens once the log answers, without a further request.
+// An append may succeed although it returns ErrUncertain. Follow must publish its events as soon as the log answers again, without
+// waiting for another request.
 func TestFollowPublishesUncertainAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()

@@ -19,8 +19,9 @@ type Hash struct {
 	Current  int64 // the current revision at the time of the call
 }
 
-// HashKV returns etcd's HashKV at revision rev (0 means the current one). Hashing reads the whole log. For the revision of an earlier
-// compaction, HashKV returns the hash stored at that time, as etcd does, or mvcc.ErrCompacted if no hash is stored.
+// HashKV returns etcd's HashKV at revision rev (0 means the current one). Hashing reads the whole log. If rev is the
+// revision of an earlier compaction, HashKV returns the hash that was stored during that compaction, as etcd does. If no
+// hash was stored, it returns mvcc.ErrCompacted.
 func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, false)
 	if err != nil {
@@ -34,7 +35,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 }
 
 // LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use the hash to compare their
-// data. A stored hash is used only if rev is too old to be hashed again, because not all members store the same hashes.
+// data. Members differ in which hashes they have stored. So LocalHashKV computes the hash if it can, and uses a stored hash only if rev
+// is below the compact revision.
 func (s *Store) LocalHashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, true)
 	if err != nil {
@@ -151,10 +153,10 @@ func (h *hashes) at(rev int64) (Hash, bool) {
 	return h.stored[i], true
 }
 
-// hashCompactions hashes the compactions up to ix.Compact. Prune hashes first, because the hashes cover entries that Prune deletes.
+// hashCompactions hashes the compactions up to ix.Compact. Prune calls it first, because the hashes cover entries that Prune will delete.
 //
-// A log that is too large is not hashed. Neither is a shared log, which another server may scrub at any time. HashKV at the compact
-// revision is then computed on request, as in a restarted etcd.
+// Hashing is skipped if the log is too large. It is also skipped on a shared log, where another server may delete entries at any time.
+// In both cases HashKV computes the hash of the compact revision on request, as a restarted etcd does.
 func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(context.Context) error) error {
 	if _, due := s.hashes.next(ix.Compact); !due {
 		return nil
@@ -166,7 +168,7 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	for c, due := s.hashes.next(ix.Compact); due; c, due = s.hashes.next(ix.Compact) {
 		sum, err := s.sum(ctx, ix, ix.NewCompactionHasher(c), pause)
 		if err == nil {
-			err = s.refresh(ctx) // discards this hash (dropDue) if the log was replaced by another member's copy
+			err = s.refresh(ctx) // if another member's copy has replaced the log, this empties the queue, so sum is not stored
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -180,7 +182,7 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 }
 
 // hashable reports whether the log is small enough to be read at each compaction. With Options.Retain, the size includes the retained
-// entries. hashable returns false until this server has counted all of them (backlogComplete).
+// entries. That size is unknown until this server has found all of those entries (backlogComplete), so until then the result is false.
 func (s *Store) hashable() bool {
 	if s.opts.Retain > 0 && !s.backlogComplete() {
 		return false

@@ -19,8 +19,8 @@ import (
 //  1. Store.collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
 //     the requests that arrived during the last sync.
 //  2. Store.tryOnce evaluates the batch on a copy of the index.
-//  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, proveCurrent
-//     checks the end of the log instead (I10).
+//  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, proveCurrent only
+//     checks that condition, so that the results are not stale (I10).
 //  4. Store.publish replaces the index, and passes the events to the watch hub (I8).
 //  5. Store.commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
@@ -30,7 +30,7 @@ import (
 //
 // Between batches the loop runs edits. An edit prunes the index, or applies the entries of other servers (follow.go).
 
-// call is a request that is queued for the commit loop, or being committed.
+// call is a request that waits for the commit loop or is being committed.
 type call struct {
 	request any
 	caller  *mvcc.Caller
@@ -40,7 +40,7 @@ type call struct {
 	done    chan struct{}
 }
 
-// edit is a change of the index that appends nothing.
+// edit is a task for the commit loop that changes the index, but appends nothing to the log.
 type edit struct {
 	// fn, if set, changes the index after the index has caught up with the log.
 	fn func(*mvcc.Builder)
@@ -125,7 +125,8 @@ func (s *Store) enqueue(ctx context.Context, c *call, timedOut, stalled <-chan s
 	}
 }
 
-// abandon cleans up after a caller that stopped waiting for c. It releases c's ticket (fence.go), which would otherwise delay Prune.
+// abandon cleans up after a caller that stopped waiting for c. The commit loop registers each answered call as a reader in Store.fence,
+// and Prune waits for such readers. So abandon unregisters c once c is answered.
 func (s *Store) abandon(c *call) {
 	go func() {
 		select {
@@ -157,7 +158,7 @@ func (s *Store) withTimeout(fn func()) {
 func (s *Store) Run(ctx context.Context) error {
 	defer close(s.stopped)
 	batch := make([]*call, 0, s.opts.MaxBatchRequests)
-	for ctx.Err() == nil { // select alone might pick another ready case after ctx has ended
+	for ctx.Err() == nil { // check ctx here too: after ctx has ended, select may still pick another ready case
 		select {
 		case <-ctx.Done():
 		case e := <-s.edits:
@@ -171,11 +172,11 @@ func (s *Store) Run(ctx context.Context) error {
 }
 
 const (
-	// maxYields is how often collect yields to other goroutines before it closes a batch.
+	// maxYields is how many times Store.collect yields the CPU to other goroutines before it takes the queued requests.
 	maxYields = 4
 	// maxYieldTime limits how long Store.collect yields the CPU in total. On a busy machine, a single yield can be slow.
 	maxYieldTime = 200 * time.Microsecond
-	// fewSingles is the number of consecutive one-request batches after which collect stops yielding.
+	// Store.collect stops yielding the CPU after fewSingles batches in a row have had only one request.
 	fewSingles = 8
 )
 
@@ -205,7 +206,8 @@ func (s *Store) collect(batch []*call) []*call {
 	return batch
 }
 
-// commit runs all steps for one batch. takeTurn comes first, so requests that arrive during the wait for the lock join the batch.
+// commit runs all steps for one batch. If the log must be locked (takeTurn), commit locks it before collecting the batch. So requests
+// that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	var results []mvcc.Result
 	var err error
@@ -241,7 +243,7 @@ func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	return batch
 }
 
-// decision is the state of a batch across its attempts.
+// decision holds the state that Store.decide keeps between its attempts to commit one batch.
 type decision struct {
 	requests []any
 	callers  []*mvcc.Caller // nil if no request has a caller
@@ -251,7 +253,8 @@ type decision struct {
 	applying time.Duration  // the time spent evaluating and publishing
 }
 
-// decide tries to commit a batch until the outcome is final, and releases d.turn. The results reflect all earlier writes (I10).
+// decide tries to commit a batch until the outcome is final, and releases the lock on the log (d.turn). The results reflect
+// all earlier writes (I10).
 //
 // ctx ends when the server stops. A running append still finishes. If its outcome is unknown, a stopping server does not look for the
 // batch in the log. Without a quorum, that search would delay the shutdown and then fail.
@@ -281,7 +284,8 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 				continue
 			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
-			// Catch up with the log and retry. The check of s.doubt above covers only appends, but a scrub can also cause ErrUnresolved.
+			// Catch up with the log and retry. ErrUnresolved follows a write with an unknown outcome. If that write was a scrub, s.doubt
+			// is not set, so the catch-up at the top of the loop did not run.
 			if err = s.catchUp(ctx); err == nil {
 				continue
 			}
@@ -328,7 +332,8 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 var errStale = errors.New("the index is behind the log")
 
 // tryOnce evaluates the batch on the current index and commits the batch. If another server has scrubbed a needed value, tryOnce
-// returns errStale to ask for a retry. After readAttempts retries, only the request that needs the value fails; the others commit.
+// returns errStale to ask for a retry. After readAttempts retries, the request that needs the value fails, and the
+// rest of the batch is committed.
 func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	var stale error
 	d.term = s.opts.Term()
@@ -357,7 +362,7 @@ func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error)
 	return results, s.proveCurrent(ctx, ix)
 }
 
-// proveCurrent returns ErrConflict unless ix is still at the end of the log.
+// proveCurrent checks that the log still ends where ix ends. If the ends differ, it returns ErrConflict.
 func (s *Store) proveCurrent(ctx context.Context, ix *mvcc.Index) error {
 	bounds, err := s.log.ReadIndex(ctx)
 	if err == nil && bounds.End != ix.End {
@@ -470,8 +475,8 @@ func (s *Store) edit(ctx context.Context, e edit) error {
 	}
 }
 
-// syncLoop waits until the commit loop has finished its current batch or edit. The loop then catches up with the log, and so detects
-// lost entries. A replica catches up only if the outcome of its last append is unknown.
+// syncLoop waits until the commit loop has finished its current batch or edit. The loop then catches up with the log, which reveals
+// whether the log has lost entries. On a Raft replica, the loop catches up only if the outcome of its last append is unknown.
 func (s *Store) syncLoop(ctx context.Context) error {
 	return s.edit(ctx, edit{fn: func(*mvcc.Builder) {}})
 }

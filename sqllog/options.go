@@ -17,7 +17,7 @@ type Options struct {
 	Logger *slog.Logger
 	// Server returns the member ID that is written into batches. Default: 0.
 	Server func() uint64
-	// MinLeaseTTL is the shortest TTL in seconds that a lease is granted. Default 2.
+	// MinLeaseTTL is the shortest TTL that a lease can get, in seconds. Default 2.
 	MinLeaseTTL int64
 	// Term returns the term in which this server is the leader. Lease expiries and checkpoints of other terms are refused. Default 0.
 	Term func() uint64
@@ -28,7 +28,8 @@ type Options struct {
 	MaxBatchBytes    int
 	// MaxWaiting limits the queue of the commit loop. Do blocks while the queue is full. Default 4,096.
 	MaxWaiting int
-	// Timeout is how long a batch may take before its requests, and the queued ones, fail with ErrTimeout. Default 7 s.
+	// Timeout is how long a batch may take. After that time, the batch's requests and all queued requests fail
+	// with ErrTimeout. Default 7 s.
 	Timeout time.Duration
 	// Publish is called with the new index and the events of every commit, in revision order. Readers already see that index, but
 	// the commit's requests are not answered yet. It must not block. Optional.
@@ -37,15 +38,17 @@ type Options struct {
 	Leases func(*mvcc.Index, []int64)
 	// Members is like Publish, but is called after a commit that changed the cluster's members. Optional.
 	Members func(*mvcc.Index)
-	// Auth is called after a commit that changed users, roles or authentication. It receives the revision of the first such change, as
-	// watchers may lack permission to see later events. Publish is called next, even if the commit has no events. Optional.
+	// Auth is called after a commit that changed users, roles or authentication. It receives the revision of the first such
+	// change, because the change may take away a watcher's right to see later events. Publish is called next, even if the
+	// commit has no events. Optional.
 	Auth func(ix *mvcc.Index, at int64)
 	// Alarms is like Publish, but is called after a commit that raised or disarmed an alarm. Optional.
 	Alarms func(*mvcc.Index)
 	// Corrupt reports whether the alarms in an index forbid this server to change data. Default: any CORRUPT alarm does.
 	Corrupt func(*mvcc.Index) bool
-	// Reloaded is called with the new index after this server fell behind the scrub mark and reloaded the log. The commits between
-	// the old index and the new one are not published. Reloaded must not block. Optional.
+	// Reloaded is called with the new index after this server has reloaded the log. A reload is needed if entries were
+	// deleted from the log before this server read them. The commits between the old index and the new one are not
+	// published. Reloaded must not block. Optional.
 	Reloaded func(*mvcc.Index)
 	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
 	// ErrStorage. It must not block. Optional.
@@ -54,11 +57,12 @@ type Options struct {
 	Compacted func()
 	// Retain is how long a superseded entry stays in the log, even if a compaction has freed the entry. See retain.go. Default: 0.
 	Retain time.Duration
-	// Pressed reports whether the log is so large that retained entries must be deleted early. It may call needed() to count the indexed
-	// and retained entries, and the bytes of their keys and values. needed() is slow, and is valid only during the call. Optional.
+	// Pressed reports whether the log is so large that retained entries must be deleted early. The callback needed() returns
+	// the number of indexed and retained entries, and the bytes of their keys and values. That callback is slow, and must
+	// not be used after Pressed returns. Optional.
 	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
-	// Peers are the other servers on a shared log. If Peers is nil, this server scrubs without waiting for other servers. It also assumes
-	// that the database never undoes a scrub.
+	// Peers are the other servers on a shared log. If Peers is nil, this server scrubs (deletes superseded entries) without waiting for
+	// other servers. The server then also assumes that the database never undoes a scrub.
 	Peers Peers
 	// Appended is called after every append, for metrics. Optional.
 	Appended func(requests, entries int, took time.Duration)

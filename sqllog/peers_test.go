@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// fleet is a group of servers on one log, with at most one keeper.
+// fleet is a group of servers on one log, with at most one keeper (the server that scrubs the log).
 type fleet struct {
 	t       *testing.T
 	mem     *memory.Store
@@ -111,7 +111,8 @@ func (f *fleet) fill(s *server, keys, times int) {
 	s.must(put("end", "x"))
 }
 
-// TestOnlyKeeperScrubs: the other servers prune their index and keep no backlog. A new keeper finds the remaining entries.
+// TestOnlyKeeperScrubs: only the keeper deletes entries from the log. The other servers prune their index, and do not remember what is
+// left to delete. A new keeper finds those entries in the log.
 func TestOnlyKeeperScrubs(t *testing.T) {
 	f := newFleet(t, 3)
 	f.fill(f.servers[1], 10, 5)
@@ -138,7 +139,7 @@ func TestOnlyKeeperScrubs(t *testing.T) {
 	}
 }
 
-// TestFormerKeeper: a server drops its backlog when it is no longer the keeper.
+// TestFormerKeeper: a server that is no longer the keeper drops its backlog (the list of entries to scrub).
 func TestFormerKeeper(t *testing.T) {
 	f := newFleet(t, 2)
 	f.fill(f.servers[0], 10, 5)
@@ -157,7 +158,7 @@ func TestFormerKeeper(t *testing.T) {
 	f.checkClean()
 }
 
-// loads returns a function that counts how often server n has scanned the log since this call.
+// loads starts counting server n's scans of the log. The returned function reports the count.
 func (f *fleet) loads(n int) (count func() int) {
 	before := 1000
 	for range before {
@@ -172,7 +173,7 @@ func TestSurveys(t *testing.T) {
 	counts := []func() int{f.loads(0), f.loads(1)}
 	for i, step := range []struct {
 		do   func()
-		want [2]int // loads so far
+		want [2]int // how often each server has loaded the log so far
 	}{
 		{func() {}, [2]int{}}, // the backlog is complete after Open
 		{func() { f.fill(f.servers[1], 3, 3) }, [2]int{}},
@@ -219,7 +220,7 @@ func deleteAfterLostScrub(f *fleet) {
 	s.must(put("j", "2"))
 }
 
-// checkStillDeleted checks that a new server sees neither the key nor the lease of deleteAfterLostScrub.
+// checkStillDeleted checks that a new server sees neither the key nor the lease that deleteAfterLostScrub deleted.
 func (f *fleet) checkStillDeleted(when string) {
 	f.t.Helper()
 	ix := f.join().Index()
@@ -323,7 +324,8 @@ func TestSurveyDetectsDivergence(t *testing.T) {
 	f.servers[1].refusesAll()
 }
 
-// TestFreedWhileScrubbing: entries freed while the keeper surveys, waits or scrubs are gone after the next Prune.
+// TestFreedWhileScrubbing: a compaction frees entries while a Prune reads the log, waits or scrubs. The next Prune
+// must delete those entries.
 func TestFreedWhileScrubbing(t *testing.T) {
 	for _, when := range []string{"surveying", "waiting", "scrubbing"} {
 		f := newFleet(t, 3)
@@ -349,7 +351,7 @@ func TestFreedWhileScrubbing(t *testing.T) {
 		}); err != nil {
 			t.Error(err)
 		}
-		// Prune on the same keeper, and then on its successor.
+		// Run the next Prune on the same server, and then on the server that takes over as the keeper.
 		for _, next := range []int{1, 2} {
 			f.keeper(next)
 			if err := f.prune(next); err != nil {
@@ -382,7 +384,8 @@ func TestLosesKeepership(t *testing.T) {
 }
 
 // TestKeeperDies checks that the next keeper, even a newly started one, finishes an interrupted scrub. That keeper must delete all
-// superseded entries and no live ones. The old keeper dies at each slice of the scrub in turn, before or after deleting the slice.
+// superseded entries and no live ones. The test is repeated for each slice of the scrub: the old keeper dies just before or
+// just after it deletes that slice.
 func TestKeeperDies(t *testing.T) {
 	for at := range 5 {
 		for name, fault := range map[string]memory.Fault{
@@ -430,8 +433,8 @@ func TestKeeperDies(t *testing.T) {
 	}
 }
 
-// TestPeersAtRandom checks that loading the log always yields the served state, and that in the end exactly the superseded entries are
-// scrubbed. Servers write, compact, prune, fail, join and become the keeper at random, while the database loses scrubs.
+// TestPeersAtRandom lets servers write, compact, prune, fail, join and become the keeper at random, while the database loses scrubs.
+// Loading the log must always give the state that the servers serve. In the end, all superseded entries must be scrubbed, and no others.
 func TestPeersAtRandom(t *testing.T) {
 	for seed := range uint64(16) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -517,8 +520,8 @@ func (f *fleet) step(r *rand.Rand) {
 	}
 }
 
-// TestPruneCancelled: entries that a cancelled Prune took from the index stay in the backlog. If they were lost, newer entries would be
-// scrubbed while these older entries stay in the log.
+// TestPruneCancelled: a cancelled Prune may already have removed entries from the index. Those entries must stay in the backlog.
+// Otherwise they would remain in the log while newer entries are scrubbed.
 func TestPruneCancelled(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
 		for range 20 {

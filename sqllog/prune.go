@@ -10,9 +10,9 @@ import (
 
 // Prune works in small steps, so that commits do not wait long. These constants limit one step.
 const (
-	prunedKeys     = 512    // keys pruned in the index between two batches
-	prunedAtOnce   = 20_000 // versions pruned between two batches; a single key may exceed this
-	visitedKeys    = 20_000 // keys examined on one snapshot of the index, outside the loop
+	prunedKeys     = 512    // keys pruned from the index between two commits
+	prunedAtOnce   = 20_000 // versions pruned between two commits; a single key may have more
+	visitedKeys    = 20_000 // keys examined on one snapshot of the index, outside the commit loop
 	scrubbedAtOnce = 512    // positions removed from the log in one transaction
 	fenceTimeout   = 30 * time.Second
 )
@@ -22,12 +22,14 @@ const (
 //
 //  1. hashCompactions hashes the new compactions, while their entries still exist.
 //  2. survey rebuilds the backlog (the list of entries to scrub) from the log, if the backlog may be incomplete.
-//  3. pruneIndex moves superseded entries from the index to the backlog. They become due when their retention ends (retain.go).
+//  3. pruneIndex moves superseded entries from the index to the backlog. An entry is "due" for deletion when its retention
+//     period has ended (retain.go).
 //  4. waitForReaders waits until no read and no other server needs the due entries.
-//  5. scrub deletes the due entries from the log. The order is ascending, so a version never outlives the tombstone after it.
+//  5. scrub deletes the due entries from the log. It deletes in ascending order, so that a key's old versions are
+//     gone before its tombstone is.
 //
-// The next Prune finds any unfinished work, even after a crash. On a shared log only the keeper scrubs. The other servers prune
-// their index and keep no backlog, so a new keeper starts with a survey.
+// The next Prune finds any unfinished work, even after a crash. On a shared log only one server, the keeper, scrubs. The other servers
+// prune their index and keep no backlog. So a server that becomes the keeper must rebuild the backlog (step 2).
 func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (int, error) {
 	select {
 	case s.pruning <- struct{}{}:
@@ -48,8 +50,8 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 	s.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
 	if s.opts.Peers != nil && !s.opts.Peers.Keeper() {
-		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete first (rule S1 in
-		// survey.go). Even if this call is cancelled, the commit loop may still prune entries that the backlog does not record.
+		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete before pruning (rule
+		// S1 in survey.go). Doing so afterwards would be unsafe: the commit loop may still prune entries after this call is cancelled.
 		s.backlog.complete = false
 		err := s.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
 		if err == nil {
@@ -64,7 +66,8 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	for total := 0; ; {
 		removed, err := s.pruneOnce(ctx, pause, bound)
 		total += removed
-		// An incomplete backlog means that some due entries did not fit in memory. Repeat to find them, unless this round removed nothing.
+		// An incomplete backlog means that some of the entries to delete did not fit in memory. Run another round to find them, as long
+		// as each round makes progress.
 		if err == nil && removed > 0 && !s.backlog.complete {
 			continue
 		}
@@ -106,7 +109,8 @@ func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error
 	return removed, err
 }
 
-// waitForReaders waits until this server's earlier reads have ended, and the other servers know which entries are freed.
+// waitForReaders waits until the reads that are running on this server have ended. It then waits until the other servers have applied
+// the log as far as this server, so that they no longer need the freed entries.
 func (s *Store) waitForReaders(ctx context.Context) error {
 	if err := s.fence.pass(ctx); err != nil {
 		return err
@@ -153,7 +157,7 @@ func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) erro
 	return s.edit(ctx, edit{fn: func(b *mvcc.Builder) { fn(b.TakeGarbage()) }})
 }
 
-// prunedTogether returns the longest prefix of the key list that one edit of the index may prune.
+// prunedTogether returns the keys to prune in the next step: as many of the first keys as the limits of one step allow.
 func prunedTogether(ix *mvcc.Index, keys []string) []string {
 	versions := 0
 	for i, key := range keys {
@@ -173,7 +177,8 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	last, _ := slices.BinarySearch(all, s.index.Load().End.Position)
 	for removed < last {
 		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
-		// refresh fails if the log has lost or replaced entries. Stop then, because these positions could hold live entries.
+		// refresh fails if the log has lost or replaced entries. The scrub must then stop, because live entries
+		// may now be at these positions.
 		if err = s.refresh(ctx); err != nil {
 			break
 		}
@@ -189,8 +194,8 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	return removed, err
 }
 
-// remove deletes entries from the log. On a log that other servers write too, a failover can undo an earlier scrub. In that case the
-// call fails and deletes nothing (rule S2 in survey.go).
+// remove deletes entries from the log. If other servers write the log too, a failover may have brought back entries that were deleted
+// earlier. In that case the call fails and deletes nothing (rule S2 in survey.go).
 func (s *Store) remove(ctx context.Context, positions []int64) error {
 	if s.followed == nil {
 		return s.log.Scrub(ctx, positions)

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 )
 
-// TestPruningInSlices: one edit prunes a limited number of versions, so commits do not wait long.
+// TestPruningInSlices: each step of Prune removes a limited number of versions, so commits do not wait long.
 func TestPruningInSlices(t *testing.T) {
 	s := start(t, memory.NewStore())
 	for range 300 {

@@ -90,8 +90,8 @@ func (s *Store) ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResp
 // RangeStream answers a RangeRequest in chunks of about chunkBytes, all at the same revision. Only the last chunk has Header,
 // More and Count. The request must use the default sort order, and must not filter keys by their revisions.
 //
-// Prune does not wait for a stream, so a client that stops reading cannot delay Prune. Only a compaction above the stream's revision
-// frees the stream's values. Such a compaction ends the stream, as in etcd.
+// Prune does not wait for a stream, so a client that stops reading cannot delay Prune. The stream's values stay in the log until a
+// compaction passes the stream's revision. Such a compaction ends the stream with ErrCompacted, as in etcd.
 func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes int, send func(*pb.RangeResponse) error) error {
 	ix, err := s.snapshot(ctx, r.Serializable)
 	if err == nil {
@@ -119,8 +119,8 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 }
 
 // History calls fn with the events in the revisions [from, ix.Rev], including their values, until fn returns false. It never splits a
-// revision between calls. Events freed by a concurrent compaction may be missing. The caller can detect that from s.Index().Compact.
-// History updates s.Index() before each call of fn, so that the compactions of other servers show too.
+// revision between calls. Events freed by a concurrent compaction may be missing. The caller can detect this by checking
+// s.Index().Compact. That check also sees the compactions of other servers, because History updates s.Index() before each call of fn.
 func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) (err error) {
 	var herr error
 	h := history{ix: ix, from: from, fn: func(events []*mvcc.Event) bool {
@@ -153,7 +153,8 @@ func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]
 }
 
 // refresh brings the index to the end of the log, if other servers may have appended. A replica uses the end of its own copy.
-// Afterwards the index knows every compaction that has caused a scrub, even if the log was copied from another member.
+// If a compaction has caused entries to be deleted, the index afterwards includes that compaction. This holds even if the
+// log was copied from another member.
 func (s *Store) refresh(ctx context.Context) error {
 	switch {
 	case s.replica != nil && s.replica.Known().End.Position > s.index.Load().End.Position:
@@ -165,7 +166,8 @@ func (s *Store) refresh(ctx context.Context) error {
 	return err
 }
 
-// History collects this many events or bytes, completes the current revision, and then calls its callback.
+// Store.History passes events to its callback in groups. A group ends at the first revision boundary after one of
+// these limits is reached.
 const (
 	historyEvents = 1000
 	historyBytes  = 1 << 20
@@ -249,7 +251,7 @@ func (s *Store) fetch(ctx context.Context, positions []int64) ([][]byte, error) 
 const maxCachedFetch = 1000
 
 // Values returns values by position. They are shared and must not be modified. If a value is gone, Values returns drivers.ErrScrubbed.
-// The current index then already shows the compaction that freed the value.
+// By then, s.Index() includes the compaction that freed the value.
 func (s *Store) Values(ctx context.Context, positions []int64) ([][]byte, error) {
 	got, err := s.fetch(ctx, positions)
 	if errors.Is(err, drivers.ErrScrubbed) && s.followed != nil {

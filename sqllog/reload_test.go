@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestReload checks that a server behind the scrub mark reloads the log, whichever operation detects the lag. The server must
-// call Options.Reloaded once, before answering, and then work normally.
+// TestReload checks that a server reloads the log if entries were scrubbed before the server read them. Any operation may detect this.
+// The server must call Options.Reloaded once, before answering, and then work normally.
 func TestReload(t *testing.T) {
 	for name, notice := range map[string]func(*server){
 		"write":     func(s *server) { s.must(put("own", "x")) },
@@ -111,7 +111,7 @@ func (c copied) Known() drivers.Bounds { return c.mem.Bounds() }
 
 func (c copied) Halted() <-chan struct{} { return nil }
 
-// hookCopied is like hook, but makes the log a replica.
+// hookCopied returns an option that wraps the server's log in r, and makes the log a fake Raft replica.
 func hookCopied(r *hookedLog, mem *memory.Store) func(*Options) {
 	return func(o *Options) {
 		hook(r)(o)

@@ -17,36 +17,38 @@ import (
 // Retention
 //
 // With Options.Retain, entries freed by a compaction stay in the log for a while, so that Changes and Rewound can read them.
-// Only the scrub is delayed. The index is pruned as usual, so reads, HashKV, snapshots and the index's memory are not affected.
+// Only the scrub (their deletion from the log) is delayed. The index is pruned as usual, so reads, HashKV, snapshots and the
+// index's memory are not affected.
 //
 // Freed entries wait in the scrubQueue. Each Prune calls scrubBound to turn the retention period into a log position, the bound.
-// Prune then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By).
+// Prune then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By). These entries are called "due".
 //
 //	T1  An entry's age counts from when it was superseded, because a value overwritten by mistake may have been written years ago.
 //	    A scrub removes the entries that a compaction at the bound would free. Above the bound the log is complete.
 //	T2  An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
 //	    So a version never outlives the tombstone after it.
-//	T3  The bound is where the log ended one period ago, by this process's monotonic clock. For entries older than the process, the
-//	    times stored in the batches are used. Two rules protect against clocks that jump or differ between servers. A batch never
-//	    counts as newer than a later batch. The gap between two batch times counts as at most 1/24 of the period. So a long time
-//	    without writes is underestimated, and the log then retains more.
+//	T3  The bound is where the log ended one retention period ago, by this process's monotonic clock. For entries older than the process,
+//	    the times stored in the batches are used. Two rules protect against clocks that jump or differ between servers. A batch never
+//	    counts as newer than a later batch. The gap between two batch times counts as at most 1/24 of the period. So a long pause in the
+//	    writes counts as shorter than it was, and entries are then retained for longer.
 //	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the entries superseded last, and keeps
-//	    only their totals. A survey finds the evicted entries again when they are due. A restarted server or a new keeper finds them
-//	    in the log too.
+//	    only their totals. When the evicted entries are due, Prune reads the log to find them again (survey.go). A restarted server, or a
+//	    server that takes over the scrubbing, also finds them by reading the log.
 //	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
-//	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due, counting evicted entries.
+//	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due. Evicted entries
+//	    count as part of the queue.
 //	T6  Leases, renewals, compactions and barriers are retained too, although Changes never shows them. Scrubbing them would raise
 //	    the scrub mark, and Extent could not tell where the complete history starts. Also, Store.load needs the compactions to drop
 //	    superseded entries as it reads, and Rewound needs the revocations to find ended leases.
 //
-// On a shared log only one server (the keeper) scrubs, so the keeper's setting applies. Each Raft member scrubs its own log. Give all
-// servers the same Options.Retain.
+// On a shared log only one server (the keeper) scrubs, so that server's setting applies. With Raft, each member scrubs its own log by
+// its own setting. So give all servers the same Options.Retain.
 
 const (
 	initialStamps = 64  // how many batch times loadTimes reads first, at evenly spaced positions
 	maxStamps     = 512 // how many batch times loadTimes reads at most
 	clockSteps    = 24  // the gap between two batch times counts as at most period/clockSteps (T3)
-	samplesKept   = 64  // approximate number of samples per period
+	samplesKept   = 64  // approximate number of samples per retention period
 )
 
 // retention maps times to log positions.
@@ -74,7 +76,8 @@ func (r *retention) record(position int64) {
 	r.samples = append(r.samples, sample{position, now})
 }
 
-// bound returns the highest position known to be at least one period old, or 0. It drops the older samples.
+// bound returns the highest log position that is known to be at least one retention period old, or 0 if there is none. It drops the
+// samples before that position.
 func (r *retention) bound() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -112,7 +115,8 @@ func (r *retention) begin(stamps []stamp) {
 	r.samples = samples
 }
 
-// loadTimes reads some of the log's batch times: first at evenly spaced positions, then more densely where the times are far apart.
+// loadTimes estimates the age of the log's entries from a sample of the times stored in its batches. It first reads the times at evenly
+// spaced positions. It then reads more times wherever two neighboring times are far apart.
 func (s *Store) loadTimes(ctx context.Context) error {
 	bounds, err := s.log.ReadIndex(ctx)
 	if err != nil {
@@ -152,7 +156,7 @@ type timeSampler struct {
 	stamps []stamp
 }
 
-// ask appends the stamp of a position to a list. The stamp has the time of the first batch that ends after the position.
+// ask reads the time of the first batch that ends after a position. It appends the position and that time to the list *to.
 func (r *timeSampler) ask(to *[]stamp, position int64) error {
 	r.left--
 	at, err := r.s.writtenAfter(r.ctx, position)
@@ -202,8 +206,8 @@ func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err
 	return at, err
 }
 
-// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (rule T1 above). The second result is true
-// if the log is too large, and the retention period was cut short (Options.Pressed, rule T5).
+// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (rule T1 above). The second result reports
+// whether the retention period was cut short because the log is too large (Options.Pressed, rule T5).
 func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	ix := s.index.Load()
 	if s.opts.Retain <= 0 || ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
@@ -211,7 +215,7 @@ func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	}
 	s.retention.record(ix.End.Position)
 	bound = s.retention.bound()
-	// If the log is too large, scrub the oldest quarter of the queue. Pressed may be slow, so it is the last condition.
+	// If the log is too large, scrub the oldest quarter of the queue. Options.Pressed checks the size. It may be slow, so call it last.
 	if quarter := s.backlog.queue.quarter(); quarter > bound && s.opts.Pressed != nil && s.opts.Pressed(ctx, s.needed) {
 		return quarter, true
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// retainingServer is a server with retention, and a record of every entry that was ever in its log.
+// retainingServer is a server with Options.Retain set. For the tests' checks, it records every entry that was ever in its log.
 type retainingServer struct {
 	*server
 	t      *testing.T
@@ -309,7 +309,7 @@ func TestRetainNearQuotaEvicted(t *testing.T) {
 	})
 }
 
-// TestRetainSurveyed: an entry that is in the index and is also found by a survey is counted once.
+// TestRetainSurveyed: an entry is counted once, even if Prune finds it both in the index and by rereading the log (a survey).
 func TestRetainSurveyed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
@@ -358,7 +358,8 @@ func (k *retainingServer) many() {
 	k.prune()
 }
 
-// Loading keeps most retained entries out of the index, with or without Retain. These entries are scrubbed when due.
+// When a server loads the log, most retained entries must stay out of the index, with or without Options.Retain. Prune must still scrub
+// these entries when their retention period ends.
 func TestLoadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		synctest.Test(t, func(t *testing.T) {
@@ -521,7 +522,8 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 	k.stop()
 }
 
-// TestRetainKeeperChanges: a new keeper finds both the retained and the due entries.
+// TestRetainKeeperChanges: a server that takes over the scrubbing finds all superseded entries, both those to
+// retain and those to delete now.
 func TestRetainKeeperChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()

@@ -13,14 +13,15 @@ import (
 // Rewound is a key that has changed since a revision.
 type Rewound struct {
 	Key string
-	// The key's version at that revision, and its current version. A tombstone or the zero Version means that the key is absent.
+	// Then is the key's version at that revision, and Now is its current version. A tombstone or the zero Version
+	// means that the key is absent.
 	Then, Now mvcc.Version
 	Value     []byte // at the revision
 	// Same is set if the two versions have the same value and lease.
 	Same bool
-	// LeaseEnded is set if the lease of the old version is known to have ended, even if a new lease has the same ID.
+	// LeaseEnded is set if the old version's lease is known to have ended. A new lease with the same ID does not clear the flag.
 	LeaseEnded bool
-	// Written is the time of the old version. See Change.Written.
+	// Written is the time at which the old version was written. See Change.Written.
 	Written int64
 }
 
@@ -109,7 +110,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 type changed struct {
 	first, now, then mvcc.Version
 	written          int64
-	known            bool // whether changed.then is known; if it is known and zero, the key did not exist
+	known            bool // whether the field "then" is valid; a valid zero Version means that the key did not exist
 }
 
 // changedIn returns the keys that match w and that changed at a position in (after, upTo].
@@ -176,8 +177,9 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 			if k == nil || k.known || k.then.Main > 0 {
 				continue
 			}
-			// Accept c only if it is the version directly before k.first. If k.first is a put, a gap in the Count fields reveals a missing
-			// version. If k.first is a tombstone, no check is needed: older versions are scrubbed first, so none after c is missing.
+			// c is the key's old state only if no version is missing between c and k.first. If k.first is a put, a missing version shows
+			// as a gap in the Count fields. If k.first is a tombstone, no check is needed. Older versions are scrubbed first, and c
+			// still exists, so all later versions exist too.
 			k.then, k.written = c.Version, c.Written
 			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
 				unknown--

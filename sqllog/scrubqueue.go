@@ -15,7 +15,8 @@ const defaultQueueBytes = 32 << 20
 // blockEntries is the maximum number of entries in a block.
 const blockEntries = 64 << 10
 
-// scrubQueue holds freed entries until it is time to scrub them. Each takes a few bytes (T4 in retain.go). The zero value is empty.
+// scrubQueue holds freed entries until it is time to delete them from the log. An entry takes a few bytes of memory (T4 in
+// retain.go). The zero value is empty.
 type scrubQueue struct {
 	blocks   []block // sorted by block.first
 	bytes    int
@@ -33,7 +34,8 @@ type block struct {
 	data        []byte
 }
 
-// add queues the freed entries, and modifies the slice. An entry that deleted many keys may be listed many times, but is queued once.
+// add queues the freed entries. It modifies the given slice. A log entry that deleted many keys may appear in the slice many
+// times, but is queued only once.
 func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
 	slices.SortFunc(freed, func(a, b mvcc.Freed) int {
 		return cmp.Or(cmp.Compare(a.By, b.By), cmp.Compare(a.Position, b.Position))
@@ -65,7 +67,7 @@ func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
 	q.shrink(limit)
 }
 
-// merge combines adjacent duplicates, and adds up their sizes.
+// merge combines adjacent elements that refer to the same log entry, and adds up their sizes.
 func merge(freed []mvcc.Freed) []mvcc.Freed {
 	out := freed[:0]
 	for _, f := range freed {
@@ -85,7 +87,8 @@ func (q *scrubQueue) insert(b block) {
 	q.inMemory.add(b.kept)
 }
 
-// shrink evicts the most recently superseded entries until the queue fits the byte limit. All entries with By < evictedFrom stay.
+// shrink evicts the most recently superseded entries until the queue fits the byte limit. Afterwards, all entries that were superseded
+// before the position q.evictedFrom are still in memory.
 func (q *scrubQueue) shrink(limit int) {
 	for q.bytes > limit && len(q.blocks) > 0 {
 		q.evictedFrom = q.blocks[len(q.blocks)-1].first
@@ -153,8 +156,9 @@ func (q *scrubQueue) all() Kept {
 	return k
 }
 
-// quarter returns the bound at which popDue removes about the oldest quarter of the queue (T5 in retain.go), or 0 for an empty queue.
-// If less than a quarter is in memory, the bound is evictedFrom. Prune then searches the log for the evicted entries.
+// quarter returns a log position. About the oldest quarter of the queue was superseded at or below that position (T5 in retain.go). The
+// result is 0 for an empty queue. If less than a quarter of the queue is in memory, the result is q.evictedFrom, which makes Prune
+// search the log for the evicted entries.
 func (q *scrubQueue) quarter() int64 {
 	left := q.all().weight() / 4
 	for i := range q.blocks {

@@ -104,7 +104,8 @@ func TestScrubQueueMergesDelete(t *testing.T) {
 	}
 }
 
-// TestScrubQueueQuarter: quarter counts evicted entries too. It returns evictedFrom if less than a quarter is in memory.
+// TestScrubQueueQuarter: scrubQueue.quarter counts evicted entries as part of the queue. If less than a quarter of the queue is in
+// memory, the method returns the position where the evicted entries begin (evictedFrom).
 func TestScrubQueueQuarter(t *testing.T) {
 	var freed []mvcc.Freed
 	for i := range int64(1000) {

@@ -25,7 +25,7 @@ type workload struct {
 	servers []*server
 
 	mu      sync.Mutex
-	acked   map[string]int64 // by key, the highest revision of a put that was acknowledged
+	acked   map[string]int64 // for each key, the highest revision of an acknowledged put
 	created map[string]int   // how many creations of a key were acknowledged
 	refused map[string]bool  // the values of puts that certainly failed
 	failed  int              // the number of requests that failed

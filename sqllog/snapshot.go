@@ -12,11 +12,13 @@ import (
 // snapshotAttempts limits the attempts of Snapshot. An attempt can fail if the log is compacted or replaced while it is read.
 const snapshotAttempts = 5
 
-// Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It first calls begin() to
-// get a callback. The callback receives the rows of the key bucket in revision order, and must not keep them. The returned index has
-// all state other than keys. If a compaction interferes, Snapshot calls begin() again, and the caller must discard the earlier rows.
+// Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It first calls begin(), which
+// returns a callback. That callback receives the rows of etcd's key bucket in revision order, and must not keep them. The rest of the
+// state, such as leases and users, is in the returned index. If a compaction interferes, Snapshot calls begin() again, and the caller
+// must discard the earlier rows.
 //
-// Reads and writes continue, but scrubs are delayed. Memory use is bounded. As in etcd, no leader or majority is needed.
+// Reads and writes continue during the call, but the deletion of compacted entries is delayed. Memory use is bounded. As in etcd, no
+// leader or majority is needed.
 func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 	if err := s.divergedErr(); err != nil {
 		return nil, err

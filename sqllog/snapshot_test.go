@@ -23,7 +23,7 @@ type snapshotResult struct {
 	err     error
 }
 
-// takeSnapshot takes a snapshot, and checks that its rows are in order, without a gap after the compact revision.
+// takeSnapshot takes a snapshot, and checks that its rows are in order. No revision after the compact revision may be missing.
 func (s *server) takeSnapshot() (got snapshotResult) {
 	s.t.Helper()
 	var revs []int64

@@ -69,7 +69,7 @@ func testStopInDoubt(t *testing.T, start starter) {
 	}
 }
 
-// TestStopIsNoFailure: edits that are queued when the store stops do not cause a storage failure.
+// TestStopIsNoFailure: index edits may still be queued for the commit loop when the store stops. They must not cause a storage failure.
 func TestStopIsNoFailure(t *testing.T) { bothWays(t, testStopIsNoFailure) }
 
 func testStopIsNoFailure(t *testing.T, start starter) {

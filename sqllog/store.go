@@ -18,7 +18,8 @@ var (
 	ErrStopped = errors.New("sqllog: the store has stopped")
 	// ErrTimeout: the log took too long; the request may or may not take effect.
 	ErrTimeout = errors.New("sqllog: the log took too long")
-	// ErrStalled: this server is stalled (drivers.Replica) and may have lost leadership; the request may or may not take effect.
+	// ErrStalled: this server is stalled, for example by a hanging disk, and may have lost leadership (see drivers.Replica). The request
+	// may or may not take effect.
 	ErrStalled = errors.New("sqllog: this server is blocked")
 	// ErrStorage: the log could not be written or read; nothing was changed.
 	ErrStorage = errors.New("sqllog: storage failed")
@@ -38,16 +39,16 @@ type Store struct {
 	hashes   hashes
 
 	calls    chan *call
-	callPool sync.Pool // of calls
+	callPool sync.Pool // reuses *call values
 	edits    chan edit
 	stopped  chan struct{}
 	failure  atomic.Pointer[error] // the error of the last append
-	// unreadable is the failure of the last read from the log.
+	// unreadable holds the error of the last read from the log, or nil if that read succeeded.
 	unreadable atomic.Pointer[error]
 	// writeReminder and readReminder limit how often a lasting failure is logged.
 	writeReminder, readReminder reminder.Reminder
 	timedOut                    atomic.Pointer[batchTimeout]
-	// diverged is set, and never cleared, when the log has lost or replaced entries that were served.
+	// diverged is set when the log has lost or replaced entries that this server has served. It is never cleared.
 	diverged atomic.Pointer[error]
 	// Only the commit loop uses these three fields.
 	doubt     *doubt // the last append, while its outcome is unknown
@@ -56,7 +57,7 @@ type Store struct {
 
 	arrivals arrivals
 
-	pruning chan struct{} // holds a token while a Prune runs
+	pruning chan struct{} // a lock: holds one element while a Prune runs
 	backlog backlog       // guarded by pruning
 	freeing int64         // the compact revision up to which Prune frees the index; guarded by pruning
 	kept    atomic.Pointer[Kept]
@@ -85,7 +86,8 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 	if err := s.open(ctx); err != nil {
 		return nil, fmt.Errorf("load the log: %w", err)
 	}
-	// The load has found every superseded entry. So the backlog is complete, unless the epoch changed meanwhile (rule S1 in survey.go).
+	// The load has found every superseded entry, so the backlog of entries to delete is complete (rule S1 in survey.go). The exception
+	// is a change of the epoch during the load: a failover may then have brought deleted entries back.
 	s.backlog.complete, s.backlog.epoch = s.epoch() == epoch, epoch
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	return s, nil
@@ -126,7 +128,7 @@ func (s *Store) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	ix := s.index.Load()
 	switch {
 	case behind(bounds.End, before.End):
-		// The log seems to have lost entries. Let the loop check again, while no append is running.
+		// The log seems to have lost entries. Let the commit loop check again, because no append can run during that check.
 		err = s.syncLoop(ctx)
 	case ix.End.Position < bounds.End.Position:
 		err = s.edit(ctx, edit{upTo: bounds.End.Position})
@@ -144,7 +146,8 @@ func behind(end, seen drivers.End) bool {
 	return end.Position < seen.Position || end.Position == seen.Position && end.Batch != seen.Batch
 }
 
-// divergedErr returns the error that all requests get once the log has lost or replaced served entries. Until then the result is nil.
+// divergedErr normally returns nil. Once the log has lost or replaced entries that this server has served, it returns the
+// error that all requests get.
 func (s *Store) divergedErr() error {
 	if p := s.diverged.Load(); p != nil {
 		return *p
@@ -165,7 +168,8 @@ func isLeaderError(err error) bool {
 	return errors.Is(err, drivers.ErrNotLeader) || errors.Is(err, drivers.ErrNoLeader) || errors.Is(err, drivers.ErrNoQuorum)
 }
 
-// Failure returns the error that prevents writes or reads, judged by the last attempts. It returns nil if the store is healthy.
+// Failure returns the error that prevents writes or reads. The result is based on the last write and the last read. It
+// returns nil if the store is healthy.
 func (s *Store) Failure() error {
 	for _, p := range []*error{s.diverged.Load(), s.failure.Load(), s.unreadable.Load()} {
 		if p != nil {

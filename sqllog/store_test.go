@@ -152,8 +152,8 @@ func testConflictIsDecidedAgain(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// A server must read the latest writes of other servers before it answers without an append. On a stale index, the revocation below
-// would be refused, the compare would fail, and the read-only transaction would return an old value.
+// Even for a request that appends nothing, a server must first read the latest writes of other servers. On a stale index, the revocation
+// below would be refused, the compare would fail, and the read-only transaction would return an old value.
 func TestAnswerWithoutAppendSeesLatestWrites(t *testing.T) {
 	mem := memory.NewStore()
 	s := start(t, mem)
@@ -326,7 +326,7 @@ func testCancelledWhileWaiting(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestReadsDuringPrune: reads of fixed revisions and prev_kvs have all their values while Prune runs.
+// TestReadsDuringPrune: while Prune runs, no value is missing from a read at a fixed revision, or from a prev_kv.
 func TestReadsDuringPrune(t *testing.T) { bothWays(t, testReadsDuringPrune) }
 
 func testReadsDuringPrune(t *testing.T, start starter) {
@@ -472,7 +472,7 @@ func testManyWriters(t *testing.T, start starter) {
 	}
 }
 
-// TestWriteAfterUncertainScrub: writes succeed after a scrub with an unknown outcome, without a read in between.
+// TestWriteAfterUncertainScrub: after a scrub with an unknown outcome, the next write succeeds, even if no read came before it.
 func TestWriteAfterUncertainScrub(t *testing.T) { bothWays(t, testWriteAfterUncertainScrub) }
 
 func testWriteAfterUncertainScrub(t *testing.T, start starter) {

@@ -10,29 +10,31 @@ import (
 
 // Surveys
 //
-// Suppose that a key is put at positions 1 and 2, and deleted at 3. If 2 and 3 are scrubbed but 1 is not, the next load brings the
-// key back. Leases have the same risk. Scrubbing in ascending order prevents this, but only if the backlog has every superseded entry.
-// The backlog may be incomplete if another server was the keeper before, or if a failover to an asynchronous standby brought scrubbed
-// entries back. In both cases the keeper surveys the log: it reads the log again to rebuild the backlog.
+// Suppose that a key is put at positions 1 and 2, and deleted at 3. If 2 and 3 are scrubbed (deleted from the log) but 1 is not, the
+// next load brings the key back. Leases have the same risk. Scrubbing in ascending order prevents this, but only if the backlog (the
+// list of entries to scrub) has every superseded entry. One server, the keeper, does the scrubbing. Its backlog may be incomplete in two
+// cases: another server was the keeper before, or a failover to an asynchronous standby brought scrubbed entries back. The keeper then
+// surveys the log: it reads the log again to rebuild the backlog.
 //
 //	S1  While backlog.complete is set, the backlog and the served index together have every superseded entry (as of backlog.epoch).
-//	    The exception is evicted entries, which are due later than all others (scrubQueue.evictedFrom). Only a survey and Open set
-//	    the flag. Code that prunes the index without adding to the backlog must clear the flag first.
-//	S2  The driver scrubs only if the log is still in backlog.epoch. So a scrub succeeds only if no earlier scrub was lost.
+//	    The exception is entries that the queue has evicted to save memory (scrubQueue.evictedFrom). They are scrubbed after all others.
+//	    Only a survey and Open set the flag. Code that prunes the index without adding to the backlog must clear the flag first.
+//	S2  The log's epoch rises when the database may have lost commits. The driver scrubs only if the epoch still equals backlog.epoch. So
+//	    a scrub succeeds only if all earlier scrubs are still in effect.
 //	S3  A reload discards superseded entries, because they may not fit in memory. The reload increments Store.dropped before the
-//	    new index is served. backlog.dropped is that count from before the last survey. S1 holds only while the two counts are equal.
-//	    So Prune compares them after pruning the index, and scrubs only if they are equal.
+//	    new index is served. backlog.dropped is a copy of that counter, taken before the last survey. S1 holds only while the two counts
+//	    are equal. So Prune compares them after pruning the index, and scrubs only if they are equal.
 //
 // Two keepers at once do no harm. Each keeper's backlog is complete, so it includes every entry that the other keeper scrubs.
 
 // backlog holds the entries that this server has to scrub.
 type backlog struct {
-	positions []int64      // due entries, unsorted
-	queue     scrubQueue   // entries not yet found to be due
+	positions []int64      // entries to scrub now, unsorted
+	queue     scrubQueue   // entries that wait for the end of their retention period
 	fresh     []mvcc.Freed // entries just pruned from the index, and not yet queued
-	complete  bool         // rule S1
+	complete  bool         // whether the backlog and the index together have every superseded entry (rule S1)
 	epoch     uint64       // the log's epoch when the backlog was built
-	dropped   uint64       // rule S3
+	dropped   uint64       // the value of Store.dropped when the backlog was built (rule S3)
 }
 
 // freshEntries is the approximate limit of backlog.fresh.
@@ -41,8 +43,9 @@ const freshEntries = 1 << 20
 // add records entries that were just pruned from the index. It runs in the commit loop.
 func (b *backlog) add(freed []mvcc.Freed) { b.fresh = append(b.fresh, freed...) }
 
-// enqueueFresh moves b.fresh to the queue. Entries pass through the queue even without retention, because the queue keeps scrubs in
-// order. After evicting an old version of a key, the queue holds back the newer versions too.
+// enqueueFresh moves b.fresh to the queue. Entries pass through the queue even without retention, because the queue makes
+// sure that older versions are scrubbed first. If the queue has evicted an old version of a key from memory, it also holds
+// back the key's newer versions.
 func (b *backlog) enqueueFresh(limit int) {
 	b.queue.add(b.fresh, limit)
 	b.fresh = nil
@@ -75,7 +78,7 @@ func (s *Store) survey(ctx context.Context, pause func(context.Context) error) e
 	if err := s.syncLoop(ctx); err != nil {
 		return err
 	}
-	s.hashes.dropDue() // this Prune may now scrub entries that the pending hashes need
+	s.hashes.dropDue() // give up the compactions that are not hashed yet: this Prune may delete entries that their hashes need
 	old, epoch := s.index.Load(), s.epoch()
 	found := backlog{complete: true, epoch: epoch, dropped: s.dropped.Load()}
 	ix, err := s.loadFreed(ctx, func(freed []mvcc.Freed) { found.queue.add(freed, s.opts.maxQueueBytes) })
@@ -85,7 +88,8 @@ func (s *Store) survey(ctx context.Context, pause func(context.Context) error) e
 	if err := s.checkContinues(old, ix); err != nil {
 		return err
 	}
-	// The served index must catch up first, or it could still need an entry that is about to be scrubbed.
+	// Bring the index that serves requests up to the end of the temporary index. Otherwise requests could still need an
+	// entry that is about to be scrubbed.
 	if err := s.edit(ctx, edit{upTo: ix.End.Position}); err != nil {
 		return err
 	}

@@ -29,7 +29,8 @@ func TestExpiryOfAnEarlierTerm(t *testing.T) {
 	s.must(&mvcc.Expire{ID: 1, Entry: entry, Term: 7})
 }
 
-// TestBatchCarriesItsTerm: a batch carries the term of its evaluation, so the log can refuse the batch in another term.
+// TestBatchCarriesItsTerm: a batch carries the Raft term in which it was evaluated. So the log can refuse the
+// batch if the term has changed.
 func TestBatchCarriesItsTerm(t *testing.T) {
 	var term atomic.Uint64
 	term.Store(5)

@@ -95,7 +95,7 @@ func TestTurnExpires(t *testing.T) {
 				if err != nil {
 					return nil, err
 				}
-				// The server pauses, the database ends the turn, and another server commits.
+				// The server pauses, the database releases the server's lock on the log, and another server commits.
 				turn.Release()
 				foreign(t, mem, &pb.LeaseGrantRequest{ID: 7, TTL: 60}, put("k", "theirs"))
 				go func() { asked <- ask(s) }()
@@ -129,7 +129,7 @@ func TestTurnFails(t *testing.T) {
 			t.Errorf("Failure() = %v, want nil", s.Failure())
 		}
 	}
-	// The server must release the turn if it cannot read the new entries.
+	// The server must release its lock on the log if it cannot read the new entries.
 	foreign(t, mem, put("j", "theirs"))
 	s.log.Inject(memory.OpFollow, memory.Fault{Err: errors.New("no connection")})
 	if _, err := s.do(put("k", "v")); !errors.Is(err, ErrStorage) {

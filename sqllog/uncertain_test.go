@@ -148,8 +148,8 @@ func (s *server) checkSame(other *server) {
 	}
 }
 
-// TestUncertainAndScrubbed: the log is scrubbed past an append with an unknown outcome. The client gets ErrUncertain, and the server
-// recovers.
+// TestUncertainAndScrubbed: an append has an unknown outcome, and the log is scrubbed before the server can look for the batch. The
+// client gets ErrUncertain, and the server recovers.
 func TestUncertainAndScrubbed(t *testing.T) {
 	for name, fault := range map[string]memory.Fault{
 		"landed":     {Apply: true, Err: drivers.ErrUncertain},
@@ -264,7 +264,7 @@ func TestUnresolved(t *testing.T) {
 
 // A compare uses the current value, even if the index is stale and another server has scrubbed the old value.
 func TestCompareWithStaleIndex(t *testing.T) {
-	for _, n := range []int{1, 3} { // with 3, the server also falls behind the scrub mark
+	for _, n := range []int{1, 3} { // with 3, the server also misses scrubbed entries and must reload the log
 		mem := memory.NewStore()
 		other := start(t, mem)
 		s := start(t, mem, func(o *Options) { o.CacheBytes = 1 })

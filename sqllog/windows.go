@@ -13,7 +13,7 @@ type windows struct {
 
 const (
 	minWindow     = 1 << 10 // minimum positions in a window
-	maxWindow     = 1 << 20 // maximum positions; stops the growth in a long scrubbed gap, which many entries may follow
+	maxWindow     = 1 << 20 // maximum positions; windows grow where entries were deleted, but the next window may be full of entries
 	windowEntries = 1 << 15 // windows grow until they have about this many entries
 	windowChanges = 1000    // windows shrink when they have this many results
 	windowBytes   = 4 << 20 // a window ends early when its results take this much memory

@@ -1,6 +1,6 @@
 package lessor
 
-// acceptFormerNames copies the deprecated fields to their replacements, unless the replacements are set.
+// acceptFormerNames fills each unset option from the deprecated field that the option replaces.
 func (o *Options) acceptFormerNames() {
 	if o.Leadership == nil {
 		o.Leadership = o.Lead

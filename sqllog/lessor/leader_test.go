@@ -22,7 +22,7 @@ type member struct {
 	hook atomic.Pointer[func(request any) error]
 }
 
-// intercept sets a hook that runs before each Do, and with a nil request before each Linearizable.
+// intercept sets a hook that runs before each call of Do or Linearizable. For Linearizable, the request is nil.
 func (s *member) intercept(fn func(request any) error) { s.hook.Store(&fn) }
 
 func startMember(t *testing.T) *member {
@@ -51,7 +51,8 @@ func (s *member) becomeLeader(term uint64) {
 	s.lessor.Promote(term)
 }
 
-// TestReelectedLeader: a leader that is re-elected without a Demote drops its deadlines. Another leader may have renewed leases.
+// TestReelectedLeader: a re-elected leader drops its old deadlines, even if Demote was never called. Another leader may have renewed
+// leases between the two terms.
 func TestReelectedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startMember(t)

@@ -1,15 +1,16 @@
-// Package lessor tracks when leases expire. The log and the index hold the leases and their keys. Only this package holds the
-// deadlines, in memory and by the monotonic clock. A lease goes through these steps:
+// Package lessor tracks when leases expire. The log and the index hold the leases and their keys. The deadlines exist only in this
+// package's memory, and use the monotonic clock. A lease goes through these steps:
 //
 //  1. Grant. The store calls Changed, which sets the deadline.
 //  2. Checkpoint. Run periodically writes the remaining time to the log, unless a client keeps the lease alive. A restarted
 //     server or a new leader continues from the checkpoint, or from the full TTL. Downtime does not count.
-//  3. Renewal. Renew moves the deadline, and usually writes nothing. If a checkpoint is in the log or may still reach it, Renew
-//     durably clears the checkpoint before answering.
+//  3. Renewal. Renew moves the deadline, and usually writes nothing. The exception is a lease with a checkpoint, even one that may only
+//     reach the log later. Renew then writes the full TTL to the log before it answers.
 //  4. Expiry. At the deadline, Run revokes the lease with an ordinary request through the log.
 //
-// With Raft, only the leader counts down. With a shared log, every server counts down, and every renewal goes through the log. An
-// expiry request carries its Raft term and the position of the lease's last entry. The store refuses the request if either has changed.
+// With Raft, only the leader runs the countdown of the leases. With a shared log, every server runs it, and every renewal
+// goes through the log. An expiry request carries its Raft term and the position of the lease's last entry. The store
+// refuses the request if either has changed.
 package lessor
 
 import (
@@ -40,10 +41,12 @@ type Options struct {
 	// Keeper must be set if the log is shared. The function reports whether this server is the keeper: the one server that writes
 	// checkpoints and expires leases on time. The other servers expire a lease a moment later, if the lease still exists.
 	Keeper func() bool
-	// Leadership returns the term, and whether this server is the leader. The lessor counts down from Promote until the leadership
-	// of that term ends. Leave the field nil if the servers elect no leader. This server then acts as the leader of term 0.
+	// Leadership returns the term, and whether this server is the leader. The countdown of the leases starts at Promote, and
+	// ends when this server is no longer the leader of that term. Leave the field nil if the servers elect no leader. This
+	// server then acts as the leader of term 0.
 	Leadership func() (term uint64, leads bool)
-	// Stalled returns a channel that is closed while this server is stalled, and so cannot learn of a new leader. Optional.
+	// Stalled returns a channel that is closed while this server is stalled, for example by a hanging disk. A stalled server cannot
+	// learn of a new leader. Optional.
 	Stalled func() <-chan struct{}
 
 	// Deprecated: use Leadership.
@@ -93,10 +96,10 @@ type lease struct {
 	renewed  bool
 	expiring bool // being revoked: it cannot be renewed any more
 	gone     chan struct{}
-	// recording is closed when the running checkpoint of this lease is done. It is nil if none is running.
+	// recording is set while a checkpoint of this lease is being written, and is nil otherwise. It is closed when the write ends.
 	recording <-chan struct{}
-	// doubtful is the latest checkpoint request for this lease that returned an error. That checkpoint may still reach the log, though
-	// never after a later request. So the next renewal overrides the checkpoint by writing the full TTL.
+	// doubtful is the latest checkpoint request for this lease that returned an error. That checkpoint may still reach the log, but
+	// cannot overtake a later request. So the next renewal can override the checkpoint by writing the full TTL.
 	// A renewal or a new term resets this field.
 	doubtful *mvcc.Checkpoint
 	at       int // the index in the queue
@@ -204,8 +207,8 @@ func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 			renewed := granted.Renewal() != le.renewal
 			le.recorded, le.entry, le.renewal = recordedTTL(granted), granted.Entry(), granted.Renewal()
 			if renewed {
-				// The renewal cancels any pending expiry: the store will refuse that request. A checkpoint may have followed the renewal, so the
-				// new deadline uses le.recorded instead of the full TTL.
+				// The store refuses an expiry request that was made before the renewal, so the lease is no longer expiring. A checkpoint
+				// may have followed the renewal, so the new deadline uses le.recorded instead of the full TTL.
 				le.renewed, le.expiring = true, false
 				if deadline := time.Now().Add(le.recorded); deadline.After(le.deadline) {
 					le.deadline = deadline
@@ -271,7 +274,7 @@ func (l *Lessor) ByDeadline(ids []int64) []int64 {
 	return ids
 }
 
-// Run revokes expired leases and checkpoints the others, until ctx ends. Stop writes the last checkpoint.
+// Run revokes expired leases and checkpoints the others, until ctx ends. Call Lessor.Stop to write a final checkpoint.
 func (l *Lessor) Run(ctx context.Context) error {
 	tick := time.NewTicker(checkpointEvery)
 	defer tick.Stop()
@@ -333,7 +336,7 @@ func (l *Lessor) count() int {
 	return len(l.leases)
 }
 
-// postpone delays all deadlines equally, so the heap stays valid.
+// postpone delays all deadlines by the same amount. Their order does not change, so the heap stays valid.
 func (l *Lessor) postpone(by time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -388,7 +391,7 @@ func (l *Lessor) due() bool {
 	return ok && !next.After(time.Now())
 }
 
-// expired marks the overdue leases as expiring, and returns them with the term of the countdown.
+// expired marks the overdue leases as expiring. It returns them, and the Raft term in which their countdown ran.
 func (l *Lessor) expired() (due []*lease, term uint64) {
 	now := time.Now().Add(-l.expiryDelay())
 	l.mu.Lock()
@@ -404,7 +407,8 @@ func (l *Lessor) expired() (due []*lease, term uint64) {
 	return due, l.term
 }
 
-// Stop checkpoints every lease. Call Stop before the store stops. On a shared log only the keeper writes the checkpoint.
+// Stop writes the remaining time of every lease to the log. Call Stop before the store stops. On a shared log, only one server writes
+// these times (see Options.Keeper).
 func (l *Lessor) Stop(ctx context.Context) {
 	if l.keeper() {
 		l.checkpoint(ctx, true)
@@ -429,7 +433,8 @@ func (l *Lessor) checkpoint(ctx context.Context, all bool) {
 	}
 }
 
-// finishCheckpoint wakes the renewals that wait for c. If c failed, c may still reach the log, so lease.doubtful records c.
+// finishCheckpoint wakes the renewals that wait for the checkpoint c. A failed checkpoint may still reach the log, so it is
+// remembered in lease.doubtful.
 func (l *Lessor) finishCheckpoint(c *mvcc.Checkpoint, done chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

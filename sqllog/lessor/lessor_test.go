@@ -22,7 +22,7 @@ type fakeStore struct {
 	ix     *mvcc.Index
 	lessor *Lessor
 	before func(request any) error // runs before a request, and may fail or block it
-	term   atomic.Uint64           // the term of its leadership; 0 for a follower or a single server
+	term   atomic.Uint64           // the term in which this server leads; 0 for a follower or a single server
 }
 
 func (s *fakeStore) Index() *mvcc.Index {

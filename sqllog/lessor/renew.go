@@ -66,8 +66,8 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	return int64(le.ttl / time.Second), l.confirm(ctx, term, nil)
 }
 
-// confirm returns its last argument if this server still leads in the given term. Otherwise the call fails, because
-// another leader may have revoked or granted the lease. A change of leader after this check is safe. The renewal has cleared the
+// confirm checks that this server is still the leader of the given term, and then returns its last argument. Otherwise confirm fails,
+// because another leader may have revoked or granted the lease. A change of leader after this check is safe: a renewed lease has no
 // checkpoint, so the next leader starts from the full TTL.
 func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
 	if l.opts.Leadership == nil {
@@ -101,7 +101,8 @@ func (l *Lessor) clearCheckpoint(ctx context.Context, le *lease, term uint64, re
 	_, err := l.store.Do(ctx, &mvcc.Checkpoint{Term: term, Leases: []mvcc.Remaining{{ID: le.id, Grant: le.grant}}}, 0)
 	if err == nil {
 		l.mu.Lock()
-		// If le.doubtful has changed, keep the new value: a newer failed checkpoint, which may still reach the log.
+		// If le.doubtful has changed, another checkpoint has failed meanwhile. Keep the field set, because that
+		// checkpoint may still reach the log.
 		if le.doubtful == doubtful {
 			le.doubtful = nil
 		}

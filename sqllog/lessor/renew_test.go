@@ -23,7 +23,8 @@ type expiry struct {
 	giveUp   context.CancelFunc // cancels the renewal
 }
 
-// expire sets up an expiry. This helper must run in a synctest bubble, and the caller must call stop.
+// expire lets a lease expire, blocks its revocation, and starts a renewal. This helper must run in a synctest bubble, and
+// the caller must call stop.
 func expire(t *testing.T) (e *expiry, stop func()) {
 	e = &expiry{fakeStore: begin(mvcc.NewIndex()), revoking: make(chan error), renewed: make(chan error, 1)}
 	e.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -142,7 +143,8 @@ func TestGrantedAgainDuringExpiry(t *testing.T) {
 	})
 }
 
-// checkpointed grants a lease of 100 s, checkpoints it at 50 s, and starts a renewal. The renewal blocks until "hold" gets a value.
+// checkpointed grants a lease of 100 s, checkpoints it at 50 s, and starts a renewal. The renewal's write blocks until the test sends a
+// value on the channel "hold": nil to continue, or an error to fail the write.
 func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan error) {
 	t.Helper()
 	s = begin(mvcc.NewIndex())
@@ -167,7 +169,8 @@ func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan err
 	return s, hold, renewed
 }
 
-// TestRenewalOutlastsDeadline: a lease outlives its old deadline while a renewal is written. If the write fails, the lease expires.
+// TestRenewalOutlastsDeadline: a lease does not expire while a renewal is being written, even if the old deadline passes. If the write
+// then fails, the lease expires.
 func TestRenewalOutlastsDeadline(t *testing.T) {
 	for _, failure := range []error{nil, errors.New("storage fails")} {
 		synctest.Test(t, func(t *testing.T) {
@@ -200,8 +203,8 @@ func TestRenewalOfEarlierLease(t *testing.T) {
 	})
 }
 
-// A renewal clears a checkpoint that timed out but still reaches the log. In the test, that checkpoint arrives just before the next
-// request. The first renewal clears the checkpoint, and the second renewal writes nothing.
+// A checkpoint may time out and still reach the log. A renewal must clear such a checkpoint too. In the test, that checkpoint arrives
+// just before the next request. The first renewal clears the checkpoint, and the second renewal writes nothing.
 func TestRenewalAfterLateCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())

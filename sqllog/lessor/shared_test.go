@@ -151,7 +151,8 @@ func (s *sharedServer) lasts(least, most time.Duration) {
 	}
 }
 
-// TestRenewalCountsOnAll: a renewal on one server applies on all servers. The keeper revokes the lease once, on time.
+// TestRenewalCountsOnAll: a renewal on one server applies on all servers. The keeper (see Options.Keeper) revokes
+// the lease once, on time.
 func TestRenewalCountsOnAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
@@ -198,7 +199,8 @@ func TestGrantedElsewhere(t *testing.T) {
 	})
 }
 
-// TestKeeperDead: without a keeper, the other servers revoke each lease a moment later, and only once.
+// TestKeeperDead: normally one server, the keeper, revokes expired leases. If the keeper is dead, the other servers revoke each lease a
+// moment after its deadline, and only once.
 func TestKeeperDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
@@ -217,7 +219,7 @@ func TestKeeperDead(t *testing.T) {
 	})
 }
 
-// TestRenewalAndExpiry: the log orders a renewal and an expiry from different servers. The later request is refused.
+// TestRenewalAndExpiry: one server renews a lease while another server expires it. The request that reaches the log second is refused.
 func TestRenewalAndExpiry(t *testing.T) {
 	for _, first := range []string{"renewal", "expiry"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -314,7 +316,8 @@ func TestRenewalAndCheckpoint(t *testing.T) {
 	})
 }
 
-// TestRenewalBeforeCheckpoint: a server that applies a renewal and a later checkpoint in one step drops its old deadline.
+// TestRenewalBeforeCheckpoint: a lagging server may apply a renewal and a later checkpoint in one step. The server must still notice the
+// renewal, and move the lease's deadline.
 func TestRenewalBeforeCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
