@@ -69,7 +69,7 @@ func accessTo(method string) access {
 	return denied
 }
 
-// forMember reports whether members call this method on each other for their own needs. Such calls have no user.
+// forMember reports whether members call this method on each other for their own needs. Such calls are not made on behalf of a user.
 func forMember(method string) bool {
 	return method == pb.Maintenance_HashKV_FullMethodName || method == pb.Cluster_MemberList_FullMethodName ||
 		strings.HasPrefix(method, peerService)

@@ -111,7 +111,8 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if !right || u == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
-	// The password may have changed during the check. That is safe: the token is based on the old index, so the token would be invalid.
+	// The password may have changed during the check. That is safe. The token is based on the index from before the change, so the
+	// change makes the token invalid.
 	token, err := s.opts.Tokens.Issue(ix, u)
 	if err != nil {
 		return nil, status.Error(codes.Unknown, err.Error())
@@ -164,7 +165,7 @@ func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb
 	}
 	caller := sqllog.CallerOf(ctx)
 	if caller == nil {
-		caller = new(mvcc.Caller) // in etcd, a client that has not logged in may ask for the user with the empty name
+		caller = new(mvcc.Caller) // as in etcd, a client that has not logged in counts as the user with the empty name
 	}
 	if err := ix.CheckRoot(caller); err != nil && (caller.User != r.Name || errors.Is(err, mvcc.ErrInvalidAuthToken)) {
 		return nil, grpcError(err)

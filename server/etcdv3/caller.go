@@ -62,7 +62,8 @@ func tokenOf(ctx context.Context) (token string, shown bool) {
 	return "", false
 }
 
-// byCertificate returns the user named by the common name of the client's certificate. It returns nil without a verified certificate.
+// byCertificate returns the user whose name is the Common Name in the client's certificate. It returns nil if the
+// client has no verified certificate.
 func (s *Server) byCertificate(ctx context.Context) *mvcc.Caller {
 	if !s.opts.ClientCertAuth || s.opts.ForMembers {
 		return nil

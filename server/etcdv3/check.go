@@ -107,8 +107,9 @@ func checkCollisions(r *pb.TxnRequest) error {
 // nested transaction may overlap, since only one branch runs. As in etcd, a delete collides with puts at the same or an outer nesting
 // level, and with puts in later nested transactions.
 //
-// Each branch is visited in this order: deletes, nested transactions, puts. A put collides with any change that was visited before
-// and can run together with that put. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
+// Each branch is visited in this order: deletes, nested transactions, puts. Each put is checked against the changes that
+// were visited before it and could run in the same request. The worst case is O(n log² n), which matters because a request
+// can hold 50,000 operations.
 func checkOverlaps(ops []*pb.RequestOp) error {
 	keys := putKeys(nil, ops)
 	slices.Sort(keys)
@@ -176,7 +177,7 @@ func newChanges(keys []string, ops []*pb.RequestOp) *changes {
 	return c
 }
 
-// touched counts, for each key, the puts and deletes met so far.
+// touched counts, for each key, the puts and deletes that were visited so far.
 type touched struct {
 	puts []int
 	dels []int // a Fenwick tree of where spans begin (+1) and end (-1)

@@ -67,7 +67,7 @@ func collide(p, other placed) bool {
 	if other.put != nil {
 		return string(p.put.Key) == string(other.put.Key)
 	}
-	direct := i == len(p.way)-1 || i == len(other.way)-1 // at least one of the two operations is not nested any deeper
+	direct := i == len(p.way)-1 || i == len(other.way)-1 // one of the two operations, or both, is directly in this branch
 	return takes(other.del, string(p.put.Key)) && (direct || other.way[i].op < p.way[i].op)
 }
 
@@ -135,7 +135,7 @@ func modelForm(r *pb.TxnRequest, ops, maxOps int) error {
 type txnMaker struct {
 	*rand.Rand
 	keys   []string // the keys that the operations may use
-	faulty int      // one in this many operations is malformed; 0: none
+	faulty int      // one in this many operations is malformed; 0 means that none is
 }
 
 func (m txnMaker) key() []byte { return []byte(m.keys[m.IntN(len(m.keys))]) }
@@ -219,7 +219,7 @@ func nestedOp(r *pb.TxnRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: r}}
 }
 
-// checkCollisions must agree with the model. Few keys produce collisions; many keys produce valid transactions.
+// checkCollisions must agree with the model. The test uses small key sets to get collisions, and large ones to get valid transactions.
 func TestCollisions(t *testing.T) {
 	for seed, keys := range [][]string{
 		{"a", "b"},

@@ -240,7 +240,7 @@ func TestOrderOfMemberChecks(t *testing.T) {
 	}
 }
 
-// The response has the new member in both Member and Members, with an ID by etcd's formula.
+// The response has the new member in both of its fields, Member and Members. The member's ID is computed as in etcd.
 func TestMemberAddAnswer(t *testing.T) {
 	f := newFake(t, 3)
 	before := time.Now()

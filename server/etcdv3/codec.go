@@ -4,11 +4,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/encoding"
 	_ "google.golang.org/grpc/encoding/gzip"  // the one compression that etcd knows
-	_ "google.golang.org/grpc/encoding/proto" // the codec for everything not encoded already
+	_ "google.golang.org/grpc/encoding/proto" // the standard codec, for all messages without a shortcut
 	"google.golang.org/grpc/mem"
 )
 
-// codec is gRPC's protobuf codec with two shortcuts. It passes encoded messages through, and handles the writes of Kubernetes by hand.
+// codec is gRPC's protobuf codec with two shortcuts. A message that is already encoded is sent unchanged. The write transactions of
+// Kubernetes use the faster code in kubetxn.go.
 type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2("proto")} }
@@ -26,7 +27,8 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 }
 
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	// A message in several pieces is large, so the library's overhead matters little.
+	// Try the shortcut only for a message in one buffer. A message in several buffers is large, so the protobuf
+	// library's overhead matters little.
 	if r, ok := v.(*pb.TxnRequest); ok && len(data) == 1 && decodeKubeTxn(data[0].ReadOnlyData(), r) {
 		return nil
 	}

@@ -35,7 +35,7 @@ func (s *Server) corrupted() bool {
 	}
 }
 
-// routeUnlessCorrupt routes a unary call, unless a CORRUPT alarm forbids it.
+// routeUnlessCorrupt passes a unary call to Server.route. If a CORRUPT alarm forbids the call, it returns an error instead.
 func (s *Server) routeUnlessCorrupt(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	if !aboutKeys(method) || !s.corrupted() {
 		resp, err := s.route(ctx, req, method, handler)

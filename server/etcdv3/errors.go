@@ -23,9 +23,9 @@ func errorTable() []struct{ is, answer error } {
 		{mvcc.ErrLeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
 		{mvcc.ErrLeaseExists, rpctypes.ErrGRPCLeaseExist},
 		{mvcc.ErrLeaseTTLTooLong, rpctypes.ErrGRPCLeaseTTLTooLarge},
-		// etcd has no such error. etcd runs the transaction, and blocks all other clients for minutes.
+		// etcd has no such error. Instead, it runs the transaction, and blocks all other clients for minutes.
 		{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
-		// etcd has no such error either. etcd builds the whole response, which gRPC then refuses to send.
+		// etcd has no error for an oversized response. It builds the whole response, which gRPC then refuses to send.
 		{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
 		{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 		{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
@@ -66,7 +66,8 @@ func errorTable() []struct{ is, answer error } {
 		{drivers.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 		{drivers.ErrClosed, rpctypes.ErrGRPCStopped},
 		{sqllog.ErrTimeout, rpctypes.ErrGRPCTimeout},
-		// Report a storage failure with the code Unavailable. etcd's clients see the same code, because etcd exits when its disk fails.
+		// Report a storage failure with the code Unavailable. Clients of etcd get the same code: etcd exits when its disk fails, and a
+		// lost connection is reported as Unavailable.
 		{sqllog.ErrStorage, rpctypes.ErrGRPCUnhealthy},
 	}
 }

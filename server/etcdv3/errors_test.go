@@ -41,7 +41,7 @@ func TestErrors(t *testing.T) {
 		tooCostly   = "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one"
 		tooLarge    = "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit"
 	)
-	// Do not look these texts up in etcd's client package. It does not know them, or knows them with another code.
+	// The test does not look up these texts in etcd's client package. That package lacks them, or has them with another code.
 	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, "keelson: this server does not lead"} // clients never see the last text
 	both := func(a, b error) error { return fmt.Errorf("%w: %w", a, b) }
 	for _, c := range []struct {

@@ -81,7 +81,8 @@ func (h *history) deleteFrom(key string) {
 
 func (h *history) keys() []string { return slices.Sorted(maps.Keys(h.live)) }
 
-// value returns a value of a random size: empty, ordinary, or near a size limit of varints, buffers or chunks.
+// value returns a value of a random size. The size is zero, ordinary, or near a limit at which the encoding needs a longer varint,
+// another buffer or another chunk.
 func (h *history) value() []byte {
 	bound := []int{1 << 7, 1 << 8, 1 << 12, 1 << 14, 1 << 15, chunkSize, 1 << 20}
 	switch n := h.IntN(60); {

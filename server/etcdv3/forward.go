@@ -27,7 +27,8 @@ type LeaderFinder interface {
 
 // Leader is the remote server that was last known as the leader. It may have lost the leadership since.
 type Leader interface {
-	// Answer runs Server.Answer on the leader, for the user in sqllog.CallerOf(ctx). It fails with ErrNotSent, ErrLost or ctx's error.
+	// Answer forwards a request to the leader, which runs Server.Answer for the user in sqllog.CallerOf(ctx). It fails with
+	// ErrNotSent, ErrLost or ctx's error.
 	Answer(ctx context.Context, method string, request []byte) (Answer, error)
 	// Renew renews a lease on the leader. It returns the TTL (0 for an unknown lease) and the log position of the renewal.
 	Renew(ctx context.Context, lease int64) (ttl, position int64, err error)
@@ -170,8 +171,8 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 	return got, err
 }
 
-// answerWithoutLeader is called while no leader is known. It returns the error for a member change that this server can refuse
-// by itself. For all other requests the method returns errNotLeading, and the caller then waits for a leader.
+// answerWithoutLeader is called while no leader is known. Some member changes can be refused without a leader, and the method then
+// returns the refusal. For all other requests it returns errNotLeading, and the caller then waits for a leader.
 func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:
@@ -186,7 +187,7 @@ func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string
 	return nil, errNotLeading
 }
 
-// Answer handles a forwarded request like a request of a local client. ctx carries the caller.
+// Answer handles a forwarded request like a request of a local client. ctx carries the user who sent the request.
 func (s *Server) Answer(ctx context.Context, method string, request []byte) Answer {
 	m, known := s.methods[method]
 	if !known || forwarded(method) == nil {

@@ -71,7 +71,8 @@ func TestForwardRetriesOnlyIfSafe(t *testing.T) {
 	}
 }
 
-// A server whose disk hangs reports an unknown outcome only for requests that the server had accepted.
+// When a server's disk hangs, requests that the server had accepted get a timeout, which means that their outcome is unknown. All other
+// requests get "no leader".
 func TestStalledServerErrors(t *testing.T) {
 	for _, test := range []struct{ err, want error }{
 		{sqllog.ErrStalled, rpctypes.ErrGRPCTimeoutDueToLeaderFail},

@@ -25,7 +25,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// theKey is the value of all fields that may be logged. The other string and bytes fields count as secrets.
+// The test puts theKey into every field that may be logged. All other fields of type string or bytes count as secrets.
 const theKey = "the-key"
 
 func loggable(f protoreflect.FieldDescriptor) bool {

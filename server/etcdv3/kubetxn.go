@@ -14,7 +14,7 @@ import (
 // The protobuf library handles such messages by reflection, because they have "oneof" fields. That is slow, so this file decodes the
 // request and encodes the response by hand. The library handles every other message.
 //
-// Invariant: a function in this file either declines a message, or has the same result as the library.
+// Invariant: a function in this file either gives the same result as the library, or declines the message and leaves it to the library.
 
 // Protobuf tags (field number<<3 | wire type) of the transaction's messages.
 const (
@@ -28,8 +28,8 @@ const (
 	tagDeleted                 = 2<<3 | 0                     // DeleteRangeResponse
 )
 
-// fields is the unread part of an encoded message. Each method reads the next field, if that field is valid and has the given tag.
-// Otherwise the method reads nothing. So a message that has any unexpected field is not empty at the end.
+// fields is the unread part of an encoded message. Each method consumes the next field if that field is valid and has the given tag.
+// Otherwise the method consumes nothing. So if bytes are left after all expected fields were read, the message has an unexpected field.
 type fields []byte
 
 func (f *fields) bytes(tag byte) (value fields, ok bool) {
@@ -62,7 +62,8 @@ func (f *fields) key(want []byte) bool {
 	return ok && bytes.Equal(got, want)
 }
 
-// decodeKubeTxn decodes a write of Kubernetes into r, which does not keep txn. For any other message it returns false and leaves r alone.
+// decodeKubeTxn decodes a write transaction of Kubernetes into r. The result shares no memory with txn. For any other message, the
+// function returns false and does not change r.
 func decodeKubeTxn(txn fields, r *pb.TxnRequest) bool {
 	compare, _ := txn.bytes(tagCompare)
 	success, _ := txn.bytes(tagSuccess)

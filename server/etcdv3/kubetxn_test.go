@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// kubeTxns returns the encoded create, update and delete of Kubernetes.
+// kubeTxns returns the transactions with which Kubernetes creates, updates and deletes a key, in encoded form.
 func kubeTxns(t testing.TB) (all [][]byte) {
 	key := []byte("/registry/pods/a")
 	put := func(lease int64) *pb.RequestOp {
@@ -50,7 +50,8 @@ func decodesLikeLibrary(t *testing.T, data []byte) bool {
 	return accepted
 }
 
-// The writes of Kubernetes take the shortcut. Every change of one byte, and every prefix, is declined or decoded correctly.
+// decodeKubeTxn must accept the write transactions of Kubernetes. The test also truncates them and changes each of their bytes.
+// decodeKubeTxn must decline each such message, or decode it as the protobuf library does.
 func TestDecodeKubeTxn(t *testing.T) {
 	for _, txn := range kubeTxns(t) {
 		if !decodesLikeLibrary(t, txn) {
@@ -67,7 +68,7 @@ func TestDecodeKubeTxn(t *testing.T) {
 	}
 }
 
-// The decoder must not drop any other field of any part of the transaction.
+// If any part of the transaction has an additional field, the decoder must not lose that field.
 func TestDecodeKubeTxnWithMoreFields(t *testing.T) {
 	unknown := []byte{15 << 3, 1}
 	for _, txn := range kubeTxns(t) {
@@ -139,7 +140,8 @@ func TestEncodeKubeTxn(t *testing.T) {
 	}
 }
 
-// encodeKubeTxn names each field of these messages. This test fails when a new version of etcd's API adds a field.
+// encodeKubeTxn must know every field of these messages, because it does not use reflection. This test fails when a new
+// version of etcd's API adds a field.
 func TestEncodeKubeTxnKnowsAllFields(t *testing.T) {
 	for m, want := range map[proto.Message]int{
 		new(pb.TxnResponse): 3, new(pb.ResponseHeader): 4, new(pb.PutResponse): 2, new(pb.DeleteRangeResponse): 3,

@@ -87,8 +87,9 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return alarm, nil
 }
 
-// addDiskFullAlarm adds NOSPACE to the alarm list that a client gets, if this server's disk is full. So "etcdctl endpoint health"
-// agrees with /health. The alarm exists only in the response: an alarm in the log would stop writes on all members.
+// addDiskFullAlarm adds NOSPACE to the alarm list that a client gets, if this server's disk is full. This makes "etcdctl
+// endpoint health" report the full disk, as /health does. The alarm exists only in the response: an alarm in the log would
+// stop writes on all members.
 func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	r, ok := req.(*pb.AlarmRequest)
 	list, _ := resp.(*pb.AlarmResponse)
@@ -154,7 +155,7 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 }
 
 // snapshotChunk is the number of snapshot bytes in one message. The number is a little below etcd's 32 KiB, so that the message
-// fits gRPC's 32 KiB buffers. For a larger message, client and server would each zero a buffer of 1 MiB.
+// fits gRPC's 32 KiB buffers. For a larger message, gRPC would take and clear a buffer of 1 MiB, on both the client and the server.
 const snapshotChunk = 31 << 10
 
 const (
@@ -233,7 +234,7 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 }
 
 // snapshotError translates the error of a snapshot. A failure of the temporary snapshot file gets an error of its own, because etcd
-// has no such file. NOSPACE or etcd's storage errors would wrongly suggest that the store has failed.
+// has no such file. Reporting such a failure as NOSPACE or as a storage error would wrongly suggest that the store has failed.
 func (s *maintenanceServer) snapshotError(err error) error {
 	var file *fs.PathError
 	code := codes.OK

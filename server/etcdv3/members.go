@@ -23,8 +23,8 @@ type Members interface {
 	// Progress returns how much of the leader's log a member has. It returns mvcc.ErrMemberNotFound for an unknown member, and
 	// drivers.ErrNotLeader on a follower.
 	Progress(id uint64) (Progress, error)
-	// Change commits an mvcc.AddMember, RemoveMember, PromoteMember or UpdateMember on the leader. It returns the member list once the
-	// change is in effect, so that the next change can follow.
+	// Change commits an mvcc.AddMember, RemoveMember, PromoteMember or UpdateMember on the leader. It waits until the change is in
+	// effect, so that the next change can follow at once. It returns the new member list.
 	Change(ctx context.Context, request any) ([]*pb.Member, error)
 	// MoveLeader is called on the leader. It returns when the given voter has become the leader, or ctx ends.
 	MoveLeader(ctx context.Context, id uint64) error
@@ -46,10 +46,12 @@ const (
 	readyPercent = 90
 )
 
-// The table lists the checks of each request in order, with their errors. It follows etcd: api/v3rpc/member.go, EtcdServer.AddMember
-// and its siblings, RaftCluster.ValidateConfigurationChange, and v3rpc's togRPCError. Package mvcc has the checks done at commit.
+// The table below lists the checks of each request in order, with their errors. It follows this code of etcd:
+// api/v3rpc/member.go, EtcdServer.AddMember and its siblings, RaftCluster.ValidateConfigurationChange, and v3rpc's
+// togRPCError. Package mvcc has the checks done at commit.
 // --strict-reconfig-check=false skips the checks marked †. These checks make sure that a quorum remains after the change.
-// Adding a learner skips the first † check. Removing a learner skips both. Removing a disconnected voter skips the second.
+// MemberAdd skips its first † check for a learner. MemberRemove skips both † checks for a learner, and the second
+// one for a disconnected voter.
 //
 //	MemberAdd      a URL is invalid                  InvalidArgument     given member URLs are invalid
 //	               † too few voters have started     Unknown             re-configuration failed due to not enough started members
@@ -72,7 +74,8 @@ const (
 //	               target is unknown or a learner    FailedPrecondition  bad leader transferee
 //	               ctx ends                          Unknown             request timed out, leader transfer took too long
 //
-// Every error text begins with "etcdserver: ". "Connected" means for at least five seconds; this server always counts as connected.
+// Every error text begins with "etcdserver: ". A member counts as connected after five seconds of connection. This server
+// always counts as connected.
 // A new member's id is computed from its URLs and the time in seconds, so a repeated request can get the same id.
 // Clients may call a follower. The follower forwards a promotion, and the leader does the checks. MemberUpdate also refuses invalid
 // URLs, as MemberAdd does. etcd's MemberUpdate accepts such URLs, and then all other members exit.
@@ -115,8 +118,8 @@ func (s *clusterServer) connected() (voters, connected int) {
 	return voters, connected
 }
 
-// mayAdd does the --strict-reconfig-check for MemberAdd. The connected voters must form a quorum even while the new member is down. A
-// cluster with one voter is exempt, because such a cluster could otherwise never grow.
+// mayAdd does the checks of --strict-reconfig-check for MemberAdd. The connected voters must form a quorum even while the new member is
+// down. A cluster with one voter is exempt, because such a cluster could otherwise never grow.
 func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	if !r.Strict {
 		return nil
@@ -130,8 +133,8 @@ func (s *clusterServer) mayAdd(r *mvcc.AddMember) error {
 	return nil
 }
 
-// mayRemove is the --strict-reconfig-check for MemberRemove. It skips the check of connected voters if the member to remove is down,
-// because that removal cannot harm the quorum.
+// mayRemove does the checks of --strict-reconfig-check for MemberRemove. It skips the check of connected voters if the member to remove
+// is down, because that removal cannot harm the quorum.
 func (s *clusterServer) mayRemove(r *mvcc.RemoveMember) error {
 	learner := func(m *pb.Member) bool { return m.ID == r.ID && m.IsLearner }
 	if !r.Strict || slices.ContainsFunc(s.opts.Members.Members(), learner) {

@@ -11,8 +11,9 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// passwords hashes and verifies passwords. Each operation uses a CPU for tens of milliseconds. So operations wait in a queue, and one
-// CPU stays free for other work. Each user has one place in the queue, so one user's many logins do not delay other users.
+// passwords hashes and verifies passwords. Each operation uses a CPU for tens of milliseconds. So a queue limits how many
+// operations run at once, which keeps one CPU free for other work. Each user has only one place in the queue, so many logins
+// of one user do not delay other users.
 //
 // Each user's last correct password is cached, because etcdctl logs in for each command. The cache holds only an HMAC, whose key
 // never leaves the process.

@@ -54,7 +54,8 @@ type Cluster struct {
 	Leader  func() uint64
 	// Update changes this server's peer URLs in the member list.
 	Update func(ctx context.Context, peerURLs []string) error
-	// Raft returns the last and the applied Raft index for Status. If the field is nil, both indexes are the log's position.
+	// Raft returns the last Raft index and the applied Raft index, for Status. If the field is nil, Status reports
+	// the log's last position for both.
 	Raft func() (index, applied uint64)
 	// Equal is set if the members are servers that share one database. Such a server joins when it starts, and leaves when it stops.
 	Equal bool
@@ -95,19 +96,20 @@ type Options struct {
 	// require a leader then end. Nil means that there is always a leader.
 	LeaderLost func() <-chan struct{}
 	// Corrupted returns a channel that is closed while a CORRUPT alarm names this server. Requests for keys are then refused. If the
-	// field is nil, only the store checks that alarm.
+	// field is nil, this package does not check that alarm, but the store still does.
 	Corrupted func() <-chan struct{}
 	Logger    *slog.Logger
 	// MaxTxnOps and MaxRequestBytes bound requests: --max-txn-ops, --max-request-bytes.
 	MaxTxnOps       int
 	MaxRequestBytes int
-	// QuotaBytes is the size at which the NOSPACE alarm is raised; 0 or below: never.
+	// QuotaBytes is the size at which the NOSPACE alarm is raised. A value of 0 or less means no quota.
 	QuotaBytes int64
 	// ProgressInterval is the time between progress notifications of idle watches.
 	ProgressInterval time.Duration
 	// SlowRequest is the duration above which a unary request is logged as slow.
 	SlowRequest time.Duration
-	// SlowApply is the duration above which a store request is logged with etcd's slow-apply warning; 0 or below: never.
+	// SlowApply is the duration above which a store request is logged with etcd's warning "apply request took too long". A value of 0 or
+	// less turns the warning off.
 	SlowApply time.Duration
 	// MaxConcurrentStreams bounds the streams of one connection.
 	MaxConcurrentStreams uint32
@@ -119,7 +121,7 @@ type Options struct {
 	Passes *token.Passes
 	// ClientCertAuth says that client certificates are verified. The certificate then names the user if there is no token.
 	ClientCertAuth bool
-	// MayEnableAuth returns an error if another server of the store does not support authentication. Optional.
+	// MayEnableAuth returns an error if another server that serves the same data does not support authentication. Optional.
 	MayEnableAuth func(context.Context) error
 	// Stopping is closed to end the watch and keep-alive streams. Otherwise only the clients end these streams.
 	Stopping <-chan struct{}

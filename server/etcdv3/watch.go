@@ -132,8 +132,8 @@ type watchGuard struct {
 	open   bool
 }
 
-// Permit implements watch.Guard. Only the first call checks whether the caller's JWT is outdated. Even a change to other users or roles
-// makes the JWT outdated, and such a change must not end an open watch.
+// Permit implements watch.Guard. Any change of users or roles makes a JWT outdated, even a change that concerns only other users. Such a
+// change must not end an open watch. So only the first call checks whether the caller's JWT is outdated.
 func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	c := g.caller
 	if g.open && c != nil && c.LoginRev > 0 {
@@ -191,7 +191,8 @@ func (ws *watchStream) sendResponse(ctx context.Context, r *watch.Response) erro
 	return ws.message(r, events, false)
 }
 
-// fragments splits events into messages below the client's assumed size limit. All but the last are marked as fragments.
+// fragments sends the events in messages that stay below the size limit that the client is assumed to have. All messages
+// except the last are marked as fragments.
 func (ws *watchStream) fragments(r *watch.Response, events [][]byte) error {
 	limit := ws.opts.MaxRequestBytes + grpcOverhead
 	for {

@@ -27,7 +27,7 @@ func (s *sent) SendMsg(m any) error {
 	return nil
 }
 
-// watched is a watch stream on the test fixture of type history.
+// watched is a watch stream whose store is the fake in fixture_test.go (type history).
 type watched struct {
 	*history
 	ws     watchStream
@@ -85,7 +85,8 @@ func (w *watched) sendResponse(r *watch.Response, limit int) []*encoded {
 	return w.sent.messages
 }
 
-// fragmented splits a message as etcd does. Each fragment gets at least one event, and more while the fragment stays below limit.
+// fragmented splits a message as etcd does. Each fragment gets at least one event. More events are added as long as the
+// fragment stays below the size limit.
 func fragmented(m *pb.WatchResponse, limit int) (parts []*pb.WatchResponse) {
 	events := m.Events
 	for {
@@ -164,8 +165,8 @@ func TestFragmentsAtTheLimit(t *testing.T) {
 	}
 }
 
-// A watch that needs a scrubbed prev_kv (watch 1) is canceled as compacted, and gets no events. Another watch on the same stream
-// (watch 2) continues, and the progress response comes last.
+// Watch 1 needs a prev_kv that was deleted from the log. That watch gets no events, and is canceled as compacted. Watch 2, on the same
+// stream, continues, and the progress response comes last.
 func TestWatchCanceledIfPrevKVIsScrubbed(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("a", []byte("1"), 0)

@@ -23,7 +23,7 @@ type method struct {
 
 	started  atomic.Uint64
 	handled  [codeCount]atomic.Uint64
-	received atomic.Uint64 // stream messages only; unary messages are derived from the call counts
+	received atomic.Uint64 // counted only for streams; for unary methods, the number of calls gives the number of messages
 	sent     atomic.Uint64
 
 	answered, refused *histogram           // for etcd_server_request_duration_seconds; nil if that metric omits the method

@@ -6,11 +6,12 @@
 //
 // # Cost
 //
-// A request costs a few atomic additions and two map lookups (method and client version). No label is formatted and no lock is taken.
+// Counting a request takes a few atomic additions and two map lookups (method and client version). No label is
+// formatted and no lock is taken.
 // The commit loop adds one lookup and two additions per request (see Applied).
 // Figures from the store, the watch hub and the log are read only at scrape time.
 //
-// Bytes are counted per socket read or write, for clients and for members (server/peer).
+// Network bytes are counted at each read or write of a socket, for both clients and members (server/peer).
 // Under load that is cheaper than counting per message. Unlike etcd's figures, the counts include HTTP/2 framing.
 //
 // # Labels

@@ -255,5 +255,5 @@ func filesUsed() float64 {
 	if err != nil {
 		return 0
 	}
-	return float64(len(names) - 1) // exclude the descriptor of d
+	return float64(len(names) - 1) // do not count the descriptor that this function has opened
 }

@@ -17,7 +17,7 @@ import (
 // The ids of this member and of another one.
 const self, other = 0xabc, 0xdef
 
-// fixture is a server's metrics with sources that a test sets.
+// fixture holds a server's metrics, and fake Sources whose values the test controls.
 type fixture struct {
 	t        *testing.T
 	m        *Metrics
@@ -72,7 +72,7 @@ func (f *fixture) raiseAlarm() {
 	f.do(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: self, Alarm: pb.AlarmType_NOSPACE})
 }
 
-// value sums the samples of a metric that match labels, a list of name and value pairs.
+// value returns the sum of a metric's samples that have the given labels. The labels are pairs of a name and a value.
 func (f *fixture) value(name string, labels ...string) float64 {
 	f.t.Helper()
 	families, err := f.registry.Gather()

@@ -106,7 +106,7 @@ func (m *Metrics) Published(events []*mvcc.Event) {
 type Remaining func(id int64) (time.Duration, bool)
 
 // LeasesChanged counts the leases that a commit granted or revoked. Lease checkpoints are not counted. ix is the index after the commit.
-// Call LeasesChanged before updating the lessor (the tracker of lease times), so that the Remaining function sees the old state.
+// The last argument must report the leases as they were before the commit. So call LeasesChanged before updating the lessor.
 func (m *Metrics) LeasesChanged(ix *mvcc.Index, ids []int64, before Remaining) {
 	for _, id := range ids {
 		left, known := before(id)

@@ -2,7 +2,7 @@ package metrics
 
 import "time"
 
-// sends holds the send latencies of watch responses, including the encoding of events.
+// sends holds histograms of the time to send a watch response. That time includes encoding the events.
 type sends struct{ events, each, answers, progress *histogram }
 
 func newSends() sends {

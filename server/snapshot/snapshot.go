@@ -1,7 +1,8 @@
 // Package snapshot writes a store as an etcd database file, for Maintenance.Snapshot and `etcdutl snapshot restore`.
 //
-// The file is complete before its first byte is sent. So its size is known, and a slow client cannot prolong a read of the log. The
-// file is written in a subdirectory of Options.Dir, and is about as large as the live data plus the uncompacted history.
+// The file is complete before its first byte is sent. So its size is known in advance, and the server does not keep reading
+// the log while it waits for a slow client. The file is written in a subdirectory of Options.Dir, and is about as large as
+// the live data plus the uncompacted history.
 package snapshot
 
 import (

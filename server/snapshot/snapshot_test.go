@@ -232,7 +232,7 @@ func TestSnapshotLeftovers(t *testing.T) {
 	}
 }
 
-// Snapshots are made one at a time. A waiting caller can cancel, or gets the next turn.
+// Snapshots are made one at a time. Another caller waits until the running snapshot is made, and can cancel the wait.
 func TestSnapshotsAreMadeOneAtATime(t *testing.T) {
 	begun, go_ := make(chan struct{}), make(chan struct{})
 	s := storeWithRows(t, 5)
