@@ -15,7 +15,7 @@ import (
 )
 
 // clusterServer implements etcd's Cluster service.
-// If Options.Members is nil, the server has no Raft. Such a server is alone or shares a database.
+// If Options.Members is nil, the server has no Raft. Such a server keeps its data in memory, or shares a database.
 type clusterServer struct {
 	*Server
 	pb.UnsafeClusterServer
@@ -61,7 +61,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 	if !ok {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if s.opts.Members != nil && !s.opts.Cluster.Single {
+	if s.opts.Members != nil && !s.opts.Cluster.CannotGrow {
 		return s.add(ctx, &pb.Member{PeerURLs: urls, IsLearner: r.IsLearner})
 	}
 	for _, m := range s.members() {
@@ -71,7 +71,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 			}
 		}
 	}
-	if s.opts.Cluster.Single {
+	if s.opts.Cluster.CannotGrow {
 		return nil, status.Error(codes.FailedPrecondition, "keelson: no member can be added to a server that is in memory, embedded, or started as kine")
 	}
 	if s.opts.Cluster.Equal {

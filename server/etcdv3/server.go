@@ -59,8 +59,8 @@ type Cluster struct {
 	Raft func() (index, applied uint64)
 	// Equal is set if the members are servers that share one database. Such a server joins when it starts, and leaves when it stops.
 	Equal bool
-	// Single is set if no member can be added: the server is in memory, or has no peer URL.
-	Single bool
+	// CannotGrow is set if no member can be added: the server is in memory, or has no peer URL.
+	CannotGrow bool
 }
 
 // Options configures a Server.

@@ -57,7 +57,7 @@ type Consensus struct {
 	Installing bool
 }
 
-// Register adds the metrics to r, including the Go and process metrics.
+// Register adds the metrics to r. It includes the Go and process metrics, unless s.Guest is set.
 func (m *Metrics) Register(r prometheus.Registerer, s Sources) error {
 	set := newSet()
 	m.server(set, s)

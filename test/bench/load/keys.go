@@ -5,7 +5,7 @@ import (
 	"strconv"
 )
 
-// poolSize is the number of random bytes that all values are sliced from. It is prime so that the values' offsets do not repeat early.
+// poolSize is the number of random bytes that all values are sliced from.
 const poolSize = 16<<20 + 43
 
 // Values provides the values that the loads write. Each value is a slice of a fixed pool of random bytes.
