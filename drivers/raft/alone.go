@@ -13,7 +13,7 @@ import (
 // alone reports whether there is no other member, not even a learner.
 func (n *node) alone() bool {
 	conf := n.conf.Load()
-	return onlyVoter(conf, n.id) && len(members(conf)) == 1
+	return onlyVoter(conf, n.id) && len(conf.GetLearners())+len(conf.GetLearnersNext()) == 0
 }
 
 // Alone reports whether this server is the only member of its cluster.

@@ -101,6 +101,8 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o := l.opts.wal()
 	o.Held = l.held
+	// In a cluster the Raft log stays in the page cache. The leader reads old entries for slow members, and must not wait for the disk.
+	o.Direct = l.Alone
 	if l.wal, err = wal.Open(o); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package wal
 import (
 	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -43,11 +44,12 @@ func BenchmarkSave(b *testing.B) {
 	}
 }
 
-// BenchmarkSync compares a synced entry of 1 KiB in new files and in reused ones. TMPDIR chooses the file system.
+// BenchmarkSync compares a synced entry of 1 KiB in new and reused files, with and without direct I/O. TMPDIR chooses the file system.
 func BenchmarkSync(b *testing.B) {
-	for _, files := range []string{"new", "reused"} {
-		b.Run(files, func(b *testing.B) {
-			o := Options{Dir: filepath.Join(b.TempDir(), "log"), SegmentBytes: 256 << 10}
+	for _, name := range []string{"new-cached", "reused-cached", "new-direct", "reused-direct"} {
+		b.Run(name, func(b *testing.B) {
+			files, way, _ := strings.Cut(name, "-")
+			o := Options{Dir: filepath.Join(b.TempDir(), "log"), SegmentBytes: 256 << 10, Direct: func() bool { return way == "direct" }}
 			must(Create(o, Identity{1, 1, 0}, nil))
 			w, err := Open(o)
 			must(err)

@@ -29,7 +29,7 @@ type simulation struct {
 func newSimulation(seed uint64) *simulation {
 	d := newDisk(seed)
 	l := &simulation{d: d, a: &actor{r: d.r, maxData: 2500}}
-	l.o = Options{Dir: "d/log", SegmentBytes: 256 << d.r.IntN(6), CacheBytes: 1 << d.r.IntN(14), fs: d}
+	l.o = Options{Dir: "d/log", SegmentBytes: 256 << d.r.IntN(6), CacheBytes: 1 << d.r.IntN(14), fs: d, Direct: always}
 	l.m = created(Identity{1, seed, seed << 40}, 0, 0, "")
 	must(Create(l.o, l.m.id, nil))
 	l.allowed = []model{l.m}

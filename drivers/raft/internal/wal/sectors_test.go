@@ -3,11 +3,12 @@ package wal
 import (
 	"bytes"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"unsafe"
+
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // Each write is aligned, keeps the earlier frames, and adds only zeros after its frame. It ends with the frame's last sector. If the
@@ -50,27 +51,69 @@ func TestSectorsStopAtLimit(t *testing.T) {
 	}
 }
 
-// Reads go through the page cache, and must see the writes that bypass the cache. WriteSectors must also accept a
-// write that is not aligned.
-func TestWriteSectorsIsVisibleToReads(t *testing.T) {
-	dir, err := os.MkdirTemp("/var/tmp", "wal") // the usual temporary directory may be in memory, which has no direct I/O
+func always() bool { return true }
+
+// spyFile counts direct writes. If it is broken, a direct write fills its whole range with garbage and fails.
+type spyFile struct {
+	file
+	direct int
+	broken bool
+}
+
+func (f *spyFile) WriteSectors(p []byte, off int64) (int, error) {
+	f.direct++
+	if !f.broken {
+		return f.file.WriteSectors(p, off)
+	}
+	_, err := f.WriteAt(bytes.Repeat([]byte{0xEE}, len(p)), off)
 	must(err)
-	defer os.RemoveAll(dir)
-	f, err := osFS{}.create(filepath.Join(dir, "file"))
+	return 0, syscall.EIO
+}
+
+// spiedLog returns an open log with one entry. The function "save" appends an entry of the given size.
+func spiedLog(o Options) (w *WAL, spy *spyFile, save func(size int) error) {
+	must(Create(o, Identity{1, 1, 0}, nil))
+	w, err := Open(o)
 	must(err)
-	defer f.Close()
-	t.Logf("direct I/O: %v", f.(osFile).direct != nil)
-	want := make([]byte, 2*blockBytes)
-	must(f.Truncate(int64(len(want))))
-	for i, w := range []struct{ off, size int }{{0, blockBytes}, {512, 512}, {700, 100}, {512, 1024}, {3584, 512 + blockBytes}} {
-		data := alignedBuffer(w.size)[:w.size]
-		copy(data, bytes.Repeat([]byte{byte(i + 1)}, w.size))
-		copy(want[w.off:], data)
-		if n, err := f.WriteSectors(data, int64(w.off)); n != w.size || err != nil {
-			t.Fatalf("WriteSectors of %d bytes at %d = %d, %v", w.size, w.off, n, err)
+	save = func(size int) error {
+		return w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(w.state.last() + 1), Data: make([]byte, size)}}, true)
+	}
+	must(save(10))
+	spy = &spyFile{file: w.current.f}
+	w.current.f = spy
+	return w, spy, save
+}
+
+func TestOnlySmallFramesAreDirect(t *testing.T) {
+	allowed := false
+	_, spy, save := spiedLog(Options{Dir: "d/log", SegmentBytes: 1 << 20, CacheBytes: 40_000, Direct: func() bool { return allowed }, fs: newDisk(1)})
+	for _, c := range []struct {
+		allowed    bool
+		size, want int
+	}{{false, 100, 0}, {true, 100, 1}, {true, 10_000, 0}} {
+		allowed, spy.direct = c.allowed, 0
+		if must(save(c.size)); spy.direct != c.want {
+			t.Errorf("%+v: %d direct writes", c, spy.direct)
 		}
-		if got, err := readAll(f, nil); err != nil || !bytes.Equal(got, want) {
-			t.Fatalf("the file has wrong bytes after write %d (%v)", i, err)
-		}
+	}
+}
+
+// A failed direct write may damage the earlier frames in its first sector. The rollback repairs them.
+func TestRollbackRestoresCarriedBytes(t *testing.T) {
+	d := newDisk(1)
+	o := Options{Dir: "d/log", SegmentBytes: 1 << 20, Direct: always, fs: d}
+	_, spy, save := spiedLog(o)
+	must(save(10))
+	spy.broken = true
+	if err := save(10); err == nil {
+		t.Fatal("the broken write succeeds")
+	}
+	o.fs = d.afterPowerLoss()
+	w, err := Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if last, _ := w.LastIndex(); last != 2 {
+		t.Errorf("the log ends at %d, want 2", last)
 	}
 }

@@ -49,6 +49,14 @@ func (w *WAL) Term(index uint64) (uint64, error) {
 	return w.state.termOf(index), nil
 }
 
+// InNewestSegment reports whether the newest segment has the entry with the given index.
+func (w *WAL) InNewestSegment(index uint64) bool {
+	w.mu.RLock()
+	defer w.mu.RUnlock()
+	s := &w.state
+	return index > s.mark.index && index <= s.last() && uint64(s.metas[index-s.mark.index-1].segment) == w.segments[len(w.segments)-1].number
+}
+
 // Snapshot implements raft.Storage.
 func (w *WAL) Snapshot() (*raftpb.Snapshot, error) {
 	w.mu.RLock()

@@ -26,6 +26,9 @@ type Options struct {
 	Written func(bytes int, took time.Duration)
 	// Held reports whether another program is copying the log (W12). Held is called before writes. Optional.
 	Held func() bool
+	// Direct reports whether small frames should bypass the page cache. Syncs are then cheaper, but reading old entries needs the disk.
+	// Direct is called before writes. Optional; the default is false.
+	Direct func() bool
 	// Logger receives messages about failures and repairs. Optional.
 	Logger *slog.Logger
 
@@ -44,6 +47,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Held == nil {
 		o.Held = func() bool { return false }
+	}
+	if o.Direct == nil {
+		o.Direct = func() bool { return false }
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)

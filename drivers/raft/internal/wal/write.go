@@ -68,14 +68,17 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 }
 
 // writeFrame writes a frame at the end of the current segment.
-func (w *WAL) writeFrame(frame []byte) (err error) {
-	if w.growing {
-		// Write no zeros after the frame. A program that copies the file could read the zeros before the next frame replaces them,
-		// and its copy would then have a hole (W12).
-		_, err = w.current.f.WriteAt(frame, w.end)
-	} else {
-		_, err = w.current.f.WriteSectors(w.sectors.around(frame, w.end, w.o.withReserve()))
+func (w *WAL) writeFrame(frame []byte) error {
+	write, data, offset := w.current.f.WriteAt, frame, w.end
+	// A growing file gets no zeros after the frame. A program that copies the file could read them, and its copy would have a hole (W12).
+	if !w.growing {
+		data, offset = w.sectors.around(frame, w.end, w.o.withReserve())
+		// A large frame goes through the page cache. Its entries may not fit into our own cache, and Raft reads them back at once.
+		if int64(len(frame)) <= w.o.CacheBytes/4 && w.o.Direct() {
+			write = w.current.f.WriteSectors
+		}
 	}
+	_, err := write(data, offset)
 	return err
 }
 
@@ -133,7 +136,12 @@ func (w *WAL) syncPending() error {
 // The next frame starts a new segment (W5): this segment has lost its preallocated space, and the truncated bytes might reappear.
 func (w *WAL) rollback(cause error) error {
 	w.pending = w.pending[:w.end-w.synced]
-	if err := rewrite(w.current.f, w.pending, w.synced); err != nil {
+	// The failed write also covered the carried bytes of earlier frames (sectors.go). Both slices end at w.end, so the longer one has all.
+	good := w.pending
+	if len(w.sectors.carried) > len(good) {
+		good = w.sectors.carried
+	}
+	if err := rewrite(w.current.f, good, w.end-int64(len(good))); err != nil {
 		w.broken = fmt.Errorf("%w: %w", ErrBroken, errors.Join(cause, err))
 		return fmt.Errorf("%w: %w", drivers.ErrUncertain, errors.Join(cause, err))
 	}
