@@ -15,6 +15,9 @@ const (
 	// the second case the database is also saved.
 	flushDelay = 5 * time.Minute
 	flushBytes = 1 << 20
+	// segmentDelay replaces flushDelay while the saved database has nothing from the newest file of the Raft log. Until the save,
+	// a start could not notice that this file is missing.
+	segmentDelay = 30 * time.Second
 	// burstDelay replaces flushDelay during a burst of writes, so that memory is freed soon after the burst. Writes count as a burst
 	// if their size reaches flushBytes in less than burstDelay.
 	burstDelay = time.Second
@@ -39,7 +42,7 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 				delay = time.After(burstDelay)
 			}
 			began := time.Now()
-			why = l.awaitFlush(ctx, delay)
+			why = l.awaitFlush(ctx, n, delay)
 			burst = why == full && time.Since(began) < burstDelay
 		}
 		err := l.flush(context.WithoutCancel(ctx))
@@ -68,7 +71,7 @@ type flushReason int
 
 const (
 	full   flushReason = iota // the unflushed batches have reached flushBytes
-	late                      // flushDelay or burstDelay has passed
+	late                      // flushDelay, segmentDelay or burstDelay has passed
 	urgent                    // the database must be saved now
 )
 
@@ -85,19 +88,25 @@ func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 
 // awaitFlush waits until the tail must be flushed, and returns the reason. The channel "delay" limits the wait. If that channel is
 // nil, the wait ends at most flushDelay after there is an unflushed batch.
-func (l *Log) awaitFlush(ctx context.Context, delay <-chan time.Time) flushReason {
+func (l *Log) awaitFlush(ctx context.Context, n *node, delay <-chan time.Time) flushReason {
+	var check <-chan time.Time
 	for {
 		filled := l.tail.filled.Next()
 		switch pending := l.tail.pending(); {
 		case pending >= flushBytes:
 			return full
 		case pending > 0 && delay == nil:
-			delay = time.After(flushDelay)
+			delay, check = time.After(flushDelay), time.Tick(segmentDelay)
 		}
 		select {
 		case <-filled:
 		case <-delay:
 			return late
+		case <-check:
+			_, mark := l.saved()
+			if entry, _ := decodeMark(mark); !n.wal.InNewestSegment(entry.index) {
+				return late
+			}
 		case <-l.saveRequests:
 			return urgent
 		case <-ctx.Done():

@@ -63,6 +63,11 @@ func TestSaveDelays(t *testing.T) {
 		if savedAfter(flushDelay/2) != end {
 			t.Error("a single write is not saved after flushDelay")
 		}
+		c.close(1)
+		c.open(1) // a start begins a new file of the Raft log
+		if end := c.put(10); savedAfter(segmentDelay) != end {
+			t.Error("the first write in a new file is not saved after segmentDelay")
+		}
 	})
 }
 
