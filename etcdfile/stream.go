@@ -112,20 +112,12 @@ func (s *Stream) Unlink() (err error) {
 	return os.Remove(s.file.Name())
 }
 
-// freeBytes is how much disk space Close frees in one step. A file system may tell the disk about freed space (the mount option
-// "discard"). For a whole large file that blocks the disk for seconds, and delays a server that writes to the same disk.
-const freeBytes = 8 << 20
-
 // Close closes the file. After Unlink, it first shrinks the file step by step.
 func (s *Stream) Close() error {
 	if s.unlinked == nil {
 		return s.file.Close()
 	}
-	for size := s.size - freeBytes; size > 0; size -= freeBytes {
-		if s.unlinked.Truncate(size) != nil || s.unlinked.Sync() != nil {
-			break // closing the file frees the rest
-		}
-	}
+	shrink(s.unlinked)
 	return errors.Join(s.unlinked.Close(), s.file.Close())
 }
 

@@ -43,3 +43,22 @@ func TestStreamShrinksOnlyUnlinkedFile(t *testing.T) {
 		}
 	}
 }
+
+func TestWriterShrinksUnfinishedFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	w, err := Create(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if err := errors.Join(f.Truncate(3*freeBytes), w.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if info, err := f.Stat(); err != nil || info.Size() != freeBytes {
+		t.Errorf("after Close the file is %+v (%v), want %d bytes", info, err, freeBytes)
+	}
+}

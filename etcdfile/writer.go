@@ -275,6 +275,10 @@ func (w *Writer) Close() error {
 }
 
 func (w *Writer) abandon(err error) error {
+	if f, err := os.OpenFile(w.path, os.O_WRONLY, 0); err == nil {
+		shrink(f)
+		_ = f.Close()
+	}
 	if removed := os.Remove(w.path); removed != nil {
 		err = errors.Join(err, removed)
 	}
