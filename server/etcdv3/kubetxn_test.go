@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -149,5 +150,21 @@ func TestEncodeKubeTxnKnowsAllFields(t *testing.T) {
 		if got := m.ProtoReflect().Descriptor().Fields().Len(); got != want {
 			t.Errorf("%T has %d fields, want %d", m, got, want)
 		}
+	}
+}
+
+// The codec takes both shortcuts. A codec without the library would panic otherwise.
+func TestCodecUsesKubeTxn(t *testing.T) {
+	request := mem.BufferSlice{mem.SliceBuffer(kubeTxns(t)[0])}
+	put := &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{Header: &pb.ResponseHeader{Revision: 2}}}
+	response := &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: 2}, Succeeded: true, Responses: []*pb.ResponseOp{{Response: put}}}
+	ours, withoutLibrary := newCodec(), codec{}
+	if err := withoutLibrary.Unmarshal(request, new(pb.TxnRequest)); err != nil {
+		t.Error(err)
+	}
+	got, err := withoutLibrary.Marshal(response)
+	want, wantErr := ours.CodecV2.Marshal(response)
+	if err != nil || wantErr != nil || !bytes.Equal(got.Materialize(), want.Materialize()) {
+		t.Errorf("Marshal = %x, %v, want %x, %v", got.Materialize(), err, want.Materialize(), wantErr)
 	}
 }
