@@ -20,7 +20,8 @@ import (
 // Other programs should use package embed, which builds the Host for them.
 type Host struct {
 	Logger *slog.Logger
-	// OwnsProcess lets the server return memory to the system, report the metrics of the process, and talk to systemd.
+	// OwnsProcess lets the server tune the garbage collector, return memory to the system, report the metrics of the process,
+	// and talk to systemd.
 	OwnsProcess bool
 	// OpenBucket opens the S3 bucket for backups. Set it to the function BackupTarget. If it is nil, backups to S3 are refused,
 	// and the program need not link the S3 code.

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"os"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -15,14 +14,8 @@ const (
 	quietFor = 30
 	// minRelease is the least amount of memory that is worth a garbage collection.
 	minRelease = 4 << 20
-
-	// A server is busy if it allocates busyBytes between two checks. That takes about 3,000 writes a second.
+	// A server is busy if it allocates busyBytes between two checks. That takes about 3,000 writes a second, or 30 MB of lists.
 	busyBytes = 32 << 20
-	// busyGrowth is how much the heap of a busy server may grow between two garbage collections. By default the heap may only double,
-	// so a small heap would be collected several times a second.
-	busyGrowth = 64 << 20
-	// These are the limits for GOGC: the growth of the heap between two collections, in percent.
-	defaultGCPercent, maxGCPercent = 100, 400
 )
 
 // usage is a sample of the heap statistics, in bytes.
@@ -39,8 +32,9 @@ func manageMemory(ctx context.Context) error {
 	tick := time.NewTicker(quietCheck)
 	defer tick.Stop()
 	read := usageReader()
-	last, percent := read(), defaultGCPercent
-	tune := os.Getenv("GOGC") == "" // the operator's value wins
+	last := read()
+	growth := newHeapGrowth()
+	defer growth.allow(false)
 	for first := true; ; first = false {
 		select {
 		case <-tick.C:
@@ -51,24 +45,13 @@ func manageMemory(ctx context.Context) error {
 			releaseProgram() // startup is finished, so most pages of the executable are no longer needed
 		}
 		now := read()
-		if want := now.gcPercent(last); tune && want != percent {
-			percent = want
-			debug.SetGCPercent(percent)
-		}
+		growth.allow(now.allocated-last.allocated >= busyBytes)
 		if now.quiet(last) {
 			debug.FreeOSMemory()
 			now = read()
 		}
 		last = now
 	}
-}
-
-// gcPercent returns the value of GOGC that suits the current load.
-func (now usage) gcPercent(last usage) int {
-	if now.allocated-last.allocated < busyBytes {
-		return defaultGCPercent
-	}
-	return int(min(max(100*busyGrowth/max(now.live, 1), defaultGCPercent), maxGCPercent))
 }
 
 // quiet reports whether the server allocates so little that its spare memory should be released.

@@ -3,8 +3,6 @@ package server
 import (
 	"context"
 	"runtime"
-	"runtime/debug"
-	"runtime/metrics"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,46 +31,6 @@ func TestQuiet(t *testing.T) {
 		if got := test.now.quiet(last); got != test.want {
 			t.Errorf("%s: quiet = %v, want the opposite", test.name, got)
 		}
-	}
-}
-
-func TestGCPercent(t *testing.T) {
-	const mb = 1 << 20
-	for _, test := range []struct {
-		allocated, live uint64
-		want            int
-	}{{31 * mb, 8 * mb, 100}, {32 * mb, 0, 400}, {32 * mb, 8 * mb, 400}, {32 * mb, 32 * mb, 200}, {900 * mb, 500 * mb, 100}} {
-		if got := (usage{allocated: test.allocated, live: test.live}).gcPercent(usage{}); got != test.want {
-			t.Errorf("%d MiB allocated, %d MiB live: GOGC is %d, want %d", test.allocated/mb, test.live/mb, got, test.want)
-		}
-	}
-}
-
-// A burst raises GOGC, and the end of the burst restores it. If the operator has set GOGC, it never changes.
-func TestBurstRaisesGCPercent(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
-	percent := func() uint64 {
-		sample := []metrics.Sample{{Name: "/gc/gogc:percent"}}
-		metrics.Read(sample)
-		return sample[0].Value.Uint64()
-	}
-	for variable, raised := range map[string]bool{"": true, "100": false} {
-		t.Setenv("GOGC", variable)
-		synctest.Test(t, func(t *testing.T) {
-			go manageMemory(t.Context())
-			time.Sleep(quietCheck / 2)
-			garbage = make([]byte, busyBytes)
-			garbage = nil
-			runtime.GC()
-			time.Sleep(quietCheck)
-			if got := percent(); got > defaultGCPercent != raised {
-				t.Errorf("GOGC=%q: the value during a burst is %d", variable, got)
-			}
-			time.Sleep(quietCheck)
-			if got := percent(); got != defaultGCPercent {
-				t.Errorf("GOGC=%q: the value after a burst is %d", variable, got)
-			}
-		})
 	}
 }
 
