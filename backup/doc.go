@@ -9,7 +9,7 @@
 //  1. A backup gets its name only when it is complete and durable. Even kill -9 leaves no file that looks like a backup.
 //  2. A backup is valid only after it was read back and verified. An interrupted verification is repeated later.
 //  3. Old backups are removed only after the new backup is verified.
-//     The new backup, other clusters' backups and files that are not backups are never removed.
+//     The new backup is never removed. Neither is a backup of another cluster, or a file that is not a backup.
 //  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
 //     Only one attempt runs at a time.
 //  5. The target's content decides whether a backup is due. So leader changes and restarts do not affect the schedule.

@@ -151,7 +151,7 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	return nil
 }
 
-// surplus returns the old and corrupt backups that should be removed now that the backup b has been made.
+// surplus returns the backups to remove after the new backup b was made: the corrupt ones, and the old ones that k does not retain.
 // The argument "own" lists this cluster's backups, newest first. The argument "altered" has the names of the corrupt ones.
 //
 // A backup with a higher revision than b, or with a time in the future, may be newer than b, or may belong to another store.

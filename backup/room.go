@@ -61,8 +61,8 @@ const marginAtLeast = 256 << 20
 // margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size.
 // With a much larger margin, Room would refuse backups that fit.
 //
-// A backup reads or writes the data four times, so the server may write 1/16 of the snapshot's size during each of these passes.
-// For example, if a pass runs at 100 MB/s, the margin is enough for a server that writes 6 MB/s.
+// A backup makes four passes over the data, and the margin must cover all four. So during each pass, the server may write 1/16 of
+// the snapshot's size. For example, if a pass runs at 100 MB/s, the margin is enough for a server that writes 6 MB/s.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
 func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {

@@ -150,12 +150,12 @@ func (s *S3) List(ctx context.Context) (all []Backup, err error) {
 }
 
 // Remove implements Target. In a versioned bucket Remove only adds a delete marker, and the data stay until a lifecycle rule removes
-// them. Buckets with Object Lock are always versioned.
+// them. At Amazon, buckets with Object Lock are always versioned.
 func (s *S3) Remove(ctx context.Context, name string) error {
 	return s.with(func(c *minio.Client) error {
 		err := c.RemoveObject(ctx, s.o.Bucket, s.o.Prefix+name, minio.RemoveObjectOptions{})
 		switch {
-		case minio.ToErrorResponse(err).Code == minio.NoSuchKey: // only Google reports a missing object
+		case minio.ToErrorResponse(err).Code == minio.NoSuchKey: // only Google returns an error if the object is already gone
 			return nil
 		case refusedByLock(err):
 			return fmt.Errorf("%w: %w", ErrLocked, err)

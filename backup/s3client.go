@@ -48,7 +48,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 	return &url.URL{Scheme: u.Scheme, Host: strings.ToLower(u.Host)}, nil
 }
 
-// The type trust caches an HTTP transport. The transport is rebuilt when the content of the CA file changes.
+// trust is a cache for the S3 client's HTTP transport. The transport holds the trusted CAs, so it is rebuilt when the CA file changes.
 type trust struct {
 	file   string // the CA file; if empty, only the system's CAs are trusted
 	secure bool
@@ -151,7 +151,7 @@ func (s *S3) fromFile(file string) (*credentials.Credentials, error) {
 	c := credentials.NewFileAWSCredentials(file, cmp.Or(s.o.Getenv("AWS_PROFILE"), "default"))
 	v, err := c.GetWithContext(nil)
 	if err != nil {
-		// A parse error may quote a secret, so pass on only file system errors.
+		// A parse error may quote a secret, so do not show it. Only a file system error is safe to show.
 		if path := (*fs.PathError)(nil); errors.As(err, &path) {
 			return nil, fmt.Errorf("backup: the credentials file: %w", path)
 		}

@@ -15,7 +15,11 @@ type Schedule struct {
 	zone *time.Location // nil for an @every schedule
 }
 
-// ParseSchedule parses five crontab(5) fields, @hourly, @daily, @weekly, @monthly, @yearly or "@every 6h".
+// ParseSchedule parses a schedule in one of three forms:
+//   - the five time fields of crontab(5), such as "30 2 * * *"
+//   - @hourly, @daily, @weekly, @monthly or @yearly
+//   - an interval, such as "@every 6h"
+//
 // Times are local, unless the text starts with CRON_TZ=Zone/Name.
 func ParseSchedule(text string) (Schedule, error) {
 	zone := time.Local

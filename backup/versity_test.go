@@ -378,7 +378,7 @@ func TestS3Lock(t *testing.T) {
 				t.Fatal(err)
 			}
 			// With versioning, the removal of an old backup succeeds, because it only adds a delete marker.
-			// Without versioning, the lock keeps the old backups, and each new backup tries again to remove them.
+			// Without versioning, the lock prevents the removal, and Make tries again after each new backup.
 			removed, locked, there := min(1, max(0, i-1)), 0, min(2, i+1)
 			if !versions {
 				removed, locked, there = 0, max(0, i-1), i+1
