@@ -34,7 +34,8 @@ type Options struct {
 	Store  Store
 	Logger *slog.Logger
 	// Mode is etcd's --auto-compaction-mode. Period and Revisions say how much history to keep (--auto-compaction-retention).
-	// The periodic mode uses Period, and the revision mode uses Revisions. If that field is zero, there are no automatic compactions.
+	// The periodic mode uses Period, and the revision mode uses Revisions.
+	// There are no automatic compactions if the field that the mode uses is zero.
 	Mode      Mode
 	Period    time.Duration
 	Revisions int64

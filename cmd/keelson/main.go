@@ -19,7 +19,8 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	// After the first signal, restore the default handling. A second signal then kills a shutdown that hangs on the disk.
+	// After the first signal, restore the default handling. A second signal then kills the process.
+	// This helps if the shutdown is stuck waiting for the disk.
 	context.AfterFunc(ctx, stop)
 	args := os.Args[1:]
 	if filepath.Base(os.Args[0]) == "kine" {

@@ -57,7 +57,7 @@ func (l *progressLine) clear() {
 }
 
 // meter returns a function that shows the progress, rate and remaining time of a step. The argument "unit" formats the amounts.
-// The returned function takes a total of 0 if the total is unknown. It restarts its clock whenever the step's name changes.
+// If the total is unknown, pass 0 to the returned function. That function restarts its clock whenever the step's name changes.
 func (l *progressLine) meter(unit func(int64) string) func(step string, done, total int64) {
 	m := meter{unit: unit}
 	return func(step string, done, total int64) {

@@ -319,7 +319,8 @@ func (c *rewindCommand) actionFor(k *historypb.Rewound) string {
 	case k.Same:
 		return asItWas
 	case k.Then != nil && k.Then.Lease != 0 && (k.LeaseEnded || !c.leases[k.Then.Lease]):
-		// Do not restore a key whose lease has ended. The key would never expire, or would join a new lease with the same ID.
+		// Do not restore a key whose lease has ended. Without a lease, the key would never expire.
+		// With its old lease ID, the key could join a new lease that has reused the ID.
 		return leftAlone
 	case k.Then == nil:
 		return deleted

@@ -72,7 +72,7 @@ func (p *program) snapshotStatus(_ context.Context, args []string) error {
 	return print(p.stdout, s)
 }
 
-// openSnapshot opens a snapshot file, and adds advice for the user to errors.
+// openSnapshot opens a snapshot file. Its errors include advice for the user.
 func openSnapshot(path string, o etcdfile.Options) (*etcdfile.File, error) {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -37,7 +37,7 @@ type source struct {
 	blob     []byte
 	err      error
 	hang     bool
-	half     chan struct{} // if set, Snapshot pauses halfway and sends twice on this channel
+	half     chan struct{} // if set, Snapshot pauses halfway; the test receives once to wait for the pause, and again to end it
 }
 
 func (s *source) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
@@ -302,7 +302,7 @@ func certificate(t *testing.T) (cert, key string) {
 	return cert, key
 }
 
-// TestSnapshotSaveTLS checks mutual TLS. The save must fail without the CA or the client certificate.
+// TestSnapshotSaveTLS checks mutual TLS. The save must fail if either the CA or the client certificate is missing.
 func TestSnapshotSaveTLS(t *testing.T) {
 	cert, key := certificate(t)
 	pair, err := tls.LoadX509KeyPair(cert, key)
