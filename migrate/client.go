@@ -53,7 +53,7 @@ func (c Client) dialOne(ctx context.Context, endpoint string) (_ *etcdclient.Con
 	return conn, nil
 }
 
-// explain adds advice for the user to an error from handshake.
+// explain takes an error from the function handshake, and adds advice for the user.
 func (c Client) explain(scheme string, err error) error {
 	said := errors.New(status.Convert(err).Message())
 	switch {

@@ -15,7 +15,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// run executes statements on an SQLite file. Each statement gets a new connection: open connections miss edits of sqlite_schema.
+// run executes statements on an SQLite file. Each statement gets a new connection, because an existing connection would not
+// notice an edit of sqlite_schema.
 func run(t *testing.T, path string, statements ...string) {
 	t.Helper()
 	for _, s := range statements {

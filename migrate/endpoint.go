@@ -58,7 +58,8 @@ func (t *endpointTarget) vacant(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	// Refuse a kine server, because kine accepts only the transactions that Kubernetes sends. Unlike etcd, kine reports no cluster ID.
+	// Refuse a kine server, because kine accepts only the transactions that Kubernetes sends.
+	// A server that reports no cluster ID is kine, not etcd.
 	if s, err := pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{}); err == nil && s.GetHeader().GetClusterId() == 0 {
 		return fmt.Errorf("%v is a kine server, which cannot be the target: %s", t.To, kineAdvice)
 	}

@@ -1,4 +1,4 @@
-// Package instance runs one server in the background, on one address. Package embed and kine's replacement use this package.
+// Package instance runs one server in the background, on one address. It is used by the packages embed and kineserver.
 package instance
 
 import (

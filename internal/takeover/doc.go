@@ -17,7 +17,8 @@
 //
 // T2. A store that has its final name is complete.
 //
-// T3. Keelson serves only in the phase Owned. So a lost store is noticed, and is never silently rebuilt from kine's old rows.
+// T3. Keelson serves only in the phase Owned. So if the phase is Owned and the store is missing, Keelson knows that the store was lost.
+// It never silently rebuilds the store from kine's old rows.
 //
 // T4. The takeover never changes kine's rows, and never deletes a store.
 //

@@ -1,6 +1,7 @@
 // Package token issues and verifies login tokens.
 //
-// A token contains the user name and a signature. So a login writes nothing, and a token is valid on every server of a store.
+// A token contains the user name and a signature. So tokens need not be stored, and a login writes nothing.
+// A token is valid on every server of a store.
 // The signing key for simple tokens is in the log, which all these servers read. The keys for JWTs are in files.
 package token
 

@@ -70,7 +70,7 @@ func (l *log) good(p Provider, token string) bool {
 	return err == nil && c.User == "u" && l.ix.CheckCaller(c) == nil
 }
 
-// TestSimpleToken checks that a token is valid on every server, and which changes invalidate the token.
+// TestSimpleToken checks that a token is valid on every server. It also checks which changes invalidate the token.
 func TestSimpleToken(t *testing.T) {
 	for name, end := range map[string][]any{
 		"another password": {&pb.AuthUserChangePasswordRequest{Name: "u", HashedPassword: base64.StdEncoding.EncodeToString([]byte("other"))}},
