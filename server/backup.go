@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/server/snapshot"
 )
 
-// BackupTarget opens the backup directory or bucket. It checks that a directory is writable.
+// BackupTarget opens the backup directory or bucket. If the target is a directory, BackupTarget checks that it is writable.
 func BackupTarget(o config.Options, getenv func(string) string) (backup.Target, error) {
 	if o.BackupDir != "" {
 		return backup.OpenDir(o.BackupDir)

@@ -381,7 +381,7 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 }
 
 // A new member without data must keep asking for the member list. It needs that list to vote, and no leader can be elected without
-// its vote. In this test both members of the cluster are down, and the new member restarts first.
+// its vote. In this test the cluster has one old and one new member. Both stop, and the new member restarts first.
 func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 	m := newMembers(t, 2)
 	one := members{m.dir[:1], m.names[:1], m.peers[:1], m.clients[:1]}

@@ -101,7 +101,7 @@ func (c *cluster) memberID() uint64 {
 }
 
 // compareLogs compares the members' hashes of the applied commands at a recent position. It skips members that are too far behind.
-// The first result is always false. To the caller, true means that all databases were compared, and this check reads no database.
+// The first result reports whether all databases were compared. It is always false here, because compareLogs reads no database.
 func (c *cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	hashes := map[int64]map[uint64]uint64{}
@@ -133,7 +133,7 @@ func (c *cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 
 type databaseHash struct {
 	sum uint32
-	// ahead is set if the member reports a revision that the log has not reached.
+	// ahead is set if the member's revision or compact revision is higher than the leader's.
 	ahead bool
 }
 

@@ -74,7 +74,7 @@ func (n *Node) open(ctx context.Context, e endpoint, urls []url.URL, tls *listen
 
 // listen serves all endpoints until ctx ends. It runs the callback once the server has started to serve.
 func (n *Node) listen(ctx context.Context, api etcdv3.Options, announce func(context.Context) error) error {
-	// A watch stream stays open until its client closes it. So a stopping server ends these streams first.
+	// A watch stream stays open until its client closes it. So a stopping server must end these streams itself.
 	streams, endStreams := context.WithCancel(context.WithoutCancel(ctx))
 	defer endStreams()
 	api.Stopping = streams.Done()

@@ -52,8 +52,8 @@ func (c *cluster) loadMembers(ctx context.Context) (*mvcc.Index, error) {
 	return b.Index(drivers.End{}), nil
 }
 
-// refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer. Any server
-// that answers with this cluster's ID counts. That includes a member's replacement, and an empty server with the same flags.
+// refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer.
+// Only the cluster ID in an answer must match. So a member's replacement causes the error too, as does an empty server with the same flags.
 func (c *cluster) refuseIfOthersRun(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -108,15 +108,15 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:
 //   - A report from the leader stops this server.
-//   - Reports from other members stop this server if it has had no leader for a while. This server cannot rely on a report from
-//     the leader, because the leader disconnects removed members.
+//   - Reports from other members stop this server if it has had no leader for a while. A report from the leader may never arrive,
+//     because the leader disconnects removed members.
 //   - While a leader is connected, reports from other members are ignored. Such reports come from a second cluster,
 //     which was created with --force-new-cluster.
 //
 // Before it stops, the server waits for leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a restart.
 //
-// The exception is an initial member without Raft entries, which stops at once on any report. Such a member has lost its data, and must
-// not create the cluster again with other empty members.
+// These rules do not apply to an initial member without Raft entries: it stops at once on any report. Such a member has lost its data,
+// and must not create the cluster again with other empty members.
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()

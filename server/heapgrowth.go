@@ -49,7 +49,8 @@ func (g *heapGrowth) raise() {
 	debug.SetGCPercent(gcPercent(readMetric("/gc/heap/live:bytes")))
 	if !g.armed {
 		g.armed = true
-		// The next collection frees this object, and so runs its cleanup. A tiny object would share its memory, and might live longer.
+		// The next collection frees this object, and so runs its cleanup. The object must not be tiny: Go packs tiny objects into one
+		// block, and frees the block only when all of them are unreachable.
 		runtime.AddCleanup(new([64]byte), (*heapGrowth).collected, g)
 	}
 }

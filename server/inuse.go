@@ -20,8 +20,8 @@ const (
 	inUseRetry   = 100 * time.Millisecond
 )
 
-// AwaitUnused retries the callback for up to 30 seconds, while the callback fails because another process holds a resource.
-// AwaitUnused returns at once on any other result, or if ctx ends. The string argument names the resource in messages.
+// AwaitUnused runs the callback. If the callback fails because another process holds a resource, AwaitUnused retries for up to 30 seconds.
+// It returns at once on any other result, or if ctx ends. The string argument names the resource in messages.
 func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
 	start := time.Now()
 	for waiting := false; ; waiting = true {

@@ -152,7 +152,7 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 }
 
 // removeOthers removes all other members for --force-new-cluster. After it has succeeded, further calls do nothing.
-// Until it has succeeded, the server refuses to restart without that flag. Otherwise the unreachable members would become voters again.
+// Until it has succeeded, every restart requires that flag. A restart without the flag would make the unreachable members voters again.
 func (c *cluster) removeOthers(ctx context.Context) error {
 	select {
 	case <-c.forceDone:

@@ -148,7 +148,8 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 // already knows this server. It compares peer URLs as well as IDs, because the ID of an added member cannot be computed from its flags.
 //
 // A cluster that lists this server's peer URL causes an error even if its cluster ID differs. That cluster may have grown from a single
-// server. The exception is when the operator clearly wants a new cluster, which is the case if either of these holds:
+// server, and then its ID does not follow from this server's flags. But a cluster with a different ID is ignored if the operator
+// clearly wants a new cluster. That is the case if either of these holds:
 //   - This server was restored from a snapshot.
 //   - This server has a new --initial-cluster-token (hasNewToken).
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
@@ -183,7 +184,7 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 //
 // The caller has found that the cluster does not list this server's ID. A different token explains that, because the ID depends on the
 // token. But a change of members explains it too. So the result is true only if the cluster still has exactly its initial members.
-// In that case the cluster ID equals the hash of the current members' IDs.
+// To test that, the function compares the cluster ID with the hash of the current members' IDs.
 func hasNewToken(founder raft.Identity, urls []string, known *peer.ClusterView) bool {
 	if founder.Member == uint64(membership.MemberID(urls, config.Default().InitialClusterToken)) {
 		return false // this server has the default token, so the operator may just have forgotten the flag

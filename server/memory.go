@@ -14,7 +14,8 @@ const (
 	quietFor = 30
 	// minRelease is the least amount of memory that is worth a garbage collection.
 	minRelease = 4 << 20
-	// A server is busy if it allocates busyBytes between two checks. That takes about 3,000 writes a second, or 30 MB of lists.
+	// A server is busy if it allocates busyBytes between two checks. It reaches that rate at about 3,000 writes a second, or when it
+	// sends about 30 MB of list responses a second.
 	busyBytes = 32 << 20
 )
 

@@ -9,7 +9,7 @@ import (
 // Thresholds of nearQuota, in percent of the quota:
 //   - pressedAt: when the data reach this size, history is kept for less than the configured time.
 //   - fullAt: when the whole database reaches this size, the NOSPACE alarm is near. That alarm counts free space as used.
-//   - halfFull: a lower value for pressedAt. It applies when the database has reached fullAt and the data size is only an estimate.
+//   - halfFull: used instead of pressedAt when the database has reached fullAt and the data size is only an estimate.
 const (
 	pressedAt = 80
 	fullAt    = 95

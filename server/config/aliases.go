@@ -71,7 +71,7 @@ func (f *flags) aliases() {
 }
 
 // applyAliases copies each alias's value to the flag or gate that replaces the alias. A flag or gate that is already set keeps its value.
-// The argument holds the names of the flags that are set. When applyAliases sets a flag, it adds that flag's name to the argument.
+// The map parameter holds the names of the flags that are set. When applyAliases sets a flag, it adds that flag's name to the map.
 func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 	gates := f.Lookup("feature-gates").Value.(Gates)
 	var warnings []Warning

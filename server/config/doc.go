@@ -5,7 +5,7 @@
 // EnsureDefaults derives the unset options. Validate rejects invalid options, with etcd's message if there is one.
 // VerifyBootstrap is a separate step, because etcd checks the initial cluster only while a member has no data.
 //
-// An unknown flag is an error. Every flag of etcd 3.7 exists, in one of four kinds:
+// An unknown flag is an error. Every flag of etcd 3.7 is defined. There are four kinds of flags:
 //
 //   - Flags with an effect are fields of Options.
 //   - Flags that matter only with several members (Raft, peers) are fields too. A single server accepts them silently.

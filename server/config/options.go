@@ -39,7 +39,8 @@ type Options struct {
 	BackupSchedule string `json:"backup-schedule"`
 	// BackupDir is the directory for backups, if no bucket is used.
 	BackupDir string `json:"backup-dir"`
-	// BackupS3Bucket is the bucket for backups. The next three fields are its URL, its region and a folder in the bucket.
+	// BackupS3Bucket is the bucket for backups. BackupS3Endpoint is the URL of the S3 server, and BackupS3Region is the region.
+	// BackupS3Prefix is a folder in the bucket.
 	BackupS3Bucket   string `json:"backup-s3-bucket"`
 	BackupS3Endpoint string `json:"backup-s3-endpoint"`
 	BackupS3Region   string `json:"backup-s3-region"`
@@ -168,7 +169,8 @@ type Options struct {
 	LogLevel string `json:"log-level"`
 	// LogFormat is LogJSON or LogConsole.
 	LogFormat string `json:"log-format"`
-	// LogOutputs are "default" and "stderr" (standard error), "stdout", "systemd/journal", or paths of files.
+	// LogOutputs lists where log messages go. Each item is "stderr", "stdout", "systemd/journal" or the path of a file.
+	// The item "default" means "stderr".
 	LogOutputs []string `json:"log-outputs"`
 	// EnableLogRotation rotates the log file, with the settings in LogRotationJSON. LogOutputs must name only one file.
 	EnableLogRotation bool   `json:"enable-log-rotation"`

@@ -47,7 +47,7 @@ func (s tlsSide) unused() []Warning {
 	return ws
 }
 
-// authentication warns if the server accepts more client certificates than the options suggest.
+// authentication warns if the check of client certificates is less strict than the options suggest.
 func (s tlsSide) authentication() []Warning {
 	auth, ca := s.prefix+"client-cert-auth", s.prefix+"trusted-ca-file"
 	// With self-signed peer certificates, members do not verify each other. So treat that case as TLS without authentication.

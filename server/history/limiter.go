@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// limiter has a fixed number of slots for open calls. A client may stop reading, for example when its output is piped to the pager less.
-// That is harmless, so the limiter ends that client's call only when another call needs the slot.
+// limiter has a fixed number of slots for open calls. A client may stop reading, for example when its output is piped to a pager.
+// That is harmless while slots are free. So the limiter ends that client's call only when another call needs the slot.
 type limiter struct {
 	slots       int
 	sendTimeout time.Duration
@@ -71,8 +71,8 @@ func (s *limiter) enter(ctx context.Context) (*call, error) {
 	}
 }
 
-// tryEnter takes a free slot. If all slots are taken, it returns a channel that is closed when a slot becomes free. To free a slot,
-// tryEnter ends the call with the oldest blocked send, if that send is older than sendTimeout.
+// tryEnter takes a free slot. If all slots are taken, it returns a channel that is closed when a slot becomes free.
+// In that case it also finds the call that has been blocked the longest. If that call has been blocked for sendTimeout, tryEnter ends it.
 func (s *limiter) tryEnter() (*call, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

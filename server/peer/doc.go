@@ -3,8 +3,8 @@
 //
 // A member opens three connections to each other member:
 //
-//   - "appends" carries every MsgApp, and any other Raft message with entries. Empty MsgApps must stay in order with the others,
-//     or the follower would reject them.
+//   - "appends" carries every MsgApp, and any other Raft message with entries. Even an empty MsgApp uses this connection, because
+//     the follower would reject it if it arrived before earlier MsgApps.
 //   - "control" carries the other Raft messages, so that a heartbeat does not wait behind megabytes of entries.
 //   - "calls" carries forwarded etcd requests, database copies and lease renewals.
 //
@@ -21,8 +21,8 @@
 // with the log position that set those URLs.
 //
 // Every call names its cluster, sender and recipient (metadata.go). A call also carries the origin, an ID of the cluster's initial log.
-// A founding member without any Raft entry says so in the metadata of its calls. The receiver's Guard refuses a call whose metadata contradicts
-// what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
+// If the sender is a founding member without any Raft entry, the call carries that fact too. The receiver's Guard refuses a call whose
+// metadata contradicts what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
 // Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
 //
 // Invariants:

@@ -42,7 +42,7 @@ var ErrBehind = errors.New("the etcd's write-ahead log has more than its databas
 //  3. Move the new data into place.
 //
 // If the process is killed before step 2, the next call starts over. After step 2, the new data are complete and are never removed.
-// If AdoptedFrom exists but the new data are missing, Adopt fails. Otherwise the server would start with an empty store.
+// If AdoptedFrom exists but the new data are missing, Adopt fails, so that the server does not start with an empty store.
 func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error {
 	if opts.Datastore != "" {
 		return nil
@@ -143,7 +143,7 @@ func (a *adoption) run(ctx context.Context) error {
 	return nil
 }
 
-// removeIf removes dir if it is empty. If the first argument is true, it also removes the contents of dir.
+// removeIf removes dir. If the first argument is true, the contents of dir are removed too. If it is false, only an empty dir is removed.
 // Pass true only while etcd's files are still in their original place, so that the conversion can be repeated.
 func removeIf(all bool, dir string) error {
 	if all {

@@ -18,7 +18,7 @@ import (
 )
 
 // Dir restores f to a member's data directory and --wal-dir. Each member of --initial-cluster restores the same file under its own
-// name. The directories may exist if they are empty, and may be mounts or symlinks. The data move into place only when they are
+// name. A directory that already exists must be empty. It may be a mount or a symlink. The data move into place only when they are
 // synced and verified. Existing files are never touched.
 //
 // Dir works in a subdirectory "restoring" of each directory. A killed restore may leave that subdirectory behind, and a server then

@@ -85,7 +85,7 @@ func tree(t *testing.T, dir string) []byte {
 	return b.Bytes()
 }
 
-// A single member is restored without a Raft log. The data directory may exist if it is empty.
+// A single member is restored without a Raft log. An existing data directory is accepted if it is empty.
 func TestDirAlone(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	o := options(t, t.TempDir(), "a")

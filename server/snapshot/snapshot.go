@@ -159,7 +159,7 @@ func (s *rowSum) add(r etcdfile.Row) {
 	s.n++
 }
 
-// Write writes a snapshot without the final hash to path, which must not exist.
+// Write writes a snapshot to path, which must not exist. The file lacks the sha256 that ends a streamed snapshot.
 func (m *Maker) Write(ctx context.Context, path string) error {
 	f, err := m.make(ctx, path)
 	if err == nil {
