@@ -103,9 +103,9 @@ func checkCollisions(r *pb.TxnRequest) error {
 	return nil
 }
 
-// checkOverlaps returns an error if two operations put the same key, or if a key is both put and deleted. The two branches of a
-// nested transaction may overlap, since only one branch runs. As in etcd, a delete collides with puts at the same or an outer nesting
-// level, and with puts in later nested transactions.
+// checkOverlaps returns an error if two operations put the same key, or if a key is both put and deleted. There are two exceptions:
+//   - The two branches of a nested transaction may overlap, since only one branch runs.
+//   - As in etcd, a nested transaction may delete a key that an earlier nested transaction of the same branch puts.
 //
 // Each branch is visited in this order: deletes, nested transactions, puts. Each put is checked against the changes that
 // were visited before it and could run in the same request. The worst case is O(n log² n), which matters because a request

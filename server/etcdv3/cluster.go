@@ -55,7 +55,7 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 	return &pb.MemberListResponse{Header: s.header(), Members: s.members()}, nil
 }
 
-// MemberAdd succeeds only if the log lists the members and the server can have peers.
+// MemberAdd adds a member to a Raft cluster. It always fails if the server has no Raft, or if Cluster.CannotGrow is set.
 func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
 	urls, ok := peerURLs(r.PeerURLs)
 	if !ok {

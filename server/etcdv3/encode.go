@@ -109,7 +109,7 @@ func (m *encoded) add(piece []byte) {
 	m.size += len(piece)
 }
 
-// buffer returns an empty pooled buffer of at least this capacity. Fill the buffer, then pass it to addPooled.
+// buffer returns an empty pooled buffer with room for at least size bytes. Fill the buffer, then pass it to addPooled.
 func (m *encoded) buffer(size int) []byte {
 	return (*mem.DefaultBufferPool().Get(size))[:0]
 }

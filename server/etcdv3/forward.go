@@ -171,8 +171,8 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 	return got, err
 }
 
-// answerWithoutLeader is called while no leader is known. Some member changes can be refused without a leader, and the method then
-// returns the refusal. For all other requests it returns errNotLeading, and the caller then waits for a leader.
+// answerWithoutLeader is called while no leader is known. It usually returns errNotLeading, and the caller then waits for a leader.
+// But some member changes can be refused without a leader. For such a change it returns the refusal.
 func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:

@@ -153,7 +153,8 @@ func TestEncodeKubeTxnKnowsAllFields(t *testing.T) {
 	}
 }
 
-// The codec takes both shortcuts. A codec without the library would panic otherwise.
+// The codec must use decodeKubeTxn and encodeKubeTxn. The codec in this test has no protobuf library to fall back on, so it panics if
+// it skips either function.
 func TestCodecUsesKubeTxn(t *testing.T) {
 	request := mem.BufferSlice{mem.SliceBuffer(kubeTxns(t)[0])}
 	put := &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{Header: &pb.ResponseHeader{Revision: 2}}}

@@ -48,10 +48,11 @@ const (
 
 // The table below lists the checks of each request in order, with their errors. It follows this code of etcd:
 // api/v3rpc/member.go, EtcdServer.AddMember and its siblings, RaftCluster.ValidateConfigurationChange, and v3rpc's
-// togRPCError. Package mvcc has the checks done at commit.
-// --strict-reconfig-check=false skips the checks marked †. These checks make sure that a quorum remains after the change.
-// MemberAdd skips its first † check for a learner. MemberRemove skips both † checks for a learner, and the second
-// one for a disconnected voter.
+// togRPCError. The checks that run at commit are in package mvcc.
+//
+// The checks marked † make sure that a quorum remains after the change. --strict-reconfig-check=false skips them all.
+// MemberAdd skips its first † check when it adds a learner. MemberRemove skips both of its † checks when it removes a learner.
+// It skips only the second when it removes a disconnected voter.
 //
 //	MemberAdd      a URL is invalid                  InvalidArgument     given member URLs are invalid
 //	               † too few voters have started     Unknown             re-configuration failed due to not enough started members
@@ -77,8 +78,9 @@ const (
 // Every error text begins with "etcdserver: ". A member counts as connected after five seconds of connection. This server
 // always counts as connected.
 // A new member's id is computed from its URLs and the time in seconds, so a repeated request can get the same id.
-// Clients may call a follower. The follower forwards a promotion, and the leader does the checks. MemberUpdate also refuses invalid
-// URLs, as MemberAdd does. etcd's MemberUpdate accepts such URLs, and then all other members exit.
+// Clients may send a member change to a follower. The follower forwards the request, and the leader does the checks.
+//
+// Unlike etcd, MemberUpdate also refuses invalid URLs. etcd accepts such URLs, and then all other members exit.
 
 // peerURLs returns the URLs trimmed and sorted, and reports whether they are valid.
 func peerURLs(given []string) (urls []string, ok bool) {

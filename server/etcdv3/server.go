@@ -123,7 +123,8 @@ type Options struct {
 	ClientCertAuth bool
 	// MayEnableAuth returns an error if another server that serves the same data does not support authentication. Optional.
 	MayEnableAuth func(context.Context) error
-	// Stopping is closed to end the watch and keep-alive streams. Otherwise only the clients end these streams.
+	// Stopping is a channel that the caller closes when the server stops. That ends the watch and keep-alive streams, which would
+	// otherwise stay open until their clients end them.
 	Stopping <-chan struct{}
 	// Observe collects the metrics of calls and streams. Optional.
 	Observe Observer

@@ -191,8 +191,8 @@ func (ws *watchStream) sendResponse(ctx context.Context, r *watch.Response) erro
 	return ws.message(r, events, false)
 }
 
-// fragments sends the events in messages that stay below the size limit that the client is assumed to have. All messages
-// except the last are marked as fragments.
+// fragments splits the events into messages below a size limit, and sends them. All messages except the last are marked as fragments.
+// The client's limit is unknown, so the server uses its own limit for requests.
 func (ws *watchStream) fragments(r *watch.Response, events [][]byte) error {
 	limit := ws.opts.MaxRequestBytes + grpcOverhead
 	for {
