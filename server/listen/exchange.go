@@ -144,8 +144,8 @@ func (r *exchange) serve(req *http.Request) {
 	}
 }
 
-// Some clients still send a small request body after the response, and report a stream reset as an error. So if at most restBytes are
-// outstanding, the server waits up to restTime for those bytes before resetting the stream.
+// A response may end before the request body does, and the server then resets the stream. But some clients report that reset as an
+// error. So if at most restBytes of the body are missing, the server first waits up to restTime for those bytes.
 const (
 	restBytes = 32 << 10
 	restTime  = time.Second

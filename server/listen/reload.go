@@ -138,8 +138,8 @@ type stamp struct {
 	seen time.Time
 }
 
-// settling is how long after a write a file's metadata cannot be trusted. File times are coarse, so a second write within this period
-// may leave the modification time unchanged. During this period the file always counts as possibly changed.
+// settling is the period after a write during which a file always counts as possibly changed. File times are coarse, so a second
+// write within this period may leave the modification time unchanged.
 const settling = time.Second
 
 // same reports whether the file is certainly unchanged since the older stamp b.

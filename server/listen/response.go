@@ -19,7 +19,7 @@ type response struct {
 	status   int         // 0 until the handler has set it
 	fields   http.Header // a copy of response.header, taken when the status was set
 	sent     bool        // the header is sent
-	unsent   []byte      // written by the handler and not sent
+	unsent   []byte      // bytes that the handler has written, still to be sent
 	trailers []string    // names of the fields that follow the body
 	err      error       // why the answer cannot be sent
 }

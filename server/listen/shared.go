@@ -23,15 +23,15 @@ import (
 // Invariants ("response" means a response of the http.Handler):
 //
 //  1. The transport sees every client frame, except the HEADERS of non-gRPC requests and the PINGs answered here.
-//     The transport ignores the other frames of those requests, but refills the connection's receive window for them.
+//     It ignores the other frames of a non-gRPC request, but still refills the connection's receive window for those frames.
 //  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport does not see the
 //     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
 //  3. Responses and the transport together stay within the connection's send window. The transport does not know about
 //     the bytes that responses use. So shared.borrowed counts these bytes, and they are subtracted from the client's next window
-//     updates. Until then the transport may write more than the window allows. The excess waits in shared.delayed.
+//     updates. Until then the transport may pass more data to Write than the window allows. The excess waits in shared.delayed.
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport write alternately, so neither starves.
-//  6. Write never waits for the client's window, and Read waits only for the client. If Write waited, the transport would
+//  6. Read waits only for data from the client. Write never waits for the send window. If Write waited, the transport would
 //     stop reading once its own queue was full. The transport would then never see the window update.
 type shared struct {
 	*conn
@@ -197,7 +197,7 @@ func (s *shared) split() []byte {
 	return now
 }
 
-// allowed takes frames of gRPC's transport in p, and returns the prefix of p that may be written now.
+// allowed returns the prefix of p that may be written now. p holds frames of gRPC's transport.
 // The caller must write that prefix, because the send window and the other state in s already count it as sent.
 func (s *shared) allowed(p []byte) []byte {
 	for i := 0; i < len(p); {
@@ -273,7 +273,7 @@ func (s *shared) startFlush() {
 }
 
 // flush writes queued frames until s.outbox and s.delayed are empty.
-// shared.Write also writes from these queues, because Write has priority and frequent calls could keep this loop from ever writing.
+// shared.Write has priority over flush, so frequent calls of Write could starve this loop. Therefore Write also drains these queues.
 func (s *shared) flush() {
 	s.mu.Lock()
 	for s.ctx.Err() == nil && (s.writing || len(s.outbox) > 0 || len(s.delayed) > 0) {

@@ -241,8 +241,8 @@ func TestSharedWindow(t *testing.T) {
 }
 
 // TestTransportKeepsReading checks that gRPC's transport keeps reading while it cannot send (invariant 6 of type shared).
-// An HTTP response uses up the send window, so a gRPC call must wait. Meanwhile the client sends more frames than a blocked transport
-// would read.
+// An HTTP response uses up the send window, so a gRPC call must wait. Meanwhile the client sends enough frames to fill the transport's
+// queue, and only then a window update for the connection. The transport must still read that update.
 func TestTransportKeepsReading(t *testing.T) {
 	const size = 100_000
 	listeners := open(t, Options{}, "http://127.0.0.1:0")

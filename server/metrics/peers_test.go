@@ -140,7 +140,7 @@ func TestMetricsMatchEtcd(t *testing.T) {
 	}
 }
 
-// startEtcds starts three etcd members and kills one once all are connected. It returns the client URLs of the others.
+// startEtcds starts three etcd members, waits until all are connected, and kills one. It returns the client URLs of the other two.
 func startEtcds(t *testing.T) []string {
 	path, err := filepath.Abs("../../.build/bin/etcd")
 	if err != nil {
