@@ -32,8 +32,8 @@
 // Open unpacks a gzip file to a temporary file. Open refuses other packed formats, and its error names the format and the command
 // that unpacks the file. Only packed.go knows these formats.
 //
-// Without a sha256, damage can go unnoticed, because bbolt has checksums only for its two meta pages. Open requires both to be
-// valid. bbolt would accept just one, and could lose the last transaction.
+// Without a sha256, damage can go unnoticed, because bbolt has checksums only for its two meta pages. Open requires both pages
+// to be valid. bbolt would accept a file with only one valid meta page, and could then lose the last transaction.
 //
 // Open never writes to the file. Open also refuses a file that an etcd has open.
 //

@@ -5,10 +5,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// StorageVersion is the storage version to write if it is unknown which etcd will read the file. etcd 3.6 refuses any newer version.
+// StorageVersion is the storage version to write when the reader's etcd version is unknown. etcd 3.6 refuses any newer storage version.
 // etcd 3.7 accepts 3.6.0, and upgrades the file once the whole cluster runs 3.7.
 //
-// In such a file, Meta.ClusterVersion should be 3.6.0 or empty. etcd does not start if the file's cluster version is newer than its own.
+// When you write this version, set Meta.ClusterVersion to 3.6.0 or leave it empty. etcd does not start if the file's cluster version is
+// newer than etcd itself.
 const StorageVersion = "3.6.0"
 
 // Meta is a file's content other than rows.

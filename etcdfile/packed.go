@@ -75,8 +75,9 @@ func (f *form) adviceFor(path string) string {
 }
 
 // unpacked returns a file that holds the plain database. If the given file is not packed, unpacked returns that file.
-// A gzip file is unpacked into a new temporary file, with bounded memory, and is then closed. The temporary file is unlinked, so it
-// disappears when it is closed. If unpacking fails, the given file stays open.
+//
+// A gzip file is unpacked into a new temporary file, with bounded memory. The temporary file is unlinked, so it disappears when it is
+// closed. If unpacking succeeds, the gzip file is closed. Otherwise the given file stays open.
 func unpacked(file *os.File) (*os.File, error) {
 	head, err := io.ReadAll(io.NewSectionReader(file, 0, headSize))
 	if err != nil {

@@ -6,7 +6,7 @@ import "os"
 const freeBytes = 8 << 20
 
 // shrink frees most of a file's disk space step by step, before the file is deleted. A file system may tell the disk about freed space
-// (the mount option "discard"). For a whole large file that blocks the disk for seconds, and delays a server on the same disk.
+// (the mount option "discard"). Freeing a large file all at once then blocks the disk for seconds, and delays a server on that disk.
 //
 // shrink ignores errors, because deleting the file frees the rest.
 func shrink(f *os.File) {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Close shrinks an unlinked file in steps, and leaves a file that still has its name alone.
+// Close shrinks an unlinked file in steps. If Unlink was not called, Close does not change the file.
 func TestStreamShrinksOnlyUnlinkedFile(t *testing.T) {
 	const size = 3*freeBytes + sector
 	for unlink, want := range map[bool]int64{false: size, true: sector} {

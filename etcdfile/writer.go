@@ -30,8 +30,8 @@ const (
 	emptyBytes = 64 << 10
 )
 
-// EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. The estimate is too high, by a
-// factor of up to three for tiny rows.
+// EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. The estimate is always too high.
+// For tiny rows it is up to three times the real size.
 //
 // The estimate includes wasted space, because a row that does not fit into the current page starts a new page. The waste per row is
 // taken to be the row's size or half a page, whichever is less. Very large rows waste more: a batch then holds only a few rows, and

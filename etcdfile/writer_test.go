@@ -123,7 +123,7 @@ func TestCreateKeepsExistingFile(t *testing.T) {
 	}
 }
 
-// Open refuses a file before Finish, even if the writing process was killed.
+// Open refuses a file that Finish has not completed. The test opens copies of the file, which look as if the writer had been killed.
 func TestUnfinished(t *testing.T) {
 	w, path := create(t)
 	for i, row := range history(t, rand.New(rand.NewPCG(1, 2)), 3*batchRows) {

@@ -213,7 +213,7 @@ func (c *client) read() bool {
 		c.close()
 	}
 	// Stop expecting a progress response once one has arrived, or when no watcher is left. Also stop if a watcher starts at a future
-	// revision: such a watcher may delay the response, even to an earlier request.
+	// revision: such a watcher may delay the response, even if the progress request came before the watcher.
 	if progresses(responses) || !c.watching() || c.ahead() {
 		c.progressPending = false
 	}

@@ -12,7 +12,7 @@
 //
 // # Invariants
 //
-//	W1  A watcher's queued events, and all that follow them, are in order. They begin at the next revision that the watcher needs.
+//	W1  A watcher's events are queued in order. Queuing always continues at the next revision that the watcher needs.
 //	W2  A synced watcher has all events up to Hub.rev: each event is pending (queued on the watcher's stream)
 //	    or was returned by Stream.Next.
 //	W3  Hub.rev advances to a revision only after all events up to that revision are pending. So a goroutine that

@@ -109,8 +109,8 @@ func TestCompactedWhileReading(t *testing.T) {
 	}
 }
 
-// By default, a watch must start after any revision that its client has already read. Here the client reads a commit that is not
-// published yet, and then watches without a start revision. The watch must not get that commit's events, and every response
+// A watch without a start revision must begin after all revisions that its client has already read. Here the client reads a commit
+// that is not published yet, and then starts such a watch. The watch must not get that commit's events, and every response
 // must have at least that commit's revision.
 func TestWatchAfterRead(t *testing.T) {
 	store, h := newScriptedHub(Options{})

@@ -354,8 +354,8 @@ func (s *Stream) drain() ([]Response, error) {
 	return out, nil
 }
 
-// responseBytes is a soft limit on the size of a response. Once a response exceeds the limit, it takes only the remaining events of its
-// last revision. The limit does not count prev_kv values, so it is well below gRPC's default message limit of 4 MiB.
+// responseBytes is a soft limit on the size of a response. Once a response exceeds the limit, it ends at the next revision boundary.
+// The size does not include prev_kv values. To leave room for them, the limit is well below gRPC's default message limit of 4 MiB.
 const responseBytes = 1 << 20
 
 // responseEvents returns how many of the events go into the next response.
