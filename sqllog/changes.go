@@ -199,7 +199,8 @@ func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, writte
 		case revision > 0:
 			return revision, written, nil
 		}
-		// The batch is in this range of the log, but no entry of the range up to that batch has a revision. Search the earlier entries.
+		// The batch was found, but its revision was not: in this window, neither the batch nor any entry before it has a revision.
+		// Search further back in the log.
 		for w := backward(0, found); w.next(0); {
 			last := int64(0)
 			err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
@@ -266,8 +267,8 @@ func (s *Store) Changes(ctx context.Context, e Extent, w Wanted, fn func([]Chang
 	return s.divergedErr()
 }
 
-// window reads the range of log positions that win currently selects. It returns the changes that match the filter w, oldest first and
-// without values. To limit memory use, it shortens the range when the total size of the changes reaches windowBytes.
+// window reads the current window of the log, the positions in (win.after, win.upTo]. It returns the changes that match the filter w,
+// oldest first and without values. To limit memory use, it shortens the window when the total size of the changes reaches windowBytes.
 func (s *Store) window(ctx context.Context, win *windows, w *Wanted) (changes []Change, err error) {
 	untimed, bytes := 0, 0
 	err = s.log.Scan(ctx, drivers.ScanOptions{After: win.after, UpTo: win.upTo, Times: true}, func(entries []drivers.Entry) error {

@@ -159,8 +159,8 @@ func (s *Store) catchUp(ctx context.Context) error {
 	return s.applyToEnd(ctx, bounds.End)
 }
 
-// applyToEnd brings the index to the given end of the log. The caller must have read that end after this server's last append. So an
-// index that is already past that end proves that the log has lost entries. applyToEnd then marks the store as diverged.
+// applyToEnd brings the index to the given end of the log. The caller must have read that end after this server's last append. If the
+// index is nevertheless past that end, the log has lost entries, and applyToEnd marks the store as diverged.
 func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	seen := s.index.Load().End
 	if behind(end, seen) {

@@ -19,9 +19,10 @@ type Hash struct {
 	Current  int64 // the current revision at the time of the call
 }
 
-// HashKV returns etcd's HashKV at revision rev (0 means the current one). Hashing reads the whole log. If rev is the
-// revision of an earlier compaction, HashKV returns the hash that was stored during that compaction, as etcd does. If no
-// hash was stored, it returns mvcc.ErrCompacted.
+// HashKV returns etcd's HashKV at revision rev (0 means the current one). Hashing reads the whole log.
+//
+// A compaction may have stored a hash for rev. HashKV then returns the stored hash, as etcd does. If rev is below the compact
+// revision and has no stored hash, HashKV returns mvcc.ErrCompacted.
 func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, false)
 	if err != nil {
@@ -35,8 +36,10 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (Hash, error) {
 }
 
 // LocalHashKV is like HashKV, but hashes this server's copy of the log and needs no leader. Members use the hash to compare their
-// data. Members differ in which hashes they have stored. So LocalHashKV computes the hash if it can, and uses a stored hash only if rev
-// is below the compact revision.
+// data.
+//
+// The hash stored during a compaction can differ from a hash computed later, and some members may not have the stored hash. To keep the
+// results comparable, LocalHashKV prefers to compute the hash. It uses a stored hash only if rev is below the compact revision.
 func (s *Store) LocalHashKV(ctx context.Context, rev int64) (Hash, error) {
 	ix, err := s.snapshot(ctx, true)
 	if err != nil {
@@ -77,7 +80,7 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 	}
 }
 
-// sum hashes the log up to the end of ix with h, and returns the hash. The callback may pause after each slice of entries.
+// sum adds the log's entries up to ix.End to h, and returns the hash. It calls pause() after each slice of entries.
 func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause func(context.Context) error) (uint32, error) {
 	err := s.scan(ctx, ix, 1, func(entries []drivers.Entry) error {
 		for i := range entries {
@@ -168,7 +171,9 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	for c, due := s.hashes.next(ix.Compact); due; c, due = s.hashes.next(ix.Compact) {
 		sum, err := s.sum(ctx, ix, ix.NewCompactionHasher(c), pause)
 		if err == nil {
-			err = s.refresh(ctx) // if another member's copy has replaced the log, this empties the queue, so sum is not stored
+			// Another member's copy may have replaced the log. In that case s.refresh empties the queue of compactions, so the hash
+			// is not stored.
+			err = s.refresh(ctx)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -182,7 +187,7 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 }
 
 // hashable reports whether the log is small enough to be read at each compaction. With Options.Retain, the size includes the retained
-// entries. That size is unknown until this server has found all of those entries (backlogComplete), so until then the result is false.
+// entries. Until this server has found all retained entries (backlogComplete), the size is unknown and hashable returns false.
 func (s *Store) hashable() bool {
 	if s.opts.Retain > 0 && !s.backlogComplete() {
 		return false

@@ -14,7 +14,7 @@ import (
 
 // The commit loop
 //
-// One goroutine, Run, makes all changes to the index. Do queues a request and waits. Each batch goes through these steps:
+// One goroutine, Run, makes all changes to the index. Store.Do queues a request and waits. Each batch goes through these steps:
 //
 //  1. Store.collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
 //     the requests that arrived during the last sync.
@@ -284,8 +284,8 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 				continue
 			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
-			// Catch up with the log and retry. ErrUnresolved follows a write with an unknown outcome. If that write was a scrub, s.doubt
-			// is not set, so the catch-up at the top of the loop did not run.
+			// Catch up with the log and retry. The log returns ErrUnresolved after an append or a scrub with an unknown outcome. The
+			// catch-up at the top of the loop covers only appends, because a scrub does not set s.doubt.
 			if err = s.catchUp(ctx); err == nil {
 				continue
 			}

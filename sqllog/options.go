@@ -26,13 +26,13 @@ type Options struct {
 	// MaxBatchRequests and MaxBatchBytes limit one append. A single request may be larger. Defaults 1,024 and 4 MiB.
 	MaxBatchRequests int
 	MaxBatchBytes    int
-	// MaxWaiting limits the queue of the commit loop. Do blocks while the queue is full. Default 4,096.
+	// MaxWaiting limits the queue of the commit loop. Store.Do blocks while the queue is full. Default 4,096.
 	MaxWaiting int
 	// Timeout is how long a batch may take. After that time, the batch's requests and all queued requests fail
 	// with ErrTimeout. Default 7 s.
 	Timeout time.Duration
 	// Publish is called with the new index and the events of every commit, in revision order. Readers already see that index, but
-	// the commit's requests are not answered yet. It must not block. Optional.
+	// the commit's requests are not answered yet. Publish must not block. Optional.
 	Publish func(*mvcc.Index, []*mvcc.Event)
 	// Leases is like Publish, but receives the IDs of the leases that a commit granted, checkpointed or revoked. Optional.
 	Leases func(*mvcc.Index, []int64)
@@ -51,7 +51,7 @@ type Options struct {
 	// published. Reloaded must not block. Optional.
 	Reloaded func(*mvcc.Index)
 	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
-	// ErrStorage. It must not block. Optional.
+	// ErrStorage. Diverged must not block. Optional.
 	Diverged func(error)
 	// Compacted is called after a compaction by any server, to signal that Prune has work. It must not block. Optional.
 	Compacted func()

@@ -147,14 +147,14 @@ func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func
 // scan calls fn with the log's entries, including their values. It starts at the given revision and stops at ix.End.
 func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]drivers.Entry) error) error {
 	if ix.End.Position == 0 {
-		return nil // do not scan: UpTo 0 means no limit, and other servers may have appended since
+		return nil // do not scan: UpTo 0 means no limit, and other servers may have appended after ix.End
 	}
 	return s.log.Scan(ctx, drivers.ScanOptions{After: ix.Before(from), UpTo: ix.End.Position, Values: true}, fn)
 }
 
 // refresh brings the index to the end of the log, if other servers may have appended. A replica uses the end of its own copy.
-// If a compaction has caused entries to be deleted, the index afterwards includes that compaction. This holds even if the
-// log was copied from another member.
+// When refresh returns, the index includes every compaction whose freed entries were deleted from the log. This holds even if
+// another member's copy has replaced the log.
 func (s *Store) refresh(ctx context.Context) error {
 	switch {
 	case s.replica != nil && s.replica.Known().End.Position > s.index.Load().End.Position:

@@ -16,30 +16,32 @@ import (
 
 // Retention
 //
-// With Options.Retain, entries freed by a compaction stay in the log for a while, so that Changes and Rewound can read them.
-// Only the scrub (their deletion from the log) is delayed. The index is pruned as usual, so reads, HashKV, snapshots and the
+// With Options.Retain, entries freed by a compaction stay in the log for a while, so that Store.Changes and Store.Rewound can read
+// them. Only the scrub (their deletion from the log) is delayed. The index is pruned as usual, so reads, HashKV, snapshots and the
 // index's memory are not affected.
 //
 // Freed entries wait in the scrubQueue. Each Prune calls scrubBound to turn the retention period into a log position, the bound.
 // Prune then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By). These entries are called "due".
 //
-//	T1  An entry's age counts from when it was superseded, because a value overwritten by mistake may have been written years ago.
+//	T1  An entry's age counts from when it was superseded, not from when it was written. So a value that is overwritten by mistake is
+//	    retained, even if it was written years ago.
 //	    A scrub removes the entries that a compaction at the bound would free. Above the bound the log is complete.
 //	T2  An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
 //	    So a version never outlives the tombstone after it.
 //	T3  The bound is where the log ended one retention period ago, by this process's monotonic clock. For entries older than the process,
-//	    the times stored in the batches are used. Two rules protect against clocks that jump or differ between servers. A batch never
-//	    counts as newer than a later batch. The gap between two batch times counts as at most 1/24 of the period. So a long pause in the
-//	    writes counts as shorter than it was, and entries are then retained for longer.
-//	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the entries superseded last, and keeps
-//	    only their totals. When the evicted entries are due, Prune reads the log to find them again (survey.go). A restarted server, or a
-//	    server that takes over the scrubbing, also finds them by reading the log.
+//	    the times stored in the batches are used. Two rules protect against clocks that jump or differ between servers. First, a
+//	    batch never counts as newer than a batch that follows it in the log. Second, the gap between two batch times counts as at most
+//	    1/24 of the period. So a long pause in the writes counts as shorter than it was, and entries are then retained for longer.
+//	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the most recently superseded entries, and keeps
+//	    only their totals. When the evicted entries are due, Prune reads the log to find them again (survey.go). A server also reads the
+//	    log to fill its queue when it restarts or takes over the scrubbing.
 //	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
 //	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due. Evicted entries
 //	    count as part of the queue.
-//	T6  Leases, renewals, compactions and barriers are retained too, although Changes never shows them. Scrubbing them would raise
-//	    the scrub mark, and Extent could not tell where the complete history starts. Also, Store.load needs the compactions to drop
-//	    superseded entries as it reads, and Rewound needs the revocations to find ended leases.
+//	T6  Leases, renewals, compactions and barriers are retained too, although Store.Changes never shows them. Store.Extent uses the
+//	    highest scrubbed position to tell where the complete history starts. Scrubbing these entries early would raise that position,
+//	    and so shorten the reported history. Also, Store.load uses the compactions to drop superseded entries as it reads.
+//	    Store.Rewound uses the lease revocations to find ended leases.
 //
 // On a shared log only one server (the keeper) scrubs, so that server's setting applies. With Raft, each member scrubs its own log by
 // its own setting. So give all servers the same Options.Retain.

@@ -156,9 +156,9 @@ func (q *scrubQueue) all() Kept {
 	return k
 }
 
-// quarter returns a log position. About the oldest quarter of the queue was superseded at or below that position (T5 in retain.go). The
-// result is 0 for an empty queue. If less than a quarter of the queue is in memory, the result is q.evictedFrom, which makes Prune
-// search the log for the evicted entries.
+// quarter returns a log position. The entries superseded at or below that position make up roughly a quarter of the queue (T5 in
+// retain.go). The result is 0 for an empty queue. If less than a quarter of the queue is in memory, the result is q.evictedFrom, which
+// makes Prune search the log for the evicted entries.
 func (q *scrubQueue) quarter() int64 {
 	left := q.all().weight() / 4
 	for i := range q.blocks {

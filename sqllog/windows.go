@@ -12,8 +12,10 @@ type windows struct {
 }
 
 const (
-	minWindow     = 1 << 10 // minimum positions in a window
-	maxWindow     = 1 << 20 // maximum positions; windows grow where entries were deleted, but the next window may be full of entries
+	minWindow = 1 << 10 // minimum positions in a window
+	// maxWindow is the maximum number of positions in a window. Windows grow where entries were deleted. The limit is needed because
+	// the next window may be full of entries.
+	maxWindow     = 1 << 20
 	windowEntries = 1 << 15 // windows grow until they have about this many entries
 	windowChanges = 1000    // windows shrink when they have this many results
 	windowBytes   = 4 << 20 // a window ends early when its results take this much memory

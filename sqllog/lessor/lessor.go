@@ -1,12 +1,12 @@
 // Package lessor tracks when leases expire. The log and the index hold the leases and their keys. The deadlines exist only in this
 // package's memory, and use the monotonic clock. A lease goes through these steps:
 //
-//  1. Grant. The store calls Changed, which sets the deadline.
-//  2. Checkpoint. Run periodically writes the remaining time to the log, unless a client keeps the lease alive. A restarted
-//     server or a new leader continues from the checkpoint, or from the full TTL. Downtime does not count.
-//  3. Renewal. Renew moves the deadline, and usually writes nothing. The exception is a lease with a checkpoint, even one that may only
-//     reach the log later. Renew then writes the full TTL to the log before it answers.
-//  4. Expiry. At the deadline, Run revokes the lease with an ordinary request through the log.
+//  1. Grant. The store calls Lessor.Changed, which sets the deadline.
+//  2. Checkpoint. Lessor.Run periodically writes the remaining time to the log, unless a client keeps the lease alive. A restarted
+//     server or a new leader continues from the checkpoint, or from the full TTL if there is no checkpoint. Downtime does not count.
+//  3. Renewal. Lessor.Renew moves the deadline, and usually writes nothing. If the lease has a checkpoint, Renew writes the full TTL to
+//     the log before it answers. Renew does the same if a checkpoint may still be on its way to the log.
+//  4. Expiry. At the deadline, Lessor.Run revokes the lease with an ordinary request through the log.
 //
 // With Raft, only the leader runs the countdown of the leases. With a shared log, every server runs it, and every renewal
 // goes through the log. An expiry request carries its Raft term and the position of the lease's last entry. The store

@@ -66,9 +66,9 @@ func (l *Lessor) Renew(ctx context.Context, id int64) (int64, error) {
 	return int64(le.ttl / time.Second), l.confirm(ctx, term, nil)
 }
 
-// confirm checks that this server is still the leader of the given term, and then returns its last argument. Otherwise confirm fails,
-// because another leader may have revoked or granted the lease. A change of leader after this check is safe: a renewed lease has no
-// checkpoint, so the next leader starts from the full TTL.
+// confirm returns its last argument if this server is still the leader of the given term. Otherwise confirm fails, because another
+// leader may have revoked or granted the lease. A change of leader after this check is safe: a renewed lease has no checkpoint, so the
+// next leader starts from the full TTL.
 func (l *Lessor) confirm(ctx context.Context, term uint64, answer error) error {
 	if l.opts.Leadership == nil {
 		return answer

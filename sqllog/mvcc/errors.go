@@ -2,7 +2,8 @@ package mvcc
 
 import "errors"
 
-// These errors are the reasons for refusing a request. A table in the gRPC server maps each of them to an etcd error.
+// These errors are the reasons for refusing a request. A table in the gRPC server maps them to etcd's errors. ErrTooCostly and
+// ErrAnswerTooLarge have no equivalent in etcd, so the table maps them to Keelson's own errors.
 var (
 	ErrCompacted       = errors.New("mvcc: required revision has been compacted")
 	ErrFutureRev       = errors.New("mvcc: required revision is a future revision")

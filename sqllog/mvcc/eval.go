@@ -17,8 +17,8 @@ type Checkpoint struct {
 	Term   uint64
 }
 
-// Remaining is the time in seconds that a lease has left. The fields Grant and Entry are optional conditions: if set, they must equal
-// the lease's Lease.Grant and Lease.Entry. Otherwise the checkpoint skips that lease.
+// Remaining is the time in seconds that a lease has left. The fields Grant and Entry are optional conditions; 0 means no
+// condition. The checkpoint skips the lease if Grant differs from Lease.Grant, or if Entry differs from Lease.Entry.
 type Remaining struct{ ID, Remaining, Grant, Entry int64 }
 
 // Expire is an internal request that revokes an expired lease. The request is refused if it is outdated, which can happen in two ways:

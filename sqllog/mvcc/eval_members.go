@@ -14,8 +14,8 @@ import (
 // The table lists the checks of each request. "Ready" is the request's method of that name, which checks that a quorum remains. It runs
 // only if the field Strict is set. The last column has the errors of the other checks.
 //
-//	AddMember      Ready (if Strict)   ErrMemberRemoved, ErrMemberExists, ErrPeerURLExists, ErrTooManyLearners (a learner)
-//	RemoveMember   Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrNotEnoughStarted (the last voter)
+//	AddMember      Ready (if Strict)   ErrMemberRemoved, ErrMemberExists, ErrPeerURLExists, ErrTooManyLearners (if adding a learner)
+//	RemoveMember   Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrNotEnoughStarted (if removing the last voter)
 //	PromoteMember  Ready (if Strict)   ErrMemberRemoved, ErrMemberNotFound, ErrMemberNotLearner
 //	UpdateMember                       ErrMemberRemoved, ErrMemberNotFound, ErrPeerURLExists
 //	PublishMember                      ErrMemberRemoved, ErrMemberNotFound
@@ -88,7 +88,8 @@ func checkQuorum(all, started int) error {
 }
 
 // Ready is etcd's strict reconfiguration check. After the change, a quorum of the voters must be members that have started. Otherwise
-// Ready returns an error. As an exception, a cluster of one may always add a second member.
+// Ready returns an error. There are two exceptions. A learner can always be added. A cluster with a single voter may add a second
+// voter, if the first has started.
 func (r *AddMember) Ready(members []*pb.Member) error {
 	all, started := voters(members)
 	if r.IsLearner || all == 1 && started == 1 {

@@ -16,7 +16,8 @@ import (
 type Member struct {
 	ClusterID uint64
 	*pb.Member
-	// Removed marks a permanent removal. Only the id and the peer URLs are kept. Raft may still need them to ask for the member's vote.
+	// Removed marks a permanent removal. Only the id and the peer URLs are kept. Raft may still need them to ask for the member's vote,
+	// as long as the member is in Raft's configuration.
 	Removed bool
 
 	founder  bool

@@ -274,8 +274,8 @@ func (ev *evaluator) checkNestedPut(r *pb.PutRequest, c *checked) error {
 	return nil
 }
 
-// checkRange checks the revision of a range request against the state before the transaction. A negative revision means the current one,
-// but checkRange still returns ErrCompacted if that number is below the compact revision. Index.CheckRevision does not.
+// checkRange checks the revision of a range request against the state before the transaction. Unlike Index.CheckRevision, it treats a
+// negative revision as an ordinary number: it returns ErrCompacted if that number is below the compact revision.
 func (ev *evaluator) checkRange(r *pb.RangeRequest) error {
 	switch {
 	case r.Revision > ev.b.ix.Rev:

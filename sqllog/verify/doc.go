@@ -11,7 +11,7 @@
 // Rules I1 to I4, I6 and I11 check the invariants with the same numbers in sqllog/DESIGN.md. Rules I7 and I8 are unrelated to the
 // invariants I7 and I8 in that file.
 //
-//	I1  Positions ascend, without a gap above the scrub mark. The log ends where its bounds say.
+//	I1  Positions ascend, without a gap above the highest scrubbed (deleted) position. The log ends where its bounds say.
 //	I2  Main revisions rise by 1. At or below the compact revision they may skip numbers, because scrubs leave gaps.
 //	I3  Sub-revisions count from 0 within a main revision. At or below the compact revision they may skip numbers too.
 //	I4  create_revision and version follow the key's generation. Only existing keys are deleted.

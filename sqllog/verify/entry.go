@@ -37,7 +37,7 @@ func (w *walk) entry(e *drivers.Entry) {
 	}
 }
 
-// checkPosition checks that positions ascend, without gaps above the scrub mark (rule I1).
+// checkPosition checks that positions ascend, without gaps above the highest scrubbed position (rule I1).
 func (w *walk) checkPosition(position int64) {
 	missing := max(w.position, w.bounds.Scrubbed) + 1
 	switch {
@@ -50,7 +50,7 @@ func (w *walk) checkPosition(position int64) {
 }
 
 // compaction checks that compact revisions rise (rule I7). It does not check for a compact revision above the current revision:
-// walk.revision reports that at the next change of a key.
+// walk.revision reports that problem at the next change of a key.
 func (w *walk) compaction(position, rev int64) {
 	if rev <= w.compact {
 		w.report("I7", position, "a compaction at revision %d follows one at %d", rev, w.compact)
