@@ -24,8 +24,8 @@
 // W2. Frames are written in order. A Save that syncs returns only after an fsync has covered its frame and all earlier ones. That fsync
 // is trusted only if no fsync has failed since those frames were last written. Each frame records which earlier frames were proven.
 //
-// W3. A failed call leaves nothing in the log, now or later. If the WAL cannot ensure that, it marks itself as broken and refuses
-// writes. Only the next Open shows whether the call took effect.
+// W3. A failed call leaves nothing in the log, now or later. The one exception is a failed write that cannot be undone. The WAL then
+// marks itself as broken and refuses writes. In that case, only the next Open shows whether the call took effect.
 //
 // W4. Unproven frames are rewritten after a failed fsync and in Open. A failed fsync, even in an earlier process, can leave pages
 // that are readable and marked clean, but are not on disk.
@@ -38,9 +38,10 @@
 // to the log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
 // W7. The mark names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
-// (partly written) frames at the end. An invalid frame counts as torn under two conditions: it lies after the last segment's initial
-// content, and no later frame records it as proven. Open reports any other defect as an error, and never shortens the log because of
-// it. Open cannot detect two defects: damage to an unproven frame, and the deletion of the last segment.
+// (partly written) frames at the end. An invalid frame counts as torn only if both of these conditions hold: the frame lies after the
+// last segment's initial content, and no later frame records it as proven. If Open finds any other defect, it returns an error and does
+// not shorten the log. Two defects go unnoticed. One is damage to an unproven frame, because that frame then looks torn. The other is
+// the deletion of the last segment.
 //
 // W8. A segment is deleted only after a mark on disk names a later segment as the first needed one. Unneeded segments are garbage.
 //
@@ -58,10 +59,10 @@
 //
 // # Failure model
 //
-// A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each of these is atomic.
-// After a failed fsync the data is marked clean. It may or may not be on disk, and reads may return the old or the new bytes.
-// Metadata (file lengths, directories) is not lost in that way, because a file system stops working if it cannot write metadata. So
-// if a later fsync succeeds, the metadata is on disk.
+// A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each sector write and each
+// directory operation is atomic. After a failed fsync the data is marked clean. It may or may not be on disk, and reads may return the
+// old or the new bytes. Metadata (file lengths, directories) is not lost in that way, because a file system stops working if it cannot
+// write metadata. So if a later fsync succeeds, the metadata is on disk.
 //
 // # Concurrency
 //

@@ -8,8 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openDirect opens a file for direct writes of single sectors, if the kernel reports that it supports such writes. Otherwise
-// openDirect returns nil. Some file systems accept O_DIRECT without reporting that support, and then write more slowly.
+// openDirect opens a file for direct writes of single sectors, if the kernel reports that it supports such writes. Otherwise openDirect
+// returns nil. Just trying O_DIRECT is not enough: some file systems accept the flag without reporting that support, and their writes
+// then become slower.
 func openDirect(path string) *os.File {
 	var st unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_DIOALIGN, &st)

@@ -11,8 +11,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Each write is aligned, keeps the earlier frames, and adds only zeros after its frame. It ends with the frame's last sector. If the
-// frame ends in a new block, the write ends with that block instead.
+// Each write is aligned, keeps the earlier frames, and adds only zeros after its frame. The write normally ends with the frame's last
+// sector. If the frame ends in a new block, the write ends with that block instead.
 func TestSectors(t *testing.T) {
 	const limit = 4 << 20
 	r := rand.New(rand.NewPCG(1, 2))

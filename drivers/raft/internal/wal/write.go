@@ -70,10 +70,12 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 // writeFrame writes a frame at the end of the current segment.
 func (w *WAL) writeFrame(frame []byte) error {
 	write, data, offset := w.current.f.WriteAt, frame, w.end
-	// A growing file gets no zeros after the frame. A program that copies the file could read them, and its copy would have a hole (W12).
+	// Fill up the last sector with zeros only in a preallocated file. If the file is growing instead, another program may be copying
+	// it. That program could read the zeros before the next frame replaces them, and its copy would then have a hole (W12).
 	if !w.growing {
 		data, offset = w.sectors.around(frame, w.end, w.o.withReserve())
-		// A large frame goes through the page cache. Its entries may not fit into our own cache, and Raft reads them back at once.
+		// Write a large frame through the page cache. Raft reads the frame's entries back at once, and they might not fit into the
+		// WAL's own cache. After a direct write, Raft would have to read them from the disk.
 		if int64(len(frame)) <= w.o.CacheBytes/4 && w.o.Direct() {
 			write = w.current.f.WriteSectors
 		}
@@ -103,8 +105,9 @@ func (w *WAL) pad(buf []byte, start int) []byte {
 	return append(buf, body[:length]...)
 }
 
-// datasync syncs the current segment, and reports the time since "began" to Options.Synced. If the frame was written with direct I/O, that
-// time must include the write. A disk without a write cache does all its work during the write, so the sync alone would look fast.
+// datasync syncs the current segment, and reports the time since "began" to Options.Synced. A caller that has just written a frame
+// passes the start time of that write. With direct I/O, a disk without a write cache does all its work during the write, so the sync
+// alone would look fast.
 func (w *WAL) datasync(began time.Time) error {
 	err := w.current.f.Datasync()
 	w.o.Synced(time.Since(began))
@@ -136,7 +139,9 @@ func (w *WAL) syncPending() error {
 // The next frame starts a new segment (W5): this segment has lost its preallocated space, and the truncated bytes might reappear.
 func (w *WAL) rollback(cause error) error {
 	w.pending = w.pending[:w.end-w.synced]
-	// The failed write also covered the carried bytes of earlier frames (sectors.go). Both slices end at w.end, so the longer one has all.
+	// Rewrite the unproven frames (w.pending). Also rewrite the bytes of earlier frames that share a sector with the failed write
+	// (w.sectors.carried), because that write may have damaged them. Both slices end at w.end, so the longer slice contains the
+	// shorter.
 	good := w.pending
 	if len(w.sectors.carried) > len(good) {
 		good = w.sectors.carried
