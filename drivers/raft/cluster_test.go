@@ -458,7 +458,8 @@ func TestRemovalSurvivesRestart(t *testing.T) {
 	refused("killed", killed)
 }
 
-// The leader can be removed while two of six members are down. The other three are a majority of five, so writes continue.
+// The leader can be removed while two of six members are down. Five members remain after the removal, and three of them are up. That is
+// a majority, so writes continue.
 func TestLeaderLeaves(t *testing.T) {
 	c := newCluster(t)
 	c.found(6)

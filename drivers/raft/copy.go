@@ -34,7 +34,8 @@ type CopyHeader struct {
 // copies tracks the database copies that other members fetch from this member.
 type copies struct {
 	mu sync.Mutex
-	// The map "now" counts each member's running fetches. The set "since" has the members that fetched during the current leadership.
+	// The map "now" counts each member's running fetches. The set "since" has the members that have fetched a copy since this member
+	// became the leader.
 	now   map[uint64]int
 	since map[uint64]bool
 }
@@ -159,8 +160,8 @@ const copySuffix = ".copy"
 type fetched struct {
 	// header is nil until the copy is complete.
 	header *CopyHeader
-	// snap is the marker (Raft's snapshot) to install with the copy. If a leader offers a newer marker and the copy has all its
-	// batches, the newer marker is stored here instead.
+	// snap is the marker (Raft's snapshot) to install with the copy. If a leader offers a newer marker and the copy has all batches up
+	// to that marker, the newer marker is stored here instead.
 	snap *raftpb.Snapshot
 	// later is the newest marker that a leader offered during the fetch.
 	later *raftpb.Snapshot
@@ -227,8 +228,9 @@ func (n *node) handleSnapshot(m *raftpb.Message) {
 	}
 }
 
-// resendSnapshotAck tells the leader again that this member has its marker (Raft's snapshot), in case the first acknowledgement was lost.
-// The member does this only once. If the member really needs a newer marker, the leader repeats its MsgSnap, and the fetch starts then.
+// resendSnapshotAck acknowledges this member's current marker (Raft's snapshot) again, in case the leader missed the first
+// acknowledgement. The member does this only once. If the member really needs a newer marker, the leader repeats its MsgSnap, and the
+// fetch starts then.
 func (n *node) resendSnapshotAck(m *raftpb.Message) {
 	n.unackedMarker = 0
 	own, err := n.wal.Snapshot()

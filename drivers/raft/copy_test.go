@@ -315,8 +315,8 @@ func (c *cluster) await(leader *Log, id uint64, so func(Progress) bool) {
 	}
 }
 
-// held makes the first database copy block, and counts all copies. The channel "begun" is closed when the first copy starts. Close
-// the channel "hold" to let that copy continue.
+// The method "held" pauses the first database copy, and counts all copies. The channel "begun" is closed when the first copy starts.
+// Close the channel "hold" to let that copy continue.
 func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	begun, hold, copies = make(chan struct{}), make(chan struct{}), new(atomic.Int64)
 	c.fabric.copying = func(ctx context.Context) {

@@ -13,7 +13,7 @@
 //   - save: write the database to its file. The database decides when. Log.flusher also asks for a save after a delay.
 //   - mark: the index and term of a batch's Raft entry, and the hash of the log. The database stores the mark.
 //   - marker: Raft's snapshot. It has none of the database's rows. The Raft entries up to the marker may be removed.
-//   - cut: remove the entries up to the marker from the Raft log.
+//   - cut: shorten the Raft log by removing its entries up to the marker.
 //   - copy: the rows of the database, which a member fetches from another member (copy.go).
 //   - hold: pause saves and cuts while another program, such as cp, reads the data directory (hold.go).
 //   - alone: there is no other member. In contrast, a cluster with an "only voter" may also have learners.
@@ -26,7 +26,8 @@
 //  1. Log.Append checks the batch, and node.append proposes it. If Batch.Term is set, the batch is proposed only in that term.
 //  2. node.persist syncs the command to the Raft log. Once a majority has done so, the command is committed and durable.
 //  3. node.applyCommand adds the batch to the tail if the log ends where the command expects. Otherwise the command is skipped. All
-//     members decide alike. Readers now see the batch, and Append returns. Only the very first batch also waits for a save (R2).
+//     members decide alike. Readers now see the batch, and Append returns. The very first batch is an exception: Append returns only
+//     after that batch is saved (R2).
 //  4. Log.flusher moves the tail into the database, many batches in one transaction. The database is saved later.
 //  5. node.cut removes the saved entries from the Raft log.
 //
@@ -39,8 +40,9 @@
 // saved batches. A mark is saved before the first write is acknowledged. So a later start can detect a lost Raft log:
 // the mark proves that a Raft log existed.
 //
-// R3. Applying a command a second time changes nothing. A command names the end of the log that its batch must follow. The log is
-// never shorter than that end. Once the command is applied, the log is longer. So a replay skips the command.
+// R3. Applying a command a second time changes nothing. A command names the end of the log that its batch must follow. A member's log
+// is never shorter than that end when the command is applied. Afterwards the log extends beyond that end. So on a replay the log no
+// longer ends where the command expects, and the command is skipped.
 //
 // R4. The tail continues the database without a gap, and has only committed batches.
 //

@@ -15,8 +15,8 @@ const (
 	// the second case the database is also saved.
 	flushDelay = 5 * time.Minute
 	flushBytes = 1 << 20
-	// segmentDelay replaces flushDelay while the saved database has nothing from the newest file of the Raft log. Until the save,
-	// a start could not notice that this file is missing.
+	// segmentDelay replaces flushDelay while the saved database has no batch from the newest file of the Raft log. The delay is short
+	// because that state is risky: if the newest file were lost, the next start would not notice the loss.
 	segmentDelay = 30 * time.Second
 	// burstDelay replaces flushDelay during a burst of writes, so that memory is freed soon after the burst. Writes count as a burst
 	// if their size reaches flushBytes in less than burstDelay.
@@ -86,8 +86,8 @@ func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 	return nil
 }
 
-// awaitFlush waits until the tail must be flushed, and returns the reason. The channel "delay" limits the wait. If that channel is
-// nil, the wait ends at most flushDelay after there is an unflushed batch.
+// awaitFlush waits until the tail must be flushed, and returns the reason. The channel "delay" limits the wait. If that channel is nil,
+// the limit is flushDelay, which starts to run once the tail has an unflushed batch.
 func (l *Log) awaitFlush(ctx context.Context, n *node, delay <-chan time.Time) flushReason {
 	var check <-chan time.Time
 	for {

@@ -64,7 +64,7 @@ func TestSaveDelays(t *testing.T) {
 			t.Error("a single write is not saved after flushDelay")
 		}
 		c.close(1)
-		c.open(1) // a start begins a new file of the Raft log
+		c.open(1) // after a restart, the Raft log continues in a new file
 		if end := c.put(10); savedAfter(segmentDelay) != end {
 			t.Error("the first write in a new file is not saved after segmentDelay")
 		}

@@ -19,8 +19,9 @@ import (
 // entry is treated as committed, because the entry may have been acknowledged. Call ForceNew before Start. Nothing changes if the
 // callback returns an error, or if the Raft log shows that the member was removed (ErrRemoved).
 //
-// If the process ends before it calls EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe: the log
-// still lists the other members, but the database may have batches that those members never committed.
+// If the process ends before it calls EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe. The
+// member list that is stored in the log still names the other members, but the database may have batches that those members never
+// committed.
 func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	id := l.wal.Identity()
 	if l.known.removed {
@@ -59,7 +60,8 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	return l.openRaftLog(ctx)
 }
 
-// EndForcing completes ForceNew or ForceNewFromDatabase. Call EndForcing once the log lists no other members.
+// EndForcing completes ForceNew or ForceNewFromDatabase. Before calling EndForcing, remove the other members from the member list that
+// is stored in the log.
 func (l *Log) EndForcing() error {
 	if err := os.Remove(l.forcing()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

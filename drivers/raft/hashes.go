@@ -6,7 +6,7 @@ import "sort"
 // have the same hashes.
 type Hash struct {
 	Position int64
-	// Sum is the hash. It is 0 if HashesAt was given a position in the middle of a command.
+	// Sum is the hash. It is 0 if HashesAt was given a position in the middle of a batch.
 	Sum uint64
 }
 

@@ -8,9 +8,9 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Another program may copy the data directory of a running server. Such a copy is valid if it looks like the files
-// after a crash. To ensure that, the server does not save the database during the copy, and only appends to the Raft
-// log. See DESIGN.md, "A copy of a running directory".
+// Another program may copy the data directory of a running server. Such a copy is valid if it looks like the files after a crash. To
+// keep the copy valid, the server does not save the database during the copy, and only appends to the Raft log. See DESIGN.md, "A copy
+// of a running directory".
 
 // watchOutsiders starts to detect programs that copy the data directory. The database and the Raft log must be open.
 func (l *Log) watchOutsiders() {

@@ -136,7 +136,7 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// Another program copies a file of the Raft log, and pauses in the file's unused space. The server writes meanwhile.
+// Another program copies a file of the Raft log, and pauses after it has reached the file's unused space. The server writes meanwhile.
 // The copy must still be valid.
 func TestReaderPauses(t *testing.T) {
 	c := newCluster(t)

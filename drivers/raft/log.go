@@ -63,7 +63,7 @@ type Log struct {
 	unresolved atomic.Bool
 	copies     copies
 	forced     bool // ForceNew or ForceNewFromDatabase was called; not used after Start
-	// unbegun is set if this member still awaited its first Raft entry at Start; see AwaitsFirstEntry. Start sets the
+	// awaitsFirst is set if this member still awaited its first Raft entry at Start; see AwaitsFirstEntry. Start sets the
 	// field before it creates the network.
 	awaitsFirst atomic.Bool
 

@@ -169,8 +169,9 @@ func (l *Log) Failure() error {
 // Configure changes Raft's configuration to the given members, one member at a time, and waits until this member has applied the
 // changes. On a follower Configure returns drivers.ErrNotLeader.
 //
-// A leader does not remove itself. It makes the other changes, and then transfers the leadership. Otherwise the leader could leave
-// before the others learn that its removal is committed. They would still count the old leader as a voter, and might lack a majority.
+// A leader does not remove itself. It makes the other changes, and then transfers the leadership. If the leader did remove itself, it
+// could leave before the others learn that its removal is committed. They would still count the old leader as a voter, and might lack a
+// majority.
 func (l *Log) Configure(ctx context.Context, want []Member) error {
 	_, term, _, _ := l.Leader()
 	return l.ConfigureIn(ctx, term, want)
@@ -285,7 +286,8 @@ func (l *Log) Unreachable(id uint64) {
 }
 
 // SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching a copy from this
-// leader. The member needs the entries that follow the copy, and after such a report the leader might no longer retain them.
+// leader. Such a member needs the entries that follow the copy. If Raft were told that the MsgSnap was lost, the leader might remove
+// those entries.
 func (l *Log) SnapshotLost(id uint64) {
 	n := l.node.Load()
 	if n == nil {

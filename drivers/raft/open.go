@@ -101,7 +101,8 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o := l.opts.wal()
 	o.Held = l.held
-	// In a cluster the Raft log stays in the page cache. The leader reads old entries for slow members, and must not wait for the disk.
+	// Use direct I/O only on a single server. In a cluster the leader reads old entries for slow members. Those entries should be in
+	// the page cache, so that the leader does not wait for the disk.
 	o.Direct = l.Alone
 	if l.wal, err = wal.Open(o); err != nil {
 		return err
@@ -156,11 +157,13 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 	return nil
 }
 
-// AwaitsFirstEntry reports whether this member has bootstrapped a cluster together with others, and still waits for its first Raft
-// entry. The method may be called as soon as Start creates the network. Once the result is false, it stays false across restarts.
+// AwaitsFirstEntry reports whether this member is a founding member (see Bootstrap) that still waits for its first Raft entry. The
+// result is always false if the member founded the cluster alone. The method may be called as soon as Start creates the network. Once
+// the result is false, it stays false across restarts.
 func (l *Log) AwaitsFirstEntry() bool { return l.awaitsFirst.Load() && l.Applied() <= 1 }
 
-// awaitsFirstEntry reports whether w is unchanged since Bootstrap, apart from a vote. It always returns false for the only voter.
+// awaitsFirstEntry reports whether the Raft log w is still as Bootstrap created it. A stored vote does not count as a change. The
+// result is always false if this member is the only voter.
 func awaitsFirstEntry(w *wal.WAL) (bool, error) {
 	snap, err := w.Snapshot()
 	if err != nil {

@@ -207,9 +207,9 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 	return err
 }
 
-// applyToTail is Raft's state machine. It appends the command's batch if the log ends where the command expects. If the log is
-// already longer, applyToTail returns drivers.ErrConflict. That is also how a member skips the commands that came with a fetched copy
-// of the database (R3). Any other mismatch returns drivers.ErrDiverged.
+// applyToTail is Raft's state machine. It appends the command's batch if the log ends where the command expects. If the log is already
+// longer, applyToTail returns drivers.ErrConflict. That happens, for example, if the member already has the batch from a fetched copy
+// of the database (R3). For any other mismatch, applyToTail returns drivers.ErrDiverged.
 func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
 	c, err := decodeCommand(e.Data)
 	if err != nil {

@@ -23,7 +23,7 @@ func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return hs, s.known.conf, err
 }
 
-// Snapshot returns a marker with the newest configuration. An older marker may not list a new member, and that member would reject it.
+// Snapshot returns a marker with the newest configuration. An older marker might omit a new member, and that member would reject it.
 // After a disk error Snapshot returns ErrSnapshotTemporarilyUnavailable, because Raft retries after that error and panics on any other.
 func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 	snap, err := s.WAL.Snapshot()
