@@ -133,7 +133,7 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	// Close and saves have to wait until the check ends, so let them cancel the check.
+	// A save or a call of Log.Close has to wait until the check ends, so let either of them cancel the check.
 	done := make(chan struct{})
 	defer close(done)
 	go func() {

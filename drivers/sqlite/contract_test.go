@@ -68,7 +68,7 @@ func TestContract(t *testing.T) {
 }
 
 // doubts lists the cases of ErrUncertain that drivertest should test. A Lazy log never returns that error. In any other log, a write
-// that returns it always takes effect.
+// that fails with ErrUncertain has always taken effect.
 func doubts(o Options) []drivertest.Doubt {
 	if o.Lazy {
 		return []drivertest.Doubt{}

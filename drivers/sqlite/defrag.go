@@ -92,8 +92,9 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	return n, err
 }
 
-// mayBeSparse reports whether rewriting the given range of rows may free pages. The result is false if no row of the range was scrubbed,
-// because such rows are already packed. The result is also false for large rows, because a large row fills most of its pages by itself.
+// mayBeSparse reports whether rewriting the given range of rows may free pages. A range without missing positions gains nothing,
+// because its pages are already full. A range of large rows gains too little, because a large row fills most of its pages by itself. In
+// both cases the result is false.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }

@@ -31,10 +31,10 @@ func (osDisk) create(path string) (diskFile, error) {
 func (osDisk) remove(path string) error  { return os.Remove(path) }
 func (osDisk) syncDir(path string) error { return syncdir.Strict(path) }
 
-// written counts the bytes that saves have written.
+// The variable "written" counts the bytes written by all saves.
 var written atomic.Uint64
 
-// WALWritten returns how many bytes saves have written to databases and journals. It covers all logs of the process.
+// WALWritten returns the number of bytes written to databases and journals during saves. It covers all logs of the process.
 func WALWritten() uint64 { return written.Load() }
 
 func writeAt(f io.WriterAt, p []byte, at int64) error {

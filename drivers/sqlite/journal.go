@@ -42,8 +42,9 @@ type segment struct {
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
-	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part of a unit
-	// changes later, Linux counts the whole unit as written. With writes of 1 MiB, the count was 0.5 kB higher for each put of 1 KiB.
+	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part of a
+	// unit changes later, Linux counts the whole unit as written. When ioBytes was 1 MiB, Linux counted an extra 0.5 kB for each put of
+	// 1 KiB.
 	ioBytes = 64 << 10
 )
 

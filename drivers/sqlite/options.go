@@ -44,9 +44,9 @@ type Options struct {
 	// measurements.
 	PageSize int
 
-	// FreePages is the percentage of the file that may be free. Above that limit, Run releases free pages to the file system.
-	// Releasing all of them would only make the file shrink and grow, because appends reuse free pages. Defragment does release all
-	// of them. With -1, Run releases none. Default: 25. With the default, Run also lets 16 MiB stay free for ten minutes after a
+	// FreePages is the percentage of the file that may be free. Run releases the excess free pages to the file system. Run keeps the
+	// rest for appends to reuse, so that the file does not keep shrinking and growing. With -1, Run releases no pages. Defragment
+	// always releases all free pages. Default: 25. If FreePages is left unset, Run also lets 16 MiB stay free for ten minutes after a
 	// scrub, even if that is more than 25%.
 	FreePages int
 

@@ -46,8 +46,9 @@ func (c *copier) step(t *testing.T) {
 	}
 }
 
-// copyDuringSaves copies a log's files while saves are running, one piece at a time between their disk operations. It returns an
-// error if the copy matches no state that the log has had. It also reports whether Open refused the copy as corrupt.
+// copyDuringSaves copies a log's files while saves are running. It copies one piece at a time, between the disk operations of the
+// saves. It returns an error if the copy matches no state that the log has had. It also reports whether Open refused the copy as
+// corrupt.
 func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ error) {
 	h := &interloper{Disk: new(faultfs.Disk), look: func(faultfs.Op) {}}
 	w := newWork(t, h.Disk, h, seed, true)

@@ -12,8 +12,8 @@ enum {
 	CHUNKS = 32 << 10, // 8 GiB in all
 };
 
-// A write-ahead log (WAL) in memory. SQLite allows one writer at a time, and readers read only published frames. So a chunk
-// exists before any reader needs it, and needs no lock.
+// A write-ahead log (WAL) in memory, stored in chunks. SQLite allows one writer at a time, and readers read only published frames. So
+// the writer has allocated a chunk before any reader uses that chunk, and no lock is needed.
 struct memwal {
 	memwal *next;
 	long long id;
@@ -84,7 +84,7 @@ int memwal_read(memwal *w, void *data, int size, sqlite3_int64 at) {
 
 static int write_to(memwal *w, const void *data, int size, sqlite3_int64 at) {
 	const char *from = data;
-	// SQLite may write a page before its frame header of 24 bytes. Fill the gap with zeros.
+	// SQLite may write a page first, and the 24-byte frame header in front of the page only later. Fill the gap with zeros.
 	static const char zeros[64];
 	while (at > w->size) {
 		int rc = write_to(w, zeros, at - w->size < 64 ? (int)(at - w->size) : 64, w->size);
