@@ -9,8 +9,8 @@
 //
 // # Rules for every driver
 //
-// D1. The end of a log is the pair (position, batch ID), never a position alone. A standby database may be promoted without its
-// primary's last commits. The standby then reuses positions, but never a batch ID.
+// D1. The end of a log is the pair (position, batch ID), never a position alone. The reason is that a standby database may be promoted
+// before it has received its primary's last commits. The standby then reuses their positions, but never their batch IDs.
 //
 // D2. A batch is in the log completely or not at all. Its positions are contiguous, and directly follow the previous end.
 //

@@ -103,8 +103,8 @@ type Log interface {
 	// Follow then waits for more batches until ctx ends. Follow uses the database's notifications if there are any.
 	//
 	// Errors:
-	//   - ErrScrubbed: the scrub mark is above after.Position, or the entry at after.Position was scrubbed. This can also happen
-	//     later, when the mark reaches Follow's current position. The caller must reload the log.
+	//   - ErrScrubbed: the scrub mark is above after.Position, or the entry at after.Position was scrubbed. Follow can also return this
+	//     error later, if the mark catches up with the position that Follow has reached. The caller must reload the log.
 	//   - ErrDiverged: the log ends before after.Position, or the entry there is not the last one of after.Batch.
 	//   - fn's error, the context's error, ErrClosed, or a storage error.
 	Follow(ctx context.Context, after End, fn func(*Batch) error) error
@@ -129,7 +129,8 @@ type Sizer interface {
 	Size(ctx context.Context) (total, inUse int64, err error)
 }
 
-// Estimator is a Sizer that cannot measure its free space. It usually reports its whole size as in use.
+// Estimator is implemented by a Sizer that cannot measure the free space inside its database. Its Size method usually reports the whole
+// size as in use. To estimate how much space the entries really take, call Needs.
 type Estimator interface {
 	// Needs returns the estimated size of a log on disk after defragmentation. The arguments are the number of entries, and the
 	// total size of their keys and values.
@@ -167,10 +168,10 @@ var (
 	ErrEpoch = errors.New("the database may have lost what was scrubbed")
 	// ErrNotLeader: this server is not the leader, or the batch is from another term. Nothing was appended.
 	ErrNotLeader = errors.New("this server does not lead")
-	// ErrNoQuorum: too few servers answered in time. The request changed nothing, because it either never started or only reads.
+	// ErrNoQuorum: too few servers answered in time. The request changed nothing: either it never started, or it was a read.
 	ErrNoQuorum = errors.New("no majority of the members answers")
-	// ErrNoLeader: this server is stalled (see Replica.Halted) and knows no leader. The request changed nothing, because it
-	// either never started or only reads.
+	// ErrNoLeader: this server is stalled (see Replica.Halted) and knows no leader. The request changed nothing: either it never
+	// started, or it was a read.
 	ErrNoLeader = errors.New("this server knows no leader")
 	// ErrNoSpace: the disk or a database quota is full. Nothing was appended. A retry may succeed without a restart.
 	ErrNoSpace = errors.New("no space left for the log")

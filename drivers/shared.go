@@ -16,11 +16,13 @@ type Followed interface {
 	Log
 
 	// Load passes every entry of one snapshot of the log to fn, as Scan does, and returns the snapshot's bounds. Unlike Scan, Load sees
-	// a concurrent scrub completely or not at all. If Epoch is the same before and after Load, the snapshot belongs to that epoch.
+	// a concurrent scrub completely or not at all. If Epoch returns the same value before and after Load, the snapshot belongs to that
+	// epoch.
 	Load(ctx context.Context, values bool, fn func([]Entry) error) (Bounds, error)
 
-	// Epoch returns a counter of the events that may have undone appends or scrubs, such as failovers. The counter increases when the
-	// Log learns of such an event. Epoch does not query the database, so the result may be stale. Only ScrubIn checks the epoch safely.
+	// Epoch returns the current epoch: a counter of the events that may have undone appends or scrubs, such as failovers. The counter
+	// increases when the Log learns of such an event. Epoch does not query the database, so the result may be stale. Only ScrubIn checks
+	// the epoch safely.
 	Epoch() uint64
 
 	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, ScrubIn removes nothing
@@ -40,9 +42,9 @@ type Replica interface {
 	// Known returns the bounds of the local copy. Other servers may have newer entries.
 	Known() Bounds
 
-	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A stall counts only once it has
-	// lasted longer than the other servers' timeout. Requests to this server then block, and another server may become leader.
-	// After the stall has ended, Halted returns a new channel. Halted returns nil before the log has started.
+	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A delay counts as a stall only
+	// once it is longer than the other servers' election timeout. During a stall, requests to this server block, and another server may
+	// become leader. After the stall has ended, Halted returns a new channel. Halted returns nil before the log has started.
 	Halted() <-chan struct{}
 }
 

@@ -200,8 +200,8 @@ func testDoubtfulScrub(f *fixture, d Doubt) {
 	f.grow(2, 4)
 }
 
-// belated is a cancelled context whose Done method returns late. It tests that ReadIndex reports the cancellation even if the read's
-// result is ready too. Done runs a second ReadIndex before it returns. By then, the result for the ReadIndex under test is ready.
+// belated is a cancelled context. It is used to test that ReadIndex reports the cancellation even if the read's result is ready too.
+// To make sure that the result is ready, the Done method runs a second ReadIndex before it returns.
 type belated struct {
 	context.Context
 	f *fixture

@@ -95,8 +95,8 @@ func (f *fixture) runAndKill(after int) []string {
 	return lines
 }
 
-// replay applies the operations that the child reported to the model. If the crash allows several outcomes, replay chooses the one that
-// matches the log.
+// replay updates the model with the operations that the child reported. If the crash allows several outcomes, replay chooses the one
+// that matches the log.
 func (f *fixture) replay(lines []string) {
 	f.Helper()
 	switch {

@@ -60,7 +60,7 @@ func testFollowCallback(f *fixture) {
 	f.wantError("follow", err, context.Canceled)
 }
 
-// Several Follow calls run at once. Each call gets all batches, even while the test scrubs entries that all calls have already read.
+// Several Follow calls run at once. Each call must get all batches. Meanwhile the test scrubs entries that every call has already read.
 func testFollowDuringAppends(f *fixture) {
 	const followers, batches = 4, 200
 	todo := make([]*drivers.Batch, batches)

@@ -368,7 +368,7 @@ func testDoubtWithOtherWriters(f *fixture) {
 		if (first == b.ID) != done {
 			f.Errorf("the batch after the end is %x", first)
 		}
-		// The other server can still write, although it does not know that the uncertain append was resolved.
+		// The first server has resolved its uncertain append. The other server does not know that, but must still be able to write.
 		foreign = f.batch(1, 20)
 		if err := other.Append(f.Context(), f.want.end(), foreign); err != nil {
 			f.Fatal(err)

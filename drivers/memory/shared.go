@@ -39,7 +39,7 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	return bounds, f.Err
 }
 
-// Epoch implements drivers.Shared. It is never stale in this driver.
+// Epoch implements drivers.Shared. In this driver the result is never stale.
 func (l *Log) Epoch() uint64 {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()

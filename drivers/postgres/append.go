@@ -120,7 +120,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		return a.inTurn(ctx, t)
 	}
 	for retry := l.newRetrier(); ; {
-		// Check before each attempt that the log is writable. A concurrent scrub may have ended with an unknown outcome meanwhile.
+		// Repeat this check before each attempt. If a concurrent scrub ends with an unknown outcome, the log stops accepting writes.
 		if err := l.writable(ctx); err != nil {
 			return err
 		}
@@ -145,8 +145,8 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 	}
 }
 
-// withoutTurn appends when there was no earlier Hold, so it must lock the head row itself. It returns the fence that it found in that
-// row (rule P3).
+// withoutTurn appends when there was no earlier Hold, so it must lock the head row itself. It returns the value of the fence in that
+// row. The fence is a counter that rejects delayed writes (rule P3).
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)

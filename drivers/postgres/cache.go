@@ -53,8 +53,8 @@ func (s *tailCache) lacks(end drivers.End) bool {
 	return end.Position > s.tailEnd.Position
 }
 
-// committed records an append by this log. It drops the cached batches, which this server no longer needs: an append succeeds only if
-// the writer has seen all earlier entries.
+// committed records an append by this log, and drops the cached batches. This server has already read them, because an append succeeds
+// only if the writer has seen all earlier entries.
 func (s *tailCache) committed(end drivers.End) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

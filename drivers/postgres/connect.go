@@ -236,8 +236,8 @@ func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, 
 // planned for a tiny table, and Postgres would keep that plan after the table has grown.
 const prepareThreshold = 10_000
 
-// setUpSession enables session settings and prepared statements if no pooler shares the sessions. Without prepared statements,
-// planning takes a third of the time of an append.
+// setUpSession turns on prepared statements, and applies the driver's settings to the whole session. It does so only if no pooler
+// shares the sessions. Without prepared statements, planning takes a third of the time of an append.
 func (l *Log) setUpSession(ctx context.Context, c *pgconn.PgConn) {
 	p, has := c.CustomData()[preparedKey].(*prepared)
 	if !has {

@@ -65,7 +65,7 @@ func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
 // Without the cache, pgx would read the certificate's files at each handshake, and fail if they are unusable.
 // The cache does not cover encrypted keys, or files that pgx finds through a service file or the home directory.
 func (l *Log) keepCertificate(cc *pgconn.Config) {
-	// Keep the cached certificate if the files have become unusable since the URL was parsed.
+	// The files may have become unusable since the URL was parsed. In that case, keep the cached certificate.
 	if pair, err := tls.LoadX509KeyPair(l.opts.parameter("sslcert"), l.opts.parameter("sslkey")); err == nil {
 		l.credentials.certificate = []tls.Certificate{pair}
 	}

@@ -21,7 +21,7 @@ const (
 // table still has much free space (see minFreePercent and minFreeBytes), Defragment then runs VACUUM FULL. That blocks reads and appends
 // for about one second per 100 MB of live data. VACUUM FULL is skipped if a pooler may share the sessions.
 func (l *Log) Defragment(ctx context.Context) error {
-	// Use the caller's ctx: vacuuming takes longer than Options.Answer.
+	// Use the caller's ctx. The context that l.read passes expires after Options.Answer, which is too short for vacuuming.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
 		if !l.privateSessions.Load() {
 			// A pooler may share this session, so run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout,

@@ -225,11 +225,11 @@ func (d *Draft) readLastRow(ctx context.Context) error {
 }
 
 // published reports whether a Publish with an unknown outcome has committed. It looks for the draft's last row in the log with the final
-// name. Simpler checks would be wrong: another process may have created a log with that name, and a server may have appended to the
-// published log.
+// name. It is not enough that this log exists, because another process may have created it. Nor can the log's end be compared with the
+// draft's end, because a server may have appended after the Publish.
 func (d *Draft) published(ctx context.Context) (done bool, err error) {
 	err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Wait until the transaction on d.claim has ended, by waiting for the advisory lock that reserves the name.
+		// Wait until the transaction on d.claim has ended. That transaction holds the advisory lock that reserves the name.
 		if err := run(ctx, c, claimSQL+"; SELECT pg_advisory_xact_lock("+d.lock()+")"); err != nil {
 			return err
 		}

@@ -56,8 +56,8 @@ type Log struct {
 	cache   tailCache
 	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.
 	busy atomic.Bool
-	// privateSessions is set while this log receives notifications. They would not arrive if a pooler shared the log's sessions with
-	// other clients (rule P6).
+	// privateSessions means that no pooler shares this log's sessions with other clients. It is set while this log receives
+	// notifications, because they would not arrive in shared sessions (rule P6).
 	privateSessions atomic.Bool
 	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened.
 	answeredAt atomic.Int64

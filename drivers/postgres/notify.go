@@ -214,7 +214,7 @@ func (l *Log) sinceAnswer() time.Duration {
 	return time.Since(l.opened) - time.Duration(l.answeredAt.Load())
 }
 
-// poll reads the log's end once per poll interval. The interval starts again whenever another caller reads the log's end.
+// poll reads the log's end once per poll interval. Whenever another caller reads the log's end, poll restarts its wait.
 func (b *background) poll(ctx context.Context) error {
 	l := b.log
 	for {

@@ -36,7 +36,7 @@ type Options struct {
 	// Connections is the maximum number of open connections. It must be at least 4. Default: 8.
 	Connections int
 
-	// IdleConnections is how many unused connections stay open. The others are closed within a minute. Default: all.
+	// IdleConnections is how many unused connections stay open. The others are closed within a minute. By default there is no limit.
 	IdleConnections int
 
 	// IdleTime is how long an unused connection stays open. Default: 5 minutes.

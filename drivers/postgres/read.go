@@ -345,8 +345,8 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	return nil
 }
 
-// Size implements drivers.Sizer. inUse is estimated from Postgres' counts of live and dead rows. Space that vacuum has
-// already freed counts as in use.
+// Size implements drivers.Sizer. inUse is estimated from Postgres' counts of live and dead rows. These counts do not show the space
+// that vacuum has already freed, so inUse can be too high.
 func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	err = l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		return query(ctx, c, statement{sql: l.sql.size}, func(row [][]byte) error {

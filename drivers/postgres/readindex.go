@@ -40,7 +40,8 @@ type headQuery struct {
 
 	bounds drivers.Bounds
 	fence  int64
-	// The field "follows" is set if the log still contains the end q.known: the row at that position is the last row of that batch.
+	// The field "follows" is set if the log still contains the end q.known. That means that the row at known.Position is the last row of
+	// the batch known.Batch.
 	follows bool
 	// gone is set if there is no row at known.Position.
 	gone bool
@@ -60,7 +61,7 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 	statements := before
 	check, slice := -1, -1
 	if q.entries {
-		// Read the rows before the scrub mark. Then any hole among the rows is at or below the mark that this query returns (rule P5).
+		// Read the rows first, and the scrub mark after them. Then any hole among the rows is at or below that mark (rule P5).
 		check, slice = len(statements), len(statements)+1
 		statements = append(statements, l.checkStatement(q.known), l.sliceStatement(q.known.Position))
 	}
@@ -207,8 +208,8 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 }
 
 // resolve settles the outcome of all uncertain writes. It durably increments the fence in the head row, so that none of these writes can
-// take effect later (rule P3). An uncertain write that did commit is safe afterwards too: when a synchronous standby confirms the
-// increment, it has also confirmed all earlier commits.
+// take effect later (rule P3). If an uncertain write did commit, the increment also makes it durable: a synchronous standby that
+// confirms the increment has received all earlier commits too.
 func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx)()
 	doubt := l.unresolved.Load()

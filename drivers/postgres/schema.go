@@ -14,7 +14,7 @@ import (
 )
 
 // migrations[n] upgrades version n to n+1. There are no downgrades, and a released migration must not change. {schema} stands
-// for the quoted name of the log's Postgres schema. The tables are:
+// for the quoted name of the log's Postgres schema.
 //
 // The table "log" has one row per entry, and no index except the primary key. Only a batch's last row sets the columns "batch",
 // "written" and "server" (a NULL costs one bit). Values over 2 kB go to TOAST, so reads without values skip them. Values are not

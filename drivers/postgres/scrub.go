@@ -13,7 +13,7 @@ import (
 // scrubSQL deletes the rows at the positions $1, using primary keys. It also raises the scrub mark to $2, the highest of these
 // positions.
 //
-// The server chose these rows based on its view of the log. If the log has since lost or replaced entries, it may still need the rows.
+// The server chose these rows based on its view of the log. If the log has since lost or replaced entries, the rows may still be needed.
 // So scrubSQL changes something only if all of these conditions hold:
 //   - The log contains the last end that this server has cached (position $4, batch ID $5), or the scrub mark has reached $4.
 //   - The fence is $3 (rule P3), and the timeline is $6.

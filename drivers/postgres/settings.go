@@ -24,7 +24,8 @@ var settings = [...]struct{ name, value string }{
 	{"transaction_timeout", "'0'"},
 	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
 	// lock_timeout is off, because reads must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns it on for writes.
-	// The five settings after it disconnect an idle or vanished client, so that the client cannot keep a lock. See also Log.unblock.
+	// The idle timeout and the four TCP settings below disconnect an idle or vanished client, so that the client cannot keep a lock.
+	// See also Log.unblock.
 	{"lock_timeout", "'0'"},
 	{"idle_in_transaction_session_timeout", "'2s'"},
 	{"tcp_keepalives_idle", "'5'"},
@@ -33,8 +34,8 @@ var settings = [...]struct{ name, value string }{
 	{"tcp_user_timeout", "'10s'"},
 	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
-	// The first three settings let Postgres find the log's last row without scanning the whole table. The last two keep Postgres from
-	// planning or compiling each statement again.
+	// The three enable_* settings let Postgres find the log's last row without scanning the whole table. plan_cache_mode and jit keep
+	// Postgres from planning or compiling a statement each time it runs.
 	{"enable_indexscan", "'on'"},
 	{"enable_indexonlyscan", "'on'"},
 	{"enable_nestloop", "'on'"},

@@ -9,7 +9,7 @@ import (
 
 const (
 	// stoppedAfter is how long a server may take to send one message or read one response while it holds the head row's lock. A slower
-	// server counts as frozen. The time must be enough to send insertBytes on a slow network, and must be below the writers'
+	// server counts as frozen. stoppedAfter must be long enough to send insertBytes on a slow network, and shorter than the writers'
 	// lock_timeout.
 	stoppedAfter = 3 * time.Second
 	// probeInterval is the time between probes (runs of unblockSQL). A connection is terminated only if two probes see no progress.
@@ -23,8 +23,8 @@ const (
 	// The session's state must not have changed for $1 ms. The query terminates the session if the previous probe found the same process
 	// ID ($2) with the same state_change time ($3).
 	//
-	// The row's xmax is the transaction that last locked or updated the row. A commit that waits for a synchronous standby never
-	// matches, because such a commit does not wait for its client.
+	// To find the lock's holder, the query uses the row's xmax: the transaction that last locked or updated the row. The query never finds
+	// a session whose commit waits for a synchronous standby, because that session is not waiting for its client.
 	unblockSQL = `SELECT a.pid::bigint, a.state_change, CASE WHEN a.pid = $2 AND a.state_change = $3 THEN pg_terminate_backend(a.pid) ELSE false END
 FROM {schema}.head h
 JOIN pg_locks l ON l.locktype = 'transactionid' AND l.transactionid = h.xmax AND l.mode = 'ExclusiveLock' AND l.granted
@@ -38,8 +38,8 @@ AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.tran
 // timeouts applies in the middle of a pipeline. So after a long wait, watchLockHolder terminates the frozen server's connection.
 // That server's append is rolled back, and the server learns this when it resumes (rule P3).
 //
-// Call watchLockHolder before any database call that waits for the lock. When that call returns, call stop() and then cancel ctx soon:
-// once probing has started, it continues until ctx ends.
+// Call watchLockHolder before any database call that waits for the lock. When that database call returns, call stop(), and cancel ctx
+// soon afterwards. stop() only keeps the probes from starting. If they have already started, they continue until ctx ends.
 func (l *Log) watchLockHolder(ctx context.Context) (stop func() bool) {
 	return time.AfterFunc(stoppedAfter-probeInterval, func() {
 		var s suspect
