@@ -193,7 +193,7 @@ func TestPermissionsAcrossKills(t *testing.T) {
 		t.Error(err)
 	}
 	for i, r := range all {
-		// If a permission change got no answer, it was retried. Treat both attempts as one change, which ends when the retry is answered.
+		// A permission change that got no answer was retried. Treat both attempts as one change, which ends when the retry is answered.
 		for j := len(r.flips) - 2; j >= 0; j-- {
 			if !r.flips[j].known && r.flips[j+1].known {
 				r.flips[j].to, r.flips[j].known = r.flips[j+1].to, true

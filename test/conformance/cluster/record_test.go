@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// callTimeout is the client's deadline. It is long, so that the server times out first. An etcd request takes at most seven seconds.
-// A linearizable read takes up to fourteen, because it first waits until earlier reads are confirmed.
+// callTimeout is the client's deadline. It is long, so that the server times out first. etcd's usual request timeout is seven seconds.
+// A linearizable read can take up to fourteen, because it first waits until earlier reads are confirmed.
 const callTimeout = 20 * time.Second
 
 // call is one request to one node.

@@ -89,7 +89,7 @@ func (c *cluster) addLearner() *pb.Member {
 	c.record(list("list with it", leader, true))
 	c.record(addLearner("add a second learner", leader, c.freeURL()))
 	// The next two calls must fail because of a duplicate peer URL, not because of a duplicate member ID. A member's ID is derived from
-	// its URLs and the current time in seconds, so the same URL within one second would give the same ID.
+	// its URLs and the current time in seconds. Two members with the same URLs would get the same ID if added in the same second.
 	// Each call therefore adds a second, unused URL, which makes the ID unique.
 	c.record(addLearner("add a second learner of its URL", leader, url, c.freeURL()))
 	c.record(add("add a voter of its URL", follower, url, c.freeURL()))

@@ -119,8 +119,8 @@ func TestDivergedLog(t *testing.T) {
 	c.put(c.members[0], "k", "w", c.members[:2]...)
 }
 
-// TestAlarm checks the effect of CORRUPT alarms that a client raises. A leader with an alarm must end its watches, and must not lead
-// while the alarm is set. An alarm for member ID 0 must make all members stop serving.
+// TestAlarm checks the effect of CORRUPT alarms that a client raises. A leader that gets an alarm must end its watches and step down.
+// It must not stay leader while the alarm is set. An alarm for member ID 0 must make all members stop serving.
 func TestAlarm(t *testing.T) {
 	c := newCluster(t)
 	c.put(c.members[0], "k", "v", c.members...)

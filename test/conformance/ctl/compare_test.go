@@ -85,7 +85,7 @@ func TestMasksOfMessages(t *testing.T) {
 }
 
 // TestCompare checks that Compare finds each kind of difference.
-// Compare must also report equal results if the step expects a difference (see Step.Differs).
+// If a step expects a difference (see Step.Differs) and the results are equal, Compare must report that too.
 func TestCompare(t *testing.T) {
 	all := func() []Result {
 		return []Result{

@@ -104,7 +104,7 @@ func masks() []rule {
 	}
 }
 
-// lines matches the horizontal borders of a table. Their width differs between servers, because etcdctl sizes them before masking.
+// lines matches the horizontal borders of a table. Their width differs between servers, because it depends on the unmasked values.
 var lines = regexp.MustCompile(`─+`)
 
 var blanks = regexp.MustCompile(` +`)

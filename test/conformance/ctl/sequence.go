@@ -144,7 +144,7 @@ func txns() []Step {
 func watches() []Step {
 	watched := []string{"simple", "json", "fields", "protobuf"}
 	// etcdctl runs this script for each event. The test recognizes an event by a "PUT" or "DELETE" line, so the script must print one.
-	// Step.cut drops the output from the last such line on. The script prints "PUT" last, so that the variables are not dropped.
+	// Step.cut drops the last such line and everything after it. The script prints "PUT" after the variables, so the variables are kept.
 	script := `echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; echo PUT`
 	return []Step{
 		run("watch a --rev=1").until(6).only(watched...),

@@ -237,7 +237,7 @@ func faults() map[string]func(*recorded) {
 	}
 }
 
-// deletedKeys reports whether op, a lease revocation, deleted keys. It returns false if another request created op's revision.
+// deletedKeys reports whether the lease revocation op has deleted any keys. It returns false if another request created op's revision.
 func (r *recorded) deletedKeys(op *Op) bool {
 	rev := op.header().Revision
 	_, events := r.model.execute(op.Request, rev-1, rev)

@@ -12,8 +12,9 @@
 //     Each request creates at most one revision.
 //   - A revoked lease has no keys.
 //   - All watchers see the same events in the same order, once each, with correct previous values.
-//     A revision is never split, and a progress notification is never ahead of an event.
-//   - A lease is refused only if a client may have revoked it. A past revision is refused only if it may be compacted.
+//     A revision is never split. A progress notification for a revision never arrives before the events up to that revision.
+//   - A request fails with "lease not found" only if the lease may have been revoked or never granted.
+//     A request fails with "compacted" only if its revision may have been compacted.
 //
 // A request is unanswered if its outcome is unknown, for example after a broken connection. Such a request may take effect until
 // the restarted server is ready. Every other result counts as an answer.

@@ -52,7 +52,7 @@ type Load struct {
 // A client stops after an unanswered request, unless l.Persistent is set.
 //
 // Run calls the callback once, when the total number of answers reaches the given count. Other requests may be in flight at that time.
-// If l.Persistent is set, unanswered requests are counted too.
+// If l.Persistent is set, that total includes unanswered requests.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {

@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// makers matches revisions to the requests that created them. It is needed for the revisions that no answered write explains.
+// makers finds out which request created each revision. It is needed only for the revisions that no answered write explains.
 // A revision may fit several requests, and a request may fit several revisions.
 // This is a bipartite matching problem, solved with augmenting paths.
 type makers struct {
@@ -102,7 +102,7 @@ func (c *checker) knownRevisions() *known {
 	return k
 }
 
-// allow reports whether op can have created rev, given the requests before and after op.
+// allow reports whether op could have created rev, judging by the answers to the requests before and after op.
 func (k *known) allow(op *Op, rev int64) bool {
 	before, _ := slices.BinarySearchFunc(k.ends, op.Begin, moment.compare)
 	if before > 0 && k.ends[before-1].rev >= rev {

@@ -15,7 +15,7 @@ func Is(err, want error) bool {
 	return a.Code() == b.Code() && a.Message() == b.Message()
 }
 
-// Leases returns the lease IDs that a request needs. The result may include 0.
+// Leases returns the lease IDs that a request refers to. The result may include 0, which stands for no lease.
 func Leases(request proto.Message) []int64 {
 	switch r := request.(type) {
 	case *pb.PutRequest:
@@ -28,7 +28,8 @@ func Leases(request proto.Message) []int64 {
 	return nil
 }
 
-// LeasesOfBranch returns the lease IDs that a transaction's branch needs.
+// LeasesOfBranch returns the lease ID of each operation in ops, which is the Success or Failure list of a transaction.
+// The ID is 0 unless the operation is a put with a lease.
 func LeasesOfBranch(ops []*pb.RequestOp) []int64 {
 	var leases []int64
 	for _, op := range ops {
@@ -48,7 +49,8 @@ func PastRevisions(request proto.Message) []int64 {
 	return nil
 }
 
-// PastOfBranch returns the revisions that a transaction's branch reads.
+// PastOfBranch returns the revision that each operation in ops reads. ops is the Success or Failure list of a transaction.
+// The revision is 0 unless the operation is a range request with an explicit revision.
 func PastOfBranch(ops []*pb.RequestOp) []int64 {
 	var revs []int64
 	for _, op := range ops {

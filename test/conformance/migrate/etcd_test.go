@@ -138,8 +138,8 @@ func TestEtcd(t *testing.T) {
 	run(t, "keelson", "check", "--data-dir", data)
 }
 
-// TestEtcdDir migrates from etcd's data directory after a clean stop. The migration must refuse the directory while etcd runs,
-// and after a kill that left the WAL ahead of the database.
+// TestEtcdDir migrates from etcd's data directory after a clean stop. The migration must refuse the directory while etcd runs.
+// It must also refuse if etcd was killed and its WAL has writes that its database lacks.
 func TestEtcdDir(t *testing.T) {
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
@@ -234,8 +234,8 @@ func TestShortLeases(t *testing.T) {
 				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
-				// Stall the migration long enough for a short lease to expire. Do this in two places: between writes,
-				// and during the verification, after it has read the target's keys and before it reads the target's leases.
+				// Stall the migration long enough for a short lease to expire. The first place to stall is between writes.
+				// The second is in the verification, between reading the target's keys and reading its leases.
 				Progress: func(step string, done, _ int64) {
 					if step == "writing" || step == "reading the target back" && done > 0 {
 						steps[step] = true
@@ -282,7 +282,7 @@ func TestMigrateDuringWrites(t *testing.T) {
 	}
 }
 
-// write changes keys in the background until end is called. It returns after the first 100 transactions.
+// write starts changing keys in the background, and returns after the first 100 transactions. The changes continue until end is called.
 func (s *server) write() (end func()) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(s.t.Context())

@@ -115,7 +115,7 @@ func (k *kube) fill() (compact, current int64) {
 	return compact, k.revision()
 }
 
-// TestKine fills kine through its API, migrates the data to Keelson, and then to another kine, on each kind of database.
+// TestKine runs on each kind of database. It fills kine through its API, and migrates the data to Keelson and from there to another kine.
 // All three servers must agree at every retained revision. Versions are ignored, because kine has none.
 func TestKine(t *testing.T) {
 	for name, database := range map[string]func(*testing.T) (source, target string, skip func()){

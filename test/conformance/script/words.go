@@ -147,7 +147,7 @@ func (w *words) fail(format string, args ...any) {
 	}
 }
 
-// next consumes the next positional word. If no word is left, it records an error that uses the argument as the word's name.
+// next consumes the next positional word. If no word is left, it records the error "<what> is missing".
 func (w *words) next(what string) string {
 	if len(w.pos) == 0 {
 		w.fail("%s is missing", what)

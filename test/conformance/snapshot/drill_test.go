@@ -132,7 +132,7 @@ func TestDrillBumped(t *testing.T) {
 				s.change(rand.New(rand.NewPCG(22, 22)), 30)
 			}
 			checkSame(t, x, y, bumped+1)
-			// Bump the revision a second time. Each store now gets the tool that it did not get the first time, keelson or etcdutl.
+			// Bump the revision a second time, with the tools swapped: keelson restores the data that etcdutl bumped first, and vice versa.
 			p, q := restored(t, x.save(), bump...), start(t, restore(t, y.save(), bump...))
 			checkSame(t, p, q, p.revision())
 		})
@@ -198,7 +198,7 @@ func cluster(t *testing.T, path string) (members []*server, initial string) {
 	return members, initial
 }
 
-// awaitSameRevision waits until s has caught up, and checks that both members have the same revision.
+// awaitSameRevision waits until s has applied all committed writes. It then checks that s has the same revision as the given member.
 func (s *server) awaitSameRevision(with *server) {
 	s.t.Helper()
 	s.catchUp()
