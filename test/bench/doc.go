@@ -2,14 +2,14 @@
 //
 // The benchmark runs each workload (called a load) on each server for several rounds. Every run gets a new process and data directory.
 // The order of the servers changes every round. Before the first round, the servers' executables are evicted from the page cache, so
-// that each starts as it would after a boot.
+// that each server starts as it would after a boot.
 //
 // The results are shown in tables. A table has the medians, the ratio of Keelson to etcd, and whether Keelson meets each performance
 // target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete run also writes each table into its page
 // under docs/.
 //
 // There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
-// the cost of durable writes, and the start on an empty store. Each has its own servers, loads and floors.
+// the cost of durable writes, and startup with an empty store. Each has its own servers, loads and floors.
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, clients are spread over both.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.

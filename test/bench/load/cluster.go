@@ -99,8 +99,8 @@ func (n *node) awaitLeader(ctx context.Context, among []int) (leadership, error)
 	}
 }
 
-// agreedLeader returns the index of the leader's status. It returns -1 unless all statuses agree on the leader and the term, and one of
-// them comes from that leader.
+// agreedLeader returns the index of the leader's status. All statuses must agree on the leader and the term, and one status must come
+// from that leader. Otherwise the result is -1.
 func agreedLeader(statuses []*pb.StatusResponse) int {
 	leader := -1
 	for i, s := range statuses {

@@ -23,7 +23,7 @@ const (
 	failoverRest    = 2 * time.Second        // how long the cluster runs with all members before the next kill
 )
 
-// failover repeatedly kills and restarts the leader while clients create keys. It measures how long no write succeeds.
+// failover repeatedly kills and restarts the leader while clients create keys. It measures the time without a successful write.
 // A client sends each create to its own member first, and tries the next member after an error or a timeout.
 func failover(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
@@ -73,7 +73,7 @@ func newFailoverRun(r *Run, n *node) *failoverRun {
 	return f
 }
 
-// run kills the leader the given number of times under load. It returns the seconds without writes for each kill.
+// run kills the leader the given number of times under load. For each kill, it returns the time without writes, in seconds.
 func (f *failoverRun) run(ctx context.Context, kills int) ([]float64, error) {
 	group, ctx := errgroup.WithContext(ctx)
 	for client := range failoverClients {

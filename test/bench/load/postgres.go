@@ -32,8 +32,8 @@ func Postgres() []Load {
 	return loads
 }
 
-// countConnections samples the number of each server's database connections during the measurement. The returned function waits for
-// the sampling to end, and returns the highest number that a single server reached. Without a database, it returns 0.
+// countConnections repeatedly counts each server's database connections during the measurement. The returned function waits for
+// the counting to end, and returns the highest count of any single server. Without a database, it returns 0.
 func (n *node) countConnections(ctx context.Context, p plan) func() (int, error) {
 	if n.database == nil {
 		return func() (int, error) { return 0, nil }

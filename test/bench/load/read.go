@@ -62,7 +62,7 @@ func get(name string, at target, opts ...clientv3.OpOption) func(context.Context
 	}
 }
 
-// list measures four kinds of list on the same keys: unpaged, paged, keys only and count only.
+// list measures four ways to list the same keys: unpaged, paged, keys-only and count-only.
 func list(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, everywhere)
 	if err != nil {

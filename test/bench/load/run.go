@@ -66,7 +66,7 @@ func (l Load) Do(ctx context.Context, r *Run) (Figures, error) {
 
 func (r *Run) time(d time.Duration) time.Duration { return time.Duration(float64(d) * r.Scale) }
 
-// number returns n multiplied by r.Scale. If the product is lower than the second argument, number returns that argument.
+// number returns n multiplied by r.Scale. The second argument is a lower bound for the result.
 func (r *Run) number(n, least int) int { return max(least, int(float64(n)*r.Scale)) }
 
 // node is the system under test: one running server, or several that serve the same data. A node also holds the connections.

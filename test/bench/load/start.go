@@ -106,7 +106,7 @@ func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 		return nil, err
 	}
 	// The strip command has read the binary into the page cache, so evict it again. The kernel maps cached pages before a process needs
-	// them, which would raise the server's resident memory in the next round.
+	// them. So a cached binary would raise the server's resident memory in the next round.
 	return Figures{"binary.stripped": float64(info.Size())}, r.Spec.Uncache()
 }
 

@@ -83,8 +83,8 @@ func (w *watcher) record(ev *clientv3.Event) error {
 }
 
 // watchUpdates measures the rate of delivered watch events, from the first write to the last delivery. 100 clients update 1,000 keys.
-// Ten watchers receive the events with prev_kv, each on its own connection. If there are several servers, the writers and the watchers
-// use different ones. In a cluster, the writers use the leader.
+// Ten watchers receive the events with prev_kv, each on its own connection. If there are several servers, the writers use one server
+// and the watchers use another. In a cluster, the writers use the leader.
 func watchUpdates(ctx context.Context, r *Run) (Figures, error) {
 	n, err := r.fresh(ctx, atLeader)
 	if err != nil {

@@ -104,7 +104,7 @@ type trickle struct {
 // on its own server. The puts alternate between the servers, which halves the duration of the load.
 //
 // The byte count includes the shutdown, so that it covers deferred writes. But every shutdown also writes a fixed number of bytes, which
-// would distort the result for so few puts. So the load first stops an unused server, and subtracts the bytes of that shutdown.
+// would distort the result for so few puts. So the load first starts and stops an unused server to measure that number, and subtracts it.
 // The figures whose IDs end in "-running" are taken before the shutdown, so they leave out deferred writes.
 func writtenSlowly(ctx context.Context, r *Run) (Figures, error) {
 	unused, err := r.meter(ctx, "unused")

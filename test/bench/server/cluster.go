@@ -31,9 +31,9 @@ func NewCluster(spec Spec) (*Cluster, error) {
 	return c, nil
 }
 
-// Members use ports below Linux's ephemeral range, which starts at 32768. Outgoing connections get their local ports from that range.
-// So an outgoing connection cannot take the port of a stopped member. For the same reason, a client that dials a stopped member cannot
-// connect to itself by accident.
+// Linux gives outgoing connections local ports from 32768 upward (the ephemeral range). Members use lower ports, so an outgoing
+// connection cannot take the port of a stopped member. For the same reason, a client that dials a stopped member cannot connect to
+// itself by accident.
 const (
 	lowestPort = 12_000
 	portsAbove = 20_000

@@ -57,7 +57,7 @@ func (p *Postgres) URL(i int) string {
 func application(i int) string { return "bench-" + strconv.Itoa(i+1) }
 
 // Connections samples pg_stat_activity at regular intervals, and returns the highest number of connections that a single server had.
-// A connection with an unknown application_name is added to every server's number.
+// A connection with an unknown application_name is counted for every server.
 func (p *Postgres) Connections(ctx context.Context, servers int, during time.Duration) (int, error) {
 	const samples = 6
 	var script strings.Builder

@@ -51,7 +51,7 @@ type Process struct {
 
 // Start starts the server and returns at once, usually before it serves.
 func Start(spec Spec, opts Options) (*Process, error) {
-	// kine needs the directory ./db. It creates that directory itself only with the default --endpoint, so create it here.
+	// Create ./db for kine. kine needs this directory, but creates it only when --endpoint has its default value.
 	// The other servers ignore the directory.
 	if err := os.MkdirAll(filepath.Join(opts.Dir, "db"), 0o700); err != nil {
 		return nil, fmt.Errorf("make the data directory of %s: %w", spec.Name, err)

@@ -9,7 +9,7 @@ const (
 	subBits = 6            // each power of two has 64 buckets, so a bucket's width is at most 1.6 % of its value
 	sub     = 1 << subBits // number of buckets per power of two
 	minExp  = 10           // durations below 1,024 ns share the first buckets
-	maxExp  = 37           // durations from 137 s on share the last bucket
+	maxExp  = 37           // durations of 137 s or more share the last bucket
 	buckets = (maxExp - minExp + 1) * sub
 )
 
