@@ -89,7 +89,6 @@ type filler struct {
 	tried  int
 }
 
-// fillUp puts values until the server refuses even the smallest.
 // fillUp puts values until the server refuses even the smallest value.
 // Each writer halves its value size after an error, because a smaller value may still fit.
 func (f *filler) fillUp(ctx context.Context, most int) error {

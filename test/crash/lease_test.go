@@ -12,8 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// checkpointSlack is how much a restart may add to a lease's remaining TTL, because the server restores the TTL from its last checkpoint.
-// The value is the checkpoint interval, plus 1 s for rounding and 2 s for a slow disk.
+// checkpointSlack is how much a restart may add to a lease's remaining TTL. The TTL can grow because the server restores it from the
+// last checkpoint. The value is the checkpoint interval, plus 1 s for rounding and 2 s for a slow disk.
 const checkpointSlack = 8 * time.Second
 
 // holder returns a worker that grants leases and attaches keys to them. It renews and revokes most leases, and lets some expire.
@@ -49,7 +49,7 @@ func (l *load) holder(id int, rng *rand.Rand) func(context.Context) error {
 	}
 }
 
-// abandoned separates the two kinds of leases. The load lets a lease expire if its TTL is at most this long, and renews the others.
+// abandoned is a TTL threshold. The load renews leases with a longer TTL, and lets the other leases expire.
 const abandoned = 10 * time.Second
 
 // grant grants a lease and puts its keys.

@@ -59,8 +59,8 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	}
 }
 
-// TestVersionsWithWALDir upgrades a single server that gets a new, empty --wal-dir at every start.
-// It then downgrades the server, and starts the older version without that flag.
+// TestVersionsWithWALDir upgrades a single server, downgrades it, and upgrades it again. Each start gets a new, empty --wal-dir,
+// except that the start after the downgrade omits the flag.
 func TestVersionsWithWALDir(t *testing.T) {
 	s := newServer(t, t.TempDir())
 	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {

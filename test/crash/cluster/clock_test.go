@@ -58,8 +58,8 @@ func TestClocks(t *testing.T) {
 	}
 	d.step("the leader hands over, and all clocks differ", func() error {
 		for n := range d.members {
-			// The shift must not be 0. drill.setClock waits until the member logs the new time, and a member logs nothing if its
-			// shift stays the same.
+			// drill.setClock waits until the member logs the new time, which a member does only when its shift changes.
+			// So the new shift must not be 0, because some members may still have that initial value.
 			if err := d.setClock(n, (2*n-1)*24*hour); err != nil {
 				return err
 			}

@@ -27,7 +27,7 @@ const (
 	perMember = 2
 	// roaming is the number of clients that switch between members with every request.
 	roaming = 2
-	// Clients that generate load have IDs below this number. Requests that the test sends directly use client IDs from this number on.
+	// Clients that generate load have IDs below this number. This ID and higher ones are for requests that the test sends directly.
 	clients = 100
 	keys    = 6
 	// pause is the longest pause between a client's requests. The pauses keep the history small enough to check.
@@ -38,7 +38,7 @@ const (
 	waitTimeout = time.Minute
 	// progressRevisions is the number of new revisions that count as progress.
 	progressRevisions = 25
-	// compactBehind is the distance, in revisions, that compactions keep behind the slowest watcher.
+	// compactBehind is the number of revisions by which compactions stay behind the slowest watcher.
 	compactBehind = 50
 )
 
@@ -148,7 +148,7 @@ func (d *drill) admit(open bool, members ...int) {
 	}
 }
 
-// begin starts member n. It records the start time, which the goesBack check needs to tell the member's processes apart.
+// begin starts member n. It records the start time, so that goesBack knows which of the member's processes answered a request.
 func (d *drill) begin(n int, flags ...string) error {
 	d.began[n] = append(d.began[n], d.recorder.Now())
 	return d.members[n].start(flags...)

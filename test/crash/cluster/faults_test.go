@@ -213,7 +213,7 @@ func (d *drill) pauseAndResume(which func() (int, error)) error {
 	return errors.Join(err, d.members[n].resume())
 }
 
-// partition drops a member's inbound or outbound peer traffic, or both, until the other members have made progress.
+// partition drops a member's peer traffic in one or both directions, until the other members have made progress.
 // Meanwhile extra clients keep sending requests to the partitioned member (see drill.probe).
 func (d *drill) partition(which func() (int, error), inbound, outbound bool) error {
 	n, err := which()

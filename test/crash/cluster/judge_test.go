@@ -49,8 +49,8 @@ func (d *drill) verify() error {
 	slices.SortStableFunc(views, func(a, b *history.View) int { return cmp.Compare(b.Reached(), a.Reached()) })
 	// Skip the watchers of removed members: they saw only the start of the history.
 	errs = append(errs, history.Check(ops, slices.DeleteFunc(views, func(v *history.View) bool { return v.Reached() < views[0].Reached() && d.memberRemoved(v) })))
-	// For linear.Check, treat requests that failed with "no leader" as never sent.
-	// history.Check above needs those requests: if a lease grant failed with "no leader", that explains a later "lease not found" error.
+	// For linear.Check, treat requests that failed with "no leader" as never sent. history.Check above must still see those requests,
+	// because a lease grant that failed in this way explains a later "lease not found" error.
 	v, err := linear.Check(withoutError(ops, rpctypes.ErrGRPCNoLeader), views[0].Events(), checkTimeout)
 	if v != nil {
 		d.t.Logf("settled in %v; judged, with %d of %d requests perhaps done, in %v", settled.Round(time.Millisecond), v.Open, v.Calls, (time.Since(began) - settled).Round(time.Millisecond))

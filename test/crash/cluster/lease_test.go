@@ -71,7 +71,7 @@ func (k *keeper) ended() error {
 // renew sends one renewal of k's lease to member n.
 //
 // The lease may legitimately expire if no renewal succeeded for a whole TTL. The expiry deletes the lease's key, and the history
-// checks need a request that explains this deletion. So renew then records a fake LeaseRevoke with an unknown outcome.
+// checks need a request that explains this deletion. So after such an expiry, renew records a fake LeaseRevoke with an unknown outcome.
 func (d *drill) renew(k *keeper, n int) error {
 	ctx, cancel := context.WithTimeout(d.ctx, 2*time.Second)
 	defer cancel()

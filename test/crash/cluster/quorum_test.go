@@ -28,7 +28,7 @@ func (d *drill) loadAndSettle() {
 }
 
 // TestQuorumLost kills two of three members. Until a killed member restarts, requests that need a majority must fail with
-// etcd's errors. Other requests must succeed.
+// the same errors as on etcd. Other requests must succeed.
 func TestQuorumLost(t *testing.T) {
 	d := newDrill(t, 3)
 	d.form(3)

@@ -37,8 +37,8 @@ type Verdict struct {
 	Page []byte
 }
 
-// Check checks that the history is linearizable. The events must include every change, from the first revision until after
-// the last request. The error is ErrIllegal, ErrUndecided, or a report that the events are inconsistent.
+// Check checks that the history is linearizable. The events must include every change since the first revision, and must be
+// recorded until after the last request. The error is ErrIllegal, ErrUndecided, or a report that the events are inconsistent.
 func Check(ops []*history.Op, events []*mvccpb.Event, timeout time.Duration) (*Verdict, error) {
 	shown, err := history.NewModel(events)
 	if err != nil {
@@ -128,7 +128,7 @@ func (j *judge) prepare(ops []*history.Op) []porcupine.Operation {
 }
 
 // couldMake returns the revisions that the unanswered request op may have created.
-// It considers only the revisions in unclaimed, which are those that no answered write has created.
+// It chooses from the slice "unclaimed", which lists the revisions that no answered write has created.
 func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 	var makes []int64
 	for _, rev := range unclaimed {

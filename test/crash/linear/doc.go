@@ -7,8 +7,8 @@
 //
 // An unanswered request may have taken effect at any time after its call, or never:
 //
-//   - A write may have created any revision whose events match the write, unless an answered request created that revision.
-//     If no revision fits, the write had no effect. This is certain, because a watcher has recorded every event.
+//   - A write may have created any revision whose events match the write. That revision must not belong to an answered request.
+//     If no revision matches, the write had no effect. This is certain, because a watcher has recorded every event.
 //   - A lease grant, revocation or compaction can take effect without an event. The model marks such a request as possibly done,
 //     until a later answer shows whether it took effect. The check stays exact, because nothing else depends on these requests.
 //   - A read is ignored.

@@ -152,8 +152,8 @@ func (j *judge) revoke(s *state, op *history.Op) *state {
 	return s
 }
 
-// refuse checks a request that the server refused. It returns nil if op's error is impossible in s, and otherwise the next state.
-// That state may differ from s, because an error can prove that an earlier, unanswered request took effect.
+// refuse checks a request that the server refused. It returns the next state, or nil if op's error is impossible in s.
+// The next state may differ from s, because an error can prove that an earlier, unanswered request took effect.
 func (j *judge) refuse(s *state, op *history.Op) *state {
 	leases, revs := s.requirements(op.Request)
 	compaction, compacts := op.Request.(*pb.CompactionRequest)

@@ -35,7 +35,7 @@ const (
 	recoveryTimeout = 20 * time.Second
 	// catchUpTimeout is the longest time that the watchers may take to see all events.
 	catchUpTimeout = 30 * time.Second
-	// compactBehind is the distance, in revisions, that compactions keep behind the slowest watcher.
+	// compactBehind is the number of revisions by which compactions stay behind the slowest watcher.
 	compactBehind = 20
 )
 

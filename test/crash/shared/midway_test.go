@@ -16,7 +16,7 @@ import (
 
 // TestStoppedMidway pauses a server while it holds a lock in Postgres. The lock must not block another server's writes for long.
 // The pause comes while the server is sending a write that is too large to fit in the socket buffers.
-// After it resumes, the server must report success only if its write was committed.
+// When the server resumes, it may report success only if its write was committed.
 func TestStoppedMidway(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	line := newValve(t, db.Address())
