@@ -76,8 +76,8 @@ func TestFullDisk(t *testing.T) {
 	p.validBackups(t)
 }
 
-// TestNoSpaceForSnapshot checks that the server refuses a snapshot that would fill the disk, because the store may be on that disk
-// too. Backups must resume when there is space again.
+// TestNoSpaceForSnapshot checks that the server refuses a snapshot that would fill the disk. The server must refuse because the store
+// may be on the same disk. Backups must resume when there is space again.
 func TestNoSpaceForSnapshot(t *testing.T) {
 	if !inMountNamespace(t) {
 		return

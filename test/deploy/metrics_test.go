@@ -151,8 +151,8 @@ func served(t *testing.T, endpoint string) map[string]names {
 	return metrics
 }
 
-// public returns the metrics and labels that are used by published alerts and dashboards for etcd. The list comes from etcd-mixin, which
-// is also part of kube-prometheus, and from dashboards that have the panels of Grafana dashboard 3070.
+// public returns the metrics and labels that are used by published alerts and dashboards for etcd. The list has two sources:
+// etcd-mixin (also part of kube-prometheus), and dashboards that have the same panels as Grafana dashboard 3070.
 func public() map[string][]string {
 	rpc, handled := []string{"grpc_service", "grpc_method", "grpc_type"}, []string{"grpc_service", "grpc_method", "grpc_type", "grpc_code"}
 	return map[string][]string{

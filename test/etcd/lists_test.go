@@ -82,8 +82,8 @@ func readTable(t *testing.T, file string) [][3]string {
 	return rows
 }
 
-// faults compares the lists with the tests that etcd has, and returns the errors. It reports tests that are in neither list or in both,
-// listed tests that etcd does not have, and tests that are left out without a reason.
+// faults compares the lists with the tests that etcd has, and returns the errors. Each of etcd's tests must be in exactly one list.
+// Each listed test must exist in etcd. Each test that is left out must have a reason.
 func (l lists) faults(upstream []string) []string {
 	var faults []string
 	fault := func(format string, args ...any) { faults = append(faults, l.name+": "+fmt.Sprintf(format, args...)) }

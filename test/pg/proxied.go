@@ -44,8 +44,8 @@ type proxied struct {
 
 	mu      sync.Mutex
 	asked   int      // number of answers that the client has requested, including the answer to its startup message
-	cutting *trigger // the scheduled cut, or nil; dropAt is the number of the answer at which the cut happens
-	dropAt  int
+	cutting *trigger // the scheduled cut, or nil
+	dropAt  int      // the number of the answer at which the scheduled cut happens
 }
 
 // message is one message, or a part of the stream that is forwarded as it is.

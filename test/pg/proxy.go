@@ -131,9 +131,9 @@ func (p *Proxy) Delay(d time.Duration) {
 	p.delay = d
 }
 
-// CutAt schedules a cut of one connection. The proxy cuts the first connection that executes a statement with the pattern in its text
-// or arguments. The match ignores case, and also covers statements that were prepared earlier. The returned channel is closed after
-// the cut. Only one cut can be pending: a second call replaces the first.
+// CutAt schedules a cut of one connection. The proxy cuts the first connection that executes a matching statement. A statement matches
+// if its text or arguments contain the pattern. The match ignores case, and also covers statements that were prepared earlier.
+// The returned channel is closed after the cut. Only one cut can be pending: a second call replaces the first.
 //
 // With BeforeAnswer, the proxy drops the server's output and cuts when the answer is complete. So the client must end
 // its request with a Sync message. A client that sends Flush instead, and waits for a partial answer, blocks forever.

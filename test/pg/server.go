@@ -132,7 +132,7 @@ func (s *Server) startOnFreePort(ctx context.Context) error {
 }
 
 // start starts the server and waits until it accepts connections.
-// The listen addresses are passed on the command line and not in postgresql.conf. A standby copies that file, but needs its own addresses.
+// A standby copies postgresql.conf, but needs its own listen addresses. So the addresses go on the command line, not into that file.
 func (s *Server) start(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()

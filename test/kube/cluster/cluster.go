@@ -28,9 +28,9 @@ const (
 
 	serviceRange = "10.96.0.0/16"
 	podRange     = "10.244.0.0/16"
-	// nodeGrace is how long a node may send no heartbeat before Kubernetes considers it lost. The time is long because nodes are not
-	// under test, and because kwok's heartbeats can have long gaps. kwok sends one only every 20 to 25 seconds.
-	// A restart of kwok resets that timer, and a failed heartbeat is not retried.
+	// nodeGrace is how long Kubernetes waits for a node's heartbeat before it considers the node lost. The time is long because nodes are
+	// not under test, and because kwok's heartbeats can have long gaps. kwok waits 20 to 25 seconds before each heartbeat.
+	// That wait starts again when kwok restarts, and a failed heartbeat is not retried.
 	nodeGrace = 10 * time.Minute
 	// advertised is kube-apiserver's --advertise-address. It must not be a loopback address, because it becomes the endpoint
 	// of the service "kubernetes". 192.0.2.1 is reserved for documentation (RFC 5737), and nothing connects to it.

@@ -68,8 +68,8 @@ func testStorageKilled(t *testing.T, h *harness) {
 	}
 }
 
-// killUnderLoad scales the deployment and kills a storage server while clients write. If there is no other storage server, the killed
-// one is restarted. killUnderLoad returns when writes succeed again.
+// killUnderLoad scales the deployment and kills a storage server while clients write. If that is the only storage server, it is
+// restarted. killUnderLoad returns when writes succeed again.
 func killUnderLoad(t *testing.T, h *harness, w *load, victim server, replicas int) {
 	t.Helper()
 	defer w.start(t)()

@@ -181,8 +181,8 @@ func (h *harness) changeMaps(t *testing.T, name string) []mapChange {
 	return []mapChange{{watch.Modified, updated}, {watch.Added, kept}, {watch.Added, gone}, {watch.Deleted, gone}}
 }
 
-// watchAcross checks that a watch can start in the history that a previous storage server wrote. That server made the changes in the
-// slice "earlier". A watch that starts after the first of them must report the others, and then new changes.
+// watchAcross checks that a watch can start in the history that a previous storage server wrote. The slice "earlier" lists that server's
+// changes. The watch starts after the first change. It must report the remaining changes, and then the changes that watchAcross makes.
 func (h *harness) watchAcross(t *testing.T, earlier []mapChange, name string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/process"
 )
 
-// member connects to one member with the certificate that kubeadm gives to its health checks.
+// member connects to this host's storage server. It uses the client certificate that kubeadm creates for health checks.
 func (h *host) member(t *testing.T) *clientv3.Client {
 	t.Helper()
 	tls, err := transport.TLSInfo{

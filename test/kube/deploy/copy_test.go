@@ -120,7 +120,7 @@ func keelson(t *testing.T, args ...string) {
 	}
 }
 
-// verify starts the stopped server and checks that it has every put up to its current revision.
+// verify starts the stopped server and checks that no put is missing, up to the server's current revision.
 // The server must have reached at least the given revision.
 func (b *busy) verify(t *testing.T, least int64) {
 	keelson(t, "check", "--data-dir", b.DataDir())

@@ -51,8 +51,8 @@ type Server struct {
 	process    *process.Process
 }
 
-// Start starts a server with an empty or existing data directory on free ports of 127.0.0.1, and returns
-// when the server accepts requests.
+// Start starts a server on free ports of 127.0.0.1, and returns when the server accepts requests.
+// The data directory may be empty or hold existing data.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	if o.Binary == "" {
 		binary, err := Binary()
