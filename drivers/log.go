@@ -83,8 +83,8 @@ type Log interface {
 	// (after.Position + len(Entries), ID).
 	//
 	// Errors: ErrConflict, ErrUncertain, ErrUnresolved, ErrNoSpace, ErrReadOnly, ErrCorrupt, ErrClosed, or the context's
-	// error if the append had not begun. Any other error is a storage error. After ErrUncertain, the batch may be in the log.
-	// All other errors leave the log unchanged (rule D4).
+	// error if the append had not begun. A Replica may also return ErrNotLeader. Any other error is a storage error.
+	// After ErrUncertain, the batch may be in the log. All other errors leave the log unchanged (rule D4).
 	Append(ctx context.Context, after End, batch *Batch) error
 
 	// ReadIndex returns the log's bounds. They include every append that any server acknowledged before the call. Concurrent callers
@@ -139,8 +139,8 @@ type Estimator interface {
 
 // Defragmenter is a Log that can return free space to the file system.
 type Defragmenter interface {
-	// Defragment releases as much space as possible, while reads and appends continue. If ctx ends first, the progress so far
-	// is kept.
+	// Defragment releases as much space as possible. If ctx ends first, the progress so far is kept. With SQLite, reads and appends
+	// continue meanwhile. With Postgres, they may have to wait.
 	Defragment(ctx context.Context) error
 }
 

@@ -338,7 +338,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 		case err != nil:
 			return fmt.Errorf("follow after %d: %w", after.Position, err)
 		case !ok:
-			if after, err = l.followFile(ctx, after, fn); err != nil {
+			if after, err = l.followDB(ctx, after, fn); err != nil {
 				return err
 			}
 			continue
@@ -367,8 +367,8 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 	}
 }
 
-// followFile passes batches to fn up to the current end of the database, and returns the end that was reached.
-func (l *Log) followFile(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) (drivers.End, error) {
+// followDB passes batches to fn up to the current end of the database, and returns the end that was reached.
+func (l *Log) followDB(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) (drivers.End, error) {
 	at := after
 	var ended error
 	err := l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error {

@@ -189,11 +189,11 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 	if l.known.diverged != nil {
 		return nil, l.known.diverged
 	}
-	unbegun, err := awaitsFirstEntry(w)
+	awaitsFirst, err := awaitsFirstEntry(w)
 	if err != nil {
 		return nil, err
 	}
-	l.awaitsFirst.Store(unbegun)
+	l.awaitsFirst.Store(awaitsFirst)
 	network, err := net(w.Identity())
 	if err != nil {
 		return nil, err

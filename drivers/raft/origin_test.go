@@ -30,8 +30,8 @@ func (c *cluster) restored(n int) (end drivers.End) {
 	return end
 }
 
-// unbegun returns the result of AwaitsFirstEntry at the moment when Start creates the network.
-func (c *cluster) unbegun(id uint64) (unbegun bool) {
+// awaitsFirst returns the result of AwaitsFirstEntry at the moment when Start creates the network.
+func (c *cluster) awaitsFirst(id uint64) (awaitsFirst bool) {
 	c.t.Helper()
 	l, err := Open(c.t.Context(), c.options(id))
 	if err != nil {
@@ -39,13 +39,13 @@ func (c *cluster) unbegun(id uint64) (unbegun bool) {
 	}
 	defer l.Close()
 	err = l.Start(func(Identity) (Network, error) {
-		unbegun = l.AwaitsFirstEntry()
+		awaitsFirst = l.AwaitsFirstEntry()
 		return nil, errSeen
 	})
 	if !errors.Is(err, errSeen) {
 		c.t.Fatal(err)
 	}
-	return unbegun
+	return awaitsFirst
 }
 
 // AwaitsFirstEntry is true for a founding member until the member persists an entry. Restarts and votes do not change that. The
@@ -54,7 +54,7 @@ func TestAwaitsFirstEntry(t *testing.T) {
 	c := newCluster(t)
 	c.restored(3)
 	for range 2 {
-		if !c.unbegun(1) {
+		if !c.awaitsFirst(1) {
 			t.Fatal("before the first start: AwaitsFirstEntry = false, want true")
 		}
 	}
@@ -82,7 +82,7 @@ func TestAwaitsFirstEntry(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if !c.unbegun(1) {
+	if !c.awaitsFirst(1) {
 		t.Error("after voting: AwaitsFirstEntry = false, want true")
 	}
 	for id := range uint64(3) {
@@ -100,13 +100,13 @@ func TestAwaitsFirstEntry(t *testing.T) {
 	}
 	who, _ := c.leader(0)
 	c.close(who)
-	if c.unbegun(who) {
+	if c.awaitsFirst(who) {
 		t.Error("restarted leader: AwaitsFirstEntry = true, want false")
 	}
 	if err := Join(c.options(4), Identity{Cluster: 7, Member: 4}); err != nil {
 		t.Fatal(err)
 	}
-	if c.unbegun(4) {
+	if c.awaitsFirst(4) {
 		t.Error("joining member: AwaitsFirstEntry = true, want false")
 	}
 	alone := newCluster(t)
@@ -155,7 +155,7 @@ func TestOrigin(t *testing.T) {
 	if err := errors.Join(err, l.EndForcing(), l.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if c.unbegun(away) {
+	if c.awaitsFirst(away) {
 		t.Error("after ForceNew: AwaitsFirstEntry = true, want false")
 	}
 	is("forced", c.open(away))

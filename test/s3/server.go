@@ -39,7 +39,7 @@ type Options struct {
 	Dir string
 	// CertFile and KeyFile enable TLS.
 	CertFile, KeyFile string
-	// Versions lets buckets keep old versions of objects. Object Lock needs this.
+	// Versions lets buckets keep old versions of objects.
 	Versions bool
 }
 
