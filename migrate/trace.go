@@ -58,7 +58,8 @@ func (t *trace) add(e kineconv.Event) {
 	t.n++
 }
 
-// change adds a row of kine's table. It skips the delete of a missing key, which clients do not see.
+// change adds one row of kine's table to the trace. It skips the rows that clients never see: kine's internal rows, and deletes of
+// keys that do not exist.
 func (t *trace) change(c *kine.Change) {
 	if !c.Key() {
 		return

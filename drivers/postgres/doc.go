@@ -28,6 +28,7 @@
 // # Concurrency
 //
 // The rules of package drivers apply. At most [Options.Connections] connections are open. Append or Hold uses one, and all
-// callers of ReadIndex share another. Values, Scan and Follow share the rest. Log.Run listens, polls and notifies. Without
-// Run, the log notices other servers' appends only during a read.
+// callers of ReadIndex share another. Two are reserved for housekeeping, and one for LISTEN. Values, Scan and Follow share
+// the rest, and always get at least one. Log.Run listens, polls and notifies. Without Run, the log notices other servers' appends
+// only during a read.
 package postgres

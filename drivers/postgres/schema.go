@@ -144,7 +144,7 @@ func (l *Log) migrate(ctx context.Context, c *pgconn.PgConn) error {
 }
 
 func (l *Log) migrateLocked(ctx context.Context, c *pgconn.PgConn) error {
-	// Check first whether the schema and the tables exist, because creating them needs extra privileges.
+	// Create the schema and the tables only if they are missing, because CREATE needs extra privileges.
 	row, err := queryRow(ctx, c, "SELECT count(*) FILTER (WHERE relname IS NULL)::text, count(relname)::text FROM pg_namespace n LEFT JOIN pg_class r ON r.relnamespace = n.oid AND r.relname = 'head' WHERE n.nspname = "+quoteLiteral(l.opts.Name))
 	if err != nil {
 		return err

@@ -304,8 +304,8 @@ func (l *Log) scanDB(ctx context.Context, opts drivers.ScanOptions, fn func([]dr
 	}
 }
 
-// Load implements drivers.Followed. It blocks scrubs. If a fetched copy replaces the database meanwhile, Load returns
-// drivers.ErrEpoch, because the other member may have scrubbed entries that Load needs.
+// Load implements drivers.Followed. It blocks this member's scrubs while it runs. If a copy from another member replaces the database
+// during the call, Load returns drivers.ErrEpoch. That member may have scrubbed entries that Load needs.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	release, err := l.lockForCopy(ctx)
 	if err != nil {

@@ -92,9 +92,8 @@ func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	return n, err
 }
 
-// mayBeSparse reports whether rewriting the given range of rows may free pages. A range without missing positions gains nothing,
-// because its pages are already full. A range of large rows gains too little, because a large row fills most of its pages by itself. In
-// both cases the result is false.
+// mayBeSparse reports whether rewriting the rows of r may free pages. It returns false if r has no gaps, because its pages are already
+// full. It also returns false if the rows are large on average, because a large row fills most of its pages by itself.
 func (l *Log) mayBeSparse(r run) bool {
 	return r.last-r.first+1 > r.rows && r.bytes/r.rows < packGain*l.saver.pageSize/2
 }

@@ -14,7 +14,7 @@ import (
 // whole old log or the whole new one. See "A copy in place of the log" in DESIGN.md.
 //
 // Swap returns ErrLocked if either file is open, and ErrForeign if the copy is unfinished. Swap also fails if either file has a -wal
-// or -journal file beside it, because the database was then not closed cleanly.
+// or -journal file beside it. Such a file shows that the database was not closed cleanly.
 func Swap(path, copyPath string) error {
 	s := swap{sync: syncdir.Strict, rename: os.Rename}
 	if err := s.do(path, copyPath); err != nil {

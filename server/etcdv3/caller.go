@@ -63,7 +63,7 @@ func tokenOf(ctx context.Context) (token string, shown bool) {
 }
 
 // byCertificate returns the user whose name is the Common Name in the client's certificate. It returns nil if the
-// client has no verified certificate.
+// client has no verified certificate. It also returns nil if ClientCertAuth is off, and on the peer port.
 func (s *Server) byCertificate(ctx context.Context) *mvcc.Caller {
 	if !s.opts.ClientCertAuth || s.opts.ForMembers {
 		return nil

@@ -46,7 +46,7 @@ func (o *memberConfig) restore(path string, more ...string) {
 	run(o.t, "keelson", append([]string{"snapshot", "restore", path, "--data-dir", data, "--name", o.name, o.flags[0], o.flags[1]}, more...)...)
 }
 
-// startTogether starts members concurrently, because each needs the others to become ready.
+// startTogether starts members concurrently, because a member becomes ready only when the others are running.
 func startTogether(t *testing.T, some ...*memberConfig) (members []*server) {
 	t.Helper()
 	processes, errs := make([]*launch.Process, len(some)), make(chan error)
