@@ -9,11 +9,12 @@ import (
 )
 
 const (
-	// busyGrowth is how much the heap of a busy server may grow between two garbage collections. By default the heap may only double,
+	// busyGrowth is the most that a small heap of a busy server may grow between two garbage collections. By default the heap may only double,
 	// so a small heap would be collected several times a second.
 	busyGrowth = 64 << 20
-	// These are the limits for GOGC: the growth of the heap between two collections, in percent.
-	defaultGCPercent, maxGCPercent = 100, 400
+	// These are the limits for GOGC: the growth of the heap between two collections, in percent. A higher limit would spread the
+	// surviving objects over more memory, which the server could not return after the burst.
+	defaultGCPercent, maxGCPercent = 100, 200
 )
 
 // heapGrowth raises GOGC while the server is busy and its heap is small. GOGC is a percentage, but busyGrowth is in bytes.
@@ -63,7 +64,7 @@ func (g *heapGrowth) collected() {
 	}
 }
 
-// gcPercent returns the GOGC that lets a heap with these live bytes grow by busyGrowth.
+// gcPercent returns the GOGC that lets a heap with these live bytes grow by busyGrowth, within the limits.
 func gcPercent(live uint64) int {
 	return int(min(max(100*busyGrowth/max(live, 1), defaultGCPercent), maxGCPercent))
 }

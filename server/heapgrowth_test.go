@@ -9,7 +9,7 @@ import (
 )
 
 func TestGCPercent(t *testing.T) {
-	for live, want := range map[uint64]int{0: 400, 8 << 20: 400, 32 << 20: 200, 500 << 20: 100} {
+	for live, want := range map[uint64]int{0: 200, 8 << 20: 200, 32 << 20: 200, 40 << 20: 160, 500 << 20: 100} {
 		if got := gcPercent(live); got != want {
 			t.Errorf("%d MiB live: GOGC is %d, want %d", live>>20, got, want)
 		}

@@ -43,7 +43,8 @@ func manageMemory(ctx context.Context) error {
 			return nil
 		}
 		if first {
-			releaseProgram() // startup is finished, so most pages of the executable are no longer needed
+			debug.FreeOSMemory() // loading the store needs more memory than serving it
+			releaseProgram()     // startup is finished, so most pages of the executable are no longer needed
 		}
 		now := read()
 		growth.allow(now.allocated-last.allocated >= busyBytes)

@@ -57,6 +57,7 @@ func TestIdleServerReleasesMemory(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- manageMemory(ctx) }()
+		time.Sleep(quietCheck * 3 / 2) // the first check always releases memory
 		garbage = make([]byte, 64<<20)
 		garbage = nil
 		before := collections()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"runtime/debug"
 	"sync/atomic"
 	"time"
 
@@ -60,10 +59,6 @@ func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) 
 	})}
 	if err := n.prepare(ctx); err != nil {
 		return nil, errors.Join(err, n.Close())
-	}
-	if host.OwnsProcess {
-		// Return spare memory to the system, because starting and loading need more memory than serving.
-		debug.FreeOSMemory()
 	}
 	return n, nil
 }

@@ -148,33 +148,31 @@ func (b *Builder) Settle() {
 }
 
 func (b *Builder) applyPut(key string, v Version, value []byte) {
-	old, known := b.ix.keys.get(key)
+	old := b.change(key, v, value)
+	known := old != nil
 	if known && old.Lease != v.Lease && old.Lease != 0 && !old.Tombstone() {
 		b.detach(old.Lease, key)
 	}
 	if v.Lease != 0 && (!known || old.Tombstone() || old.Lease != v.Lease) {
 		b.attach(v.Lease, key)
 	}
-	b.change(key, old, v, value)
 }
 
 func (b *Builder) applyDelete(key string, v Version) {
 	// The key may be unknown because its put was already scrubbed. Record the tombstone anyway. A later call of Prune then finds the
 	// tombstone, and frees its log entry.
-	old, known := b.ix.keys.get(key)
-	if known && old.Lease != 0 {
+	if old := b.change(key, v, nil); old != nil && old.Lease != 0 {
 		b.detach(old.Lease, key)
 	}
-	b.change(key, old, v, nil)
 }
 
-// change makes v the newest version of key.
-func (b *Builder) change(key string, old *record, v Version, value []byte) {
+// change makes v the newest version of key. It returns the key's previous record, or nil.
+func (b *Builder) change(key string, v Version, value []byte) (old *record) {
 	rec := &record{Version: v}
+	b.ix.keys = b.ix.keys.swap(b.own, key, rec, &old)
 	if old != nil {
 		rec.older = push(old.Version, old.older)
 	}
-	b.ix.keys = b.ix.keys.set(b.own, key, rec)
 	b.advance(v.Main, v.Position)
 	if b.collect {
 		ev := &Event{Key: key, Value: value, Version: v}
@@ -186,6 +184,7 @@ func (b *Builder) change(key string, old *record, v Version, value []byte) {
 		}
 		b.events = append(b.events, ev)
 	}
+	return old
 }
 
 // advance raises the current revision. Every markEvery revisions, it also records the revision's log position in ix.marks.

@@ -168,12 +168,18 @@ func (n *node[V]) ownKeys() {
 
 // set stores v at key and returns the changed tree.
 func (t tree[V]) set(o *owner, key string, v V) tree[V] {
+	var old V
+	return t.swap(o, key, v, &old)
+}
+
+// swap is like set. If the key has a value already, swap stores that value in *old. This saves the caller a separate lookup.
+func (t tree[V]) swap(o *owner, key string, v V, old *V) tree[V] {
 	if t.root == nil {
 		n := &node[V]{owner: o, keys: make([]string, 0, maxItems), vals: make([]V, 0, maxItems)}
 		n.keys, n.vals, n.total = append(n.keys, key), append(n.vals, v), v.weight()
 		return tree[V]{n}
 	}
-	left, right, _ := t.root.set(o, key, v)
+	left, right, _ := t.root.swap(o, key, v, old)
 	if right == nil {
 		return tree[V]{left}
 	}
@@ -183,15 +189,15 @@ func (t tree[V]) set(o *owner, key string, v V) tree[V] {
 	return tree[V]{root}
 }
 
-// set stores v under the key. It returns the changed node and the change in total weight. If the node was split, set also returns the
+// swap implements tree.swap. It returns the changed node and the change in total weight. If the node was split, swap also returns the
 // new right sibling.
-func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta int) {
+func (n *node[V]) swap(o *owner, key string, v V, old *V) (left, right *node[V], delta int) {
 	n = n.mutable(o)
 	if n.leaf() {
 		i := n.find(key)
 		if i < len(n.keys) && n.keys[i] == key {
 			delta = v.weight() - n.vals[i].weight()
-			n.vals[i] = v
+			*old, n.vals[i] = n.vals[i], v
 			n.total += delta
 			return n, nil, delta
 		}
@@ -213,7 +219,7 @@ func (n *node[V]) set(o *owner, key string, v V) (left, right *node[V], delta in
 		return n, nil, delta
 	}
 	i := n.child(key)
-	kid, extra, delta := n.kids[i].set(o, key, v)
+	kid, extra, delta := n.kids[i].swap(o, key, v, old)
 	n.kids[i] = kid
 	n.total += delta
 	if key < n.keys[i] {
