@@ -55,7 +55,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		return nil, err
 	}
 	s.opts.Observe.Started("unary", info.FullMethod, version)
-	if s.wantsLeader(ctx) && s.opts.Cluster.Leader() == 0 {
+	if s.opts.Members != nil && s.opts.Cluster.Leader() == 0 && s.wantsLeader(ctx) {
 		s.opts.Observe.Handled("unary", info.FullMethod, rpctypes.ErrGRPCNoLeader, time.Since(start))
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
