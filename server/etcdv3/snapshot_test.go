@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
@@ -53,7 +54,7 @@ type sentSnapshot struct {
 func (s *sentSnapshot) Context() context.Context { return s.ctx }
 
 func (s *sentSnapshot) Send(r *pb.SnapshotResponse) error {
-	s.got = append(s.got, r)
+	s.got = append(s.got, proto.CloneOf(r)) // the real Send also copies the message, by encoding it
 	if s.then != nil {
 		s.then()
 	}
