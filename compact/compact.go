@@ -56,6 +56,13 @@ const (
 	retryEvery    = 30 * time.Second
 )
 
+// A scrub writes to the disk even if it deletes little. So fewer than manyObsolete entries may wait for up to obsoleteWait.
+// Under Kubernetes, the next compaction deletes them before that.
+const (
+	manyObsolete = 1000
+	obsoleteWait = 10 * time.Minute
+)
+
 // Compactor runs automatic compactions. After every compaction, including a client's, it runs a scrub, which deletes the freed entries.
 type Compactor struct {
 	opts  Options
@@ -100,7 +107,7 @@ func (c *Compactor) Run(ctx context.Context) error {
 	defer garbage.Stop()
 	retry := time.NewTimer(0)
 	retry.Stop()
-	ticks := 0
+	ticks, scrubbed := 0, time.Now()
 	for {
 		select {
 		case <-ctx.Done():
@@ -112,12 +119,13 @@ func (c *Compactor) Run(ctx context.Context) error {
 			}
 			continue
 		case <-garbage.C:
-			if !c.garbage(ctx) {
+			if !c.needsScrub(ctx, scrubbed) {
 				continue
 			}
 		case <-c.work:
 		case <-retry.C:
 		}
+		scrubbed = time.Now()
 		if !c.scrub(ctx) {
 			retry.Reset(retryEvery)
 		}
@@ -131,10 +139,11 @@ func (c *Compactor) garbageEvery() time.Duration {
 	return min(c.opts.DueEvery, garbageEvery)
 }
 
-// garbage reports whether Store.Prune has entries to delete, even if there was no new compaction.
-func (c *Compactor) garbage(ctx context.Context) bool {
+// needsScrub reports whether a scrub should run although there was no new compaction. The argument is the time of the last scrub.
+func (c *Compactor) needsScrub(ctx context.Context, last time.Time) bool {
 	due := c.opts.Due != nil && c.opts.Due(ctx)
-	return due || c.opts.Store.Index().Garbage() > 0
+	obsolete := c.opts.Store.Index().Garbage()
+	return due || obsolete >= manyObsolete || obsolete > 0 && time.Since(last) >= obsoleteWait
 }
 
 // interval is the time between automatic compactions, 0 for none.

@@ -379,3 +379,20 @@ func TestScrubWhenDue(t *testing.T) {
 		}
 	})
 }
+
+// Many obsolete entries are scrubbed at the next check. A few wait for obsoleteWait.
+func TestScrubObsoleteEntries(t *testing.T) {
+	for entries, want := range map[int]time.Duration{1: obsoleteWait, manyObsolete: garbageEvery} {
+		running(t, Options{}, func(t *testing.T, s *fakeStore, _ *Compactor) {
+			for range entries {
+				if _, err := s.Do(t.Context(), &mvcc.Barrier{}, 0); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(want + time.Second)
+			if got := s.pruned(); !slices.Equal(got, []time.Duration{0, want}) {
+				t.Errorf("%d obsolete entries: scrubs at %v, want one at the start and one at %v", entries, got, want)
+			}
+		})
+	}
+}
