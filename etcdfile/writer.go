@@ -110,6 +110,11 @@ func (w *Writer) put(bucket string, key, value []byte) error {
 		if err := w.commit(); err != nil {
 			return err
 		}
+		// Sync each batch while the next one is built. One large sync would delay a server that writes to the same disk.
+		if err := w.syncing.Wait(); err != nil {
+			return w.fail(err)
+		}
+		w.syncing.Go(w.db.Sync)
 	}
 	if err := w.begin(); err != nil {
 		return err
@@ -156,11 +161,6 @@ func (w *Writer) commit() error {
 		return w.fail(errors.Join(err, rollback(tx)))
 	}
 	w.arena = w.arena[:0]
-	// Sync each batch while the next one is built. One large sync would delay a server that writes to the same disk.
-	if err := w.syncing.Wait(); err != nil {
-		return w.fail(err)
-	}
-	w.syncing.Go(w.db.Sync)
 	return nil
 }
 
@@ -244,7 +244,7 @@ func (w *Writer) seal(m *Meta) (size int64, err error) {
 		return 0, err
 	}
 	size = w.tx.Size()
-	return size, w.commit()
+	return size, cmp.Or(w.commit(), w.syncing.Wait())
 }
 
 // trimFile removes the space that bbolt has reserved after the last page.
