@@ -129,8 +129,10 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 				if active {
 					continue
 				}
-				if from := n.lastRemovable(n.applied.Load()); from > match {
-					t.Errorf("lastRemovable = %d, want at most %d", from, match)
+				// The slow member may not have acknowledged any entry yet. The Raft log has none before its first index.
+				first, _ := n.wal.FirstIndex()
+				if from, want := n.lastRemovable(n.applied.Load()), max(match, first-1); from > want {
+					t.Errorf("lastRemovable = %d, want at most %d", from, want)
 				}
 				return
 			}
