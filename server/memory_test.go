@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"runtime"
+	"runtime/debug"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -48,6 +49,8 @@ func TestUsage(t *testing.T) {
 var garbage []byte
 
 func TestIdleServerReleasesMemory(t *testing.T) {
+	// Turn off automatic collections. The allocation below would start one, which may count the garbage as live.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	synctest.Test(t, func(t *testing.T) {
 		collections := func() uint32 {
 			var m runtime.MemStats
