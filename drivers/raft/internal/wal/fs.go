@@ -168,11 +168,7 @@ func (f osFile) IsAt(path string) bool {
 
 // classify wraps a file system error in the matching sentinel error of package drivers.
 func classify(err error) error {
-	var errno syscall.Errno
-	if !errors.As(err, &errno) {
-		return err
-	}
-	switch errno {
+	switch errno, _ := errors.AsType[syscall.Errno](err); errno {
 	case syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG:
 		return fmt.Errorf("%w: make room on its file system, no restart is needed: %w", drivers.ErrNoSpace, err)
 	case syscall.EROFS, syscall.EACCES, syscall.EPERM:

@@ -38,11 +38,7 @@ type batch struct {
 func (b *batch) size() uint64 {
 	var n uint64
 	for _, m := range b.numbers() {
-		size := 0
-		for _, v := range m.values {
-			size += uvarintSize(v)
-		}
-		n += recordSize(size)
+		n += recordSize(len(m.append(nil)))
 	}
 	if b.hard != nil {
 		n += recordSize(proto.Size(b.hard))

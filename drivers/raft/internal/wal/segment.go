@@ -150,7 +150,7 @@ func (im image) write(fsys fsys, temp string, allocate int64) (file, error) {
 		return nil, err
 	}
 	err = f.Allocate(allocate)
-	if err != nil && isNoSpace(err) {
+	if isNoSpace(err) {
 		// The disk is too full to preallocate the segment. Continue with an empty file, because the image alone may still fit.
 		err = f.Truncate(0)
 	}

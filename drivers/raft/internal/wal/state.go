@@ -116,8 +116,7 @@ func (s *state) reset(hard *raftpb.HardState, snap *raftpb.Snapshot, m mark) {
 
 // head returns the first frame of a new segment.
 func (s *state) head() *batch {
-	id, m := s.id, s.mark
-	return &batch{id: &id, hard: s.hard, snap: s.snap, mark: &m}
+	return &batch{id: new(s.id), hard: s.hard, snap: s.snap, mark: new(s.mark)}
 }
 
 // withCommit raises a hard state's commit index and term to at least the snapshot's. Raft refuses to start with lower ones (W9).
@@ -144,9 +143,7 @@ func cloneHard(h *raftpb.HardState) *raftpb.HardState {
 	return &raftpb.HardState{Term: new(h.GetTerm()), Vote: new(h.GetVote()), Commit: new(h.GetCommit())}
 }
 
+// cloneSnapshot returns a copy of s, or an empty snapshot if s is nil.
 func cloneSnapshot(s *raftpb.Snapshot) *raftpb.Snapshot {
-	if s == nil {
-		return raftpb.EnsureSnapshot(nil)
-	}
-	return raftpb.EnsureSnapshot(proto.Clone(s).(*raftpb.Snapshot))
+	return raftpb.EnsureSnapshot(proto.CloneOf(s))
 }

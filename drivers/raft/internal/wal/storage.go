@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -114,28 +115,21 @@ func (w *WAL) plan(lo, hi, maxSize uint64) (*readPlan, error) {
 			break
 		}
 	}
-	end, cachedFrom := lo+uint64(len(metas)), s.firstInMemory()
-	if cachedFrom < end {
-		from := max(lo, cachedFrom)
-		r := &readPlan{first: lo, cached: append([]*raftpb.Entry(nil), s.bodies[from-cachedFrom:end-cachedFrom]...)}
-		w.hold(r, metas[:from-lo])
-		return r, nil
-	}
 	r := &readPlan{first: lo}
-	w.hold(r, metas)
-	return r, nil
-}
-
-// hold adds the entry locations to r, and keeps their segments open until r is released.
-func (w *WAL) hold(r *readPlan, metas []meta) {
-	r.metas = append(r.metas, metas...)
+	if end, cachedFrom := lo+uint64(len(metas)), s.firstInMemory(); cachedFrom < end {
+		from := max(lo, cachedFrom)
+		r.cached = slices.Clone(s.bodies[from-cachedFrom : end-cachedFrom])
+		metas = metas[:from-lo]
+	}
+	r.metas = slices.Clone(metas)
 	for i, m := range metas {
 		if i == 0 || m.segment != metas[i-1].segment {
-			s := w.segmentAt(m.segment)
-			s.acquire()
-			r.segments = append(r.segments, s)
+			seg := w.segmentAt(m.segment)
+			seg.acquire()
+			r.segments = append(r.segments, seg)
 		}
 	}
+	return r, nil
 }
 
 func (r *readPlan) release() {

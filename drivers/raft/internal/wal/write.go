@@ -196,7 +196,6 @@ func (w *WAL) rotate(im image) error {
 	w.seq += im.frames
 	w.end, w.sectors = im.initialSize, sectors{}
 	w.sectors.advance(im.bytes)
-	w.unproven = 0
 	w.markSynced()
 	return nil
 }
@@ -221,20 +220,18 @@ func (w *WAL) dropBefore(number uint64) {
 	old := slices.Clone(w.segments[:n])
 	w.segments = slices.Clone(w.segments[n:])
 	w.mu.Unlock()
-	var whole []uint64
+	var reusable []uint64
 	for _, s := range old {
 		size, err := s.f.Size()
-		if err == nil && size == w.o.withReserve() {
-			whole = append(whole, s.number)
-		}
+		whole := err == nil && size == w.o.withReserve()
 		if err := s.release(); err != nil {
 			w.o.Logger.Warn("closing a segment of the Raft log", "segment", s.path, "error", err)
 		}
-		if s.refs.Load() > 0 { // a reader still uses the file
-			whole = slices.DeleteFunc(whole, func(n uint64) bool { return n == s.number })
+		if whole && s.refs.Load() == 0 { // a file that still has a reader must not be reused (W11)
+			reusable = append(reusable, s.number)
 		}
 	}
-	w.collect(whole)
+	w.collect(reusable)
 }
 
 // sparePath returns the path of the file that is kept for reuse. Open deletes this file with the other temporary files.
