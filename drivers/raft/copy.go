@@ -93,12 +93,10 @@ func (l *Log) ServeCopy(ctx context.Context, id uint64, fn func(Part) error) err
 	return l.serveCopy(ctx, func(p Part) error {
 		taken := make(chan error, 1)
 		go func() { taken <- fn(p) }()
-		timeout := time.NewTimer(l.opts.CopyTimeout)
-		defer timeout.Stop()
 		select {
 		case err := <-taken:
 			return err
-		case <-timeout.C:
+		case <-time.After(l.opts.CopyTimeout):
 			return errCopyTimeout
 		}
 	})

@@ -130,7 +130,7 @@ func marker(entry entryID, conf *raftpb.ConfState, end drivers.End, hash uint64)
 	return &raftpb.Snapshot{
 		Data: encodeMarkerData(end, hash),
 		Metadata: &raftpb.SnapshotMetadata{
-			Index: &entry.index, Term: &entry.term, ConfState: proto.Clone(conf).(*raftpb.ConfState),
+			Index: &entry.index, Term: &entry.term, ConfState: proto.CloneOf(conf),
 		},
 	}
 }

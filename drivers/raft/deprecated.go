@@ -12,19 +12,6 @@ import (
 // unnamed is the placeholder identity that startAlone gives to a server.
 var unnamed = Identity{Member: 1}
 
-// whileStarted calls fn once the log is started. If Start has not been called, whileStarted first calls startAlone. Log.Grow cannot
-// run until fn returns.
-func (l *Log) whileStarted(fn func() error) error {
-	if l.node.Load() == nil {
-		if err := l.startAlone(l.ctx); err != nil {
-			return err
-		}
-	}
-	l.growing.RLock()
-	defer l.growing.RUnlock()
-	return fn()
-}
-
 // startAlone starts a log for programs that append without calling Start.
 func (l *Log) startAlone(ctx context.Context) error {
 	l.growing.Lock()

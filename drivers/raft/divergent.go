@@ -2,6 +2,7 @@ package raft
 
 import (
 	"fmt"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -31,13 +32,7 @@ func (n *node) isDivergent(m *raftpb.Message) bool {
 // send sends messages, except those to divergent members.
 func (n *node) send(messages []*raftpb.Message) {
 	if len(n.divergent) > 0 {
-		known := make([]*raftpb.Message, 0, len(messages))
-		for _, m := range messages {
-			if !n.divergent[m.GetTo()] {
-				known = append(known, m)
-			}
-		}
-		messages = known
+		messages = slices.DeleteFunc(slices.Clone(messages), func(m *raftpb.Message) bool { return n.divergent[m.GetTo()] })
 	}
 	n.net.Send(messages)
 }

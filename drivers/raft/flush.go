@@ -32,7 +32,7 @@ const (
 )
 
 // flusher moves the tail into the database until ctx ends. It flushes once more before it returns.
-func (l *Log) flusher(ctx context.Context, n *node) error {
+func (l *Log) flusher(ctx context.Context, n *node) {
 	for burst := false; ; {
 		failing := l.database.failure.Load() != nil // retry even if no batch is pending
 		why := urgent
@@ -54,7 +54,7 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 		case err == nil:
 			l.requestCut(n)
 		case ctx.Err() != nil:
-			return nil
+			return
 		default:
 			select {
 			case <-time.After(flushRetryDelay):
@@ -62,7 +62,7 @@ func (l *Log) flusher(ctx context.Context, n *node) error {
 			}
 		}
 		if ctx.Err() != nil && l.tail.pending() == 0 {
-			return nil
+			return
 		}
 	}
 }
@@ -132,10 +132,9 @@ func (l *Log) flush(ctx context.Context) error {
 	}
 }
 
-func (l *Log) saveAll(ctx context.Context) error { return errors.Join(l.flush(ctx), l.save(ctx)) }
-
-func (l *Log) save(ctx context.Context) error {
-	return l.withDBLocked(func(f *sqlite.Log) error { return f.Save(ctx) })
+// saveAll flushes the tail and saves the database. It saves even if the flush fails.
+func (l *Log) saveAll(ctx context.Context) error {
+	return errors.Join(l.flush(ctx), l.withDBLocked(func(f *sqlite.Log) error { return f.Save(ctx) }))
 }
 
 func (l *Log) awaitRoom(ctx context.Context) error {

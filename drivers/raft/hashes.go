@@ -13,15 +13,8 @@ type Hash struct {
 // Hashes returns hashes of the log at positions that are spread evenly over the batches in memory. The argument limits the number of
 // hashes. The result is ordered by position, and its last hash is at the end of the log.
 func (l *Log) Hashes(most int) []Hash {
-	return l.tail.hashes(max(most, 1))
-}
-
-// HashesAt returns the hashes at the given positions. It omits positions that are not in memory.
-func (l *Log) HashesAt(positions []int64) []Hash {
-	return l.tail.hashesAt(positions)
-}
-
-func (t *tail) hashes(most int) []Hash {
+	most = max(most, 1)
+	t := l.tail
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	n := len(t.batches)
@@ -36,7 +29,9 @@ func (t *tail) hashes(most int) []Hash {
 	return out
 }
 
-func (t *tail) hashesAt(positions []int64) (out []Hash) {
+// HashesAt returns the hashes at the given positions. It omits positions that are not in memory.
+func (l *Log) HashesAt(positions []int64) (out []Hash) {
+	t := l.tail
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	for _, p := range positions {

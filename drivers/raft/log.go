@@ -2,6 +2,7 @@ package raft
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -176,7 +177,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	if l.unresolved.Load() {
 		return fmt.Errorf("append after %d: %w", after.Position, drivers.ErrUnresolved)
 	}
-	err := l.whileStarted(func() error { return l.append(after, batch) })
+	err := l.append(after, batch)
 	if errors.Is(err, drivers.ErrUncertain) {
 		l.unresolved.Store(true)
 	}
@@ -187,6 +188,13 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 }
 
 func (l *Log) append(after drivers.End, batch *drivers.Batch) error {
+	if l.node.Load() == nil {
+		if err := l.startAlone(l.ctx); err != nil {
+			return err
+		}
+	}
+	l.growing.RLock()
+	defer l.growing.RUnlock()
 	n := l.node.Load()
 	if n == nil {
 		return drivers.ErrNotLeader
@@ -215,7 +223,7 @@ func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 	}
 	n := l.node.Load()
 	if n == nil || n.localReads.Load() {
-		b = l.bounds()
+		b = l.Known()
 	} else {
 		b, err = n.readIndex(ctx)
 	}
@@ -226,9 +234,7 @@ func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 }
 
 // Known implements drivers.Replica.
-func (l *Log) Known() drivers.Bounds { return l.bounds() }
-
-func (l *Log) bounds() drivers.Bounds {
+func (l *Log) Known() drivers.Bounds {
 	var b drivers.Bounds
 	_ = l.withDBLocked(func(f *sqlite.Log) error {
 		b = f.Bounds()
@@ -245,17 +251,10 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	}
 	// Read the tail first, so that a batch that is flushed during the scan is returned exactly once.
 	batches := l.tail.allUnflushed()
-	upTo := opts.UpTo
-	if upTo == 0 {
-		upTo = math.MaxInt64
-	}
+	upTo := cmp.Or(opts.UpTo, math.MaxInt64)
 	inDB := opts
-	inDB.UpTo = upTo
 	if len(batches) > 0 {
 		inDB.UpTo = min(upTo, batches[0].after.Position)
-	}
-	if inDB.UpTo == math.MaxInt64 {
-		inDB.UpTo = 0
 	}
 	if len(batches) == 0 || inDB.UpTo > opts.After {
 		if err := l.scanDB(ctx, inDB, fn); err != nil {
@@ -313,7 +312,7 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	}
 	defer release()
 	epoch := l.Epoch()
-	b := l.bounds()
+	b := l.Known()
 	if b.End.Position == 0 {
 		return b, nil
 	}

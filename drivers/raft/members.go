@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -102,15 +103,10 @@ func members(conf *raftpb.ConfState) []Member {
 	for _, id := range conf.GetVoters() {
 		out = append(out, Member{ID: id})
 	}
-	for _, id := range append(slices.Clone(conf.GetLearners()), conf.GetLearnersNext()...) {
+	for _, id := range slices.Concat(conf.GetLearners(), conf.GetLearnersNext()) {
 		out = append(out, Member{ID: id, Learner: true})
 	}
-	slices.SortFunc(out, func(a, b Member) int {
-		if a.ID < b.ID {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(out, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
@@ -199,15 +195,13 @@ func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error
 		if done || err != nil {
 			return err
 		}
-		timer := time.NewTimer(configureRetryDelay)
 		select {
 		case <-confChanged:
 		case <-changed:
-		case <-timer.C: // propose again: Raft ignores a change while another one is pending
+		case <-time.After(configureRetryDelay): // propose again: Raft ignores a change while another one is pending
 		case <-ctx.Done():
 		case <-n.done:
 		}
-		timer.Stop()
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -275,7 +269,12 @@ func (l *Log) Deliver(m *raftpb.Message) error {
 	if n == nil {
 		return drivers.ErrNotLeader
 	}
-	return n.deliver(m)
+	select {
+	case <-n.done:
+		return n.ended()
+	default:
+		return n.inbox.push(m)
+	}
 }
 
 // Unreachable tells Raft that a message to a member could not be sent.

@@ -102,7 +102,8 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n := &node{
 		log: l, logger: l.logger, id: w.Identity().Member, wal: w, writeRaftLog: w.Save, net: net,
 		inbox: newInbox(), work: make(chan func(), 64), done: make(chan struct{}),
-		waiters: make(map[drivers.BatchID]chan error), removed: make(chan struct{}), failed: make(chan struct{}), stuck: make(map[uint64]int), silent: make(map[uint64]int), divergent: make(map[uint64]bool),
+		waiters: make(map[drivers.BatchID]chan error), removed: make(chan struct{}), failed: make(chan struct{}),
+		stuck: make(map[uint64]int), silent: make(map[uint64]int), divergent: make(map[uint64]bool),
 	}
 	n.watchdog.limit = l.opts.stallTicks()
 	n.watchdog.closed.Store(new(make(chan struct{})))
@@ -263,15 +264,6 @@ func (n *node) ended() error {
 		return *err
 	}
 	return drivers.ErrClosed
-}
-
-func (n *node) deliver(m *raftpb.Message) error {
-	select {
-	case <-n.done:
-		return n.ended()
-	default:
-		return n.inbox.push(m)
-	}
 }
 
 func (n *node) setLeader(leader uint64, leading bool) {

@@ -35,12 +35,15 @@ func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return wal.Create(o.wal(), id, snap)
 }
 
+// firstEntry is the index and term of the marker that a new cluster's Raft log begins with.
+var firstEntry = entryID{index: 1, term: 1}
+
 // Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. The last
 // argument is the end of the log in the member's database. That end is zero for a new database, and nonzero after a restore.
 // Bootstrap derives id.Origin from it.
 func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	id.Origin = origin(end)
-	return create(o.withDefaults(), id, beginning(voters, end, 0))
+	return create(o.withDefaults(), id, marker(firstEntry, &raftpb.ConfState{Voters: voters}, end, 0))
 }
 
 // origin returns a number that identifies the log with which a cluster starts, or 0 for an empty log. The number is taken from the ID
@@ -55,11 +58,6 @@ func origin(end drivers.End) uint64 {
 // Join creates the empty Raft log of an added member. id must have the cluster's origin, or the others refuse the new member.
 func Join(o Options, id Identity) error {
 	return create(o.withDefaults(), id, new(raftpb.Snapshot))
-}
-
-// beginning is the marker that a new cluster's Raft log begins with.
-func beginning(voters []uint64, end drivers.End, chain uint64) *raftpb.Snapshot {
-	return marker(entryID{1, 1}, &raftpb.ConfState{Voters: voters}, end, chain)
 }
 
 // Open opens the database, and the Raft log if there is one. Open replays the committed entries. On a single server these include
@@ -120,10 +118,11 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 func (l *Log) Adopt(ctx context.Context, id Identity, dir string) error {
 	l.opts.Dir = cmp.Or(dir, l.opts.Dir)
 	end, mark := l.flushedEnd()
-	snap := beginning([]uint64{id.Member}, end, 0)
+	conf := &raftpb.ConfState{Voters: []uint64{id.Member}}
+	snap := marker(firstEntry, conf, end, 0)
 	if entry, hash := decodeMark(mark); entry.index > 0 {
 		// The database was used with an earlier Raft log. Begin the new Raft log after the last Raft entry that the database has.
-		snap = marker(entryID{entry.index, entry.term + 1}, snap.GetMetadata().GetConfState(), end, hash)
+		snap = marker(entryID{entry.index, entry.term + 1}, conf, end, hash)
 	}
 	if err := create(l.opts, id, snap); err != nil {
 		return fmt.Errorf("make the Raft log: %w", err)
@@ -219,7 +218,7 @@ func (l *Log) launch(n *node) {
 		_ = n.run(running) // node.fail reports the error
 	})
 	l.background.Go(n.runWatchdog)
-	l.background.Go(func() { _ = l.flusher(flushing, n) })
+	l.background.Go(func() { l.flusher(flushing, n) })
 	l.node.Store(n)
 	l.started.All()
 }

@@ -56,18 +56,11 @@ func (o Options) withDefaults() Options {
 	o.CopyTimeout = cmp.Or(o.CopyTimeout, 30*time.Second)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.Database.Logger = cmp.Or(o.Database.Logger, o.Logger)
-	if o.Synced == nil {
-		o.Synced = func(time.Duration) {}
-	}
-	if o.Saved == nil {
-		o.Saved = func(time.Duration) {}
-	}
 	o.Database.Lazy = true // the database may save late, because the Raft log has the unsaved batches
-	if o.MarkerMoved == nil {
-		o.MarkerMoved = func(time.Duration) {}
-	}
-	if o.Copied == nil {
-		o.Copied = func(time.Duration) {}
+	for _, callback := range []*func(time.Duration){&o.Synced, &o.Saved, &o.MarkerMoved, &o.Copied} {
+		if *callback == nil {
+			*callback = func(time.Duration) {}
+		}
 	}
 	return o
 }

@@ -131,7 +131,7 @@ func (r *reads) send(n *node) {
 	r.seq++
 	r.ticks, r.began = 0, time.Now()
 	r.id = nil
-	for _, part := range []uint64{n.id ^ uint64(n.log.nonce), r.seq, n.rn.BasicStatus().GetTerm()} {
+	for _, part := range []uint64{n.id ^ n.log.nonce, r.seq, n.rn.BasicStatus().GetTerm()} {
 		r.id = binary.BigEndian.AppendUint64(r.id, part)
 	}
 	n.rn.ReadIndex(r.id)
@@ -194,9 +194,6 @@ func (r *reads) confirmed(n *node, rs raft.ReadState) {
 
 // applied answers the readers of each round whose index has been applied.
 func (r *reads) applied(n *node) {
-	if len(r.answered) == 0 {
-		return
-	}
 	at := n.applied.Load()
 	i := 0
 	for i < len(r.answered) && r.answered[i].index <= at {
@@ -205,13 +202,13 @@ func (r *reads) applied(n *node) {
 	if i == 0 {
 		return
 	}
-	answer := readAnswer{bounds: n.log.bounds()}
+	answer := readAnswer{bounds: n.log.Known()}
 	for _, round := range r.answered[:i] {
 		for _, w := range round.waiters {
 			w.answer <- answer
 		}
 	}
-	r.answered = append(r.answered[:0], r.answered[i:]...)
+	r.answered = slices.Delete(r.answered, 0, i)
 }
 
 func (r *reads) failAll(err error) {

@@ -125,8 +125,8 @@ func changed(conf *raftpb.ConfState, cc raftpb.ConfChangeI) *raftpb.ConfState {
 	out := proto.CloneOf(conf)
 	for _, c := range cc.AsV2().GetChanges() {
 		id := c.GetNodeId()
-		other := func(i uint64) bool { return i == id }
-		out.Voters, out.Learners = slices.DeleteFunc(out.Voters, other), slices.DeleteFunc(out.Learners, other)
+		isID := func(i uint64) bool { return i == id }
+		out.Voters, out.Learners = slices.DeleteFunc(out.Voters, isID), slices.DeleteFunc(out.Learners, isID)
 		switch c.GetType() {
 		case raftpb.ConfChangeAddNode:
 			out.Voters = append(out.Voters, id)
