@@ -53,7 +53,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	defer l.end()
 	t := l.turn.Swap(nil)
 	if t == nil {
-		if err := l.lockAppend(ctx); err != nil {
+		if err := l.take(ctx, l.appending); err != nil {
 			return fmt.Errorf("append: %w", err)
 		}
 	}
@@ -71,18 +71,6 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 		return fmt.Errorf("append after %d: %w", after.Position, classify(err))
 	}
 	return nil
-}
-
-// lockAppend acquires l.appending, the sole right to append in this process.
-func (l *Log) lockAppend(ctx context.Context) error {
-	select {
-	case l.appending <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-l.closed:
-		return drivers.ErrClosed
-	}
 }
 
 // parts splits entries into groups that each fit into one INSERT.
@@ -150,10 +138,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)
-	first := []statement{{sql: beginSQL}, {sql: a.log.sql.lock}, a.insert(0, fence)}
-	if len(a.parts) == 1 {
-		first = append(first, statement{sql: commitSQL})
-	}
+	first := append([]statement{{sql: beginSQL}, {sql: a.log.sql.lock}}, a.part(0, fence)...)
 	touched, err := pipeline(ctx, c, first, func(i int, row [][]byte) error {
 		if i == 1 {
 			cols := columns{row: row}
@@ -163,7 +148,7 @@ func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int6
 		return nil
 	})
 	if err != nil {
-		return found, a.failed(err, len(a.parts) == 1)
+		return found, a.failed(err, 0)
 	}
 	return found, a.finish(ctx, c, touched[2], fence)
 }
@@ -178,20 +163,16 @@ func (a *appender) inTurn(ctx context.Context, t *turn) error {
 	return l.withConn(ctx, t.conn, func(ctx context.Context, c *pgconn.PgConn) error {
 		defer t.timer.Stop()
 		takeWarning(c)
-		first := []statement{a.insert(0, t.fence)}
-		if len(a.parts) == 1 {
-			first = append(first, statement{sql: commitSQL})
-		}
-		touched, err := pipeline(ctx, c, first, nil)
+		touched, err := pipeline(ctx, c, a.part(0, t.fence), nil)
 		if err != nil {
-			return a.failed(err, len(a.parts) == 1)
+			return a.failed(err, 0)
 		}
 		return a.finish(ctx, c, touched[0], t.fence)
 	})
 }
 
-// insert returns the INSERT statement for part i of the batch.
-func (a *appender) insert(i int, fence int64) statement {
+// part returns the statements for part i of the batch: an INSERT, and also COMMIT if the part is the last.
+func (a *appender) part(i int, fence int64) []statement {
 	base := a.after.Position
 	for _, p := range a.parts[:i] {
 		base += int64(len(p))
@@ -200,12 +181,17 @@ func (a *appender) insert(i int, fence int64) statement {
 	if i > 0 {
 		before = nullParam(oidUUID)
 	}
-	if i == len(a.parts)-1 {
+	last := i == len(a.parts)-1
+	if last {
 		closing = int64(len(a.parts[i]))
 	}
 	e := entryParams(a.parts[i])
-	return statement{a.log.sql.insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
+	insert := statement{a.log.sql.insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
 		int8Param(int64(a.batch.Server)), e[0], e[1], e[2], int8Param(fence)}}
+	if last {
+		return []statement{insert, {sql: commitSQL}}
+	}
+	return []statement{insert}
 }
 
 // finish checks the row count of the first part, and then inserts the remaining parts and commits the batch.
@@ -217,16 +203,12 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 		if before := a.parts[i-1]; inserted != int64(len(before)) {
 			return a.log.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(before)))
 		}
-		next := []statement{a.insert(i, fence)}
-		if i == len(a.parts)-1 {
-			next = append(next, statement{sql: commitSQL})
-		}
 		// Each part gets its own timeout of Options.Answer.
 		pctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.log.opts.Answer)
-		touched, err := pipeline(pctx, c, next, nil)
+		touched, err := pipeline(pctx, c, a.part(i, fence), nil)
 		cancel()
 		if err != nil {
-			return a.failed(err, len(next) == 2)
+			return a.failed(err, i)
 		}
 		inserted = touched[0]
 	}
@@ -241,8 +223,9 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 	return nil
 }
 
-// failed classifies err as a conflict, a definite failure or an unknown outcome. The last parameter says whether COMMIT was sent.
-func (a *appender) failed(err error, committing bool) error {
+// failed classifies err as a conflict, a definite failure or an unknown outcome. The error occurred while part i was sent.
+func (a *appender) failed(err error, i int) error {
+	committing := i == len(a.parts)-1
 	switch {
 	case code(err) == codeUniqueViolation:
 		return fmt.Errorf("%w: %w", drivers.ErrConflict, err)
@@ -282,7 +265,7 @@ func (l *Log) Hold(ctx context.Context) (drivers.Turn, error) {
 		return nil, fmt.Errorf("hold: %w", err)
 	}
 	defer l.end()
-	if err := l.lockAppend(ctx); err != nil {
+	if err := l.take(ctx, l.appending); err != nil {
 		return nil, fmt.Errorf("hold: %w", err)
 	}
 	t, err := l.hold(ctx)
@@ -325,9 +308,7 @@ func (t *turn) begin(ctx context.Context) error {
 	err := q.run(ctx, pc, statement{sql: beginSQL}, statement{sql: l.sql.lock})
 	l.recordResult(pc, err)
 	if err != nil {
-		if !pc.IsClosed() && pc.TxStatus() != 'I' {
-			_ = run(ctx, pc, "ROLLBACK")
-		}
+		rollBack(ctx, pc)
 		t.conn.Release()
 		return err
 	}
@@ -351,11 +332,5 @@ func (t *turn) Release() {
 // rollback ends the turn's transaction. The caller must have removed the turn from Log.turn.
 func (t *turn) rollback() {
 	t.timer.Stop()
-	pc := t.conn.pg
-	ctx, cancel := context.WithTimeout(context.Background(), t.log.opts.Answer)
-	defer cancel()
-	if !pc.IsClosed() {
-		_ = run(ctx, pc, "ROLLBACK") // if this fails, t.conn.Release closes the connection
-	}
-	t.conn.Release()
+	t.log.abandon(t.conn)
 }

@@ -30,8 +30,6 @@ type tailCache struct {
 	changed chan struct{}
 }
 
-func (s *tailCache) init() { s.changed = make(chan struct{}) }
-
 // snapshot returns the end of the cached batches and the cache's version. A headQuery starts from these two values.
 func (s *tailCache) snapshot() (known drivers.End, version uint64) {
 	s.mu.Lock()
@@ -185,7 +183,7 @@ func (c *collector) add(row [][]byte) error {
 	id, closes := cols.uuid()
 	written, server := cols.time(), cols.int8()
 	e.Meta, e.Value = cols.bytes(), cols.bytes()
-	if err := cols.err(fmt.Sprintf("position %d", e.Position)); err != nil || kind < 0 || kind > 255 {
+	if cols.bad || kind < 0 || kind > 255 {
 		return fmt.Errorf("%w: the row at position %d is not Keelson's", drivers.ErrCorrupt, e.Position)
 	}
 	c.last = e.Position

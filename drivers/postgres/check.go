@@ -5,8 +5,6 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5/pgconn"
-
-	"github.com/keelson-io/keelson/drivers"
 )
 
 // checkSQL counts the rows above the scrub mark, and the invalid rows. It reads the whole table, but not the values in TOAST storage.
@@ -24,7 +22,7 @@ FROM {schema}.head h LEFT JOIN {schema}.log l ON true`
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		// Drop the deadline of ctx, because checking a long log takes longer than Options.Answer.
-		return query(context.WithoutCancel(ctx), c, statement{sql: l.sql.examine}, func(row [][]byte) error {
+		return query(context.WithoutCancel(ctx), c, statement{sql: l.q(checkSQL)}, func(row [][]byte) error {
 			cols := columns{row: row}
 			above, last, mark := cols.int8(), cols.int8(), cols.int8()
 			if want := max(last-mark, 0); above != want {
@@ -47,12 +45,9 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	if err != nil {
 		return fmt.Errorf("check: %w", classify(err))
 	}
-	bounds, err := l.ReadIndex(ctx)
-	if err != nil {
+	// ReadIndex returns ErrCorrupt if the log's last row does not end a batch.
+	if _, err := l.ReadIndex(ctx); err != nil {
 		return fmt.Errorf("check: %w", err)
-	}
-	if bounds.End.Position > 0 && bounds.End.Batch == (drivers.BatchID{}) {
-		report(fmt.Sprintf("the log's last row, at position %d, does not end a batch", bounds.End.Position))
 	}
 	return nil
 }

@@ -174,11 +174,10 @@ func (t *retrier) again(ctx context.Context, err error) bool {
 	if lasts >= l.opts.Patience || time.Since(t.begun) >= l.opts.Patience {
 		return false
 	}
-	timer := time.NewTimer(t.wait/2 + rand.N(t.wait/2))
-	defer timer.Stop()
+	pause := t.wait/2 + rand.N(t.wait/2)
 	t.wait = min(2*t.wait, lastWait)
 	select {
-	case <-timer.C:
+	case <-time.After(pause):
 		return true
 	case <-ctx.Done():
 	case <-l.closed:
@@ -225,11 +224,25 @@ func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, 
 	l.setUpSession(fctx, pc)
 	err := fn(fctx, pc)
 	l.recordResult(pc, err)
-	if !pc.IsClosed() && pc.TxStatus() != 'I' {
-		// Roll back the unfinished transaction. If that fails, Release closes the connection.
-		_ = run(fctx, pc, "ROLLBACK")
-	}
+	rollBack(fctx, pc)
 	return err
+}
+
+func inTransaction(c *pgconn.PgConn) bool { return !c.IsClosed() && c.TxStatus() != 'I' }
+
+// rollBack ends the open transaction, if there is one. If that fails, pooled.Release closes the connection.
+func rollBack(ctx context.Context, c *pgconn.PgConn) {
+	if inTransaction(c) {
+		_ = run(ctx, c, "ROLLBACK")
+	}
+}
+
+// abandon rolls back the open transaction of c, and releases c.
+func (l *Log) abandon(c *pooled) {
+	ctx, cancel := context.WithTimeout(context.Background(), l.opts.Answer)
+	defer cancel()
+	rollBack(ctx, c.pg)
+	c.Release()
 }
 
 // The driver prepares statements only after the log has reached the position prepareThreshold. A statement prepared earlier would be

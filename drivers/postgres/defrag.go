@@ -21,23 +21,24 @@ const (
 // table still has much free space (see minFreePercent and minFreeBytes), Defragment then runs VACUUM FULL. That blocks reads and appends
 // for about one second per 100 MB of live data. VACUUM FULL is skipped if a pooler may share the sessions.
 func (l *Log) Defragment(ctx context.Context) error {
+	vacuum := l.q("VACUUM (ANALYZE) {schema}.log")
 	// Use the caller's ctx. The context that l.read passes expires after Options.Answer, which is too short for vacuuming.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
 		if !l.privateSessions.Load() {
 			// A pooler may share this session, so run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout,
 			// and there is no safe way to set one here. SET would affect the pooler's other clients. SET LOCAL needs a transaction, and
 			// VACUUM cannot run in a transaction.
-			return run(ctx, c, l.sql.vacuum)
+			return run(ctx, c, vacuum)
 		}
 		defer c.Close(context.WithoutCancel(ctx))
 		if err := run(ctx, c, tuneSessionSQL); err != nil {
 			return err
 		}
-		if err := run(ctx, c, l.sql.vacuum); err != nil {
+		if err := run(ctx, c, vacuum); err != nil {
 			return err
 		}
 		var size, used int64
-		err := query(ctx, c, statement{sql: l.sql.used}, func(row [][]byte) error {
+		err := query(ctx, c, statement{sql: l.q(usedSQL)}, func(row [][]byte) error {
 			cols := columns{row: row}
 			size, used = cols.int8(), cols.int8()
 			return cols.err("size")
@@ -62,7 +63,7 @@ const shrinkWait = "2s"
 func (l *Log) shrink(ctx context.Context, c *pgconn.PgConn) error {
 	err := run(ctx, c, "SET lock_timeout = '"+shrinkWait+"'")
 	if err == nil {
-		err = run(ctx, c, l.sql.shrink)
+		err = run(ctx, c, l.q("VACUUM (FULL, ANALYZE) {schema}.log"))
 	}
 	if code(err) == codeLockNotAvailable {
 		return fmt.Errorf("the log's table was not rewritten, because another session has been reading it for more than %s; try again later: %w", shrinkWait, errRefused)

@@ -50,13 +50,10 @@ func NewDraft(ctx context.Context, opts Options) (*Draft, error) {
 	if err := opts.validate(); err != nil {
 		return nil, fmt.Errorf("make a log: %w", err)
 	}
-	target, err := newLog(opts)
-	if err != nil {
-		return nil, fmt.Errorf("make a log: %w", err)
-	}
-	d := &Draft{target: target, opts: opts}
+	d := &Draft{target: newLog(opts), opts: opts}
 	d.opts.Name += draftSuffix
-	if err = target.connect(); err == nil {
+	err := d.target.connect()
+	if err == nil {
 		err = d.begin(ctx)
 	}
 	if err != nil {
@@ -139,14 +136,9 @@ func (d *Draft) schema() string { return pgclient.Quote(d.opts.Name) }
 func (d *Draft) Open(ctx context.Context, readOnly bool) (*Log, error) {
 	opts := d.opts
 	opts.ReadOnly = readOnly
-	l, err := newLog(opts)
-	if err == nil {
-		if err = l.open(ctx); err != nil {
-			err = errors.Join(classify(err), l.Close())
-		}
-	}
-	if err != nil {
-		return nil, fmt.Errorf("open the draft of the log %s: %w", d.target.opts.Name, err)
+	l := newLog(opts)
+	if err := l.open(ctx); err != nil {
+		return nil, fmt.Errorf("open the draft of the log %s: %w", d.target.opts.Name, errors.Join(classify(err), l.Close()))
 	}
 	return l, nil
 }
@@ -268,20 +260,14 @@ func (d *Draft) holds() bool {
 	if d.claim == nil {
 		return false
 	}
-	c := d.claim.pg
-	return !c.IsClosed() && c.TxStatus() != 'I' &&
+	return inTransaction(d.claim.pg) &&
 		d.claimed(context.Background(), func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, "ROLLBACK TO SAVEPOINT held") }) == nil
 }
 
 // end releases the reserved name and closes the connections.
 func (d *Draft) end() {
 	if d.claim != nil {
-		if c := d.claim.pg; !c.IsClosed() && c.TxStatus() != 'I' {
-			ctx, cancel := context.WithTimeout(context.Background(), d.opts.Answer)
-			defer cancel()
-			_ = run(ctx, c, "ROLLBACK") // if this fails, Release closes the connection
-		}
-		d.claim.Release()
+		d.target.abandon(d.claim)
 		d.claim = nil
 	}
 	_ = d.target.Close() // never fails

@@ -83,10 +83,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	if err := opts.validate(); err != nil {
 		return nil, fmt.Errorf("open the log: %w", err)
 	}
-	l, err := newLog(opts)
-	if err != nil {
-		return nil, fmt.Errorf("open the log: %w", err)
-	}
+	l := newLog(opts)
 	if err := l.open(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("open the log %s: %w", opts.Name, classify(err)), l.Close())
 	}
@@ -94,7 +91,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 }
 
 // newLog returns an unconnected Log. The options must be valid.
-func newLog(opts Options) (*Log, error) {
+func newLog(opts Options) *Log {
 	l := &Log{
 		opts:      opts,
 		logger:    opts.Logger,
@@ -104,26 +101,26 @@ func newLog(opts Options) (*Log, error) {
 		appended:  make(chan struct{}, 1),
 		closed:    make(chan struct{}),
 		opened:    time.Now(),
+		cache:     tailCache{changed: make(chan struct{})},
 	}
 	l.sql = l.newStatements()
-	l.cache.init()
-	_, err := rand.Read(l.self[:])
-	return l, err
+	_, _ = rand.Read(l.self[:]) // never fails
+	return l
 }
 
-func (l *Log) open(ctx context.Context) error {
+func (l *Log) open(ctx context.Context) (err error) {
 	if err := l.connect(); err != nil {
 		return err
 	}
 	if l.opts.ReadOnly {
-		if err := l.freeze(ctx); err != nil {
+		if l.frozen, err = l.snapshot(ctx); err != nil {
 			return err
 		}
 	}
 	if err := l.prepare(ctx); err != nil {
 		return err
 	}
-	_, err := l.ReadIndex(ctx)
+	_, err = l.ReadIndex(ctx)
 	return err
 }
 
@@ -145,6 +142,18 @@ func (l *Log) begin(ctx context.Context) error {
 }
 
 func (l *Log) end() { l.calls.Done() }
+
+// take acquires one unit of a semaphore: l.reading or l.appending.
+func (l *Log) take(ctx context.Context, semaphore chan<- struct{}) error {
+	select {
+	case semaphore <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-l.closed:
+		return drivers.ErrClosed
+	}
+}
 
 // writable returns an error if the log cannot be written now.
 func (l *Log) writable(ctx context.Context) error {
@@ -180,31 +189,22 @@ func (l *Log) Close() error {
 	return nil
 }
 
-// statements holds the package's SQL statements, with the schema's name filled in.
+// statements holds the SQL of appends, reads and scrubs, with the schema's name filled in. Rarer statements call Log.q each time.
 type statements struct {
-	lock, insert, head, slice, metas, times, check, fence, scrub, scrubOn, values, size, unblock, announce, leave, alive, examine, vacuum, shrink, used string
+	lock, insert, head, slice, metas, times, check, fence, scrub, scrubOn, values string
 }
 
 func (l *Log) newStatements() statements {
 	return statements{
 		// The statements "lock", "check" and "values" use a primary key.
-		lock:     l.q("SELECT fence, scrubbed FROM {schema}.head WHERE id = 1 FOR UPDATE"),
-		insert:   l.q(insertSQL),
-		head:     l.q(headSQL),
-		slice:    l.q(sliceSQL),
-		metas:    l.q(metasSQL),
-		times:    l.q(timesSQL),
-		size:     l.q(sizeSQL),
-		unblock:  l.q(unblockSQL),
-		announce: l.q(announceSQL),
-		leave:    l.q(leaveSQL),
-		alive:    l.q(aliveSQL),
-		vacuum:   l.q("VACUUM (ANALYZE) {schema}.log"),
-		shrink:   l.q("VACUUM (FULL, ANALYZE) {schema}.log"),
-		used:     l.q(usedSQL),
-		examine:  l.q(checkSQL),
-		check:    l.q("SELECT batch FROM {schema}.log WHERE position = $1"),
-		fence:    l.q("UPDATE {schema}.head SET fence = fence + 1 WHERE id = 1 RETURNING fence"),
+		lock:   l.q("SELECT fence, scrubbed FROM {schema}.head WHERE id = 1 FOR UPDATE"),
+		insert: l.q(insertSQL),
+		head:   l.q(headSQL),
+		slice:  l.q(sliceSQL),
+		metas:  l.q(metasSQL),
+		times:  l.q(timesSQL),
+		check:  l.q("SELECT batch FROM {schema}.log WHERE position = $1"),
+		fence:  l.q("UPDATE {schema}.head SET fence = fence + 1 WHERE id = 1 RETURNING fence"),
 		// The statement scrubOn checks the timeline; scrub does not.
 		scrub:   strings.ReplaceAll(l.q(scrubSQL), "{timeline}", "''"),
 		scrubOn: strings.ReplaceAll(l.q(scrubSQL), "{timeline}", timelineSQL),

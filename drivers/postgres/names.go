@@ -41,10 +41,7 @@ func unopened(ctx context.Context, opts Options, fn func(context.Context, *Log, 
 	if err := opts.validate(); err != nil {
 		return err
 	}
-	l, err := newLog(opts)
-	if err != nil {
-		return err
-	}
+	l := newLog(opts)
 	defer l.Close()
 	if err := l.connect(); err != nil {
 		return err

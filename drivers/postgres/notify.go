@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/pgclient"
@@ -36,21 +36,18 @@ func (l *Log) Run(ctx context.Context) error {
 		return nil
 	}
 	running, cancel := context.WithCancel(ctx)
-	defer cancel()
 	b := background{log: l, nudge: make(chan struct{}, 1)}
-	g, gctx := errgroup.WithContext(running)
-	g.Go(func() error {
-		select {
-		case <-l.closed:
-			cancel()
-		case <-gctx.Done():
-		}
-		return nil
-	})
-	g.Go(func() error { return b.listen(gctx) })
-	g.Go(func() error { return b.poll(gctx) })
-	g.Go(func() error { return b.notify(gctx) })
-	return g.Wait()
+	var wg sync.WaitGroup
+	wg.Go(func() { b.listen(running) })
+	wg.Go(func() { b.poll(running) })
+	wg.Go(func() { b.notify(running) })
+	select {
+	case <-l.closed:
+	case <-ctx.Done():
+	}
+	cancel()
+	wg.Wait()
+	return nil
 }
 
 // background is the state that Run's goroutines share.
@@ -64,7 +61,7 @@ type background struct {
 func (l *Log) channel() string { return "keelson_" + l.opts.Name }
 
 // listen keeps a listening connection open until ctx ends.
-func (b *background) listen(ctx context.Context) error {
+func (b *background) listen(ctx context.Context) {
 	l := b.log
 	logged := false
 	for ctx.Err() == nil {
@@ -79,14 +76,11 @@ func (b *background) listen(ctx context.Context) error {
 		}
 		sleep(ctx, pause)
 	}
-	return nil
 }
 
 func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 	case <-ctx.Done():
 	}
 }
@@ -196,11 +190,11 @@ func (l *Log) sendNotification(ctx context.Context) error {
 }
 
 // notify sends a notification after appends, at most once per notifyEvery.
-func (b *background) notify(ctx context.Context) error {
+func (b *background) notify(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-b.log.appended:
 		}
 		// Ignore the error. If the notification is lost, the other servers find the append by polling.
@@ -215,25 +209,21 @@ func (l *Log) sinceAnswer() time.Duration {
 }
 
 // poll reads the log's end once per poll interval. Whenever another caller reads the log's end, poll restarts its wait.
-func (b *background) poll(ctx context.Context) error {
+func (b *background) poll(ctx context.Context) {
 	l := b.log
 	for {
 		every := l.opts.PollAlone
 		if b.listening.Load() {
 			every = l.opts.PollListening
 		}
-		wait := every - l.sinceAnswer()
-		timer := time.NewTimer(wait)
 		select {
 		case <-ctx.Done():
-			timer.Stop()
-			return nil
+			return
 		case <-b.nudge:
 			// Listening has just started or stopped. Read the log's end, to find appends for which no notification arrived.
-			timer.Stop()
 			_, _ = l.ReadIndex(ctx)
 			continue
-		case <-timer.C:
+		case <-time.After(every - l.sinceAnswer()):
 		}
 		if l.sinceAnswer() < every {
 			continue

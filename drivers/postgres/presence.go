@@ -37,14 +37,14 @@ func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Serv
 	if l.opts.ReadOnly {
 		return nil, fmt.Errorf("announce: %w: the log was opened for inspection", drivers.ErrReadOnly)
 	}
-	change := statement{l.sql.announce, []param{int8Param(int64(self.ID)), uuidParam(self.Instance), byteaParam(self.Info), int8Param(self.Position)}}
+	change := statement{l.q(announceSQL), []param{int8Param(int64(self.ID)), uuidParam(self.Instance), byteaParam(self.Info), int8Param(self.Position)}}
 	if self.Leaving {
-		change = statement{l.sql.leave, []param{int8Param(int64(self.ID)), uuidParam(self.Instance)}}
+		change = statement{l.q(leaveSQL), []param{int8Param(int64(self.ID)), uuidParam(self.Instance)}}
 	}
 	var alive []drivers.Server
 	err := l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		alive = nil
-		_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: asyncCommitSQL}, change, {l.sql.alive, []param{int8Param(drivers.PresenceTTL.Milliseconds())}}, {sql: commitSQL}}, func(i int, row [][]byte) error {
+		_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: asyncCommitSQL}, change, {l.q(aliveSQL), []param{int8Param(drivers.PresenceTTL.Milliseconds())}}, {sql: commitSQL}}, func(i int, row [][]byte) error {
 			if i != 3 {
 				return nil
 			}

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -16,14 +17,10 @@ func (l *Log) read(ctx context.Context, fn func(context.Context, *pgconn.PgConn)
 		return err
 	}
 	defer l.end()
-	select {
-	case l.reading <- struct{}{}:
-		defer func() { <-l.reading }()
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-l.closed:
-		return drivers.ErrClosed
+	if err := l.take(ctx, l.reading); err != nil {
+		return err
 	}
+	defer func() { <-l.reading }()
 	return l.exchange(ctx, fn)
 }
 
@@ -37,14 +34,14 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 			return fmt.Errorf("follow after %d: %w", after.Position, err)
 		}
 		b, changed, news := l.cache.next(after)
-		batches := []*drivers.Batch{b}
-		if b == nil && (news || first) {
+		var batches []*drivers.Batch
+		if b != nil {
+			batches = []*drivers.Batch{b}
+		} else if news || first {
 			var err error
 			if batches, err = l.after(ctx, after); err != nil {
 				return fmt.Errorf("follow after %d: %w", after.Position, classify(err))
 			}
-		} else if b == nil {
-			batches = nil
 		}
 		for _, b := range batches {
 			if err := l.usable(ctx); err != nil {
@@ -72,12 +69,12 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
 	}
-	rows := collector{last: after.Position}
-	for {
+	var begun []drivers.Entry // the first entries of a batch that needs several queries
+	for last := after.Position; ; {
 		q := headQuery{log: l, entries: true, known: after}
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 			q.rows = collector{}
-			return q.more(ctx, c, rows.last)
+			return q.more(ctx, c, last)
 		})
 		if err != nil {
 			return nil, err
@@ -85,19 +82,18 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 		if err := q.checkFollow(); err != nil {
 			return nil, err
 		}
-		rows.open = append(rows.open, q.rows.open...)
 		if len(q.rows.batches) > 0 {
 			first := q.rows.batches[0]
-			first.Entries = append(rows.open[:len(rows.open)-len(q.rows.open)], first.Entries...)
+			first.Entries = append(begun, first.Entries...)
 			return q.rows.batches, nil
 		}
 		if len(q.rows.open) == 0 {
-			if len(rows.open) > 0 {
+			if len(begun) > 0 {
 				return nil, fmt.Errorf("%w: the batch that begins at position %d has no end", drivers.ErrCorrupt, after.Position+1)
 			}
 			return nil, nil
 		}
-		rows.last = q.rows.last
+		begun, last = append(begun, q.rows.open...), q.rows.last
 	}
 }
 
@@ -106,13 +102,13 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
 	l := q.log
 	q.follows = q.known.Position == 0
-	missing := q.known.Position > 0
+	q.gone = q.known.Position > 0
 	_, err := pipeline(ctx, c, []statement{l.checkStatement(q.known), l.sliceStatement(after), {sql: l.sql.head}}, func(i int, row [][]byte) error {
 		cols := columns{row: row}
 		switch i {
 		case 0:
 			id, closes := cols.uuid()
-			q.follows, missing = closes && id == q.known.Batch, false
+			q.follows, q.gone = closes && id == q.known.Batch, false
 		case 1:
 			return q.rows.add(row)
 		case 2:
@@ -120,7 +116,6 @@ func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) err
 		}
 		return cols.err("log")
 	})
-	q.gone = missing
 	return err
 }
 
@@ -153,9 +148,6 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	}
 	opts.After = max(opts.After, 0)
 	for s := (slice{opts: opts}); s.opts.After < s.opts.UpTo; s.opts.After = s.next {
-		if err := l.usable(ctx); err != nil {
-			return fmt.Errorf("scan: %w", err)
-		}
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return s.read(ctx, c, l) })
 		if err != nil {
 			return fmt.Errorf("scan: %w", classify(err))
@@ -283,9 +275,6 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	}
 	opts := drivers.ScanOptions{UpTo: q.bounds.End.Position, Values: values}
 	for s := (slice{opts: opts}); s.opts.After < s.opts.UpTo; s.opts.After = s.next {
-		if err := l.usable(ctx); err != nil {
-			return drivers.Bounds{}, fmt.Errorf("load: %w", err)
-		}
 		if err := f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return s.read(ctx, c, l) }); err != nil {
 			return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
 		}
@@ -310,12 +299,7 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	for i, p := range positions {
 		wanted[p] = append(wanted[p], i)
 	}
-	order := make([]int64, 0, len(wanted))
-	for p := range wanted {
-		order = append(order, p)
-	}
-	slices.Sort(order)
-	for some := range slices.Chunk(order, valuesAtOnce) {
+	for some := range slices.Chunk(slices.Sorted(maps.Keys(wanted)), valuesAtOnce) {
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 			found := 0
 			err := query(ctx, c, statement{l.sql.values, []param{int8ArrayParam(some)}}, func(row [][]byte) error {
@@ -349,7 +333,7 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 // that vacuum has already freed, so inUse can be too high.
 func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	err = l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		return query(ctx, c, statement{sql: l.sql.size}, func(row [][]byte) error {
+		return query(ctx, c, statement{sql: l.q(sizeSQL)}, func(row [][]byte) error {
 			cols := columns{row: row}
 			total = cols.int8()
 			live, dead := cols.int8(), cols.int8()

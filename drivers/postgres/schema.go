@@ -114,16 +114,15 @@ func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
 // version returns the schema's version, or 0 if the log does not exist yet.
 func (l *Log) version(ctx context.Context, c *pgconn.PgConn) (int, error) {
 	row, err := queryRow(ctx, c, l.q("SELECT version::text FROM {schema}.head"))
-	var pgErr *pgconn.PgError
-	switch {
+	switch state := code(err); {
 	case err == nil:
 		return strconv.Atoi(row[0])
-	case errors.As(err, &pgErr) && (pgErr.Code == codeUndefinedTable || pgErr.Code == codeInvalidSchema):
+	case state == codeUndefinedTable, state == codeInvalidSchema:
 		if l.opts.ReadOnly {
 			return 0, fmt.Errorf("%w: there is none in schema %s", drivers.ErrForeign, l.opts.Name)
 		}
 		return 0, nil
-	case errors.As(err, &pgErr) && pgErr.Code == codeUndefinedColumn, errors.Is(err, errNoRow):
+	case state == codeUndefinedColumn, errors.Is(err, errNoRow):
 		return 0, fmt.Errorf("%w: schema %s has another program's table named head: choose another name", drivers.ErrForeign, l.opts.Name)
 	}
 	return 0, err

@@ -35,12 +35,6 @@ func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {
 	return f, nil
 }
 
-// freeze makes all later reads use one snapshot.
-func (l *Log) freeze(ctx context.Context) (err error) {
-	l.frozen, err = l.snapshot(ctx)
-	return err
-}
-
 // exchange runs fn in the transaction. It does not retry, because the snapshot cannot be restarted.
 func (f *snapshotTx) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	if err := f.log.usable(ctx); err != nil {

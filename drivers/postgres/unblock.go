@@ -65,7 +65,7 @@ func (l *Log) unblock(ctx context.Context, s *suspect) {
 	err := l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		since := int8Param(before.since)
 		since.oid = oidTimestamptz
-		probe := statement{l.sql.unblock, []param{int8Param((stoppedAfter - probeInterval).Milliseconds()), int8Param(before.pid), since}}
+		probe := statement{l.q(unblockSQL), []param{int8Param((stoppedAfter - probeInterval).Milliseconds()), int8Param(before.pid), since}}
 		_, err := pipeline(ctx, c, []statement{{sql: ownRoleSQL}, probe}, func(i int, row [][]byte) error {
 			if i == 0 {
 				return nil
@@ -77,16 +77,14 @@ func (l *Log) unblock(ctx context.Context, s *suspect) {
 		})
 		return err
 	})
-	if err != nil && isTransient(err) {
-		return // do not log: the call that waits for the lock gets the same error, and reports it
-	}
-	if err != nil {
+	switch {
+	case isTransient(err):
+		// Do not log: the call that waits for the lock gets the same error, and reports it.
+	case err != nil:
 		if l.warningDue(unblockSQL, err.Error()) {
 			l.logger.Warn("a server stopped in the middle of a write and blocks all others; its connection cannot be ended", "error", err)
 		}
-		return
-	}
-	if ended {
+	case ended:
 		l.logger.Warn("a server stopped in the middle of a write and blocked all others; its connection was ended", "pid", s.pid)
 	}
 }
