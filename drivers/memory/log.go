@@ -144,7 +144,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 		if err := l.usable(ctx); err != nil {
 			return err
 		}
-		entries, next := l.store.slice(after, opts, scanSlice)
+		entries, next := l.store.slice(after, opts)
 		if len(entries) > 0 {
 			if err := fn(entries); err != nil {
 				return err

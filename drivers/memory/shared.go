@@ -155,15 +155,15 @@ func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Serv
 	now := time.Now()
 	at := slices.IndexFunc(s.servers, func(p present) bool { return p.ID == self.ID })
 	switch {
-	case at < 0 && !self.Leaving:
-		s.servers = append(s.servers, present{self, now, now})
 	case self.Leaving:
 		if at >= 0 && s.servers[at].Instance == self.Instance {
 			s.servers = slices.Delete(s.servers, at, at+1)
 		}
-	case at >= 0 && s.servers[at].Instance == self.Instance:
+	case at < 0:
+		s.servers = append(s.servers, present{self, now, now})
+	case s.servers[at].Instance == self.Instance:
 		s.servers[at] = present{self, s.servers[at].since, now}
-	case at >= 0:
+	default:
 		s.servers[at] = present{self, now, now}
 	}
 	slices.SortStableFunc(s.servers, func(a, b present) int { return a.since.Compare(b.since) })

@@ -194,13 +194,13 @@ func (s *Store) batchLocked(after int64) *drivers.Batch {
 	}
 }
 
-// slice returns up to limit entries in (after, opts.UpTo], and the last position that it visited.
-func (s *Store) slice(after int64, opts drivers.ScanOptions, limit int) ([]drivers.Entry, int64) {
+// slice returns up to scanSlice entries in (after, opts.UpTo], and the last position that it visited.
+func (s *Store) slice(after int64, opts drivers.ScanOptions) ([]drivers.Entry, int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var entries []drivers.Entry
 	for _, r := range s.records[s.indexAfter(after):] {
-		if r.position > opts.UpTo || len(entries) == limit {
+		if r.position > opts.UpTo || len(entries) == scanSlice {
 			break
 		}
 		if after = r.position; !r.gone {
@@ -215,7 +215,7 @@ func (s *Store) slice(after int64, opts drivers.ScanOptions, limit int) ([]drive
 }
 
 func (s *Store) scrubLocked(positions []int64) error {
-	if !sort.SliceIsSorted(positions, func(i, j int) bool { return positions[i] < positions[j] }) {
+	if !slices.IsSorted(positions) {
 		return fmt.Errorf("scrub: the positions do not ascend")
 	}
 	if len(positions) == 0 {
