@@ -128,11 +128,7 @@ func (d *Disk) Synced(path string) {
 		return
 	}
 	f.durable = f.mix(now, func(pending bool) bool { return pending })
-	for s, pending := range f.dirty {
-		if pending {
-			delete(f.dirty, s)
-		}
-	}
+	maps.DeleteFunc(f.dirty, func(_ int64, pending bool) bool { return pending })
 }
 
 // mix returns a copy of the durable content in which some dirty sectors are updated. The callback selects those sectors. Their bytes
