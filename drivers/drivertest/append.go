@@ -175,9 +175,7 @@ func testDoubt(f *fixture, d Doubt) {
 		if d.Done {
 			f.want.append(b)
 		}
-		if got := f.bounds(); got != f.want.bounds() {
-			f.Fatalf("the bounds are %v, want %v", got, f.want.bounds())
-		}
+		f.compareBounds()
 		if d.Done {
 			f.wantError("append at the old end", f.l.Append(f.Context(), after, f.batch(1, 1)), drivers.ErrConflict)
 		}
@@ -271,14 +269,9 @@ func testSecondOpen(f *fixture) {
 	}
 	defer second.Close()
 	for range 5 {
-		after, b := f.want.end(), f.batch(3, 10)
-		if err := second.Append(f.Context(), after, b); err != nil {
-			f.Fatalf("append: %v", err)
-		}
-		f.want.append(b)
-		if got := f.bounds(); got != f.want.bounds() {
-			f.Fatalf("the bounds are %v, want %v", got, f.want.bounds())
-		}
+		after := f.want.end()
+		f.appendTo(second, f.batch(3, 10))
+		f.compareBounds()
 		f.wantError("append", f.l.Append(f.Context(), after, f.batch(1, 1)), drivers.ErrConflict)
 		f.grow(1, 4)
 		f.wantError("append", second.Append(f.Context(), after, f.batch(1, 1)), drivers.ErrConflict)

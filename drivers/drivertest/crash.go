@@ -7,11 +7,9 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"slices"
 	"strings"
 	"testing"
 
@@ -113,14 +111,14 @@ func (f *fixture) replay(lines []string) {
 			doing = line
 			continue
 		}
-		f.apply(&f.want, doing)
+		f.apply(doing)
 		doing = ""
 	}
-	if doing == "" || f.same(&f.want) {
+	if doing == "" || f.same() {
 		return
 	}
 	// The unacknowledged operation changed the log, so it must have taken effect completely.
-	f.apply(&f.want, doing)
+	f.apply(doing)
 }
 
 // replayLazy applies the child's operations to the model, up to the last completed save. It then applies further operations, one at a
@@ -134,11 +132,11 @@ func (f *fixture) replayLazy(lines []string) {
 		}
 	}
 	for i, line := range lines {
-		if i >= saved && f.same(&f.want) {
+		if i >= saved && f.same() {
 			return
 		}
 		if line != "done" {
-			f.apply(&f.want, line)
+			f.apply(line)
 		}
 	}
 }
@@ -152,26 +150,26 @@ func (f *fixture) replayAppends(lines []string) {
 		case strings.HasPrefix(line, "scrub"):
 			scrubs = append(scrubs, line)
 		case line != "done" && (done || f.bounds().End != f.want.end()):
-			f.apply(&f.want, line)
+			f.apply(line)
 		}
 	}
-	for len(scrubs) > 0 && !f.same(&f.want) {
-		f.apply(&f.want, scrubs[0])
+	for len(scrubs) > 0 && !f.same() {
+		f.apply(scrubs[0])
 		scrubs = scrubs[1:]
 	}
 }
 
-// same reports whether the log's bounds and entries match a model.
-func (f *fixture) same(want *model) bool {
-	if f.bounds() != want.bounds() {
+// same reports whether the log's bounds and entries match the model.
+func (f *fixture) same() bool {
+	if f.bounds() != f.want.bounds() {
 		return false
 	}
 	got, err := scan(f.Context(), f.l, drivers.ScanOptions{})
-	return err == nil && equalEntries(got, want.entries(drivers.ScanOptions{})) == nil
+	return err == nil && equalEntries(got, f.want.entries(drivers.ScanOptions{})) == nil
 }
 
-// apply applies one report of the child to a model.
-func (f *fixture) apply(m *model, line string) {
+// apply applies one report of the child to the model.
+func (f *fixture) apply(line string) {
 	f.Helper()
 	op, arg, _ := strings.Cut(line, " ")
 	switch op {
@@ -180,7 +178,7 @@ func (f *fixture) apply(m *model, line string) {
 		if _, err := hex.Decode(id[:], []byte(arg)); err != nil {
 			f.Fatalf("%q: %v", line, err)
 		}
-		m.append(batchOf(id))
+		f.want.append(batchOf(id))
 	case "scrub":
 		var positions []int64
 		for r := strings.NewReader(arg); r.Len() > 0; {
@@ -190,7 +188,7 @@ func (f *fixture) apply(m *model, line string) {
 			}
 			positions = append(positions, p)
 		}
-		m.scrub(positions)
+		f.want.scrub(positions)
 	case "defragment", "save":
 	default:
 		f.Fatalf("the child reports %q", line)
@@ -207,7 +205,7 @@ func child(t *testing.T, h Harness, place string) {
 	if err != nil {
 		t.Fatalf("read index: %v", err)
 	}
-	w := childWriter{l: l, out: os.Stdout, end: bounds.End, rand: rand.New(rand.NewPCG(rand.Uint64(), 0))}
+	w := childWriter{l: l, end: bounds.End, rand: rand.New(rand.NewPCG(rand.Uint64(), 0))}
 	for {
 		if err := w.step(context.Background()); err != nil {
 			t.Fatal(err)
@@ -217,7 +215,6 @@ func child(t *testing.T, h Harness, place string) {
 
 type childWriter struct {
 	l    drivers.Log
-	out  io.Writer
 	end  drivers.End
 	rand *rand.Rand
 }
@@ -255,19 +252,18 @@ func (w *childWriter) scrub(ctx context.Context) error {
 	for p := first; p < min(w.end.Position, first+300); p += 1 + w.rand.Int64N(3) {
 		positions = append(positions, p)
 	}
-	slices.Sort(positions)
 	line := strings.Trim(fmt.Sprint(positions), "[]")
 	return w.report("scrub "+line, func() error { return w.l.Scrub(ctx, positions) })
 }
 
 // report prints the operation's description, runs the operation, and prints "done".
 func (w *childWriter) report(what string, do func() error) error {
-	if _, err := fmt.Fprintln(w.out, linePrefix+what); err != nil {
+	if _, err := fmt.Println(linePrefix + what); err != nil {
 		return err
 	}
 	if err := do(); err != nil {
-		return errors.Join(fmt.Errorf("%s", what), err)
+		return errors.Join(errors.New(what), err)
 	}
-	_, err := fmt.Fprintln(w.out, linePrefix+"done")
+	_, err := fmt.Println(linePrefix + "done")
 	return err
 }

@@ -85,10 +85,15 @@ func (f *fixture) examine() {
 // compare compares the log's bounds and content with the model.
 func (f *fixture) compare() {
 	f.Helper()
+	f.compareBounds()
+	f.want.compareScan(f, drivers.ScanOptions{Values: true})
+}
+
+func (f *fixture) compareBounds() {
+	f.Helper()
 	if got := f.bounds(); got != f.want.bounds() {
 		f.Fatalf("the bounds are %v, want %v", got, f.want.bounds())
 	}
-	f.want.compareScan(f, drivers.ScanOptions{Values: true})
 }
 
 func (f *fixture) bounds() drivers.Bounds {
@@ -101,13 +106,18 @@ func (f *fixture) bounds() drivers.Bounds {
 }
 
 // append appends the batch to the log and to the model.
-func (f *fixture) append(b *drivers.Batch) drivers.End {
+func (f *fixture) append(b *drivers.Batch) {
 	f.Helper()
-	if err := f.l.Append(f.Context(), f.want.end(), b); err != nil {
+	f.appendTo(f.l, b)
+}
+
+// appendTo is like append, but writes through l, which may be another server's connection to the log.
+func (f *fixture) appendTo(l drivers.Log, b *drivers.Batch) {
+	f.Helper()
+	if err := l.Append(f.Context(), f.want.end(), b); err != nil {
 		f.Fatalf("append: %v", err)
 	}
 	f.want.append(b)
-	return f.want.end()
 }
 
 // grow appends n batches. Each batch has a random number of entries, from 1 to the parameter "rows".
@@ -208,22 +218,18 @@ func (m *model) firstEnd() drivers.End {
 	return m.end()
 }
 
-func (m *model) at(position int64) *drivers.Entry {
+// batchAt returns the index of the batch that contains the position.
+func (m *model) batchAt(position int64) int {
 	n, ok := slices.BinarySearch(m.firsts, position)
 	if !ok {
 		n--
 	}
-	return &m.batches[n].Entries[position-m.firsts[n]]
+	return n
 }
 
-// closedBy returns the batch that contains the position, and reports whether the batch ends there.
-func (m *model) closedBy(position int64) (b *drivers.Batch, closes bool) {
-	n, ok := slices.BinarySearch(m.firsts, position)
-	if !ok {
-		n--
-	}
-	b = m.batches[n]
-	return b, position == m.endOf(n+1).Position
+func (m *model) at(position int64) *drivers.Entry {
+	n := m.batchAt(position)
+	return &m.batches[n].Entries[position-m.firsts[n]]
 }
 
 func (m *model) scrub(positions []int64) {
@@ -249,8 +255,8 @@ func (m *model) entries(opts drivers.ScanOptions) []drivers.Entry {
 		if !opts.Values {
 			e.Value = nil
 		}
-		if b, closes := m.closedBy(p); closes && opts.Times {
-			e.Written = b.Time.UnixMilli()
+		if n := m.batchAt(p); opts.Times && p == m.endOf(n+1).Position {
+			e.Written = m.batches[n].Time.UnixMilli()
 		}
 		out = append(out, e)
 	}
@@ -295,7 +301,7 @@ func (m *model) compareFollow(f *fixture, after drivers.End) {
 
 // followTo follows the log until the end of batch n, and compares each batch with the model.
 func (m *model) followTo(ctx context.Context, l drivers.Log, after drivers.End, n int) error {
-	next := slices.IndexFunc(m.firsts, func(p int64) bool { return p == after.Position+1 })
+	next := slices.Index(m.firsts, after.Position+1)
 	err := l.Follow(ctx, after, func(b *drivers.Batch) error {
 		if err := equalBatch(b, m.batches[next], m.firsts[next]); err != nil {
 			return err

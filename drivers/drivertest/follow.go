@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -70,65 +70,37 @@ func testFollowDuringAppends(f *fixture) {
 		all.append(todo[i])
 	}
 	ends := make(chan error, followers)
-	var seen progress
+	var reached [followers]atomic.Int64 // how far each Follow call has read
 	for i := range followers {
 		go func() {
 			n := 0
-			err := f.l.Follow(f.Context(), drivers.End{}, func(b *drivers.Batch) error {
+			ends <- f.l.Follow(f.Context(), drivers.End{}, func(b *drivers.Batch) error {
 				if err := equalBatch(b, all.batches[n], all.firsts[n]); err != nil {
 					return fmt.Errorf("batch %d: %w", n, err)
 				}
 				n++
-				seen.set(i, all.endOf(n).Position)
+				reached[i].Store(all.endOf(n).Position)
 				if n == batches {
 					return errEnough
 				}
 				return nil
 			})
-			ends <- err
 		}()
 	}
 	for _, b := range todo {
 		f.append(b)
 		// Scrub only below position p. The slowest Follow call may still need the entry at p.
-		if p := seen.least(followers); p > 2 && f.rand.IntN(3) == 0 {
+		p := reached[0].Load()
+		for i := range reached {
+			p = min(p, reached[i].Load())
+		}
+		if p > 2 && f.rand.IntN(3) == 0 {
 			f.scrub(1+f.rand.Int64N(p-2), p-1)
 		}
 	}
 	for range followers {
 		f.wantError("follow", <-ends, errEnough)
 	}
-}
-
-// progress records how far each Follow call has read.
-type progress struct {
-	mu  sync.Mutex
-	pos map[int]int64
-}
-
-func (p *progress) set(who int, position int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.pos == nil {
-		p.pos = make(map[int]int64)
-	}
-	p.pos[who] = position
-}
-
-// least returns the lowest position that the n Follow calls have reached, or 0 if one of them has not reported yet.
-func (p *progress) least(n int) int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.pos) < n {
-		return 0
-	}
-	least := int64(-1)
-	for _, q := range p.pos {
-		if least < 0 || q < least {
-			least = q
-		}
-	}
-	return least
 }
 
 func testFollowBelowTheMark(f *fixture) {

@@ -65,10 +65,7 @@ func Run(t *testing.T, h Harness) {
 		child(t, h, place)
 		return
 	}
-	for _, c := range []struct {
-		name string
-		run  func(*fixture)
-	}{
+	runCases(t, h, []testCase{
 		{"Empty", testEmpty},
 		{"RoundTrip", testRoundTrip},
 		{"HugeBatch", testHugeBatch},
@@ -94,13 +91,7 @@ func Run(t *testing.T, h Harness) {
 		{"Together", testTogether},
 		{"Competition", testCompetition},
 		{"Defragment", testDefragment},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			f := newFixture(t, h)
-			c.run(f)
-			f.finish()
-		})
-	}
+	})
 	for _, d := range []Doubt{{}, {Done: true}, {Scrub: true}, {Scrub: true, Done: true}} {
 		if h.Doubts != nil && !slices.Contains(h.Doubts, d) {
 			continue
@@ -120,5 +111,21 @@ func Run(t *testing.T, h Harness) {
 	}
 	if h.Durable {
 		t.Run("Crash", func(t *testing.T) { testCrash(t, h) })
+	}
+}
+
+type testCase struct {
+	name string
+	run  func(*fixture)
+}
+
+// runCases runs each case on a new log, and checks that log afterwards.
+func runCases(t *testing.T, h Harness, cases []testCase) {
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
+			f := newFixture(t, h)
+			c.run(f)
+			f.finish()
+		})
 	}
 }

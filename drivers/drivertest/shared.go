@@ -10,10 +10,7 @@ import (
 
 // runShared tests the methods of drivers.Shared.
 func runShared(t *testing.T, h Harness) {
-	for _, c := range []struct {
-		name string
-		run  func(*fixture)
-	}{
+	runCases(t, h, []testCase{
 		{"Load", testLoad},
 		{"LoadDuringScrub", testLoadDuringScrub},
 		{"Epoch", testEpoch},
@@ -23,13 +20,7 @@ func runShared(t *testing.T, h Harness) {
 		{"Moved", testMoved},
 		{"Announce", testAnnounce},
 		{"DoubtWithOtherWriters", testDoubtWithOtherWriters},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			f := newFixture(t, h)
-			c.run(f)
-			f.finish()
-		})
-	}
+	})
 }
 
 func (f *fixture) shared(l Log) drivers.Shared {
@@ -166,12 +157,8 @@ func testHold(f *fixture) {
 	l, other := f.shared(f.l), f.second()
 	for _, rows := range []int{1, 20, 20_000} {
 		// Another server appends first, so l has not seen the last batch when it calls Hold.
-		foreign := f.batch(2, 10)
-		if err := other.Append(f.Context(), f.want.end(), foreign); err != nil {
-			f.Fatal(err)
-		}
 		before := f.want.end()
-		f.want.append(foreign)
+		f.appendTo(other, f.batch(2, 10))
 		t, err := l.Hold(f.Context())
 		if err != nil {
 			f.Fatal(err)
@@ -185,11 +172,7 @@ func testHold(f *fixture) {
 		refused := make(chan error)
 		after := f.want.end()
 		go func() { refused <- other.Append(f.Context(), after, f.batchOf(7)) }()
-		b := f.batch(rows, 50)
-		if err := l.Append(f.Context(), after, b); err != nil {
-			f.Fatalf("append in a turn: %v", err)
-		}
-		f.want.append(b)
+		f.appendTo(l, f.batch(rows, 50))
 		f.wantError("append during another server's turn", <-refused, drivers.ErrConflict)
 		t.Release()
 		f.compare()
@@ -218,11 +201,7 @@ func testHoldReleased(f *fixture) {
 		}
 		f.wantError("append after another end", l.Append(f.Context(), drivers.End{}, f.batch(1, 1)), drivers.ErrConflict)
 		t.Release()
-		b := f.batch(3, 10)
-		if err := other.Append(f.Context(), f.want.end(), b); err != nil {
-			f.Fatal(err)
-		}
-		f.want.append(b)
+		f.appendTo(other, f.batch(3, 10))
 		f.scrub(1)
 	}
 }
@@ -286,11 +265,7 @@ func testMoved(f *fixture) {
 		f.grow(2, 3)
 		moved := make(chan error)
 		go func() { moved <- l.Moved(f.Context(), seen) }()
-		b := f.batch(3, 10)
-		if err := other.Append(f.Context(), f.want.end(), b); err != nil {
-			f.Fatal(err)
-		}
-		f.want.append(b)
+		f.appendTo(other, f.batch(3, 10))
 		f.wantError("moved", <-moved, nil)
 		f.wantError("moved already", l.Moved(f.Context(), seen), nil)
 	}
@@ -351,14 +326,8 @@ func testDoubtWithOtherWriters(f *fixture) {
 		if done {
 			f.want.append(b)
 		}
-		foreign := f.batch(2, 20)
-		if err := other.Append(f.Context(), f.want.end(), foreign); err != nil {
-			f.Fatal(err)
-		}
-		f.want.append(foreign)
-		if got := f.bounds(); got != f.want.bounds() {
-			f.Fatalf("the bounds are %v, want %v", got, f.want.bounds())
-		}
+		f.appendTo(other, f.batch(2, 20))
+		f.compareBounds()
 		var first drivers.BatchID
 		err = l.Follow(f.Context(), after, func(got *drivers.Batch) error {
 			first = got.ID
@@ -369,11 +338,7 @@ func testDoubtWithOtherWriters(f *fixture) {
 			f.Errorf("the batch after the end is %x", first)
 		}
 		// The first server has resolved its uncertain append. The other server does not know that, but must still be able to write.
-		foreign = f.batch(1, 20)
-		if err := other.Append(f.Context(), f.want.end(), foreign); err != nil {
-			f.Fatal(err)
-		}
-		f.want.append(foreign)
+		f.appendTo(other, f.batch(1, 20))
 		f.scrub(1)
 		if err := other.Scrub(f.Context(), []int64{2}); err != nil {
 			f.Fatal(err)
