@@ -6,8 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
+	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -85,9 +86,9 @@ func (p *program) parseHistory(args []string) (*historyCommand, error) {
 	c := &historyCommand{format: "simple", last: map[string]string{}}
 	f := p.flags(historyUsage)
 	f.own("--exact", "only the key PREFIX itself", &c.exact)
-	f.own("--exclude PREFIX", "leave out the keys under this prefix. May be repeated", &c.except)
-	f.own("--since MOMENT", "only changes after this moment", momentFlag{&c.since, time.Now})
-	f.own("--until MOMENT", "only changes up to this moment", momentFlag{&c.until, time.Now})
+	f.own("--exclude PREFIX", "leave out the keys under this prefix. May be repeated", c.except.add)
+	f.own("--since MOMENT", "only changes after this moment", setMoment(&c.since))
+	f.own("--until MOMENT", "only changes up to this moment", setMoment(&c.until))
 	f.own("--limit N", "show the last N changes; with --since the first N, unless --newest-first is given", &c.limit)
 	f.own("--newest-first", "show the newest change first", &c.newest)
 	f.own("-w, --write-out FORMAT", "simple: a line for each change, the default. yaml: with the objects. json", &c.format)
@@ -112,7 +113,7 @@ func (p *program) parseHistory(args []string) (*historyCommand, error) {
 
 func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*historypb.Extent, error) {
 	r := &historypb.ChangesRequest{
-		Keys: prefixRange(c.key), Except: c.except.ranges(), Since: c.since, Until: c.until, Limit: c.limit,
+		Keys: prefixRange(c.key), Except: c.except, Since: c.since, Until: c.until, Limit: c.limit,
 		KeysOnly: c.format == "simple" && !c.diff,
 	}
 	if c.exact {
@@ -154,7 +155,7 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 				back = append(back, change)
 				continue
 			case c.diff && change.ModRevision <= from:
-				c.remember(change, c.text(ctx, change))
+				c.last[string(change.Key)] = c.text(ctx, change)
 				continue
 			}
 			if err := c.show(ctx, change); err != nil {
@@ -165,8 +166,8 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 			}
 		}
 	}
-	for i := range back {
-		if err := c.show(ctx, back[len(back)-1-i]); err != nil {
+	for _, change := range slices.Backward(back) {
+		if err := c.show(ctx, change); err != nil {
 			return nil, err
 		}
 	}
@@ -192,7 +193,7 @@ func (c *historyCommand) sinceRevision(ctx context.Context, conn *grpc.ClientCon
 		resp, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF):
-			return 1<<63 - 1, nil // no key has changed since that time
+			return math.MaxInt64, nil // no key has changed since that time
 		case err != nil:
 			return 0, err
 		case len(resp.Changes) > 0:
@@ -221,10 +222,6 @@ func (c *historyCommand) text(ctx context.Context, change *historypb.Change) str
 	return c.values.show(ctx, change.Value)
 }
 
-func (c *historyCommand) remember(change *historypb.Change, text string) {
-	c.last[string(change.Key)] = text
-}
-
 // show prints a change in the selected format.
 func (c *historyCommand) show(ctx context.Context, change *historypb.Change) error {
 	line := fmt.Sprintf("%d  %s  %s  %s", change.ModRevision, formatTime(change.UnixMs), op(change), printable(string(change.Key)))
@@ -240,7 +237,7 @@ func (c *historyCommand) show(ctx context.Context, change *historypb.Change) err
 	case c.diff:
 		text := c.text(ctx, change)
 		before, seen := c.last[string(change.Key)]
-		c.remember(change, text)
+		c.last[string(change.Key)] = text
 		difference := lineDiff(before, text)
 		if !seen && change.Version > 1 {
 			difference = "# What it was before is not in the log any more.\n" + text

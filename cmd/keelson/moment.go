@@ -1,9 +1,13 @@
 package main
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"strconv"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
@@ -13,7 +17,7 @@ const momentUsage = "a revision, a time (2026-11-26T18:00:00Z, or 2026-11-26 18:
 // parseMoment parses a revision, a time, or a duration before now.
 func parseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	if rev, err := strconv.ParseInt(text, 10, 64); err == nil && rev > 0 {
-		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}, nil
+		return atRevision(rev), nil
 	}
 	if ago, err := time.ParseDuration(text); err == nil && ago > 0 {
 		return at(now.Add(-ago)), nil
@@ -33,10 +37,16 @@ func at(t time.Time) *historypb.Moment {
 	return &historypb.Moment{At: &historypb.Moment_UnixMs{UnixMs: t.UnixMilli()}}
 }
 
-// momentFlag is a flag.Value that calls parseMoment.
-type momentFlag struct {
-	to  **historypb.Moment
-	now func() time.Time
+func atRevision(rev int64) *historypb.Moment {
+	return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}
+}
+
+// setMoment returns the function that parses a flag's value into *to.
+func setMoment(to **historypb.Moment) func(string) error {
+	return func(text string) (err error) {
+		*to, err = parseMoment(text, time.Now())
+		return err
+	}
 }
 
 // isAgo reports whether text is a duration, such as "2h" for two hours ago. A duration selects a different moment at each run.
@@ -45,47 +55,20 @@ func isAgo(text string) bool {
 	return err == nil
 }
 
-func (m momentFlag) String() string { return "" }
+// prefixes holds the key ranges of a flag that may be given more than once.
+type prefixes []*historypb.Range
 
-func (m momentFlag) Set(text string) (err error) {
-	*m.to, err = parseMoment(text, m.now())
-	return err
-}
-
-// prefixes is a flag that may be given more than once.
-type prefixes []string
-
-func (p *prefixes) String() string { return "" }
-
-func (p *prefixes) Set(prefix string) error {
+func (p *prefixes) add(prefix string) error {
 	if prefix == "" {
-		return fmt.Errorf("it must not be empty")
+		return errors.New("it must not be empty")
 	}
-	*p = append(*p, prefix)
+	*p = append(*p, prefixRange(prefix))
 	return nil
-}
-
-func (p prefixes) ranges() (all []*historypb.Range) {
-	for _, prefix := range p {
-		all = append(all, prefixRange(prefix))
-	}
-	return all
 }
 
 // prefixRange returns the range of all keys with the prefix.
 func prefixRange(prefix string) *historypb.Range {
-	end := []byte(prefix)
-	for i := len(end) - 1; i >= 0; i-- {
-		if end[i] < 0xff {
-			end[i]++
-			return &historypb.Range{Key: []byte(prefix), RangeEnd: end[:i+1]}
-		}
-	}
-	// The prefix is empty or all 0xff, so the range has no upper bound.
-	if prefix == "" {
-		prefix = "\x00"
-	}
-	return &historypb.Range{Key: []byte(prefix), RangeEnd: []byte{0}}
+	return &historypb.Range{Key: []byte(cmp.Or(prefix, "\x00")), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(prefix))}
 }
 
 // formatTime formats a log timestamp, given in Unix milliseconds.

@@ -1,13 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -54,13 +54,8 @@ type rewindCommand struct {
 
 	leases map[int64]bool // by lease ID: whether the lease exists
 	listed bool           // true if c.leases holds all of the server's leases
-	plan   rewindPlan
-}
-
-// rewindPlan lists the changes to write.
-type rewindPlan struct {
-	steps []*rewindStep
-	count map[string]int // keys per action
+	steps  []*rewindStep  // the changes to write
+	count  map[string]int // keys per action
 }
 
 // The actions of a rewind on a key.
@@ -98,11 +93,11 @@ func (p *program) parseRewind(args []string) (*rewindCommand, error) {
 	f.own("--prefix PREFIX", "the keys that begin with PREFIX. \"\" means all keys", &c.prefix)
 	f.own("--exact", "only the key PREFIX itself", &c.exact)
 	f.own("--namespace NAMESPACE", "this namespace of Kubernetes and everything in it. --prefix is then kube-apiserver's --etcd-prefix; /registry/ if not given", &c.namespace)
-	f.own("--exclude PREFIX", "leave out the keys under this prefix. May be repeated", &c.except)
+	f.own("--exclude PREFIX", "leave out the keys under this prefix. May be repeated", c.except.add)
 	ago := false
 	f.own("--to MOMENT", "the moment to go back to", func(text string) error {
 		ago = isAgo(text)
-		return momentFlag{&c.to, time.Now}.Set(text)
+		return setMoment(&c.to)(text)
 	})
 	f.own("--apply", "write the changes", &c.apply)
 	f.own("--force", "write also the keys that somebody has changed since the list was made", &c.force)
@@ -137,17 +132,13 @@ func (p *program) parseRewind(args []string) (*rewindCommand, error) {
 
 func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientConn) error {
 	// Do a linearizable read first, so that the member has applied every acknowledged write.
-	keys := prefixRange(c.prefix)
-	if c.exact {
-		keys = &historypb.Range{Key: []byte(c.prefix)}
-	}
-	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: keys.Key, CountOnly: true}); err != nil {
+	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: c.keys().Key, CountOnly: true}); err != nil {
 		return err
 	}
 	if err := c.listLeases(ctx, conn); err != nil {
 		return err
 	}
-	stream, err := historypb.NewHistoryClient(conn).Rewound(ctx, c.request(keys), grpc.MaxCallRecvMsgSize(maxMessage))
+	stream, err := historypb.NewHistoryClient(conn).Rewound(ctx, c.request(), grpc.MaxCallRecvMsgSize(maxMessage))
 	if err != nil {
 		return err
 	}
@@ -155,7 +146,7 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 		c.prefix += "/"
 	}
 	out := rewindOutput{json: c.json, w: p.stdout}
-	c.plan.count = map[string]int{}
+	c.count = map[string]int{}
 	var first *historypb.RewoundResponse
 	for {
 		resp, err := stream.Recv()
@@ -177,13 +168,13 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 				continue
 			}
 			step := &rewindStep{c.actionFor(k), k, len(k.Then.GetValue())}
-			c.plan.count[step.action]++
+			c.count[step.action]++
 			out.step(step)
 			if !c.apply && k.Then != nil {
 				k.Then.Value = nil
 			}
 			if step.action != leftAlone && step.action != asItWas {
-				c.plan.steps = append(c.plan.steps, step)
+				c.steps = append(c.steps, step)
 			}
 		}
 	}
@@ -203,17 +194,10 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	if revision < 2 {
 		return
 	}
-	at := func(rev int64) *historypb.Moment {
-		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}
-	}
-	keys := prefixRange(c.prefix)
-	if c.exact {
-		keys = &historypb.Range{Key: []byte(c.prefix)}
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
-		Keys: keys, Except: c.except.ranges(), Since: at(revision - 1), Until: at(revision), KeysOnly: true,
+		Keys: c.keys(), Except: c.except, Since: atRevision(revision - 1), Until: atRevision(revision), KeysOnly: true,
 	})
 	for err == nil {
 		var resp *historypb.ChangesResponse
@@ -227,11 +211,19 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 	}
 }
 
+// keys returns the range that --prefix and --exact select.
+func (c *rewindCommand) keys() *historypb.Range {
+	if c.exact {
+		return &historypb.Range{Key: []byte(c.prefix)}
+	}
+	return prefixRange(c.prefix)
+}
+
 // request builds the request for the keys' earlier state. With --namespace, the request asks only for keys that contain the
 // namespace's name, because other namespaces may have very many keys. This filter can also match keys outside the namespace.
 // rewindCommand.run drops those keys.
-func (c *rewindCommand) request(keys *historypb.Range) *historypb.RewoundRequest {
-	r := &historypb.RewoundRequest{Keys: keys, Except: c.except.ranges(), To: c.to}
+func (c *rewindCommand) request() *historypb.RewoundRequest {
+	r := &historypb.RewoundRequest{Keys: c.keys(), Except: c.except, To: c.to}
 	if c.namespace != "" {
 		r.Containing = [][]byte{[]byte("/" + c.namespace + "/"), []byte("namespaces/" + c.namespace)}
 	}
@@ -296,9 +288,9 @@ func inNamespace(prefix, key, namespace string) bool {
 
 // order sorts the steps so that Kubernetes controllers never see an object without its owner. Namespaces come first. Objects that
 // controllers create (such as pods) come after other objects, and deletions come last. Steps of the same rank keep their order.
-func (p *rewindPlan) order(prefix string) {
+func (c *rewindCommand) order() {
 	rank := func(s *rewindStep) int {
-		resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(string(s.key.Key), prefix), "/"), "/")
+		resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(string(s.key.Key), c.prefix), "/"), "/")
 		switch {
 		case s.action == deleted:
 			return 4
@@ -311,7 +303,7 @@ func (p *rewindPlan) order(prefix string) {
 		}
 		return 1
 	}
-	slices.SortStableFunc(p.steps, func(a, b *rewindStep) int { return rank(a) - rank(b) })
+	slices.SortStableFunc(c.steps, func(a, b *rewindStep) int { return rank(a) - rank(b) })
 }
 
 func (c *rewindCommand) actionFor(k *historypb.Rewound) string {
@@ -333,21 +325,21 @@ func (c *rewindCommand) actionFor(k *historypb.Rewound) string {
 // finish writes the plan if --apply is set, and prints the summary.
 func (c *rewindCommand) finish(ctx context.Context, conn *grpc.ClientConn, out *rewindOutput, revision int64) error {
 	sum := rewindSummary{
-		Revision: revision, Created: c.plan.count[createdAgain], Changed: c.plan.count[changedBack], Deleted: c.plan.count[deleted],
-		LeftAlone: c.plan.count[leftAlone], Same: c.plan.count[asItWas], Keys: len(c.plan.steps), Applied: c.apply,
+		Revision: revision, Created: c.count[createdAgain], Changed: c.count[changedBack], Deleted: c.count[deleted],
+		LeftAlone: c.count[leftAlone], Same: c.count[asItWas], Keys: len(c.steps), Applied: c.apply,
 	}
-	c.plan.order(c.prefix)
+	c.order()
 	if !c.apply {
-		for from := 0; from < len(c.plan.steps); from += c.chunk(from) {
+		for from := 0; from < len(c.steps); from += c.chunk(from) {
 			sum.Transactions++
 		}
 		out.summary(&sum)
 		return nil
 	}
 	kv := pb.NewKVClient(conn)
-	for from := 0; from < len(c.plan.steps); {
+	for from := 0; from < len(c.steps); {
 		n := c.chunk(from)
-		resp, err := kv.Txn(ctx, c.txn(c.plan.steps[from:from+n]))
+		resp, err := kv.Txn(ctx, c.txn(c.steps[from:from+n]))
 		switch {
 		case isTooLarge(err) && n > 1:
 			c.ops = n / 2
@@ -355,12 +347,12 @@ func (c *rewindCommand) finish(ctx context.Context, conn *grpc.ClientConn, out *
 		case err != nil:
 			err = explainTxn(err)
 		case !resp.Succeeded:
-			err = c.conflict(out, c.plan.steps[from:from+n], resp)
+			err = c.conflict(out, c.steps[from:from+n], resp)
 		}
 		if err != nil {
 			sum.Keys = from
 			out.summary(&sum)
-			return fmt.Errorf("stopped after %d of %d keys: %w. To see what is left, run the command with --to %d and without --apply. That list also has keys that others have changed or created meanwhile", from, len(c.plan.steps), err, revision)
+			return fmt.Errorf("stopped after %d of %d keys: %w. To see what is left, run the command with --to %d and without --apply. That list also has keys that others have changed or created meanwhile", from, len(c.steps), err, revision)
 		}
 		sum.Transactions++
 		sum.Header = resp.Header.GetRevision()
@@ -394,11 +386,11 @@ func explainTxn(err error) error {
 // txnBytes limits the size of a transaction. The limit is below the default of --max-request-bytes.
 const txnBytes = 1 << 20
 
-// chunk returns how many steps of c.plan.steps[from:] fit into the next transaction.
+// chunk returns how many steps of c.steps[from:] fit into the next transaction.
 func (c *rewindCommand) chunk(from int) (n int) {
 	bytes := 0
-	for from+n < len(c.plan.steps) && n < c.ops {
-		s := c.plan.steps[from+n]
+	for from+n < len(c.steps) && n < c.ops {
+		s := c.steps[from+n]
 		if bytes += 3*len(s.key.Key) + s.size + 64; n > 0 && bytes > txnBytes {
 			break
 		}
@@ -457,9 +449,7 @@ func (o *rewindOutput) print(v any, line string) {
 	} else if !o.json && line != "" {
 		_, err = fmt.Fprintln(o.w, line)
 	}
-	if o.err == nil {
-		o.err = err
-	}
+	o.err = cmp.Or(o.err, err)
 }
 
 func (o *rewindOutput) begin(c *rewindCommand, first *historypb.RewoundResponse) {

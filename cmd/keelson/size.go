@@ -119,9 +119,7 @@ func (c *sizeCommand) readKeys(ctx context.Context, conn *grpc.ClientConn) (revi
 // readOld counts the old versions of the keys. It counts all versions up to the given revision, and then subtracts the current
 // versions, which sizeCommand.readKeys has counted.
 func (c *sizeCommand) readOld(ctx context.Context, conn *grpc.ClientConn, revision int64) error {
-	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
-		Keys: prefixRange(c.prefix), Until: &historypb.Moment{At: &historypb.Moment_Revision{Revision: revision}},
-	})
+	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{Keys: prefixRange(c.prefix), Until: atRevision(revision)})
 	if err != nil {
 		return err
 	}
