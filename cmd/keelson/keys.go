@@ -7,7 +7,6 @@ import (
 	"io"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/status"
 )
 
@@ -189,16 +188,11 @@ func (p *program) watch(ctx context.Context, args []string) error {
 			return errors.New(resp.CancelReason)
 		}
 		for _, e := range resp.Events {
-			if err := p.printEvent(e); err != nil {
+			if _, err := fmt.Fprintf(p.stdout, "%s\n%s\n%s\n", e.Type, e.Kv.Key, e.Kv.Value); err != nil {
 				return err
 			}
 		}
 	}
-}
-
-func (p *program) printEvent(e *mvccpb.Event) error {
-	_, err := fmt.Fprintf(p.stdout, "%s\n%s\n%s\n", e.Type, e.Kv.Key, e.Kv.Value)
-	return err
 }
 
 // plainError strips gRPC's prefix and status code from err.

@@ -58,14 +58,6 @@ The exit code is 0 if both sides are equal, 1 if something failed or would be lo
 
 `
 
-func (p *program) migrate(ctx context.Context, args []string) error {
-	c, err := p.parseMigrate(args)
-	if err != nil {
-		return err
-	}
-	return c.run(ctx, p)
-}
-
 func (c *migrateCommand) define(f *flags) {
 	o := &c.opts
 	f.own("--from SOURCE", "the store to copy", &c.from)
@@ -206,7 +198,11 @@ func withPassword(user, file, password string) (string, error) {
 	return name + ":" + password, nil
 }
 
-func (c *migrateCommand) run(ctx context.Context, p *program) error {
+func (p *program) migrate(ctx context.Context, args []string) error {
+	c, err := p.parseMigrate(args)
+	if err != nil {
+		return err
+	}
 	out := &migrateOutput{printer{json: c.json, stdout: p.stdout, bar: newProgressLine(p.stderr)}}
 	c.opts.Plan, c.opts.Lost, c.opts.Progress = func(plan migrate.Plan) { out.plan(c, plan) }, out.lost, out.bar.meter(formatCount)
 	c.opts.Logger = slog.New(slog.DiscardHandler)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -23,7 +24,5 @@ func (o *printer) print(v any, lines ...string) {
 	} else {
 		_, err = fmt.Fprintln(o.stdout, strings.Join(lines, "\n"))
 	}
-	if o.err == nil {
-		o.err = err
-	}
+	o.err = cmp.Or(o.err, err)
 }

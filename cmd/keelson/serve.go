@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 
 	"github.com/coreos/go-systemd/v22/journal"
@@ -108,12 +109,9 @@ func (p *program) fail(err error) int {
 // runtime's P) until Go's scheduler takes the processor back. With two processors, this wastes half of the capacity.
 // The spare processor raises throughput by 4 % when 100 clients create keys, and by 7 % for writes with 1,000 watchers.
 func spareProcessor(environ []string) {
-	for _, e := range environ {
-		if strings.HasPrefix(e, "GOMAXPROCS=") {
-			return
-		}
+	if !slices.ContainsFunc(environ, func(e string) bool { return strings.HasPrefix(e, "GOMAXPROCS=") }) {
+		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1)
 	}
-	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1)
 }
 
 func (p *program) version(context.Context, []string) error {

@@ -61,8 +61,11 @@ func (p *program) snapshotRestore(ctx context.Context, args []string) error {
 	meta := f.Meta()
 	err = errors.Join(err, f.Close())
 	bar.clear()
-	if err != nil {
-		return explainRestore(err)
+	switch {
+	case errors.Is(err, drivers.ErrNoSpace):
+		return fmt.Errorf("the disk is full and nothing was restored: free twice the size of the snapshot, and restore again (%w)", err)
+	case err != nil:
+		return err
 	}
 	return c.report(p.stdout, restored, meta)
 }
@@ -122,10 +125,9 @@ func (p *program) parseRestore(args []string) (*restoreCommand, error) {
 	case o.Datastore != "" && (o.DataDir != "" || o.WALDir != ""):
 		return nil, usageError("--datastore cannot be used together with --data-dir or --wal-dir")
 	}
-	given := o.DataDir
 	o.EnsureDefaults()
 	if o.Datastore != "" {
-		o.DataDir = given
+		o.DataDir = "" // a database needs no default directory
 	}
 	if err := o.ValidateDatastore(); err != nil {
 		return nil, errUsage{err}
@@ -157,14 +159,6 @@ func (c *restoreCommand) run(ctx context.Context, f *etcdfile.File, bar *progres
 		return restore.Database(ctx, f, &c.opts, o, logger)
 	}
 	return restore.Dir(ctx, f, &c.opts, o, logger)
-}
-
-// explainRestore adds advice to the error for a full disk.
-func explainRestore(err error) error {
-	if errors.Is(err, drivers.ErrNoSpace) {
-		return fmt.Errorf("the disk is full and nothing was restored: free twice the size of the snapshot, and restore again (%w)", err)
-	}
-	return err
 }
 
 // report prints a summary of the restore and the user's next steps.

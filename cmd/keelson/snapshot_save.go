@@ -163,10 +163,9 @@ func createPart(path string) (*os.File, error) {
 		}
 		hasName, err := lockPart(file)
 		if err == nil && hasName {
-			err = file.Truncate(0)
-		}
-		if err == nil && hasName {
-			return file, nil
+			if err = file.Truncate(0); err == nil {
+				return file, nil
+			}
 		}
 		if err = errors.Join(err, file.Close()); err != nil {
 			return nil, err

@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -108,13 +107,8 @@ func raw(value []byte) string {
 		return fmt.Sprintf("# %d bytes, encrypted by kube-apiserver (%s)\n", len(value), printable(name))
 	case printableText(text):
 		return strings.TrimSuffix(text, "\n") + "\n"
+	case len(value) > rawShown:
+		return fmt.Sprintf("# %d bytes: %x…\n", len(value), value[:rawShown])
 	}
-	return fmt.Sprintf("# %d bytes: %s%s\n", len(value), hex.EncodeToString(value[:min(len(value), rawShown)]), ellipsis(len(value) > rawShown))
-}
-
-func ellipsis(more bool) string {
-	if more {
-		return "…"
-	}
-	return ""
+	return fmt.Sprintf("# %d bytes: %x\n", len(value), value)
 }
