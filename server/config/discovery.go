@@ -168,7 +168,7 @@ func (o *Options) validateDiscovery() error {
 	return nil
 }
 
-// duration is a time.Duration in a section of a configuration file.
+// duration is a time.Duration in a configuration file.
 type duration time.Duration
 
 // UnmarshalJSON reads a text such as "5s", or a number of nanoseconds.

@@ -78,9 +78,8 @@ func duplicates(data []byte) []Warning {
 
 // read decodes the document into o.
 func (doc document) read(o *Options) error {
-	fields := reflect.ValueOf(o).Elem()
-	for i := range fields.NumField() {
-		if err := doc.value(fields.Type().Field(i).Tag.Get("json"), fields.Field(i).Addr().Interface()); err != nil {
+	for field, value := range reflect.ValueOf(o).Elem().Fields() {
+		if err := doc.value(field.Tag.Get("json"), value.Addr().Interface()); err != nil {
 			return err
 		}
 	}
@@ -98,24 +97,16 @@ func (doc document) value(key string, into any) error {
 
 // readValue decodes raw like json.Unmarshal, but also accepts durations such as "5s". An error names the key and the expected format.
 func readValue(key string, raw json.RawMessage, into any) error {
-	if d, ok := into.(*time.Duration); ok && raw[0] == '"' {
-		var text string
-		err := json.Unmarshal(raw, &text)
-		if err == nil {
-			*d, err = time.ParseDuration(text)
-		}
-		if err != nil {
-			return fmt.Errorf("%s: %s must be a duration such as 1h30m, or a number of nanoseconds", key, raw)
-		}
-		return nil
+	if d, ok := into.(*time.Duration); ok {
+		into = (*duration)(d)
 	}
 	err := json.Unmarshal(raw, into)
-	var wrong *json.UnmarshalTypeError
-	if !errors.As(err, &wrong) {
-		if err != nil {
-			return fmt.Errorf("%s: %w", key, err)
-		}
+	if err == nil {
 		return nil
+	}
+	wrong, ok := errors.AsType[*json.UnmarshalTypeError](err)
+	if !ok {
+		return fmt.Errorf("%s: %w", key, err)
 	}
 	if wrong.Field != "" {
 		key += "." + wrong.Field

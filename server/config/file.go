@@ -3,7 +3,6 @@ package config
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -73,8 +72,8 @@ func unknownInSection(section json.RawMessage, prefix string, fields reflect.Typ
 		return nil
 	}
 	warnings := unknownIn(doc, prefix, keysOf(fields))
-	for i := range fields.NumField() {
-		if f := fields.Field(i); f.Type.Kind() == reflect.Struct {
+	for f := range fields.Fields() {
+		if f.Type.Kind() == reflect.Struct {
 			key := f.Tag.Get("json")
 			warnings = append(warnings, unknownInSection(doc[key], prefix+key+".", f.Type)...)
 		}
@@ -106,8 +105,8 @@ func fileKeys() map[string]bool {
 
 func keysOf(t reflect.Type) map[string]bool {
 	keys := map[string]bool{}
-	for i := range t.NumField() {
-		if key := t.Field(i).Tag.Get("json"); key != "-" {
+	for f := range t.Fields() {
+		if key := f.Tag.Get("json"); key != "-" {
 			keys[key] = true
 		}
 	}
@@ -117,12 +116,9 @@ func keysOf(t reflect.Type) map[string]bool {
 // applyAliases renames the keys of older releases. If the file has both the old and the current name, the old key is dropped.
 func (doc document) applyAliases() ([]Warning, error) {
 	var warnings []Warning
-	var gates Gates
+	gates := Gates{}
 	if err := doc.value("feature-gates", &gates); err != nil {
 		return nil, err
-	}
-	if gates == nil {
-		gates = Gates{}
 	}
 	for _, a := range aliases() {
 		value, ok := doc[a.old]
@@ -160,11 +156,9 @@ func (doc document) applyAliases() ([]Warning, error) {
 // It is the only old key whose replacement is in a different section.
 func (doc document) skipPeerSAN(value json.RawMessage) error {
 	section := map[string]json.RawMessage{"skip-client-san-verification": value}
-	var own map[string]json.RawMessage
-	if err := doc.value("peer-transport-security", &own); err != nil {
+	if err := doc.value("peer-transport-security", &section); err != nil { // the section's own key wins
 		return err
 	}
-	maps.Copy(section, own)
 	merged, err := json.Marshal(section)
 	if err != nil {
 		return err
