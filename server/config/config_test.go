@@ -296,7 +296,7 @@ func TestInertFlagsWarnOnce(t *testing.T) {
 	for _, in := range inertFlags() {
 		o := Default()
 		text := valueUnlike(newFlags(&o).Lookup(in.name).DefValue)
-		if in.kind == kindV2Deprecation {
+		if in.name == "v2-deprecation" {
 			text = "gone"
 		}
 		_, warnings := load(t, Input{Args: []string{"--" + in.name + "=" + text}})

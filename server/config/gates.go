@@ -29,7 +29,7 @@ type gate struct {
 	on    bool
 }
 
-// knownGates returns the feature gates of etcd 3.7. Most control etcd internals and have no effect in Keelson; see Gates.inert.
+// knownGates returns the feature gates of etcd 3.7. Most control etcd internals and have no effect in Keelson; see hasEffect.
 func knownGates() []gate {
 	return []gate{
 		{allAlpha, alpha, false},
@@ -46,12 +46,15 @@ func knownGates() []gate {
 	}
 }
 
+// hasEffect reports whether the named gate has an effect in Keelson.
+func hasEffect(name string) bool {
+	return name == "InitialCorruptCheck" || name == "CompactHashCheck" || name == "SetMemberLocalAddr"
+}
+
 // inert returns the gates that are set but have no effect.
 func (g Gates) inert() Gates {
 	inert := maps.Clone(g)
-	delete(inert, "InitialCorruptCheck")
-	delete(inert, "CompactHashCheck")
-	delete(inert, "SetMemberLocalAddr")
+	maps.DeleteFunc(inert, func(name string, _ bool) bool { return hasEffect(name) })
 	return inert
 }
 
@@ -64,7 +67,7 @@ type Feature struct {
 // Features returns the state of the gates that have an effect.
 func (g Gates) Features() (features []Feature) {
 	for _, known := range knownGates() {
-		if _, inert := (Gates{known.name: true}).inert()[known.name]; !inert {
+		if hasEffect(known.name) {
 			features = append(features, Feature{known.name, string(known.stage), g.Enabled(known.name)})
 		}
 	}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"io"
@@ -74,11 +75,7 @@ func EtcdVersion() string { return version.Version }
 
 // Version writes the lines of "etcd --version", which scripts parse, and then a line with Keelson's version.
 func Version(w io.Writer, b Build) error {
-	commit := b.Commit
-	if commit == "" {
-		commit = "unknown"
-	}
 	_, err := fmt.Fprintf(w, "etcd Version: %s\nGit SHA: %s\nGo Version: %s\nGo OS/Arch: %s/%s\nKeelson Version: %s\n",
-		EtcdVersion(), commit, runtime.Version(), runtime.GOOS, runtime.GOARCH, b.Version)
+		EtcdVersion(), cmp.Or(b.Commit, "unknown"), runtime.Version(), runtime.GOOS, runtime.GOARCH, b.Version)
 	return err
 }

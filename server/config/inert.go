@@ -6,19 +6,8 @@ import "time"
 type inertFlag struct {
 	name string
 	why  string
-	kind inertKind
+	into any // receives the value: a pointer, or choices
 }
-
-type inertKind int
-
-const (
-	kindText inertKind = iota
-	kindBool
-	kindUint
-	kindInt
-	kindDuration
-	kindV2Deprecation
-)
 
 func inertFlags() []inertFlag {
 	const (
@@ -28,20 +17,20 @@ func inertFlags() []inertFlag {
 		v2      = "there is no version 2 store"
 	)
 	return []inertFlag{
-		{"max-snapshots", files, kindUint},
-		{"max-wals", files, kindUint},
-		{"backend-bbolt-freelist-type", bbolt, kindText},
-		{"backend-batch-interval", "requests that wait are committed together, without a timer", kindDuration},
-		{"backend-batch-limit", "requests that wait are committed together, without a timer", kindInt},
-		{"memory-mlock", "Keelson does not map its database into memory", kindBool},
-		{"initial-election-tick-advance", "elections have no ticks to skip", kindBool},
-		{"downgrade-check-time", "there is no downgrade to monitor", kindDuration},
-		{"v2-deprecation", v2, kindV2Deprecation},
-		{"enable-distributed-tracing", tracing, kindBool},
-		{"distributed-tracing-address", tracing, kindText},
-		{"distributed-tracing-service-name", tracing, kindText},
-		{"distributed-tracing-instance-id", tracing, kindText},
-		{"distributed-tracing-sampling-rate", tracing, kindInt},
+		{"max-snapshots", files, new(uint)},
+		{"max-wals", files, new(uint)},
+		{"backend-bbolt-freelist-type", bbolt, new(string)},
+		{"backend-batch-interval", "requests that wait are committed together, without a timer", new(time.Duration)},
+		{"backend-batch-limit", "requests that wait are committed together, without a timer", new(int)},
+		{"memory-mlock", "Keelson does not map its database into memory", new(bool)},
+		{"initial-election-tick-advance", "elections have no ticks to skip", new(bool)},
+		{"downgrade-check-time", "there is no downgrade to monitor", new(time.Duration)},
+		{"v2-deprecation", v2, choices{[]string{"write-only", "write-only-skip-check", "write-only-drop-data", "gone"}}},
+		{"enable-distributed-tracing", tracing, new(bool)},
+		{"distributed-tracing-address", tracing, new(string)},
+		{"distributed-tracing-service-name", tracing, new(string)},
+		{"distributed-tracing-instance-id", tracing, new(string)},
+		{"distributed-tracing-sampling-rate", tracing, new(int)},
 	}
 }
 
@@ -49,19 +38,19 @@ func (f *flags) inert() {
 	f.begin("Accepted for etcd's sake, without effect").unused = true
 	for _, in := range inertFlags() {
 		usage := "No effect: " + in.why + "."
-		switch in.kind {
-		case kindText:
-			f.text(new(string), in.name, usage)
-		case kindBool:
-			f.boolean(new(bool), in.name, usage)
-		case kindUint:
-			f.uint(new(uint), in.name, usage)
-		case kindInt:
-			f.int(new(int), in.name, usage)
-		case kindDuration:
-			f.duration(new(time.Duration), in.name, usage)
-		case kindV2Deprecation:
-			f.value(choices{[]string{"write-only", "write-only-skip-check", "write-only-drop-data", "gone"}}, in.name, usage)
+		switch into := in.into.(type) {
+		case *string:
+			f.text(into, in.name, usage)
+		case *bool:
+			f.boolean(into, in.name, usage)
+		case *uint:
+			f.uint(into, in.name, usage)
+		case *int:
+			f.int(into, in.name, usage)
+		case *time.Duration:
+			f.duration(into, in.name, usage)
+		case choices:
+			f.value(into, in.name, usage)
 		}
 	}
 }

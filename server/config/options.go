@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"math"
@@ -309,29 +310,24 @@ func (o *Options) RequestTimeout() time.Duration {
 // EnsureDefaults replaces zero values by etcd's defaults. It derives the data directory and the initial cluster from the name.
 // If the server listens on all addresses, EnsureDefaults also chooses the host to advertise.
 func (o *Options) EnsureDefaults() {
-	o.advertiseHost()
+	o.AdvertisePeerURLs = toAdvertise(o.ListenPeerURLs, o.AdvertisePeerURLs, defaultPeerURL)
+	o.AdvertiseClientURLs = toAdvertise(o.ListenClientURLs, o.AdvertiseClientURLs, defaultClientURL)
 	o.discoveryDefaults()
 	if o.Name != defaultName && o.InitialCluster == defaultInitialCluster {
 		o.InitialCluster = clusterOf(o.Name, o.AdvertisePeerURLs)
 	}
-	if o.DataDir == "" {
-		o.DataDir = o.Name + ".etcd"
-	}
-	if o.QuotaBackendBytes == 0 {
-		o.QuotaBackendBytes = defaultQuota
-	}
-	if o.AutoCompactionRetention == "" {
-		o.AutoCompactionRetention = "0"
-	}
 	if o.SelfSignedCertValidity == 0 && !o.ClientTLS.AutoTLS && !o.PeerTLS.AutoTLS {
 		o.SelfSignedCertValidity = 1
 	}
-	setDefault(&o.ClusterState, ClusterStateNew)
-	setDefault(&o.LogFormat, LogJSON)
-	setDefault(&o.CompactionBatchLimit, 1000)
-	setDefault(&o.CompactionSleepInterval, 10*time.Millisecond)
-	setDefault(&o.WatchProgressNotifyInterval, 10*time.Minute)
-	setDefault(&o.WarningUnaryRequestDuration, 300*time.Millisecond)
+	o.DataDir = cmp.Or(o.DataDir, o.Name+".etcd")
+	o.QuotaBackendBytes = cmp.Or(o.QuotaBackendBytes, defaultQuota)
+	o.AutoCompactionRetention = cmp.Or(o.AutoCompactionRetention, "0")
+	o.ClusterState = cmp.Or(o.ClusterState, ClusterStateNew)
+	o.LogFormat = cmp.Or(o.LogFormat, LogJSON)
+	o.CompactionBatchLimit = cmp.Or(o.CompactionBatchLimit, 1000)
+	o.CompactionSleepInterval = cmp.Or(o.CompactionSleepInterval, 10*time.Millisecond)
+	o.WatchProgressNotifyInterval = cmp.Or(o.WatchProgressNotifyInterval, 10*time.Minute)
+	o.WarningUnaryRequestDuration = cmp.Or(o.WarningUnaryRequestDuration, 300*time.Millisecond)
 	o.RaftReadTimeout = max(o.RaftReadTimeout, raftTimeoutFloor)
 	o.RaftWriteTimeout = max(o.RaftWriteTimeout, raftTimeoutFloor)
 	if len(o.LogOutputs) == 0 {
@@ -341,13 +337,6 @@ func (o *Options) EnsureDefaults() {
 
 // raftTimeoutFloor is the lower limit for RaftReadTimeout and RaftWriteTimeout. Shorter values are raised, as in etcd.
 const raftTimeoutFloor = 5 * time.Second
-
-func setDefault[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
-}
 
 // Level parses LogLevel as etcd does, ignoring case. The levels dpanic, panic and fatal mean error.
 func (o *Options) Level() (slog.Level, error) {

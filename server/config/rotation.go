@@ -31,15 +31,12 @@ func (o *Options) LogRotation() (Rotation, error) {
 	if len(files) == 1 {
 		r.Path = files[0]
 	}
-	if err := json.Unmarshal([]byte(o.LogRotationJSON), &r); err != nil {
-		var syntax *json.SyntaxError
-		var kind *json.UnmarshalTypeError
-		switch {
-		case errors.As(err, &syntax):
-			return r, fmt.Errorf("improperly formatted log rotation config: %w", err)
-		case errors.As(err, &kind):
-			return r, fmt.Errorf("invalid log rotation config: %w", err)
-		}
+	switch err := json.Unmarshal([]byte(o.LogRotationJSON), &r); {
+	case errors.As(err, new(*json.SyntaxError)):
+		return r, fmt.Errorf("improperly formatted log rotation config: %w", err)
+	case errors.As(err, new(*json.UnmarshalTypeError)):
+		return r, fmt.Errorf("invalid log rotation config: %w", err)
+	case err != nil:
 		return r, fmt.Errorf("fail to unmarshal log rotation config: %w", err)
 	}
 	return r, nil

@@ -2,7 +2,6 @@ package config
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -151,26 +150,17 @@ func clusterOf(name string, urls URLs) string {
 	return strings.Join(pairs, ",")
 }
 
-// advertiseHost makes a server that listens on 0.0.0.0 advertise the machine's address, because others cannot reach "localhost".
-// It replaces only the default advertise URLs. If the machine has no default route, nothing changes.
-func (o *Options) advertiseHost() {
-	for _, pair := range []struct {
-		listen    URLs
-		advertise *URLs
-		ifIs      string
-	}{
-		{o.ListenPeerURLs, &o.AdvertisePeerURLs, defaultPeerURL},
-		{o.ListenClientURLs, &o.AdvertiseClientURLs, defaultClientURL},
-	} {
-		if pair.advertise.String() != pair.ifIs || len(pair.listen) == 0 || pair.listen[0].Hostname() != "0.0.0.0" {
-			continue
-		}
-		host, err := defaultHost()
-		if err != nil {
-			continue
-		}
-		*pair.advertise = URLs{{Scheme: "http", Host: net.JoinHostPort(host, pair.listen[0].Port())}}
+// toAdvertise returns the URLs to advertise. A server that listens on 0.0.0.0 advertises the machine's address in place of defaultURL,
+// because others cannot reach "localhost". In other cases, or if the machine has no default route, the result is the given URLs.
+func toAdvertise(listen, given URLs, defaultURL string) URLs {
+	if given.String() != defaultURL || len(listen) == 0 || listen[0].Hostname() != "0.0.0.0" {
+		return given
 	}
+	host, err := defaultHost()
+	if err != nil {
+		return given
+	}
+	return URLs{{Scheme: "http", Host: net.JoinHostPort(host, listen[0].Port())}}
 }
 
 // defaultHost returns the source address of the default route. It finds the address by connecting a UDP socket, which sends nothing.
@@ -180,9 +170,5 @@ func defaultHost() (string, error) {
 		return "", err
 	}
 	defer conn.Close()
-	addr, ok := conn.LocalAddr().(*net.UDPAddr)
-	if !ok {
-		return "", errors.New("no default route")
-	}
-	return addr.IP.String(), nil
+	return conn.LocalAddr().(*net.UDPAddr).IP.String(), nil
 }

@@ -119,9 +119,7 @@ func (o *Options) validateLogging() error {
 	if len(o.LogOutputs) > 1 && slices.Contains(o.LogOutputs, LogOutputJournal) {
 		return fmt.Errorf("running with systemd/journal but other '--log-outputs' values (%q) are configured with 'default'; override 'default' value with something else", o.LogOutputs)
 	}
-	switch o.LogFormat {
-	case LogJSON, LogConsole:
-	default:
+	if o.LogFormat != LogJSON && o.LogFormat != LogConsole {
 		return fmt.Errorf("unknown log format: %s, supported values json, console", o.LogFormat)
 	}
 	_, err := o.Level()
@@ -185,13 +183,7 @@ func (o *Options) validateBootstrap() error {
 	if o.ClusterState != ClusterStateNew && o.ClusterState != ClusterStateExisting {
 		return fmt.Errorf("unexpected clusterState %q", o.ClusterState)
 	}
-	ways := 0
-	for _, way := range []bool{o.InitialCluster != "", o.DNSCluster != "", len(o.Discovery.Endpoints) > 0} {
-		if way {
-			ways++
-		}
-	}
-	if ways > 1 {
+	if o.InitialCluster != "" && o.Discovers() || o.DNSCluster != "" && len(o.Discovery.Endpoints) > 0 {
 		return ErrConflictBootstrapFlags
 	}
 	return o.validateDiscovery()
