@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 
@@ -233,9 +234,7 @@ func (s *comparer) conclude(hidden map[int64]bool) {
 			s.Unknown = append(s.Unknown, key)
 		}
 	}
-	for key := range s.others {
-		s.Extra = append(s.Extra, key)
-	}
+	s.Extra = slices.AppendSeq(s.Extra, maps.Keys(s.others))
 	for _, keys := range [][]string{s.Missing, s.Different, s.Unknown, s.Hidden, s.Extra} {
 		slices.Sort(keys)
 	}

@@ -41,6 +41,17 @@ func (c *Content) digest() Digest {
 	return Digest{Revision: c.Revision, Rows: c.Rows, Keys: c.Keys, Hash: c.hash}
 }
 
+// authAndAlarms returns the plan's lines for users, roles and alarms. A target keeps all of them or none.
+func (c *Content) authAndAlarms() (lines []string) {
+	if c.Users+c.Roles > 0 {
+		lines = append(lines, "users and roles")
+	}
+	if c.Alarms > 0 {
+		lines = append(lines, "alarms")
+	}
+	return lines
+}
+
 // summarize scans f once, and keeps all live keys in memory. The row count is used for progress reports; pass 0 if it is unknown.
 func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File, rows int64) (*Content, error) {
 	meta := f.Meta()

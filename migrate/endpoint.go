@@ -95,12 +95,7 @@ func (t *endpointTarget) plan(ctx context.Context, c *Content, p *Plan) error {
 	if len(t.changedTTLs) > 0 {
 		p.Lost = append(p.Lost, "the TTLs of leases that the target already has with another TTL: "+differences(c.leases, t.changedTTLs))
 	}
-	if c.Users+c.Roles > 0 {
-		p.Lost = append(p.Lost, "users and roles")
-	}
-	if c.Alarms > 0 {
-		p.Lost = append(p.Lost, "alarms")
-	}
+	p.Lost = append(p.Lost, c.authAndAlarms()...)
 	if t.existingKeys > 0 {
 		p.Notes = append(p.Notes, fmt.Sprintf("the target has %d keys already: keys with the same name are overwritten, the others stay", t.existingKeys))
 	}
@@ -280,7 +275,7 @@ func (w *txns) flush() error {
 	}
 	_, err := pb.NewKVClient(w.conn).Txn(w.ctx, &pb.TxnRequest{Success: w.ops})
 	if err != nil {
-		return fmt.Errorf("a transaction of %d changes and %d bytes: %w", len(w.ops), w.bytes, errors.New(status.Convert(err).Message()))
+		return fmt.Errorf("a transaction of %d changes and %d bytes: %s", len(w.ops), w.bytes, status.Convert(err).Message())
 	}
 	w.ops, w.bytes = nil, 0
 	clear(w.keys)

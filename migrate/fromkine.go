@@ -3,7 +3,6 @@ package migrate
 import (
 	"context"
 	"errors"
-	"strconv"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kineconv"
@@ -79,8 +78,4 @@ func (m *migration) witness(ctx context.Context, v *kine.View) error {
 		m.seen.Add((*kinetable.Change)(c))
 		return nil
 	})
-}
-
-func encodeVersion(version int64, value []byte) []byte {
-	return append(strconv.AppendInt(nil, version, 10), append([]byte("|"), value...)...)
 }

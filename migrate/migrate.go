@@ -220,12 +220,7 @@ func (m *migration) planLossless(c *Content, p *Plan) {
 	if len(c.leases) > 0 {
 		p.Kept = append(p.Kept, "leases with their IDs and remaining time")
 	}
-	if c.Users+c.Roles > 0 {
-		p.Kept = append(p.Kept, "users and roles")
-	}
-	if c.Alarms > 0 {
-		p.Kept = append(p.Kept, "alarms")
-	}
+	p.Kept = append(p.Kept, c.authAndAlarms()...)
 }
 
 func (m *migration) proveLossless(ctx context.Context, c *Content) (Proof, error) {

@@ -93,7 +93,7 @@ func ParseTarget(text string) (Place, error) {
 // parseScheme parses text by its scheme, and also returns the file path, if any. Without a scheme p.Kind is 0.
 func parseScheme(text string) (p Place, path string, err error) {
 	before, rest, ok := strings.Cut(text, ":")
-	if !ok || text == "" {
+	if !ok {
 		before = ""
 	}
 	switch before {
@@ -120,7 +120,7 @@ func parseScheme(text string) (p Place, path string, err error) {
 	case "sqlite", "mysql", "keelson+postgres":
 		return p, "", noPlace("%s:… is unknown: kine's database is kine+%s:…, Keelson's is postgres://… or dir:PATH", before, strings.TrimPrefix(before, "keelson+"))
 	}
-	if ok && strings.HasPrefix(rest, "//") {
+	if strings.HasPrefix(rest, "//") {
 		return p, "", noPlace("%s://… is unknown: use http, https, postgres, kine+sqlite, kine+postgres or kine+mysql, or dir:PATH or snapshot:PATH", before)
 	}
 	return p, text, nonEmpty(text, text)

@@ -47,22 +47,6 @@ func newToKine(c *Content, add func(*kine.Change) error) *toKine {
 	return &toKine{add: add, leases: c.leases, compact: c.Compact, last: 1, keys: map[string]kineRow{}}
 }
 
-// toKine.all converts every change in f and passes the result to k.add. The caller must first add kine's compact_rev_key row.
-func (k *toKine) all(f *etcdfile.File, each func() error) error {
-	for row, err := range f.Rows() {
-		if err == nil {
-			err = each()
-		}
-		if err == nil {
-			err = k.row(&row)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return k.gap(f.Meta().Revision + k.shift)
-}
-
 func (k *toKine) row(row *etcdfile.Row) error {
 	id := row.Main + k.shift
 	if row.Marker() {
@@ -103,7 +87,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	if !row.Tombstone {
 		c.Value = kv.Value
 		if name == kine.CompactName {
-			c.Value = encodeVersion(kv.Version, kv.Value)
+			c.Value = fmt.Appendf(nil, "%d|%s", kv.Version, kv.Value) // see kineconv.APIRow
 		}
 		c.Lease = min(k.leases[kv.Lease], math.MaxInt32) // the column has 32 bits
 	}
@@ -171,12 +155,7 @@ func (t *kineTarget) plan(_ context.Context, c *Content, p *Plan) error {
 	if c.Leases > 0 {
 		p.Lost = append(p.Lost, "leases: each key gets the TTL of its lease, which begins when kine is started, and cannot be renewed or revoked")
 	}
-	if c.Users+c.Roles > 0 {
-		p.Lost = append(p.Lost, "users and roles")
-	}
-	if c.Alarms > 0 {
-		p.Lost = append(p.Lost, "alarms")
-	}
+	p.Lost = append(p.Lost, c.authAndAlarms()...)
 	if c.shared > 0 && !t.Renumber {
 		return fmt.Errorf("%w: %d changes share a revision with another one, but kine allows only one change per revision: --renumber gives new revisions to them and to all later changes", ErrLoss, c.shared)
 	}
@@ -202,12 +181,18 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 			return err
 		}
 		k, n := newToKine(c, counted), int64(0)
-		return k.all(f, func() error {
+		for row, err := range f.Rows() {
+			if err != nil {
+				return err
+			}
 			if n++; n%1024 == 0 {
 				t.Progress("writing", n, c.Rows)
 			}
-			return nil
-		})
+			if err := k.row(&row); err != nil {
+				return err
+			}
+		}
+		return k.gap(f.Meta().Revision + k.shift)
 	})
 }
 
