@@ -60,23 +60,9 @@ func (s *S3) fetch(ctx context.Context, key string, out io.Writer, p *watchdog) 
 		return err
 	}
 	p.expect(info.Size)
-	n, err := io.Copy(out, &progressReader{in, p})
+	n, err := io.Copy(out, progressReader{in, p.beat})
 	if err == nil && n != info.Size {
 		err = fmt.Errorf("the download ended after %d of %d bytes", n, info.Size)
 	}
 	return err
-}
-
-// progressReader reports each successful read to a watchdog.
-type progressReader struct {
-	io.Reader
-	watchdog *watchdog
-}
-
-func (b *progressReader) Read(to []byte) (int, error) {
-	n, err := b.Reader.Read(to)
-	if n > 0 {
-		b.watchdog.beat()
-	}
-	return n, err
 }

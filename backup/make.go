@@ -7,7 +7,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"hash"
 	"io"
 	"slices"
 	"time"
@@ -86,11 +85,12 @@ const cleanTime = 10 * time.Second
 
 // store writes the snapshot to the target and returns its SHA-256.
 func (m *Maker) store(ctx context.Context, b Backup, s *Snapshot) ([]byte, error) {
-	r := m.reader(s)
+	sum := sha256.New()
+	r := io.TeeReader(progressReader{s, m.progress}, sum)
 	if err := m.Target.Put(ctx, b, io.LimitReader(r, b.Size)); err != nil {
 		return nil, cause(ctx, err)
 	}
-	return r.sum.Sum(nil), nil
+	return sum.Sum(nil), nil
 }
 
 func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
@@ -99,11 +99,12 @@ func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
 		return fmt.Errorf("read it back: %w", cause(ctx, err))
 	}
 	defer stored.Close()
-	r := m.reader(stored)
-	if _, err := io.Copy(io.Discard, r); err != nil {
+	read := sha256.New()
+	n, err := io.Copy(read, progressReader{stored, m.progress})
+	if err != nil {
 		return fmt.Errorf("read it back: %w", cause(ctx, err))
 	}
-	if r.n != b.Size || !bytes.Equal(r.sum.Sum(nil), sum) {
+	if n != b.Size || !bytes.Equal(read.Sum(nil), sum) {
 		return fmt.Errorf("%w: %s", ErrAltered, b.Name())
 	}
 	return nil
@@ -136,9 +137,7 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 			}
 			continue
 		}
-		if m.Progress != nil {
-			m.Progress()
-		}
+		m.progress()
 	}
 	switch {
 	case failed > 1:
@@ -182,22 +181,21 @@ func cause(ctx context.Context, err error) error {
 	return err
 }
 
-func (m *Maker) reader(r io.Reader) *reader {
-	return &reader{from: r, sum: sha256.New(), progress: m.Progress}
+func (m *Maker) progress() {
+	if m.Progress != nil {
+		m.Progress()
+	}
 }
 
-// reader hashes and counts the bytes that it reads.
-type reader struct {
+// progressReader calls progress after each read that returns data.
+type progressReader struct {
 	from     io.Reader
-	sum      hash.Hash
-	n        int64
 	progress func()
 }
 
-func (r *reader) Read(b []byte) (int, error) {
+func (r progressReader) Read(b []byte) (int, error) {
 	n, err := r.from.Read(b)
-	r.sum.Write(b[:n])
-	if r.n += int64(n); n > 0 && r.progress != nil {
+	if n > 0 {
 		r.progress()
 	}
 	return n, err

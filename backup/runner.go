@@ -1,8 +1,8 @@
 package backup
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -77,9 +77,7 @@ func NewRunner(o Options) *Runner {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	if o.Stall == 0 {
-		o.Stall = DefaultStall
-	}
+	o.Stall = cmp.Or(o.Stall, DefaultStall)
 	return &Runner{o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}}
 }
 
@@ -87,12 +85,10 @@ func NewRunner(o Options) *Runner {
 func (r *Runner) Run(ctx context.Context) error {
 	r.probe(ctx)
 	for ctx.Err() == nil {
-		timer := time.NewTimer(r.step(ctx))
 		select {
-		case <-timer.C:
+		case <-time.After(r.step(ctx)):
 		case <-ctx.Done():
 		}
-		timer.Stop()
 	}
 	return nil
 }
@@ -185,7 +181,7 @@ func (r *Runner) verifyLatest(ctx context.Context) error {
 				return err
 			}
 			defer stored.Close()
-			return r.o.Vouch(&reader{from: stored, sum: sha256.New(), progress: r.watchdog.beat})
+			return r.o.Vouch(progressReader{stored, r.watchdog.beat})
 		})
 		switch {
 		case errors.Is(err, ErrAltered):
@@ -343,14 +339,12 @@ func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(conte
 			}
 		case <-ctx.Done():
 		}
-		last := time.NewTimer(grace)
-		defer last.Stop()
 		select {
 		case err := <-done:
 			if err == nil {
 				return nil
 			}
-		case <-last.C:
+		case <-time.After(grace):
 		}
 		return context.Cause(ctx)
 	}
