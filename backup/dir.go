@@ -151,7 +151,11 @@ func (d *Dir) List(context.Context) ([]Backup, error) {
 
 // Remove implements Target.
 func (d *Dir) Remove(_ context.Context, name string) error {
-	err := os.Remove(filepath.Join(d.path, name))
+	return ignoreMissing(os.Remove(filepath.Join(d.path, name)))
+}
+
+// ignoreMissing returns err, or nil if err says that a file does not exist.
+func ignoreMissing(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -184,10 +188,7 @@ func removeProbe(path string) error {
 	if err == nil && info.Size() == 0 && time.Since(info.ModTime()) > probeMaxAge {
 		err = os.Remove(path)
 	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return ignoreMissing(err)
 }
 
 // tryLock locks a file. It fails with EWOULDBLOCK if another process holds the lock.
@@ -196,11 +197,8 @@ func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_
 // removeUnlocked removes a file unless it is locked. The file is opened for writing, as NFS requires for an exclusive lock.
 func removeUnlocked(path string, lock func(*os.File) error) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return ignoreMissing(err)
 	}
 	defer f.Close()
 	switch err := lock(f); {
@@ -210,10 +208,7 @@ func removeUnlocked(path string, lock func(*os.File) error) error {
 		return &fs.PathError{Op: "lock, to see whether it is being written,", Path: path, Err: err}
 	}
 	// A missing file is not an error: the writer may have finished and renamed it in the meantime.
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return ignoreMissing(os.Remove(path))
 }
 
 // contextReader fails once its context has ended.

@@ -48,12 +48,7 @@ func Parse(name string) (Backup, bool) {
 
 // ofCluster returns the backups of a cluster, newest first.
 func ofCluster(cluster uint64, all []Backup) []Backup {
-	var own []Backup
-	for _, b := range all {
-		if b.Cluster == cluster {
-			own = append(own, b)
-		}
-	}
+	own := slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return b.Cluster != cluster })
 	Sort(own)
 	slices.Reverse(own)
 	return own

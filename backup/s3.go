@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -170,12 +171,8 @@ func (s *S3) Remove(ctx context.Context, name string) error {
 func refusedByLock(err error) bool {
 	refusal := minio.ToErrorResponse(err)
 	text := strings.ToLower(refusal.Code + " " + refusal.Message)
-	for _, word := range []string{"object lock", "objectlock", "worm", "retention", " hold"} {
-		if strings.Contains(text, word) {
-			return true
-		}
-	}
-	return false
+	words := []string{"object lock", "objectlock", "worm", "retention", " hold"}
+	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
 }
 
 // orphaned is the age at which another process's incomplete upload counts as abandoned.

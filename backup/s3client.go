@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 
@@ -27,12 +28,7 @@ var amazonDomains = []string{"amazonaws.com", "amazonaws.com.cn", "amazonaws.eu"
 // isAmazon reports whether an endpoint belongs to Amazon. The EC2 instance's IAM role is used only for such endpoints.
 func isAmazon(endpoint *url.URL) bool {
 	host := "." + strings.TrimSuffix(strings.ToLower(endpoint.Hostname()), ".")
-	for _, domain := range amazonDomains {
-		if strings.HasSuffix(host, "."+domain) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(amazonDomains, func(domain string) bool { return strings.HasSuffix(host, "."+domain) })
 }
 
 // parseEndpoint parses the URL of an S3 server. The default scheme is https.
@@ -137,7 +133,8 @@ func (s *S3) credentials() (*credentials.Credentials, error) {
 		missing = err
 	}
 	switch {
-	case s.namesRole():
+	case cmp.Or(env("AWS_WEB_IDENTITY_TOKEN_FILE"), env("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), env("AWS_CONTAINER_CREDENTIALS_FULL_URI")) != "":
+		// These variables configure the IAM role of a pod or a container.
 		return credentials.NewIAM(""), nil
 	case isAmazon(s.endpoint) && !strings.EqualFold(env("AWS_EC2_METADATA_DISABLED"), "true"):
 		// Pass AWS_EC2_METADATA_SERVICE_ENDPOINT explicitly. AWS's tools read this variable, but minio does not.
@@ -152,7 +149,7 @@ func (s *S3) fromFile(file string) (*credentials.Credentials, error) {
 	v, err := c.GetWithContext(nil)
 	if err != nil {
 		// A parse error may quote a secret, so do not show it. Only a file system error is safe to show.
-		if path := (*fs.PathError)(nil); errors.As(err, &path) {
+		if path, ok := errors.AsType[*fs.PathError](err); ok {
 			return nil, fmt.Errorf("backup: the credentials file: %w", path)
 		}
 		return nil, fmt.Errorf("backup: the credentials file %s does not have the format of AWS's tools, or lacks the profile", file)
@@ -161,14 +158,4 @@ func (s *S3) fromFile(file string) (*credentials.Credentials, error) {
 		return nil, fmt.Errorf("backup: the credentials file %s has no aws_access_key_id and aws_secret_access_key for this profile", file)
 	}
 	return c, nil
-}
-
-// namesRole reports whether environment variables configure an IAM role, as they do in a pod or a container.
-func (s *S3) namesRole() bool {
-	for _, name := range []string{"AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"} {
-		if s.o.Getenv(name) != "" {
-			return true
-		}
-	}
-	return false
 }
