@@ -45,12 +45,16 @@ const (
 
 // indexes returns the statements for all indexes that kine would create. They run before the rows are inserted.
 func indexes(d Dialect) []string {
+	table := "kine"
+	if d == MySQL {
+		table = "kine_migrating"
+	}
 	all := []string{
-		`CREATE INDEX kine_name_index ON kine (name)`,
-		`CREATE INDEX kine_name_id_index ON kine (name,id)`,
-		`CREATE INDEX kine_id_deleted_index ON kine (id,deleted)`,
-		`CREATE INDEX kine_prev_revision_index ON kine (prev_revision)`,
-		`CREATE UNIQUE INDEX kine_name_prev_revision_uindex ON kine (name, prev_revision)`,
+		`CREATE INDEX kine_name_index ON ` + table + ` (name)`,
+		`CREATE INDEX kine_name_id_index ON ` + table + ` (name,id)`,
+		`CREATE INDEX kine_id_deleted_index ON ` + table + ` (id,deleted)`,
+		`CREATE INDEX kine_prev_revision_index ON ` + table + ` (prev_revision)`,
+		`CREATE UNIQUE INDEX kine_name_prev_revision_uindex ON ` + table + ` (name, prev_revision)`,
 	}
 	switch d {
 	case SQLite:
@@ -58,13 +62,7 @@ func indexes(d Dialect) []string {
 	case Postgres:
 		return append(all, `CREATE INDEX kine_list_query_index on kine(name, id DESC, deleted)`)
 	}
-	return []string{
-		`CREATE INDEX kine_name_index ON kine_migrating (name)`,
-		`CREATE INDEX kine_name_id_index ON kine_migrating (name,id)`,
-		`CREATE INDEX kine_id_deleted_index ON kine_migrating (id,deleted)`,
-		`CREATE INDEX kine_prev_revision_index ON kine_migrating (prev_revision)`,
-		`CREATE UNIQUE INDEX kine_name_prev_revision_uindex ON kine_migrating (name, prev_revision)`,
-	}
+	return all
 }
 
 // Vacant returns nil if Fill may create kine's table in source, and ErrExists if the table exists.
@@ -167,7 +165,7 @@ func install(work, path string) error {
 	return syncdir.Strict(filepath.Dir(path))
 }
 
-func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error) (err error) {
+func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error) error {
 	create, insert, old := createSQLite, insertSQLite, oldValues
 	switch d.dialect {
 	case Postgres:
@@ -187,11 +185,7 @@ func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error)
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if err != nil {
-			_ = tx.Rollback() // the first error is the one to report
-		}
-	}()
+	defer func() { _ = tx.Rollback() }() // does nothing after Commit
 	if err := exec(ctx, tx, statements...); err != nil {
 		return err
 	}

@@ -31,8 +31,7 @@ func PostgresURL(source string) (string, error) {
 	}
 	source = u.String()
 	if _, _, err := pgclient.Parse(source); err != nil {
-		var file *fs.PathError
-		if errors.As(err, &file) {
+		if file, ok := errors.AsType[*fs.PathError](err); ok {
 			return "", fmt.Errorf("kine: a file that the URL of the database names: %w", file)
 		}
 		return "", ErrURL

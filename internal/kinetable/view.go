@@ -23,8 +23,8 @@ type View struct {
 
 // statements holds the SQL fragments of a dialect. Each dialect has its own way to disable indexes.
 type statements struct {
-	// These are the FROM clauses for reading forward and for reading backward.
-	table, reverse string
+	// table is the FROM clause.
+	table string
 	// These statements run before a forward read and before a backward read, respectively.
 	forward, backward []string
 	// invalid is a condition that matches rows which kine would never write.
@@ -35,20 +35,20 @@ type statements struct {
 
 var dialects = map[Dialect]statements{
 	SQLite: {
-		table: "kine NOT INDEXED", reverse: "kine NOT INDEXED", id: "?",
+		table: "kine NOT INDEXED", id: "?",
 		// Check the types, because SQLite allows any type in any column. Accept an integer in the column "name": older tables declare that
 		// column as INTEGER, so a key that consists of digits is stored as a number.
 		invalid: `typeof(name) NOT IN ('text', 'integer') OR name = '' OR typeof(created) NOT IN ('integer', 'null') OR typeof(deleted) NOT IN ('integer', 'null')
 			OR typeof(create_revision) NOT IN ('integer', 'null') OR typeof(prev_revision) NOT IN ('integer', 'null') OR typeof(lease) NOT IN ('integer', 'null')`,
 	},
 	Postgres: {
-		table: "kine", reverse: "kine", id: "$1", invalid: `COALESCE(name, '') = ''`,
+		table: "kine", id: "$1", invalid: `COALESCE(name, '') = ''`,
 		// Read forward by a table scan, and backward by an index scan. Override any defaults of the server, the database or the user.
 		forward:  []string{disableTimeouts, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},
 	// Use the primary key index. It cannot lack rows, because InnoDB stores the rows in that index.
-	MySQL: {table: "kine FORCE INDEX (PRIMARY)", reverse: "kine FORCE INDEX (PRIMARY)", id: "?", invalid: `COALESCE(name, '') = ''`},
+	MySQL: {table: "kine FORCE INDEX (PRIMARY)", id: "?", invalid: `COALESCE(name, '') = ''`},
 }
 
 const columns = "id, name, created, deleted, create_revision, prev_revision, lease, value"
@@ -139,7 +139,7 @@ func (v *View) all(ctx context.Context, fn func(*Change) error) error {
 	before := int64(-1)
 	return v.each(ctx, `SELECT `+columns+` FROM `+dialects[v.dialect].table+` ORDER BY id`, func(c *Change) error {
 		if c.ID <= before {
-			return duplicateID(c.ID)
+			return fmt.Errorf("%w: two rows have the id %d: in a copy of the database, delete the wrong one and rebuild the primary key", ErrDamaged, c.ID)
 		}
 		before = c.ID
 		return fn(c)
@@ -153,11 +153,7 @@ func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 	if err := exec(ctx, v.tx, s.backward...); err != nil {
 		return err
 	}
-	return v.each(ctx, `SELECT `+columns+` FROM `+s.reverse+` ORDER BY id DESC`, fn)
-}
-
-func duplicateID(id int64) error {
-	return fmt.Errorf("%w: two rows have the id %d: in a copy of the database, delete the wrong one and rebuild the primary key", ErrDamaged, id)
+	return v.each(ctx, `SELECT `+columns+` FROM `+s.table+` ORDER BY id DESC`, fn)
 }
 
 func (v *View) each(ctx context.Context, query string, fn func(*Change) error, args ...any) (err error) {
