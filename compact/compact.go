@@ -189,10 +189,8 @@ func (c *Compactor) scrub(ctx context.Context) bool {
 		if c.hurry.Load() > 0 {
 			return ctx.Err()
 		}
-		pause := time.NewTimer(3 * time.Since(last))
-		defer pause.Stop()
 		select {
-		case <-pause.C:
+		case <-time.After(3 * time.Since(last)):
 		case <-ctx.Done():
 		}
 		last = time.Now()

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/binary"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -59,14 +60,11 @@ func Read(path string) (*File, error) {
 
 // normalize converts data to UTF-8 without a byte-order mark. In the result, each line is trimmed and starts with a newline.
 func normalize(data []byte) []byte {
-	for mark, order := range map[string]func(a, b byte) uint16{
-		"\xff\xfe": func(a, b byte) uint16 { return uint16(b)<<8 | uint16(a) },
-		"\xfe\xff": func(a, b byte) uint16 { return uint16(a)<<8 | uint16(b) },
-	} {
+	for mark, order := range map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian} {
 		if rest, ok := bytes.CutPrefix(data, []byte(mark)); ok {
 			var units []uint16
 			for pair := range slices.Chunk(rest[:len(rest)/2*2], 2) {
-				units = append(units, order(pair[0], pair[1]))
+				units = append(units, order.Uint16(pair))
 			}
 			data = []byte(string(utf16.Decode(units)))
 			break

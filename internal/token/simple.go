@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
+	"maps"
 	"sync"
 	"time"
 
@@ -57,9 +58,7 @@ func Simple(ttl time.Duration) Provider {
 func (s *simple) Issue(ix *mvcc.Index, u *mvcc.User) (string, error) {
 	raw := make([]byte, headBytes, headBytes+len(u.Name))
 	binary.BigEndian.PutUint64(raw[signatureBytes:], uint64(s.now().UnixMilli()))
-	if _, err := rand.Read(raw[signatureBytes+8:]); err != nil {
-		return "", err
-	}
+	rand.Read(raw[signatureBytes+8:])
 	raw = append(raw, u.Name...)
 	copy(raw, signature(ix.TokenKey(), raw[signatureBytes:], u.Password))
 	return base64.RawURLEncoding.EncodeToString(raw), nil
@@ -116,11 +115,7 @@ func (s *simple) read(ix *mvcc.Index, key []byte, token string) *known {
 // remember caches a token. It periodically removes expired tokens, so the cache stays proportional to the active logins.
 func (s *simple) remember(token string, k *known, now time.Time) {
 	if len(s.known) >= s.sweep {
-		for t, old := range s.known {
-			if now.Sub(old.used) > s.ttl {
-				delete(s.known, t)
-			}
-		}
+		maps.DeleteFunc(s.known, func(_ string, old *known) bool { return now.Sub(old.used) > s.ttl })
 		s.sweep = max(2*len(s.known), sweepLeast)
 	}
 	s.known[token] = k
