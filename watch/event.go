@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"sync/atomic"
 
+	"google.golang.org/protobuf/encoding/protowire"
+
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -70,13 +72,13 @@ func (e *Event) encode(withPrev bool, prevValue []byte) []byte {
 		size += 2
 	}
 	kv := mvcc.KeyValueSize(e.Key, &v, len(e.Value))
-	size += 1 + varintSize(kv) + kv
+	size += 1 + protowire.SizeBytes(kv)
 	prev := 0
 	if withPrev {
 		prev = mvcc.KeyValueSize(e.Key, &e.Prev, len(prevValue))
-		size += 1 + varintSize(prev) + prev
+		size += 1 + protowire.SizeBytes(prev)
 	}
-	b := make([]byte, 0, 1+varintSize(size)+size)
+	b := make([]byte, 0, 1+protowire.SizeBytes(size))
 	b = append(b, tagEvents)
 	b = binary.AppendUvarint(b, uint64(size))
 	if v.Tombstone() {
@@ -91,12 +93,4 @@ func (e *Event) encode(withPrev bool, prevValue []byte) []byte {
 		b = mvcc.AppendKeyValue(b, e.Key, &e.Prev, prevValue)
 	}
 	return b
-}
-
-func varintSize(n int) int {
-	size := 1
-	for ; n >= 0x80; n >>= 7 {
-		size++
-	}
-	return size
 }

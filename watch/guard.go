@@ -45,23 +45,9 @@ func (h *Hub) Restrict(ix *mvcc.Index, at int64) {
 // endDenied ends the watchers that Restrict has marked. h.mu must be held.
 func (h *Hub) endDenied() {
 	for _, d := range h.denied {
-		h.synced.remove(d.w)
-		delete(h.lagging, d.w)
-		d.w.stream.forbid(d.w, d.why, h.rev.Load())
+		h.detach(d.w)
+		d.w.stream.end(d.w, &Response{ID: d.w.ID, Revision: h.rev.Load(), Canceled: true, Reason: d.why.Error()})
 	}
 	clear(h.denied)
 	h.denied = h.denied[:0]
-}
-
-// forbid ends a watcher that has lost its permission. The watcher's pending events are still sent. Its id stays in use, just as after a
-// cancellation by compaction.
-func (s *Stream) forbid(w *watcher, why error, rev int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if w.ended || s.closed || s.watchers[w.ID] != w {
-		return
-	}
-	w.ended = true
-	s.queue = append(s.queue, queued{answer: &Response{ID: w.ID, Revision: rev, Canceled: true, Reason: why.Error()}})
-	s.signal()
 }

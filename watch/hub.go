@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -63,15 +64,9 @@ type Options struct {
 
 // EnsureDefaults sets unset options to their defaults.
 func (o *Options) EnsureDefaults() {
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
-	if o.RecentBytes == 0 {
-		o.RecentBytes = 4 << 20
-	}
-	if o.StreamBytes == 0 {
-		o.StreamBytes = 8 << 20
-	}
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	o.RecentBytes = cmp.Or(o.RecentBytes, 4<<20)
+	o.StreamBytes = cmp.Or(o.StreamBytes, 8<<20)
 }
 
 // Hub publishes events to watchers.
@@ -235,12 +230,14 @@ func (h *Hub) Reloaded(ix *mvcc.Index) {
 	defer h.mu.Unlock()
 	rev := h.rev.Load()
 	for s := range h.streams {
-		for _, w := range s.all() {
-			if _, ok := h.lagging[w]; !ok && !w.hasEnded() {
+		s.mu.Lock()
+		for _, w := range s.watchers {
+			if _, ok := h.lagging[w]; !ok && !w.ended {
 				h.lag(w, max(w.next, rev+1))
-				s.markLagging(w)
+				w.synced = false
 			}
 		}
+		s.mu.Unlock()
 	}
 	h.recent = recent{from: ix.Rev + 1}
 	h.rev.Store(ix.Rev)
@@ -266,10 +263,19 @@ func (h *Hub) lag(w *watcher, next int64) {
 	h.lagging[w] = struct{}{}
 }
 
+// detach stops the delivery of events to w. h.mu must be held.
+func (h *Hub) detach(w *watcher) {
+	h.synced.remove(w)
+	delete(h.lagging, w)
+}
+
 // wake tells Run to look at lagging watchers.
-func (h *Hub) wake() {
+func (h *Hub) wake() { signal(h.woken) }
+
+// signal wakes the receiver of a channel with capacity 1. It never blocks.
+func signal(wake chan<- struct{}) {
 	select {
-	case h.woken <- struct{}{}:
+	case wake <- struct{}{}:
 	default:
 	}
 }

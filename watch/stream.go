@@ -3,7 +3,6 @@ package watch
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"sync"
 
@@ -206,8 +205,7 @@ func (s *Stream) Cancel(id int64) error {
 // remove takes a watcher out of the hub. h.mu must be held.
 func (h *Hub) remove(w *watcher) {
 	h.stats.Watchers--
-	h.synced.remove(w)
-	delete(h.lagging, w)
+	h.detach(w)
 }
 
 // RequestProgress asks for a response with the revision that all watchers of the stream have reached. The response is sent after the
@@ -343,10 +341,7 @@ func (s *Stream) drain() ([]Response, error) {
 	}
 	clear(s.queue)
 	s.queue, s.bytes = s.queue[:0], 0
-	select {
-	case s.drained <- struct{}{}:
-	default:
-	}
+	signal(s.drained)
 	if s.starved {
 		s.starved = false
 		s.hub.wake()
@@ -455,24 +450,6 @@ func (s *Stream) pending() (events int) {
 	return events
 }
 
-func (s *Stream) all() []*watcher {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.watchers))
-}
-
-func (w *watcher) hasEnded() bool {
-	w.stream.mu.Lock()
-	defer w.stream.mu.Unlock()
-	return w.ended
-}
-
-func (s *Stream) markLagging(w *watcher) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	w.synced = false
-}
-
 func (s *Stream) markSynced(w *watcher) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -480,15 +457,21 @@ func (s *Stream) markSynced(w *watcher) {
 	s.signal()
 }
 
-// compacted ends a watcher whose events were compacted. As in etcd, the watcher's id stays in use, and the response has revision 0.
+// compacted ends a watcher whose events were compacted. As in etcd, the response has revision 0.
 func (s *Stream) compacted(w *watcher, compact int64) {
+	s.end(w, &Response{ID: w.ID, Canceled: true, Compact: compact})
+}
+
+// end ends a watcher that the client did not cancel, and queues r after the watcher's pending events. As in etcd, the watcher's id
+// stays in use.
+func (s *Stream) end(w *watcher, r *Response) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if w.ended || s.closed {
+	if w.ended || s.closed || s.watchers[w.ID] != w {
 		return
 	}
 	w.ended = true
-	s.queue = append(s.queue, queued{answer: &Response{ID: w.ID, Canceled: true, Compact: compact}})
+	s.queue = append(s.queue, queued{answer: r})
 	s.signal()
 }
 
@@ -509,8 +492,7 @@ func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	rest = slices.DeleteFunc(rest, func(later Response) bool { return later.w == w || s.retryProgress(later) })
 	s.mu.Unlock()
 	if known {
-		h.synced.remove(w)
-		delete(h.lagging, w)
+		h.detach(w)
 		s.compacted(w, h.store.Index().Compact)
 	}
 	return rest
@@ -592,12 +574,7 @@ func (s *Stream) answer(r *Response) {
 }
 
 // signal wakes Next.
-func (s *Stream) signal() {
-	select {
-	case s.ready <- struct{}{}:
-	default:
-	}
-}
+func (s *Stream) signal() { signal(s.ready) }
 
 // Refuse queues a response that rejects a watch request.
 func (s *Stream) Refuse(reason string) {
