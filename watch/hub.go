@@ -433,20 +433,3 @@ func (h *Hub) breakStreams(group []*watcher, err error) {
 		w.stream.fail(fmt.Errorf("read the history of watched keys: %w", err))
 	}
 }
-
-// prefetchBatch is how many previous values are fetched in one read.
-const prefetchBatch = 256
-
-// prefetch loads the events' previous values into the store's cache in one read. It ignores errors: Stream.PrevValue reads each value
-// again, and reports any error.
-func (h *Hub) prefetch(ctx context.Context, events []*Event) {
-	var positions []int64
-	for _, e := range events {
-		if e.Prev.Size > 0 && e.prev.Load() == nil {
-			positions = append(positions, e.Prev.Position)
-		}
-	}
-	if len(positions) > 1 {
-		_, _ = h.store.Values(ctx, positions)
-	}
-}

@@ -1,12 +1,10 @@
 package watch
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"sync"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -100,12 +98,6 @@ type Stream struct {
 	notifyPending bool  // a progress notification must still be sent to some watcher
 	closed        bool
 	err           error
-}
-
-// queued is an item of a stream's queue: either a response, or a watcher with pending events.
-type queued struct {
-	answer *Response
-	w      *watcher
 }
 
 // NewStream opens a stream. It must be closed.
@@ -208,39 +200,6 @@ func (h *Hub) remove(w *watcher) {
 	h.detach(w)
 }
 
-// RequestProgress asks for a response with the revision that all watchers of the stream have reached. The response is sent after the
-// pending events, once no watcher lags. As in etcd, the request is ignored if no watcher exists or any watcher starts in the future.
-func (s *Stream) RequestProgress() {
-	rev := s.hub.rev.Load()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	watching := false
-	for _, w := range s.watchers {
-		if w.Start > rev {
-			return
-		}
-		watching = watching || !w.ended
-	}
-	if watching {
-		s.progress = true
-		s.signal()
-	}
-}
-
-// Notify schedules a progress notification for each watcher that has Request.Progress set and got no events since the last call.
-func (s *Stream) Notify() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, w := range s.watchers {
-		if w.Progress && !w.ended {
-			w.notifyPending = !w.active
-			w.active = false
-			s.notifyPending = s.notifyPending || w.notifyPending
-		}
-	}
-	s.signal()
-}
-
 // Close ends the stream and its watchers.
 func (s *Stream) Close() {
 	h := s.hub
@@ -257,197 +216,6 @@ func (s *Stream) Close() {
 	}
 	s.queue = nil
 	s.signal()
-}
-
-// maxAnswers limits the length of a stream's queue: Stream.Admit blocks while the queue has this many items.
-const maxAnswers = 256
-
-// Admit waits until the queue has room for another response. This blocks a client that sends requests but does not read.
-func (s *Stream) Admit(ctx context.Context) error {
-	for {
-		s.mu.Lock()
-		full := len(s.queue) >= maxAnswers && !s.closed
-		s.mu.Unlock()
-		if !full {
-			return nil
-		}
-		select {
-		case <-s.drained:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// Next waits until there are responses for the client, and returns all of them in order.
-func (s *Stream) Next(ctx context.Context) ([]Response, error) {
-	for {
-		select {
-		case <-s.ready:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-		if responses, err := s.poll(); err != nil || len(responses) > 0 {
-			return responses, err
-		}
-	}
-}
-
-// poll is like Next, but does not wait. Progress responses come last, and are built under Hub.mu. While that lock is held, no commit
-// is partly published. So the progress revision is neither ahead of the events nor behind them.
-func (s *Stream) poll() ([]Response, error) {
-	if s.wantsProgress() {
-		s.hub.mu.Lock()
-		defer s.hub.mu.Unlock()
-		out, err := s.drain()
-		if err != nil {
-			return nil, err
-		}
-		return s.appendProgress(out, s.hub.rev.Load()), nil
-	}
-	return s.drain()
-}
-
-func (s *Stream) wantsProgress() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.progress || s.notifyPending
-}
-
-func (s *Stream) drain() ([]Response, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.err != nil || s.closed {
-		return nil, errors.Join(s.err, ErrClosed)
-	}
-	out := make([]Response, 0, len(s.queue)+1)
-	for _, q := range s.queue {
-		switch {
-		case q.answer != nil:
-			out = append(out, *q.answer)
-		case q.w.queued:
-			w := q.w
-			for rest := w.pending; len(rest) > 0; {
-				n := responseEvents(rest)
-				r := Response{ID: w.ID, Revision: rest[n-1].Main, Events: rest[:n:n], PrevKV: w.PrevKV, Fragment: w.Fragment, w: w}
-				if rest = rest[n:]; len(rest) == 0 {
-					r.Revision = max(w.header, r.Revision)
-				}
-				out = append(out, r)
-			}
-			w.pending, w.header, w.queued, w.active = nil, 0, false, true
-			s.sent = max(s.sent, out[len(out)-1].Revision)
-		}
-	}
-	clear(s.queue)
-	s.queue, s.bytes = s.queue[:0], 0
-	signal(s.drained)
-	if s.starved {
-		s.starved = false
-		s.hub.wake()
-	}
-	return out, nil
-}
-
-// responseBytes is a soft limit on the size of a response. Once a response exceeds the limit, it ends at the next revision boundary.
-// The size does not include prev_kv values. To leave room for them, the limit is well below gRPC's default message limit of 4 MiB.
-const responseBytes = 1 << 20
-
-// responseEvents returns how many of the events go into the next response.
-func responseEvents(events []*Event) int {
-	size := 0
-	for i, e := range events {
-		if i > 0 && size > responseBytes && e.Main != events[i-1].Main {
-			return i
-		}
-		size += len(e.Key) + len(e.Value)
-	}
-	return len(events)
-}
-
-// appendProgress appends the progress responses that can be sent at rev, the hub's revision. Hub.mu must be held.
-func (s *Stream) appendProgress(out []Response, rev int64) []Response {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all := s.progress
-	if rev < s.sent {
-		// The client has already seen a revision above rev, and progress must not go back. So wait for the next Publish.
-		s.hub.awaitingCommit = append(s.hub.awaitingCommit, s)
-		return out
-	}
-	s.notifyPending = false
-	watching := false
-	for _, w := range s.watchers {
-		if w.ended {
-			continue
-		}
-		watching = true
-		upToDate := w.synced && w.Start <= rev
-		all = all && upToDate
-		switch {
-		case w.notifyPending && upToDate:
-			w.notifyPending = false
-			out = append(out, Response{ID: w.ID, Revision: rev})
-		case w.notifyPending:
-			s.notifyPending = true
-		}
-	}
-	if !watching {
-		s.progress = false
-		return out
-	}
-	if all {
-		s.progress = false
-		out = append(out, Response{ID: NoID, Revision: rev})
-	}
-	return out
-}
-
-// enqueue queues either all the given events for w, or none. If the stream has any room, enqueue queues them all, even if that exceeds
-// Options.StreamBytes. If the stream is already full, enqueue returns false. Hub.mu must be held.
-//
-// The last argument is the revision for the response header. For past events, pass the hub's current revision, as etcd does. For new
-// events, pass 0: the response then has the revision of its last event.
-func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
-		return true
-	}
-	if s.bytes >= s.hub.opts.StreamBytes {
-		s.starved, w.synced = true, false
-		return false
-	}
-	for _, e := range events {
-		s.bytes += e.cost()
-	}
-	s.hub.stats.Events += int64(len(events))
-	w.pending, w.header = append(w.pending, events...), max(w.header, header)
-	if !w.queued {
-		w.queued = true
-		s.queue = append(s.queue, queued{w: w})
-	}
-	s.signal()
-	return true
-}
-
-// hasRoom reports whether the stream accepts more events. If the stream is full, the next drain wakes the hub.
-func (s *Stream) hasRoom() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.starved = s.starved || s.bytes >= s.hub.opts.StreamBytes
-	return s.bytes < s.hub.opts.StreamBytes
-}
-
-func (s *Stream) pending() (events int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, q := range s.queue {
-		if q.w != nil {
-			events += len(q.w.pending)
-		}
-	}
-	return events
 }
 
 func (s *Stream) markSynced(w *watcher) {
@@ -498,83 +266,12 @@ func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	return rest
 }
 
-// retryProgress reports whether r is a progress response, and if so schedules a new one. s.mu must be held.
-func (s *Stream) retryProgress(r Response) bool {
-	if r.Created || r.Canceled || len(r.Events) > 0 {
-		return false
-	}
-	if r.ID == NoID {
-		s.progress = true
-	} else if w := s.watchers[r.ID]; w != nil && w.Progress && !w.ended {
-		w.notifyPending, s.notifyPending = true, true
-	}
-	s.signal()
-	return true
-}
-
-// Encode encodes the events of r with Event.Encode. If the error is drivers.ErrScrubbed, the caller must call Compacted.
-func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
-	encoded := make([][]byte, len(r.Events))
-	for i, e := range r.Events {
-		var prev func() ([]byte, bool, error)
-		if r.PrevKV {
-			if i%prefetchBatch == 0 {
-				s.hub.prefetch(ctx, r.Events[i:min(i+prefetchBatch, len(r.Events))])
-			}
-			prev = func() ([]byte, bool, error) { return s.PrevValue(ctx, e) }
-		}
-		var err error
-		if encoded[i], err = e.Encode(prev); err != nil {
-			return nil, err
-		}
-	}
-	return encoded, nil
-}
-
-// PrevValue fetches the value for an event's prev_kv. If that value was scrubbed, the result depends on the event's revision:
-//   - At or above the compact revision, PrevValue returns ok == false. The event is then sent without prev_kv.
-//   - Below the compact revision, PrevValue returns drivers.ErrScrubbed. The caller must then call Compacted.
-func (s *Stream) PrevValue(ctx context.Context, e *Event) (value []byte, ok bool, err error) {
-	if e.Prev.Size == 0 {
-		return nil, true, nil
-	}
-	got, err := s.hub.store.Values(ctx, []int64{e.Prev.Position})
-	switch {
-	case errors.Is(err, drivers.ErrScrubbed) && s.hub.store.Index().Compact <= e.Main:
-		return nil, false, nil
-	case err != nil:
-		return nil, false, err
-	}
-	return got[0], true, nil
-}
-
-// IsScrubbed reports whether an error from PrevValue means that the watcher is too far behind.
-func IsScrubbed(err error) bool { return errors.Is(err, drivers.ErrScrubbed) }
-
 func (s *Stream) fail(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.err = err
 	s.signal()
 }
-
-// drop discards a watcher's pending events. s.mu must be held.
-func (s *Stream) drop(w *watcher) {
-	for _, e := range w.pending {
-		s.bytes -= e.cost()
-	}
-	w.pending, w.queued = nil, false
-}
-
-func (s *Stream) answer(r *Response) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.queue = append(s.queue, queued{answer: r})
-	s.signal()
-}
-
-// signal wakes Next.
-func (s *Stream) signal() { signal(s.ready) }
 
 // Refuse queues a response that rejects a watch request.
 func (s *Stream) Refuse(reason string) {

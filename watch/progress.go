@@ -1,0 +1,92 @@
+package watch
+
+// RequestProgress asks for a response with the revision that all watchers of the stream have reached. The response is sent after the
+// pending events, once no watcher lags. As in etcd, the request is ignored if no watcher exists or any watcher starts in the future.
+func (s *Stream) RequestProgress() {
+	rev := s.hub.rev.Load()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	watching := false
+	for _, w := range s.watchers {
+		if w.Start > rev {
+			return
+		}
+		watching = watching || !w.ended
+	}
+	if watching {
+		s.progress = true
+		s.signal()
+	}
+}
+
+// Notify schedules a progress notification for each watcher that has Request.Progress set and got no events since the last call.
+func (s *Stream) Notify() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, w := range s.watchers {
+		if w.Progress && !w.ended {
+			w.notifyPending = !w.active
+			w.active = false
+			s.notifyPending = s.notifyPending || w.notifyPending
+		}
+	}
+	s.signal()
+}
+
+func (s *Stream) wantsProgress() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.progress || s.notifyPending
+}
+
+// appendProgress appends the progress responses that can be sent at rev, the hub's revision. Hub.mu must be held.
+func (s *Stream) appendProgress(out []Response, rev int64) []Response {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all := s.progress
+	if rev < s.sent {
+		// The client has already seen a revision above rev, and progress must not go back. So wait for the next Publish.
+		s.hub.awaitingCommit = append(s.hub.awaitingCommit, s)
+		return out
+	}
+	s.notifyPending = false
+	watching := false
+	for _, w := range s.watchers {
+		if w.ended {
+			continue
+		}
+		watching = true
+		upToDate := w.synced && w.Start <= rev
+		all = all && upToDate
+		switch {
+		case w.notifyPending && upToDate:
+			w.notifyPending = false
+			out = append(out, Response{ID: w.ID, Revision: rev})
+		case w.notifyPending:
+			s.notifyPending = true
+		}
+	}
+	if !watching {
+		s.progress = false
+		return out
+	}
+	if all {
+		s.progress = false
+		out = append(out, Response{ID: NoID, Revision: rev})
+	}
+	return out
+}
+
+// retryProgress reports whether r is a progress response, and if so schedules a new one. s.mu must be held.
+func (s *Stream) retryProgress(r Response) bool {
+	if r.Created || r.Canceled || len(r.Events) > 0 {
+		return false
+	}
+	if r.ID == NoID {
+		s.progress = true
+	} else if w := s.watchers[r.ID]; w != nil && w.Progress && !w.ended {
+		w.notifyPending, s.notifyPending = true, true
+	}
+	s.signal()
+	return true
+}

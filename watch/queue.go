@@ -1,0 +1,177 @@
+package watch
+
+import (
+	"context"
+	"errors"
+)
+
+// queued is an item of a stream's queue: either a response, or a watcher with pending events.
+type queued struct {
+	answer *Response
+	w      *watcher
+}
+
+// enqueue queues either all the given events for w, or none. If the stream has any room, enqueue queues them all, even if that exceeds
+// Options.StreamBytes. If the stream is already full, enqueue returns false. Hub.mu must be held.
+//
+// The last argument is the revision for the response header. For past events, pass the hub's current revision, as etcd does. For new
+// events, pass 0: the response then has the revision of its last event.
+func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return true
+	}
+	if s.bytes >= s.hub.opts.StreamBytes {
+		s.starved, w.synced = true, false
+		return false
+	}
+	for _, e := range events {
+		s.bytes += e.cost()
+	}
+	s.hub.stats.Events += int64(len(events))
+	w.pending, w.header = append(w.pending, events...), max(w.header, header)
+	if !w.queued {
+		w.queued = true
+		s.queue = append(s.queue, queued{w: w})
+	}
+	s.signal()
+	return true
+}
+
+func (s *Stream) answer(r *Response) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.queue = append(s.queue, queued{answer: r})
+	s.signal()
+}
+
+// hasRoom reports whether the stream accepts more events. If the stream is full, the next drain wakes the hub.
+func (s *Stream) hasRoom() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.starved = s.starved || s.bytes >= s.hub.opts.StreamBytes
+	return s.bytes < s.hub.opts.StreamBytes
+}
+
+func (s *Stream) pending() (events int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, q := range s.queue {
+		if q.w != nil {
+			events += len(q.w.pending)
+		}
+	}
+	return events
+}
+
+// drop discards a watcher's pending events. s.mu must be held.
+func (s *Stream) drop(w *watcher) {
+	for _, e := range w.pending {
+		s.bytes -= e.cost()
+	}
+	w.pending, w.queued = nil, false
+}
+
+// maxAnswers limits the length of a stream's queue: Stream.Admit blocks while the queue has this many items.
+const maxAnswers = 256
+
+// Admit waits until the queue has room for another response. This blocks a client that sends requests but does not read.
+func (s *Stream) Admit(ctx context.Context) error {
+	for {
+		s.mu.Lock()
+		full := len(s.queue) >= maxAnswers && !s.closed
+		s.mu.Unlock()
+		if !full {
+			return nil
+		}
+		select {
+		case <-s.drained:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// Next waits until there are responses for the client, and returns all of them in order.
+func (s *Stream) Next(ctx context.Context) ([]Response, error) {
+	for {
+		select {
+		case <-s.ready:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		if responses, err := s.poll(); err != nil || len(responses) > 0 {
+			return responses, err
+		}
+	}
+}
+
+// poll is like Next, but does not wait. Progress responses come last, and are built under Hub.mu. While that lock is held, no commit
+// is partly published. So the progress revision is neither ahead of the events nor behind them.
+func (s *Stream) poll() ([]Response, error) {
+	if s.wantsProgress() {
+		s.hub.mu.Lock()
+		defer s.hub.mu.Unlock()
+		out, err := s.drain()
+		if err != nil {
+			return nil, err
+		}
+		return s.appendProgress(out, s.hub.rev.Load()), nil
+	}
+	return s.drain()
+}
+
+func (s *Stream) drain() ([]Response, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.err != nil || s.closed {
+		return nil, errors.Join(s.err, ErrClosed)
+	}
+	out := make([]Response, 0, len(s.queue)+1)
+	for _, q := range s.queue {
+		switch {
+		case q.answer != nil:
+			out = append(out, *q.answer)
+		case q.w.queued:
+			w := q.w
+			for rest := w.pending; len(rest) > 0; {
+				n := responseEvents(rest)
+				r := Response{ID: w.ID, Revision: rest[n-1].Main, Events: rest[:n:n], PrevKV: w.PrevKV, Fragment: w.Fragment, w: w}
+				if rest = rest[n:]; len(rest) == 0 {
+					r.Revision = max(w.header, r.Revision)
+				}
+				out = append(out, r)
+			}
+			w.pending, w.header, w.queued, w.active = nil, 0, false, true
+			s.sent = max(s.sent, out[len(out)-1].Revision)
+		}
+	}
+	clear(s.queue)
+	s.queue, s.bytes = s.queue[:0], 0
+	signal(s.drained)
+	if s.starved {
+		s.starved = false
+		s.hub.wake()
+	}
+	return out, nil
+}
+
+// responseBytes is a soft limit on the size of a response. Once a response exceeds the limit, it ends at the next revision boundary.
+// The size does not include prev_kv values. To leave room for them, the limit is well below gRPC's default message limit of 4 MiB.
+const responseBytes = 1 << 20
+
+// responseEvents returns how many of the events go into the next response.
+func responseEvents(events []*Event) int {
+	size := 0
+	for i, e := range events {
+		if i > 0 && size > responseBytes && e.Main != events[i-1].Main {
+			return i
+		}
+		size += len(e.Key) + len(e.Value)
+	}
+	return len(events)
+}
+
+// signal wakes Next.
+func (s *Stream) signal() { signal(s.ready) }
