@@ -2,7 +2,7 @@ package mvcc
 
 import (
 	"iter"
-	"sort"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 )
@@ -54,8 +54,8 @@ type Authentication struct {
 
 // Has reports whether the user has been granted a role.
 func (u *User) Has(role string) bool {
-	i := sort.SearchStrings(u.Roles, role)
-	return i < len(u.Roles) && u.Roles[i] == role
+	_, found := slices.BinarySearch(u.Roles, role)
+	return found
 }
 
 // User returns the user with this name, or nil.

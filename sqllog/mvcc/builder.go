@@ -246,12 +246,9 @@ func (b *Builder) applyCompaction(rev, pos int64) {
 
 func (b *Builder) applyAlarm(a Alarm, on bool) {
 	alarms := slices.Clone(b.ix.alarms)
-	for i, old := range alarms {
-		if old.Member == a.Member && old.Type == a.Type {
-			b.discard(old.position)
-			alarms = slices.Delete(alarms, i, i+1)
-			break
-		}
+	if i := b.ix.findAlarm(a); i >= 0 {
+		b.discard(alarms[i].position)
+		alarms = slices.Delete(alarms, i, i+1)
 	}
 	if on {
 		alarms = append(alarms, a)

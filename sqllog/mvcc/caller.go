@@ -26,14 +26,6 @@ var ServerItself = &Caller{server: true}
 // InvalidCaller is a client with an invalid token. All its requests get ErrInvalidAuthToken.
 var InvalidCaller = &Caller{invalid: true}
 
-// name returns the user name to record in the log, or "" if there is no user.
-func (c *Caller) name() string {
-	if c == nil {
-		return ""
-	}
-	return c.User
-}
-
 // AuthEnabled reports whether users must log in.
 func (ix *Index) AuthEnabled() bool { return ix.auth != nil }
 

@@ -56,9 +56,7 @@ const maxDeleteMeta = 64 << 10
 var ErrBadEntry = errors.New("mvcc: malformed log entry")
 
 func appendPut(buf []byte, key string, v *Version) []byte {
-	for _, u := range [...]int64{v.Main, int64(v.Sub), v.Main - v.Create, v.Count, v.Lease, int64(v.Size)} {
-		buf = binary.AppendUvarint(buf, uint64(u))
-	}
+	buf = appendInts(buf, v.Main, int64(v.Sub), v.Main-v.Create, v.Count, v.Lease, int64(v.Size))
 	return append(buf, key...)
 }
 
@@ -94,9 +92,7 @@ func appendDelete(buf []byte, main int64, sub int32, keys []string) ([]byte, int
 		prev = k
 		n++
 	}
-	buf = binary.AppendUvarint(buf, uint64(main))
-	buf = binary.AppendUvarint(buf, uint64(sub))
-	buf = binary.AppendUvarint(buf, uint64(n))
+	buf = appendInts(buf, main, int64(sub), int64(n))
 	return append(buf, body...), n
 }
 

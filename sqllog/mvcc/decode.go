@@ -32,6 +32,11 @@ type Record struct {
 	By string
 }
 
+// changesKeys reports whether entries of this kind are puts or deletes.
+func changesKeys(kind uint8) bool {
+	return kind == KindPut || kind == KindPutBy || kind == KindDelete || kind == KindDeleteBy
+}
+
 // Decode decodes an entry. It returns ErrBadEntry if the entry is malformed.
 func Decode(e *drivers.Entry) (Record, error) {
 	var r Record

@@ -21,10 +21,11 @@ type Row struct {
 // The entries must be a consistent view of the log, and the index must be at least as new as that view. The index decides which versions
 // are kept, so scrubbing does not affect the result.
 type Dump struct {
-	index *Index
-	state *Builder
-	end   drivers.End
-	row   Row
+	index  *Index
+	state  *Builder
+	end    drivers.End
+	row    Row
+	record Record // reused for each entry
 }
 
 // NewDump starts a dump. The index decides which versions are kept.
@@ -35,41 +36,31 @@ func NewDump(index *Index) *Dump {
 // Add converts the next entry, which must include its value. It calls fn for each row, in order. fn must not retain the row.
 func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 	d.end.Position = e.Position
-	_, kind, meta, err := withoutUser(e)
-	if err != nil {
+	if !changesKeys(e.Kind) && e.Kind != KindMarker {
+		return d.state.load(e)
+	}
+	if err := d.record.decode(e); err != nil {
 		return err
 	}
-	switch kind {
-	case KindPut:
-		key, v, err := decodePut(meta)
-		if err != nil {
-			return err
-		}
-		return d.change(key, &v, e.Value, fn)
-	case KindDelete:
-		main, sub, keys, err := decodeDelete(meta)
-		if err != nil {
-			return err
-		}
-		for i, k := range keys {
-			if err := d.change(k, &Version{Main: main, Sub: sub + int32(i)}, nil, fn); err != nil {
-				return err
-			}
-		}
-		return nil
-	case KindMarker:
-		var main int64
-		if err := decodeInts(e.Meta, &main); err != nil {
-			return err
-		}
-		d.state.advance(main, 0)
-		if !d.index.keptMarker(main, d.index.Compact) {
-			return nil
-		}
-		d.row.Main, d.row.Sub, d.row.Tombstone, d.row.KeyValue = main, 0, false, nil
-		return fn(&d.row)
+	if e.Kind == KindMarker {
+		return d.marker(d.record.Marker, fn)
 	}
-	return d.state.load(e)
+	for i := range d.record.Changes {
+		c := &d.record.Changes[i]
+		if err := d.change(c.Key, &c.Version, c.Value, fn); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *Dump) marker(main int64, fn func(*Row) error) error {
+	d.state.advance(main, 0)
+	if !d.index.keptMarker(main, d.index.Compact) {
+		return nil
+	}
+	d.row = Row{Main: main}
+	return fn(&d.row)
 }
 
 func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error) error {

@@ -1,6 +1,8 @@
 package mvcc
 
 import (
+	"slices"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -157,7 +159,7 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 	}
 	switch r := request.(type) {
 	case *pb.DeleteRangeRequest:
-		return ev.deleteRange(r)
+		return ev.deleteRange(r), nil
 	case *pb.CompactionRequest:
 		return ev.compact(r)
 	case *pb.LeaseGrantRequest:
@@ -300,7 +302,7 @@ func (ev *evaluator) put(r *pb.PutRequest) (*pb.PutResponse, error) {
 	return resp, nil
 }
 
-func (ev *evaluator) deleteRange(r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
+func (ev *evaluator) deleteRange(r *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 	resp := &pb.DeleteRangeResponse{}
 	var keys []string
 	for k, v := range ev.b.ix.Scan(NewRange(r.Key, r.RangeEnd), ev.b.ix.Rev) {
@@ -312,7 +314,7 @@ func (ev *evaluator) deleteRange(r *pb.DeleteRangeRequest) (*pb.DeleteRangeRespo
 	ev.deleteKeys(keys)
 	resp.Deleted = int64(len(keys))
 	resp.Header = ev.header()
-	return resp, nil
+	return resp
 }
 
 // deleteKeys deletes live keys, given in ascending order.
@@ -367,11 +369,7 @@ func (ev *evaluator) revoke(r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, 
 	if l == nil {
 		return nil, ErrLeaseNotFound
 	}
-	keys := make([]string, 0, l.KeyCount())
-	for k := range l.Keys() {
-		keys = append(keys, k)
-	}
-	ev.deleteKeys(keys)
+	ev.deleteKeys(slices.AppendSeq(make([]string, 0, l.KeyCount()), l.Keys()))
 	pos := ev.b.emit(KindLeaseRevoked, appendInts(nil, r.ID), nil)
 	ev.b.applyRevoked(r.ID, pos)
 	return &pb.LeaseRevokeResponse{Header: ev.header()}, nil
@@ -404,10 +402,7 @@ func (ev *evaluator) alarm(r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 		return &pb.AlarmMember{MemberID: a.Member, Alarm: pb.AlarmType(a.Type)}
 	}
 	a := Alarm{Member: r.MemberID, Type: int32(r.Alarm)}
-	raised := false
-	for _, old := range ev.b.ix.alarms {
-		raised = raised || old.Member == a.Member && old.Type == a.Type
-	}
+	raised := ev.b.ix.findAlarm(a) >= 0
 	switch r.Action {
 	case pb.AlarmRequest_GET:
 		for _, old := range ev.b.ix.alarms {

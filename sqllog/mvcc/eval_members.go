@@ -100,10 +100,8 @@ func (r *AddMember) Ready(members []*pb.Member) error {
 
 // Ready is like AddMember.Ready. A learner can always be removed.
 func (r *RemoveMember) Ready(members []*pb.Member) error {
-	for _, m := range members {
-		if m.ID == r.ID && m.IsLearner {
-			return nil
-		}
+	if slices.ContainsFunc(members, func(m *pb.Member) bool { return m.ID == r.ID && m.IsLearner }) {
+		return nil
 	}
 	left := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return m.ID == r.ID })
 	return checkQuorum(voters(left))

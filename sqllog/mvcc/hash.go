@@ -13,11 +13,12 @@ import (
 // etcd has an extra rule for versions at or below the compact revision. Such a version is hashed only if it is still the key's live
 // version at the hashed revision. The rule does not apply if the store is empty at the hashed revision (Hasher.empty).
 type Hasher struct {
-	ix    *Index
-	rev   int64
-	empty bool // no key exists at rev, and there is no KindMarker entry up to rev
-	sum   uint32
-	buf   []byte
+	ix     *Index
+	rev    int64
+	empty  bool // no key exists at rev, and there is no KindMarker entry up to rev
+	sum    uint32
+	buf    []byte
+	record Record // reused for each entry
 }
 
 // NewHasher begins the hash at revision rev.
@@ -56,53 +57,45 @@ func (ix *Index) deletedAt(rev int64) bool {
 }
 
 func (h *Hasher) write(p []byte) {
-	h.sum = crc32.Update(h.sum, castagnoli(), p)
+	h.sum = crc32.Update(h.sum, crc32.MakeTable(crc32.Castagnoli), p)
 }
-
-func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 
 // Add hashes the next entry of the log. The entry must include its value.
 func (h *Hasher) Add(e *drivers.Entry) error {
-	_, kind, meta, err := withoutUser(e)
-	if err != nil {
+	if !changesKeys(e.Kind) && e.Kind != KindMarker {
+		return nil
+	}
+	if err := h.record.decode(e); err != nil {
 		return err
 	}
-	switch kind {
-	case KindPut:
-		key, v, err := decodePut(meta)
-		if err != nil {
-			return err
+	for i := range h.record.Changes {
+		if c := &h.record.Changes[i]; h.counts(c.Key, &c.Version) {
+			h.change(c.Key, &c.Version, c.Value)
 		}
-		if v.Main <= h.rev && h.ix.Kept(key, v.Main, v.Sub) && h.counts(key, &v) {
-			h.change(key, &v, e.Value)
-		}
-	case KindDelete:
-		main, sub, keys, err := decodeDelete(meta)
-		if err != nil {
-			return err
-		}
-		if main > h.rev || main <= h.ix.Compact {
-			return nil
-		}
-		for i, k := range keys {
-			h.change(k, &Version{Main: main, Sub: sub + int32(i)}, nil)
-		}
-	case KindMarker:
-		var main int64
-		if err := decodeInts(e.Meta, &main); err != nil {
-			return err
-		}
-		if main <= h.rev && h.ix.keptMarker(main, h.ix.Compact) && (main > h.ix.Compact || h.ix.keptMarker(main, h.rev)) {
-			h.buf = AppendRevision(h.buf[:0], main, 0, false)
-			h.write(h.buf)
-		}
+	}
+	if e.Kind == KindMarker {
+		h.marker(h.record.Marker)
 	}
 	return nil
 }
 
-// counts reports whether etcd includes v in the hash. v must be a version that survived the last compaction.
+func (h *Hasher) marker(main int64) {
+	if main <= h.rev && h.ix.keptMarker(main, h.ix.Compact) && (main > h.ix.Compact || h.ix.keptMarker(main, h.rev)) {
+		h.buf = AppendRevision(h.buf[:0], main, 0, false)
+		h.write(h.buf)
+	}
+}
+
+// counts reports whether etcd includes v in the hash.
 func (h *Hasher) counts(key string, v *Version) bool {
-	if v.Main > h.ix.Compact || h.empty {
+	switch {
+	case v.Main > h.rev:
+		return false
+	case v.Main > h.ix.Compact:
+		return true
+	case v.Tombstone() || !h.ix.Kept(key, v.Main, v.Sub):
+		return false
+	case h.empty:
 		return true
 	}
 	at := h.ix.Get(key, h.rev)

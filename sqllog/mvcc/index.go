@@ -226,12 +226,8 @@ func (ix *Index) Kept(key string, main int64, sub int32) bool {
 	if main > ix.Compact {
 		return true
 	}
-	r, ok := ix.keys.get(key)
-	if !ok {
-		return false
-	}
-	v := r.at(ix.Compact)
-	return v != nil && v.Main == main && v.Sub == sub && !v.Tombstone()
+	v := ix.Get(key, ix.Compact)
+	return v != nil && v.Main == main && v.Sub == sub
 }
 
 // Alarms returns the raised alarms. The caller must not modify the slice.
@@ -239,12 +235,12 @@ func (ix *Index) Alarms() []Alarm { return ix.alarms }
 
 // Alarmed reports whether any member has raised an alarm of this type.
 func (ix *Index) Alarmed(alarm int32) bool {
-	for _, a := range ix.alarms {
-		if a.Type == alarm {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(ix.alarms, func(a Alarm) bool { return a.Type == alarm })
+}
+
+// findAlarm returns the index in ix.alarms of the alarm with the same member and type as a, or -1.
+func (ix *Index) findAlarm(a Alarm) int {
+	return slices.IndexFunc(ix.alarms, func(old Alarm) bool { return old.Member == a.Member && old.Type == a.Type })
 }
 
 // Corrupt reports whether a CORRUPT alarm is raised for a member. An alarm for member 0 applies to all members.

@@ -1,6 +1,10 @@
 package mvcc
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
 
 // Field tags of mvccpb.KeyValue, wire types included.
 const (
@@ -41,10 +45,10 @@ func appendField(buf []byte, tag byte, v int64) []byte {
 func KeyValueSize(key string, v *Version, size int) int {
 	n := field(v.Create) + field(v.Main) + field(v.Count) + field(v.Lease)
 	if key != "" {
-		n += 1 + varintSize(uint64(len(key))) + len(key)
+		n += 1 + protowire.SizeBytes(len(key))
 	}
 	if size > 0 {
-		n += 1 + varintSize(uint64(size)) + size
+		n += 1 + protowire.SizeBytes(size)
 	}
 	return n
 }
@@ -53,14 +57,5 @@ func field(v int64) int {
 	if v == 0 {
 		return 0
 	}
-	return 1 + varintSize(uint64(v))
-}
-
-func varintSize(u uint64) int {
-	n := 1
-	for u >= 0x80 {
-		u >>= 7
-		n++
-	}
-	return n
+	return 1 + protowire.SizeVarint(uint64(v))
 }

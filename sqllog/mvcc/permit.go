@@ -4,12 +4,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// user returns the user name that the log records for the request's changes.
+// user returns the user name that the log records for the request's changes, or "" if there is no user.
 func (ev *evaluator) user() string {
-	if !ev.b.ix.AuthEnabled() {
+	if !ev.b.ix.AuthEnabled() || ev.caller == nil {
 		return ""
 	}
-	return ev.caller.name()
+	return ev.caller.User
 }
 
 // permit returns an error if the caller may not make a request. It uses the state just before the request, so a write cannot race

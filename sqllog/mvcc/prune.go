@@ -157,13 +157,9 @@ func (b *Builder) TakeSuperseded(position int64) (freed []Freed) {
 // Versions counts the versions of keys, and the bytes of their keys and values. It walks the whole index.
 func (ix *Index) Versions() (n, bytes int64) {
 	for key, rec := range ix.keys.all(Everything) {
-		v, older := &rec.Version, rec.older
-		for {
-			n, bytes = n+1, bytes+int64(len(key))+int64(v.Size)
-			if older == nil {
-				break
-			}
-			v, older = &older.Version, older.prev
+		n, bytes = n+1, bytes+int64(len(key))+int64(rec.Size)
+		for p := rec.older; p != nil; p = p.prev {
+			n, bytes = n+1, bytes+int64(len(key))+int64(p.Size)
 		}
 	}
 	return n, bytes

@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // Fill describes a value that is still missing from a response: the KeyValue that needs the value, and the value's log position. Fetch
@@ -201,7 +202,7 @@ func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, ne
 			size = 0
 		}
 		n := KeyValueSize(it.key, v, size)
-		if need = 1 + varintSize(uint64(n)) + n; cap(buf)-len(buf) < need {
+		if need = 1 + protowire.SizeBytes(n); cap(buf)-len(buf) < need {
 			return buf, i, need
 		}
 		buf = binary.AppendUvarint(append(buf, tagKvs), uint64(n))

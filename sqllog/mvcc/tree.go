@@ -1,6 +1,9 @@
 package mvcc
 
-import "iter"
+import (
+	"iter"
+	"slices"
+)
 
 // maxItems is the capacity of a node. Wide nodes make lookups cheap and copies expensive. At 32, a write to a tree of a million
 // keys copies about 2 KiB.
@@ -210,12 +213,12 @@ func (n *node[V]) swap(o *owner, key string, v V, old *V) (left, right *node[V],
 			if i > len(n.keys) || i == maxItems {
 				target, i = right, i-len(n.keys)
 			}
-			target.keys, target.vals = insertAt(target.keys, i, key), insertAt(target.vals, i, v)
+			target.keys, target.vals = slices.Insert(target.keys, i, key), slices.Insert(target.vals, i, v)
 			n.sum()
 			right.sum()
 			return n, right, delta
 		}
-		n.keys, n.vals = insertAt(n.keys, i, key), insertAt(n.vals, i, v)
+		n.keys, n.vals = slices.Insert(n.keys, i, key), slices.Insert(n.vals, i, v)
 		return n, nil, delta
 	}
 	i := n.child(key)
@@ -232,7 +235,7 @@ func (n *node[V]) swap(o *owner, key string, v V, old *V) (left, right *node[V],
 	n.ownKeys()
 	i++
 	if len(n.keys) < maxItems {
-		n.keys, n.kids = insertAt(n.keys, i, extra.keys[0]), insertAt(n.kids, i, extra)
+		n.keys, n.kids = slices.Insert(n.keys, i, extra.keys[0]), slices.Insert(n.kids, i, extra)
 		return n, nil, delta
 	}
 	right = n.split(o, i)
@@ -240,7 +243,7 @@ func (n *node[V]) swap(o *owner, key string, v V, old *V) (left, right *node[V],
 	if i > len(n.keys) || i == maxItems {
 		target, i = right, i-len(n.keys)
 	}
-	target.keys, target.kids = insertAt(target.keys, i, extra.keys[0]), insertAt(target.kids, i, extra)
+	target.keys, target.kids = slices.Insert(target.keys, i, extra.keys[0]), slices.Insert(target.kids, i, extra)
 	n.sum()
 	right.sum()
 	return n, right, delta
@@ -301,7 +304,7 @@ func (n *node[V]) del(o *owner, key string) (delta int) {
 		i := n.find(key)
 		delta = -n.vals[i].weight()
 		n.ownKeys()
-		n.keys, n.vals = removeAt(n.keys, i), removeAt(n.vals, i)
+		n.keys, n.vals = slices.Delete(n.keys, i, i+1), slices.Delete(n.vals, i, i+1)
 		n.total += delta
 		return delta
 	}
@@ -321,7 +324,7 @@ func (n *node[V]) del(o *owner, key string) (delta int) {
 func (n *node[V]) rebalance(o *owner, i int) {
 	n.ownKeys()
 	if len(n.kids[i].keys) == 0 {
-		n.keys, n.kids = removeAt(n.keys, i), removeAt(n.kids, i)
+		n.keys, n.kids = slices.Delete(n.keys, i, i+1), slices.Delete(n.kids, i, i+1)
 		return
 	}
 	if i == len(n.kids)-1 {
@@ -337,20 +340,5 @@ func (n *node[V]) rebalance(o *owner, i int) {
 	left.kids = append(left.kids, right.kids...)
 	left.total += right.total
 	n.kids[i] = left
-	n.keys, n.kids = removeAt(n.keys, i+1), removeAt(n.kids, i+1)
-}
-
-func insertAt[T any](s []T, i int, v T) []T {
-	var zero T
-	s = append(s, zero)
-	copy(s[i+1:], s[i:])
-	s[i] = v
-	return s
-}
-
-func removeAt[T any](s []T, i int) []T {
-	var zero T
-	copy(s[i:], s[i+1:])
-	s[len(s)-1] = zero
-	return s[:len(s)-1]
+	n.keys, n.kids = slices.Delete(n.keys, i+1, i+2), slices.Delete(n.kids, i+1, i+2)
 }

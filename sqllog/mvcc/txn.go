@@ -3,43 +3,30 @@ package mvcc
 import (
 	"bytes"
 	"cmp"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // ReadOnly reports whether a transaction has only ranges. As in etcd, any nested transaction counts as a write.
 func ReadOnly(r *pb.TxnRequest) bool {
-	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
-		for _, op := range ops {
-			if op.GetRequestRange() == nil {
-				return false
-			}
-		}
-	}
-	return true
+	return !anyOp(r, func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil })
 }
 
 // Serializable reports whether a transaction has only serializable ranges.
 func Serializable(r *pb.TxnRequest) bool {
-	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
-		for _, op := range ops {
-			if rr := op.GetRequestRange(); rr == nil || !rr.Serializable {
-				return false
-			}
-		}
-	}
-	return true
+	return !anyOp(r, func(op *pb.RequestOp) bool { return !op.GetRequestRange().GetSerializable() })
 }
 
 func putsAnything(r *pb.TxnRequest) bool {
-	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
-		for _, op := range ops {
-			if op.GetRequestPut() != nil || op.GetRequestTxn() != nil && putsAnything(op.GetRequestTxn()) {
-				return true
-			}
-		}
-	}
-	return false
+	return anyOp(r, func(op *pb.RequestOp) bool {
+		return op.GetRequestPut() != nil || op.GetRequestTxn() != nil && putsAnything(op.GetRequestTxn())
+	})
+}
+
+// anyOp reports whether f is true for an operation of either branch.
+func anyOp(r *pb.TxnRequest, f func(*pb.RequestOp) bool) bool {
+	return slices.ContainsFunc(r.Success, f) || slices.ContainsFunc(r.Failure, f)
 }
 
 // branch is the side of a transaction that the compares chose. branch.nested has the branches of nested transactions, in order.
@@ -303,9 +290,7 @@ func (ev *evaluator) do(br *branch) (*pb.TxnResponse, error) {
 			pr, err = ev.put(op.GetRequestPut())
 			out.Response = &pb.ResponseOp_ResponsePut{ResponsePut: pr}
 		case op.GetRequestDeleteRange() != nil:
-			var dr *pb.DeleteRangeResponse
-			dr, err = ev.deleteRange(op.GetRequestDeleteRange())
-			out.Response = &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: dr}
+			out.Response = &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: ev.deleteRange(op.GetRequestDeleteRange())}
 		case op.GetRequestTxn() != nil:
 			var tr *pb.TxnResponse
 			tr, err = ev.do(nested[0])
