@@ -276,12 +276,10 @@ func (l *Lessor) ByDeadline(ids []int64) []int64 {
 
 // Run revokes expired leases and checkpoints the others, until ctx ends. Call Lessor.Stop to write a final checkpoint.
 func (l *Lessor) Run(ctx context.Context) error {
-	tick := time.NewTicker(checkpointEvery)
-	defer tick.Stop()
-	ping := time.NewTicker(pingEvery)
-	defer ping.Stop()
-	if !l.shared() {
-		ping.Stop()
+	tick := time.Tick(checkpointEvery)
+	var ping <-chan time.Time
+	if l.shared() {
+		ping = time.Tick(pingEvery)
 	}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -290,11 +288,11 @@ func (l *Lessor) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-tick:
 			if l.keeper() {
 				l.checkpoint(ctx, false)
 			}
-		case <-ping.C:
+		case <-ping:
 			l.ping(ctx)
 			continue
 		case <-l.wake:
@@ -352,12 +350,11 @@ func (l *Lessor) expire(ctx context.Context) error {
 			return err
 		}
 	}
-	due, term := l.expired()
 	var g errgroup.Group
 	g.SetLimit(revokesAtOnce)
-	for _, le := range due {
+	for _, request := range l.expired() {
 		g.Go(func() error {
-			_, err := l.store.Do(ctx, &mvcc.Expire{ID: le.id, Entry: le.entry, Term: term}, 0)
+			_, err := l.store.Do(ctx, request, 0)
 			if errors.Is(err, mvcc.ErrLeaseNotFound) {
 				return nil
 			}
@@ -391,20 +388,20 @@ func (l *Lessor) due() bool {
 	return ok && !next.After(time.Now())
 }
 
-// expired marks the overdue leases as expiring. It returns them, and the Raft term in which their countdown ran.
-func (l *Lessor) expired() (due []*lease, term uint64) {
+// expired marks the overdue leases as expiring. It returns the requests that revoke them.
+func (l *Lessor) expired() (due []*mvcc.Expire) {
 	now := time.Now().Add(-l.expiryDelay())
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.countingLocked() {
-		return nil, 0
+		return nil
 	}
 	l.queue.before(now, 0, func(le *lease) bool {
 		le.expiring = true
-		due = append(due, &lease{id: le.id, entry: le.entry})
+		due = append(due, &mvcc.Expire{ID: le.id, Entry: le.entry, Term: l.term})
 		return len(due) < maxPerRound
 	})
-	return due, l.term
+	return due
 }
 
 // Stop writes the remaining time of every lease to the log. Call Stop before the store stops. On a shared log, only one server writes
