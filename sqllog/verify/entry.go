@@ -90,9 +90,7 @@ func (w *walk) revision(c *mvcc.Event) {
 		return
 	case c.Main <= w.compact:
 		w.report("I2", c.Position, "revision %d follows a compaction at revision %d", c.Main, w.compact)
-	case c.Main == w.main && c.Sub <= w.sub:
-		w.report("I3", c.Position, "revision %d: sub %d follows sub %d", c.Main, c.Sub, w.sub)
-	case c.Main == w.main && whole && c.Sub != w.sub+1:
+	case c.Main == w.main && (c.Sub <= w.sub || whole && c.Sub != w.sub+1):
 		w.report("I3", c.Position, "revision %d: sub %d follows sub %d", c.Main, c.Sub, w.sub)
 	case c.Main > w.main:
 		w.next(c, whole)

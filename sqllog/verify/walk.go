@@ -1,6 +1,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -70,9 +71,7 @@ func Walk(ctx context.Context, log drivers.Log, opts Options) (Summary, error) {
 	if opts.Progress == nil {
 		w.opts.Progress = func(int64, int64) {}
 	}
-	if opts.loadAtOnce == 0 {
-		w.opts.loadAtOnce = 1 << 18
-	}
+	w.opts.loadAtOnce = cmp.Or(opts.loadAtOnce, 1<<18)
 	if c, ok := log.(drivers.Checker); ok {
 		err := c.Check(ctx, func(text string) { w.report("storage", 0, "%s", text) })
 		if err != nil {
