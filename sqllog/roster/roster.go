@@ -65,14 +65,10 @@ func New(opts Options) *Roster {
 func (r *Roster) Join(ctx context.Context, id uint64, info []byte) error {
 	r.mu.Lock()
 	r.self.ID, r.self.Info = id, info
-	var err error
 	if r.self.Instance == (drivers.BatchID{}) {
-		_, err = rand.Read(r.self.Instance[:])
+		_, _ = rand.Read(r.self.Instance[:]) // it never fails
 	}
 	r.mu.Unlock()
-	if err != nil {
-		return err
-	}
 	return r.announce(ctx)
 }
 
@@ -201,17 +197,15 @@ func (r *Roster) Reached(ctx context.Context, position int64) error {
 		if !behind && fresh {
 			return nil
 		}
-		timer := time.NewTimer(pollEvery)
 		select {
 		case <-updated:
-		case <-timer.C:
+		case <-time.After(pollEvery):
 			select {
 			case r.hurry <- struct{}{}:
 			default:
 			}
 		case <-ctx.Done():
 		}
-		timer.Stop()
 		if err := ctx.Err(); err != nil {
 			return err
 		}
