@@ -25,7 +25,7 @@ func (n *Network) stream(who caller) grpc.StreamClientInterceptor {
 }
 
 func (n *Network) withState(who caller) caller {
-	who.noEntries = n.o.AwaitsFirstEntry()
+	who.noEntries = n.o.AwaitsFirstEntry != nil && n.o.AwaitsFirstEntry()
 	return who
 }
 
@@ -38,9 +38,9 @@ func (n *Network) checkRefusal(to uint64, err error) error {
 	err = decodeRefusal(err)
 	switch {
 	case errors.Is(err, ErrRemoved):
-		n.reports.removedFrom(to)
+		n.reports.add(eventRemoved, to)
 	case errors.Is(err, ErrLostData):
-		n.reports.lostDataBy(to)
+		n.reports.add(eventLostData, to)
 	}
 	return err
 }

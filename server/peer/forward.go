@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
@@ -80,10 +79,7 @@ func (f *forwarder) call(ctx, life context.Context, c *peerpb.Call) (*peerpb.Ans
 		go f.run(life)
 	}
 	f.mu.Unlock()
-	select {
-	case f.wake <- struct{}{}:
-	default:
-	}
+	signal(f.wake)
 	select {
 	case <-w.done:
 		return w.answer, w.err
@@ -132,11 +128,7 @@ func (f *forwarder) run(ctx context.Context) {
 			}
 		}
 		idle.Reset(idleStream)
-		for {
-			calls := f.nextBatch()
-			if len(calls) == 0 {
-				break
-			}
+		for calls := f.nextBatch(); len(calls) > 0; calls = f.nextBatch() {
 			if stream.Send(&peerpb.Calls{Calls: calls}) != nil {
 				cancel()
 				<-broken
@@ -222,22 +214,7 @@ func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.An
 	defer running.Wait()
 	defer cancel()
 	out := answers{wake: make(chan struct{}, 1)}
-	received, failed := make(chan *peerpb.Calls), make(chan error, 1)
-	go func() {
-		for {
-			calls, err := stream.Recv()
-			if err != nil {
-				failed <- err
-				return
-			}
-			select {
-			case received <- calls:
-			case <-ctx.Done():
-				return
-			}
-		}
-	}()
-	stopping := s.stopping
+	received, failed := readAhead(ctx, stream.Recv)
 	for {
 		select {
 		case calls := <-received:
@@ -252,23 +229,18 @@ func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.An
 				})
 			}
 		case <-out.wake:
-			for all := out.nextBatch(); len(all) > 0; all = out.nextBatch() {
-				if err := stream.Send(&peerpb.Answers{Answers: all}); err != nil {
-					return err
-				}
+			if err := out.flush(stream.Send); err != nil {
+				return err
 			}
 		case <-failed:
 			return nil
-		case <-stopping:
+		case <-s.stopping:
 			// Answer the running calls, but start no new ones.
-			stopping = nil
 			running.Wait()
-			for all := out.nextBatch(); len(all) > 0; all = out.nextBatch() {
-				if err := stream.Send(&peerpb.Answers{Answers: all}); err != nil {
-					return err
-				}
+			if err := out.flush(stream.Send); err != nil {
+				return err
 			}
-			return status.Error(codes.Unavailable, "the member is stopping")
+			return errStopping
 		}
 	}
 }
@@ -284,10 +256,17 @@ func (a *answers) add(one *peerpb.Answer) {
 	a.mu.Lock()
 	a.all = append(a.all, one)
 	a.mu.Unlock()
-	select {
-	case a.wake <- struct{}{}:
-	default:
+	signal(a.wake)
+}
+
+// flush sends answers in batches until the queue is empty.
+func (a *answers) flush(send func(*peerpb.Answers) error) error {
+	for batch := a.nextBatch(); len(batch) > 0; batch = a.nextBatch() {
+		if err := send(&peerpb.Answers{Answers: batch}); err != nil {
+			return err
+		}
 	}
+	return nil
 }
 
 func (a *answers) nextBatch() []*peerpb.Answer {

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"errors"
 	"log/slog"
 	"maps"
 	"regexp"
@@ -91,7 +92,8 @@ var (
 // reasonOf returns an error's text in etcd's form, without the parts that vary between attempts.
 func reasonOf(err error) string {
 	text := err.Error()
-	if s, ok := status.FromError(err); ok && !isRefused(err) {
+	_, refused := errors.AsType[*refusedError](err)
+	if s, ok := status.FromError(err); ok && !refused {
 		text = s.Message()
 	}
 	if m := grpcWrapper.FindStringSubmatch(text); m != nil {

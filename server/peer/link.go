@@ -49,12 +49,7 @@ type link struct {
 func (l *link) send(m *raftpb.Message) { l.reports.reportLoss(l.id, l.queue.push(m)) }
 
 // announce makes the link send this member's URLs.
-func (l *link) announce() {
-	select {
-	case l.announcements <- struct{}{}:
-	default:
-	}
-}
+func (l *link) announce() { signal(l.announcements) }
 
 // run keeps a stream open until ctx ends.
 func (l *link) run(ctx context.Context) {
@@ -125,11 +120,10 @@ func (l *link) await(ctx context.Context) error {
 		l.conn.WaitForStateChange(waitCtx, state)
 		return ctx.Err()
 	}
-	timer := time.NewTimer(l.pause)
-	defer timer.Stop()
+	paused := time.After(l.pause)
 	l.pause = min(max(2*l.pause, firstBackoff), lastBackoff)
 	select {
-	case <-timer.C:
+	case <-paused:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

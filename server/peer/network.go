@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -88,27 +89,8 @@ func NewNetwork(o NetworkOptions) *Network {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.Unreachable == nil {
-		o.Unreachable = func(uint64) {}
-	}
-	if o.SnapshotLost == nil {
-		o.SnapshotLost = func(uint64) {}
-	}
-	if o.Removed == nil {
-		o.Removed = func(uint64) {}
-	}
-	if o.AwaitsFirstEntry == nil {
-		o.AwaitsFirstEntry = func() bool { return false }
-	}
-	if o.LostData == nil {
-		o.LostData = func(uint64) {}
-	}
-	if o.DialTimeout == 0 {
-		o.DialTimeout = defaultDialTimeout
-	}
-	if o.repeat == 0 {
-		o.repeat = defaultRepeat
-	}
+	o.DialTimeout = cmp.Or(o.DialTimeout, defaultDialTimeout)
+	o.repeat = cmp.Or(o.repeat, defaultRepeat)
 	n := &Network{o: o, peers: map[uint64]*peer{}}
 	n.reports = newReports(&n.o)
 	n.ctx, n.cancel = context.WithCancel(context.Background())

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"slices"
 	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -61,10 +62,7 @@ func (q *queue) push(m *raftpb.Message) loss {
 	q.messages = append(q.messages, s)
 	q.bytes += s.size
 	q.hasSnapshot = q.hasSnapshot || snapshot
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	signal(q.wake)
 	return loss{}
 }
 
@@ -85,9 +83,7 @@ func (q *queue) nextBatch(batch []*raftpb.Message) []*raftpb.Message {
 		bytes += q.messages[n].size
 		n++
 	}
-	left := copy(q.messages, q.messages[n:])
-	clear(q.messages[left:])
-	q.messages = q.messages[:left]
+	q.messages = slices.Delete(q.messages, 0, n)
 	q.bytes -= bytes
 	return batch
 }
@@ -114,4 +110,12 @@ func (q *queue) accept() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.refuses = false
+}
+
+// signal wakes the receiver of a channel with capacity 1. It never blocks.
+func signal(wake chan<- struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
 }

@@ -25,6 +25,15 @@ var (
 	ErrUnknownPeer = errors.New("no such peer")
 )
 
+// refusals has the error for each reason that a Guard gives.
+var refusals = map[peerpb.Refusal_Reason]error{
+	peerpb.Refusal_REMOVED: ErrRemoved,
+	peerpb.Refusal_CLUSTER: ErrOtherCluster,
+	peerpb.Refusal_MEMBER:  ErrOtherMember,
+	peerpb.Refusal_ORIGIN:  ErrOtherOrigin,
+	peerpb.Refusal_BEGUN:   ErrLostData,
+}
+
 // refuse makes the status of a refused call.
 func refuse(reason peerpb.Refusal_Reason, format string, args ...any) error {
 	s := status.Newf(codes.FailedPrecondition, format, args...)
@@ -44,34 +53,15 @@ func (e *refusedError) Error() string              { return fmt.Sprintf("%v: %s"
 func (e *refusedError) Unwrap() error              { return e.reason }
 func (e *refusedError) GRPCStatus() *status.Status { return e.status }
 
-// isRefused reports whether a Guard refused a call.
-func isRefused(err error) bool {
-	var r *refusedError
-	return errors.As(err, &r)
-}
-
 // decodeRefusal converts a Guard's refusal to a refusedError. It returns other errors unchanged.
 func decodeRefusal(err error) error {
-	if err == nil || status.Code(err) != codes.FailedPrecondition {
+	if status.Code(err) != codes.FailedPrecondition {
 		return err
 	}
 	s := status.Convert(err)
 	for _, detail := range s.Details() {
-		refusal, ok := detail.(*peerpb.Refusal)
-		if !ok {
-			continue
-		}
-		switch refusal.GetReason() {
-		case peerpb.Refusal_REMOVED:
-			return &refusedError{ErrRemoved, s}
-		case peerpb.Refusal_CLUSTER:
-			return &refusedError{ErrOtherCluster, s}
-		case peerpb.Refusal_MEMBER:
-			return &refusedError{ErrOtherMember, s}
-		case peerpb.Refusal_BEGUN:
-			return &refusedError{ErrLostData, s}
-		case peerpb.Refusal_ORIGIN:
-			return &refusedError{ErrOtherOrigin, s}
+		if r, ok := detail.(*peerpb.Refusal); ok && refusals[r.GetReason()] != nil {
+			return &refusedError{refusals[r.GetReason()], s}
 		}
 	}
 	return err

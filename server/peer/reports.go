@@ -5,56 +5,52 @@ import (
 	"sync"
 )
 
+// event is a reason to call one of the callbacks in NetworkOptions. Queued events are reported in this order.
+type event int
+
+const (
+	eventUnreachable event = iota
+	eventSnapshotLost
+	eventRemoved
+	eventLostData
+	eventCount
+)
+
 // reports runs the callbacks of a Network on one goroutine. If the same event is queued several times, its callback runs once.
 type reports struct {
-	o    *NetworkOptions
-	wake chan struct{}
+	callbacks [eventCount]func(id uint64) // an element may be nil
+	wake      chan struct{}
 
-	mu          sync.Mutex
-	unreachable map[uint64]bool
-	snapshots   map[uint64]bool
-	removed     map[uint64]bool // peers that returned ErrRemoved
-	lostData    map[uint64]bool // peers that returned ErrLostData
+	mu     sync.Mutex
+	queued [eventCount]map[uint64]bool // the IDs of the members to report
 }
 
 func newReports(o *NetworkOptions) *reports {
-	return &reports{o: o, wake: make(chan struct{}, 1), unreachable: map[uint64]bool{}, snapshots: map[uint64]bool{}, removed: map[uint64]bool{}, lostData: map[uint64]bool{}}
+	return &reports{wake: make(chan struct{}, 1), callbacks: [eventCount]func(uint64){
+		eventUnreachable: o.Unreachable, eventSnapshotLost: o.SnapshotLost, eventRemoved: o.Removed, eventLostData: o.LostData,
+	}}
 }
 
-func (r *reports) reportLoss(id uint64, l loss) {
-	if l == (loss{}) {
+// add queues an event about a member.
+func (r *reports) add(e event, id uint64) {
+	if r.callbacks[e] == nil {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.queued[e] == nil {
+		r.queued[e] = map[uint64]bool{}
+	}
+	r.queued[e][id] = true
+	signal(r.wake)
+}
+
+func (r *reports) reportLoss(id uint64, l loss) {
 	if l.unreachable {
-		r.unreachable[id] = true
+		r.add(eventUnreachable, id)
 	}
 	if l.snapshot {
-		r.snapshots[id] = true
-	}
-	r.signal()
-}
-
-func (r *reports) removedFrom(id uint64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.removed[id] = true
-	r.signal()
-}
-
-func (r *reports) lostDataBy(id uint64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.lostData[id] = true
-	r.signal()
-}
-
-// signal wakes the goroutine in reports.run. r.mu must be held.
-func (r *reports) signal() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
+		r.add(eventSnapshotLost, id)
 	}
 }
 
@@ -67,20 +63,13 @@ func (r *reports) run(ctx context.Context) {
 		case <-r.wake:
 		}
 		r.mu.Lock()
-		unreachable, snapshots, removed, lostData := r.unreachable, r.snapshots, r.removed, r.lostData
-		r.unreachable, r.snapshots, r.removed, r.lostData = map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}
+		queued := r.queued
+		clear(r.queued[:])
 		r.mu.Unlock()
-		for id := range unreachable {
-			r.o.Unreachable(id)
-		}
-		for id := range snapshots {
-			r.o.SnapshotLost(id)
-		}
-		for id := range removed {
-			r.o.Removed(id)
-		}
-		for id := range lostData {
-			r.o.LostData(id)
+		for e, ids := range queued {
+			for id := range ids {
+				r.callbacks[e](id)
+			}
 		}
 	}
 }

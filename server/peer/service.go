@@ -107,9 +107,7 @@ func (s *server) Messages(stream messages) error {
 	done := make(chan struct{})
 	defer close(done)
 	beating.Go(func() { pulse(stream, done) })
-	received := make(chan *peerpb.Message)
-	failed := make(chan error, 1)
-	go receive(stream, received, failed)
+	received, failed := readAhead(stream.Context(), stream.Recv)
 	for {
 		select {
 		case m := <-received:
@@ -147,20 +145,24 @@ func pulse(stream messages, done <-chan struct{}) {
 	}
 }
 
-// receive reads messages until the stream ends, at the latest when the handler returns.
-func receive(stream messages, received chan<- *peerpb.Message, failed chan<- error) {
-	for {
-		m, err := stream.Recv()
-		if err != nil {
-			failed <- err
-			return
+// readAhead calls recv on a new goroutine until it fails or ctx ends. The channels deliver the messages and the error.
+func readAhead[M any](ctx context.Context, recv func() (M, error)) (<-chan M, <-chan error) {
+	received, failed := make(chan M), make(chan error, 1)
+	go func() {
+		for {
+			m, err := recv()
+			if err != nil {
+				failed <- err
+				return
+			}
+			select {
+			case received <- m:
+			case <-ctx.Done():
+				return
+			}
 		}
-		select {
-		case received <- m:
-		case <-stream.Context().Done():
-			return
-		}
-	}
+	}()
+	return received, failed
 }
 
 // locate passes the caller's announced URLs to the Locator, if they are valid.

@@ -121,14 +121,7 @@ const (
 
 // probe measures round trips on the control connection until ctx ends. It uses an empty Hashes request, which is cheap to answer.
 func probe(ctx context.Context, conn *grpc.ClientConn, of Counter) {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
 	for {
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			return
-		}
 		for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
 			if !conn.WaitForStateChange(ctx, state) {
 				return
@@ -141,6 +134,10 @@ func probe(ctx context.Context, conn *grpc.ClientConn, of Counter) {
 		if err == nil {
 			of.RoundTrip(time.Since(start))
 		}
-		timer.Reset(probeTime)
+		select {
+		case <-time.After(probeTime):
+		case <-ctx.Done():
+			return
+		}
 	}
 }
