@@ -203,7 +203,7 @@ func codeOf(err error) codes.Code {
 		return codes.OK
 	}
 	var s interface{ GRPCStatus() *status.Status }
-	code := codes.Unknown
+	var code codes.Code
 	if errors.As(err, &s) {
 		code = s.GRPCStatus().Code()
 	} else {

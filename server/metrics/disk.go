@@ -58,7 +58,7 @@ type Feature struct {
 func addFeatures(f *set, features []Feature) {
 	f.add("etcd_server_feature_enabled", "Whether a feature of this server is enabled. 1 is enabled, 0 is not.", []string{"name", "stage"}, func(e emitter) {
 		for _, feature := range features {
-			e.value(prometheus.GaugeValue, boolValue(func() bool { return feature.Enabled })(), feature.Name, feature.Stage)
+			e.value(prometheus.GaugeValue, oneIf(feature.Enabled), feature.Name, feature.Stage)
 		}
 	})
 }

@@ -59,7 +59,7 @@ type Consensus struct {
 
 // Register adds the metrics to r. It includes the Go and process metrics, unless s.Guest is set.
 func (m *Metrics) Register(r prometheus.Registerer, s Sources) error {
-	set := newSet()
+	set := new(set)
 	m.server(set, s)
 	m.storage(set, s)
 	m.leases(set)
@@ -96,7 +96,7 @@ func (m *Metrics) server(f *set, s Sources) {
 	f.label("etcd_server_version", "Which version is running. 1 for 'server_version' label with current version.", "server_version", s.ServerVersion)
 	f.label("etcd_cluster_version", "Which version is running. 1 for 'cluster_version' label with current cluster version", "cluster_version", s.ClusterVersion)
 	f.label("etcd_server_go_version", "Which Go version server is running with. 1 for 'server_go_version' label with current version.", "server_go_version", runtime.Version())
-	f.label("etcd_server_id", "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.", "server_id", fmt.Sprintf("%x", s.Member))
+	f.label("etcd_server_id", "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.", "server_id", hex(s.Member))
 
 	f.gauge("etcd_server_proposals_committed_total", "The index of the last committed Raft entry. Without Raft, the log's last position.", func() float64 { return float64(s.Consensus().Committed) })
 	f.gauge("etcd_server_proposals_applied_total", "The index of the last applied Raft entry. Without Raft, the log's last position.", func() float64 { return float64(s.Consensus().Applied) })
@@ -106,11 +106,11 @@ func (m *Metrics) server(f *set, s Sources) {
 	f.counter("etcd_server_slow_read_indexes_total", "The total number of read index requests that had to be repeated.", func() float64 { return float64(s.Consensus().SlowReads) })
 	f.counter("etcd_server_slow_apply_total", "The total number of appends to the log that took longer than --warning-apply-duration to commit. In a cluster only the leader counts them.", count(&m.slow))
 	f.counter("etcd_server_heartbeat_send_failures_total", "The total number of leader heartbeats that were sent more than an interval late. A slow disk is a likely cause.", func() float64 { return float64(s.Consensus().LateHeartbeats) })
-	f.gauge("etcd_server_snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.", boolValue(func() bool { return s.Consensus().Installing }))
+	f.gauge("etcd_server_snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.", func() float64 { return oneIf(s.Consensus().Installing) })
 	f.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", func() float64 { return float64(s.Quota) })
 	f.add("etcd_debugging_server_alarms", "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for 'alarm_type' label with type of this alarm", []string{"server_id", "alarm_type"}, func(e emitter) {
 		for _, a := range s.Index().Alarms() {
-			e.value(prometheus.GaugeValue, 1, fmt.Sprintf("%x", a.Member), pb.AlarmType(a.Type).String())
+			e.value(prometheus.GaugeValue, 1, hex(a.Member), pb.AlarmType(a.Type).String())
 		}
 	})
 	f.gauge("os_fd_limit", "The file descriptor limit.", fileLimit)

@@ -71,10 +71,7 @@ const maxPeers = 64
 func (m *Metrics) Peer(id uint64) *Peer {
 	m.peers.mu.Lock()
 	defer m.peers.mu.Unlock()
-	if p := m.peers.known[id]; p != nil {
-		return p
-	}
-	if len(m.peers.known) >= maxPeers {
+	if m.peers.known[id] == nil && len(m.peers.known) >= maxPeers {
 		id = 0
 	}
 	p := m.peers.known[id]
@@ -86,17 +83,14 @@ func (m *Metrics) Peer(id uint64) *Peer {
 	return p
 }
 
-// all returns the counters by hexadecimal member ID, the format of etcd's labels.
-func (p *peers) all() map[string]*Peer {
+// all returns the counters by member ID.
+func (p *peers) all() map[uint64]*Peer {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	all := make(map[string]*Peer, len(p.known))
-	for id, of := range p.known {
-		all[hex(id)] = of
-	}
-	return all
+	return maps.Clone(p.known)
 }
 
+// hex formats a member ID as in etcd's labels.
 func hex(id uint64) string { return strconv.FormatUint(id, 16) }
 
 // network adds the peer metrics to f. As in etcd, a removed member keeps its counters until a restart.
@@ -107,21 +101,24 @@ func (m *Metrics) network(f *set, s Sources) {
 		for _, id := range members {
 			e.value(prometheus.GaugeValue, 1, hex(s.Member), hex(id))
 		}
-		for id := range m.peers.removed(members) {
-			e.value(prometheus.GaugeValue, 0, hex(s.Member), hex(id))
+		for id := range m.peers.all() {
+			if id != 0 && !slices.Contains(members, id) {
+				e.value(prometheus.GaugeValue, 0, hex(s.Member), hex(id))
+			}
 		}
 	})
 	f.add("etcd_network_active_peers", "The current number of active peer connections: 1 for each other member that this one is connected to.", local, func(e emitter) {
+		known := m.peers.all()
 		for _, id := range s.Members() {
-			if id != s.Member && m.peers.has(id) {
-				e.value(prometheus.GaugeValue, boolValue(func() bool { return s.Connected(id) })(), hex(s.Member), hex(id))
+			if id != s.Member && known[id] != nil {
+				e.value(prometheus.GaugeValue, oneIf(s.Connected(id)), hex(s.Member), hex(id))
 			}
 		}
 	})
 	each := func(kind prometheus.ValueType, read func(*Peer) float64, labels ...string) func(emitter) {
 		return func(e emitter) {
 			for id, p := range m.peers.all() {
-				e.value(kind, read(p), append(slices.Clone(labels), id)...)
+				e.value(kind, read(p), append(slices.Clone(labels), hex(id))...)
 			}
 		}
 	}
@@ -131,7 +128,7 @@ func (m *Metrics) network(f *set, s Sources) {
 	distribution := func(name, label, help string, h func(*Peer) *histogram) {
 		f.add(name, help, []string{label}, func(e emitter) {
 			for id, p := range m.peers.all() {
-				e.histogram(h(p), id)
+				e.histogram(h(p), hex(id))
 			}
 		})
 	}
@@ -155,22 +152,4 @@ func (m *Metrics) network(f *set, s Sources) {
 		counter(name+"_failures", way.label, "Total number of failed"+help, func(p *Peer) *atomic.Uint64 { return &way.of(p).failed })
 		distribution(name+"_total_duration_seconds", way.label, "Total latency distributions of"+help, func(p *Peer) *histogram { return way.of(p).took })
 	}
-}
-
-// removed returns the counters of former members.
-func (p *peers) removed(members []uint64) map[uint64]*Peer {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	gone := maps.Clone(p.known)
-	delete(gone, 0)
-	for _, id := range members {
-		delete(gone, id)
-	}
-	return gone
-}
-
-func (p *peers) has(id uint64) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.known[id] != nil
 }

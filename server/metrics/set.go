@@ -20,8 +20,6 @@ type emitter struct {
 	out  chan<- prometheus.Metric
 }
 
-func newSet() *set { return &set{} }
-
 // Describe implements prometheus.Collector.
 func (s *set) Describe(out chan<- *prometheus.Desc) {
 	for _, f := range s.families {
@@ -75,11 +73,11 @@ func (e emitter) observed(h *histogram, labels ...string) {
 
 func count(n *atomic.Uint64) func() float64 { return func() float64 { return float64(n.Load()) } }
 
-func boolValue(is func() bool) func() float64 {
-	return func() float64 {
-		if is() {
-			return 1
-		}
-		return 0
+func boolValue(is func() bool) func() float64 { return func() float64 { return oneIf(is()) } }
+
+func oneIf(b bool) float64 {
+	if b {
+		return 1
 	}
+	return 0
 }
