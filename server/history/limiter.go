@@ -51,10 +51,8 @@ func newLimiter(slots int) *limiter {
 
 // enter waits for a slot and takes it.
 func (s *limiter) enter(ctx context.Context) (*call, error) {
-	timeout := time.NewTimer(maxWait)
-	defer timeout.Stop()
-	check := time.NewTicker(min(checkInterval, s.sendTimeout))
-	defer check.Stop()
+	timeout := time.After(maxWait)
+	check := time.Tick(min(checkInterval, s.sendTimeout))
 	for {
 		c, left := s.tryEnter()
 		if c != nil {
@@ -62,8 +60,8 @@ func (s *limiter) enter(ctx context.Context) (*call, error) {
 		}
 		select {
 		case <-left:
-		case <-check.C:
-		case <-timeout.C:
+		case <-check:
+		case <-timeout:
 			return nil, errBusy
 		case <-ctx.Done():
 			return nil, ctx.Err()

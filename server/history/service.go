@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,12 +51,8 @@ type Service struct {
 
 // New makes a Service.
 func New(o Options) *Service {
-	if o.AtOnce == 0 {
-		o.AtOnce = 2
-	}
-	if o.Streams == 0 {
-		o.Streams = 16
-	}
+	o.AtOnce = cmp.Or(o.AtOnce, 2)
+	o.Streams = cmp.Or(o.Streams, 16)
 	return &Service{o: o, turns: semaphore.NewWeighted(int64(o.AtOnce)), changing: newLimiter(o.Streams), rewind: newLimiter(o.AtOnce)}
 }
 

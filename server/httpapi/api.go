@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"expvar"
@@ -91,9 +92,7 @@ type API struct {
 
 // New returns the API. It registers the metrics of the health endpoints.
 func New(o Options) (*API, error) {
-	if o.CheckTimeout == 0 {
-		o.CheckTimeout = 7 * time.Second
-	}
+	o.CheckTimeout = cmp.Or(o.CheckTimeout, 7*time.Second)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
@@ -160,12 +159,10 @@ func (a *API) version(w http.ResponseWriter, r *http.Request) {
 	if !isGet(w, r) {
 		return
 	}
-	vs := version.Versions{Server: version.Version, Cluster: a.o.Versions.ClusterVersion(), Storage: a.o.Versions.StorageVersion()}
-	if vs.Cluster == "" {
-		vs.Cluster = "not_decided"
-	}
-	if vs.Storage == "" {
-		vs.Storage = "unknown"
+	vs := version.Versions{
+		Server:  version.Version,
+		Cluster: cmp.Or(a.o.Versions.ClusterVersion(), "not_decided"),
+		Storage: cmp.Or(a.o.Versions.StorageVersion(), "unknown"),
 	}
 	body, _ := json.Marshal(vs) // marshaling strings cannot fail
 	w.Header().Set("Content-Type", "application/json")

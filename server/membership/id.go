@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"crypto/sha1"
 	"encoding/binary"
 	"errors"
@@ -62,12 +63,7 @@ func Found(founders []Founder, token string) ([]Founder, ID, error) {
 		members[i].ID = MemberID(m.PeerURLs, token)
 		ids[i] = members[i].ID
 	}
-	slices.SortFunc(members, func(a, b Founder) int {
-		if a.ID < b.ID {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(members, func(a, b Founder) int { return cmp.Compare(a.ID, b.ID) })
 	for i := 1; i < len(members); i++ {
 		if members[i].ID == members[i-1].ID {
 			return nil, 0, ErrSameID

@@ -41,9 +41,6 @@ func lockDestDir(dir string) (*destDir, error) {
 	return p, nil
 }
 
-// leave removes the work directory if it is empty.
-func (p *destDir) leave() { _ = removeHeld(p.work("")) }
-
 // release unlocks p.dir. If the restore created p.dir and left it empty, the directory is also removed.
 // Unlocking must come first, because NFS keeps the removed lock file in the directory while that file is open.
 func (p *destDir) release() {
@@ -272,9 +269,9 @@ func (s *destination) finish(err error) error {
 // leave removes the work directories if they are empty.
 func (s *destination) leave() {
 	if s.wal != nil {
-		s.wal.leave()
+		_ = removeHeld(s.wal.work(""))
 	}
-	s.data.leave()
+	_ = removeHeld(s.data.work(""))
 }
 
 func (s *destination) release() {

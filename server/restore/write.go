@@ -130,8 +130,7 @@ func (w *writer) members() error {
 	if w.o.Members == nil {
 		return nil
 	}
-	none := mvcc.NewIndex().Edit(false).Index(drivers.End{})
-	b, results := mvcc.Evaluate(none, mvcc.Env{}, []any{w.o.Members})
+	b, results := mvcc.Evaluate(mvcc.NewIndex(), mvcc.Env{}, []any{w.o.Members})
 	if results[0].Err != nil {
 		return fmt.Errorf("members: %w", results[0].Err)
 	}
