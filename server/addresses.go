@@ -125,10 +125,7 @@ func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (rem
 // membersChanged updates the peer connections and wakes the loop in cluster.run.
 func (c *cluster) membersChanged(ix *mvcc.Index) {
 	c.connect(ix)
-	select {
-	case c.changed <- struct{}{}:
-	default:
-	}
+	c.wake()
 }
 
 // connect updates the connections to match the members in the log and in Raft's configuration.

@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -260,25 +259,8 @@ func (c *cluster) end(why error) {
 
 // ended returns the reason passed to end, or nil.
 func (c *cluster) ended() error {
-	select {
-	case <-c.gone:
-		return c.why
-	default:
+	if !isClosed(c.gone) {
 		return nil
 	}
+	return c.why
 }
-
-// copier extends peer.Network with a method that fetches a copy of another member's database.
-type copier struct {
-	*peer.Network
-	counted *metrics.Metrics
-}
-
-// Copy implements raft.Network.
-func (c copier) Copy(ctx context.Context, from uint64, receive func(raft.Part) error) (err error) {
-	ended := c.counted.Peer(from).Receiving()
-	defer func() { ended(err) }()
-	return receiveCopy(ctx, c.Network, from, receive)
-}
-
-var _ raft.Network = copier{}

@@ -31,12 +31,7 @@ func (c *cluster) alarmsChanged(ix *mvcc.Index) {
 		return
 	}
 	now := *c.corrupted.Load()
-	stopped := false
-	select {
-	case <-now:
-		stopped = true
-	default:
-	}
+	stopped := isClosed(now)
 	self := fmt.Sprintf("%x", c.id.Member)
 	switch stop := ix.Corrupt(c.id.Member) && othersVote(ix, c.id.Member); {
 	case stop && !stopped:
@@ -46,10 +41,7 @@ func (c *cluster) alarmsChanged(ix *mvcc.Index) {
 		c.logger.Warn("the CORRUPT alarm for this member is disarmed; it serves keys again", "member", self)
 		c.corrupted.Store(new(make(chan struct{})))
 	}
-	select {
-	case c.changed <- struct{}{}:
-	default:
-	}
+	c.wake()
 }
 
 func (c *cluster) notCorrupt(id uint64) bool { return !c.node.store.Index().Corrupt(id) }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -33,18 +34,11 @@ func (c *cluster) compareMembers(ctx context.Context) error {
 		return nil
 	}
 	o := &c.node.opts
-	logs := time.NewTicker(logCheck)
-	defer logs.Stop()
-	var databases, compactions <-chan time.Time
-	if o.CorruptCheckTime > 0 {
-		t := time.NewTicker(o.CorruptCheckTime)
-		defer t.Stop()
-		databases = t.C
-	}
+	logs := time.Tick(logCheck)
+	databases := time.Tick(o.CorruptCheckTime) // nil unless the interval is positive
+	var compactions <-chan time.Time
 	if o.FeatureGates.Enabled("CompactHashCheck") {
-		t := time.NewTicker(o.CompactHashCheckTime)
-		defer t.Stop()
-		compactions = t.C
+		compactions = time.Tick(o.CompactHashCheckTime)
 	}
 	var checked int64 // the compact revision at the last complete comparison of the databases
 	for {
@@ -52,7 +46,7 @@ func (c *cluster) compareMembers(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-logs.C:
+		case <-logs:
 			check = c.compareLogs
 		case <-databases:
 		case <-compactions:
@@ -206,12 +200,7 @@ func (c *cluster) raiseCorrupt(ctx context.Context, term uint64, members []uint6
 
 // raised reports whether a CORRUPT alarm names exactly this ID. An alarm for all members counts only if id is 0.
 func raised(ix *mvcc.Index, id uint64) bool {
-	for _, a := range ix.Alarms() {
-		if a.Member == id && a.Type == int32(pb.AlarmType_CORRUPT) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(ix.Alarms(), func(a mvcc.Alarm) bool { return a.Member == id && a.Type == int32(pb.AlarmType_CORRUPT) })
 }
 
 func formatAnswers[A any](answers map[uint64]A) map[string]string {

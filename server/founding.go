@@ -66,6 +66,7 @@ func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 }
 
 // foundAlone makes this server the only member of a new cluster. assumeLeadership later records that in the log.
+// Unlike found, it computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
 func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	if err := c.node.opts.VerifyBootstrap(ctx); err != nil {
 		return err
@@ -79,7 +80,7 @@ func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 
 // founder returns the member ID and the cluster ID for a new cluster of one member. Normally both IDs follow etcd's formula.
 // With default flags the cluster ID is random instead, so that backups of different stores have different IDs.
-// The random ID is stored in the log, and members that are added later use it too.
+// The random ID is stored in the log, and members that are added later use it too. restore.Dir follows the same rule.
 func founder(o *config.Options) (raft.Identity, error) {
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
 	if err != nil {

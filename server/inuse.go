@@ -34,9 +34,7 @@ func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func
 		case !waiting:
 			logger.Warn("another process uses "+what+": waiting for it to stop", "at-most", inUseTimeout, "error", err)
 		}
-		select {
-		case <-time.After(inUseRetry):
-		case <-ctx.Done():
+		if !sleep(ctx, inUseRetry) {
 			return ctx.Err()
 		}
 	}

@@ -37,12 +37,11 @@ func (c *cluster) run(ctx context.Context) error {
 			c.node.lessor.Demote()
 		}
 		c.logger.Debug("the lead", "leader", fmt.Sprintf("%x", leader), "term", term, "leading", leading)
-		retry := time.NewTimer(leaderCheck)
 		select {
 		case <-ctx.Done():
 		case <-moved:
 		case <-c.changed:
-		case <-retry.C:
+		case <-time.After(leaderCheck):
 		case <-removed:
 			// Wait before stopping: a removed leader must still tell the others that the removal is committed.
 			leaving = true
@@ -51,14 +50,17 @@ func (c *cluster) run(ctx context.Context) error {
 			c.end(c.log.Failure())
 		case <-c.gone:
 		}
-		retry.Stop()
-		select {
-		case <-ctx.Done():
+		if ctx.Err() != nil || isClosed(c.gone) {
 			return nil
-		case <-c.gone:
-			return nil
-		default:
 		}
+	}
+}
+
+// wake makes the loop in cluster.run look at the members and alarms again.
+func (c *cluster) wake() {
+	select {
+	case c.changed <- struct{}{}:
+	default:
 	}
 }
 
@@ -154,10 +156,8 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 // removeOthers removes all other members for --force-new-cluster. After it has succeeded, further calls do nothing.
 // Until it has succeeded, every restart requires that flag. A restart without the flag would make the unreachable members voters again.
 func (c *cluster) removeOthers(ctx context.Context) error {
-	select {
-	case <-c.forceDone:
+	if isClosed(c.forceDone) {
 		return nil
-	default:
 	}
 	id := c.self()
 	for _, m := range c.node.store.Index().Members() {
@@ -202,14 +202,7 @@ func (c *cluster) leader() (leader uint64, leading bool, changed <-chan struct{}
 }
 
 // stalled reports whether this member's disk hangs.
-func (c *cluster) stalled() bool {
-	select {
-	case <-c.log.Halted():
-		return true
-	default:
-		return false
-	}
-}
+func (c *cluster) stalled() bool { return isClosed(c.log.Halted()) }
 
 // abandonOldLeaders fails the forwarded requests that still wait for a former leader. This happens one election timeout after the
 // leader change. The delay lets the former leader learn and report the outcome of these requests.
@@ -242,31 +235,22 @@ func (c *cluster) detectNoLeader(ctx context.Context) error {
 	timeout := 3 * time.Duration(c.node.opts.ElectionTimeout) * time.Millisecond
 	for {
 		leader, leading, moved := c.leader()
-		if leader != 0 || leading {
+		if leader == 0 && !leading {
 			select {
 			case <-moved:
 			case <-ctx.Done():
-				return nil
+			case <-time.After(timeout):
+				c.mu.Lock()
+				close(c.noLeader)
+				c.noLeader = make(chan struct{})
+				c.mu.Unlock()
 			}
-			continue
 		}
-		timer := time.NewTimer(timeout)
+		// Wait for the next change. This returns at once if the change has already happened.
 		select {
 		case <-moved:
-			timer.Stop()
 		case <-ctx.Done():
-			timer.Stop()
 			return nil
-		case <-timer.C:
-			c.mu.Lock()
-			close(c.noLeader)
-			c.noLeader = make(chan struct{})
-			c.mu.Unlock()
-			select {
-			case <-moved:
-			case <-ctx.Done():
-				return nil
-			}
 		}
 	}
 }
@@ -298,18 +282,14 @@ func (c *cluster) canLead(id uint64) bool { return c.notCorrupt(id) && !c.Active
 
 // quorate reports whether a majority of the voters is connected, counting this member.
 func (c *cluster) quorate() bool {
-	self := c.self()
-	voters, connected := 0, 0
-	for _, m := range c.node.store.Index().Members() {
-		if m.IsLearner {
-			continue
-		}
-		voters++
-		if m.ID == self.Member || !c.ActiveSince(m.ID).IsZero() {
+	self := c.self().Member
+	voters, connected := votersOf(c.node.store.Index()), 0
+	for _, id := range voters {
+		if id == self || !c.ActiveSince(id).IsZero() {
 			connected++
 		}
 	}
-	return 2*connected > voters
+	return 2*connected > len(voters)
 }
 
 // indexes implements group. If Raft does not answer, both results are the applied index.

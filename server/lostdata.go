@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -136,12 +137,7 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 		})
 	}
 	asking.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return cmp.Or(errs...)
 }
 
 // lostData is called when this server starts as an initial member without Raft entries. It returns an error if a running cluster

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/sqllog"
@@ -162,9 +163,17 @@ func (s service) Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) (
 	return err
 }
 
-// receiveCopy calls service.Copy on another member, and passes each part of that member's database to the callback.
-func receiveCopy(ctx context.Context, net *peer.Network, from uint64, receive func(raft.Part) error) error {
-	conn, err := net.Conn(from)
+// copier extends peer.Network with a method that fetches a copy of another member's database.
+type copier struct {
+	*peer.Network
+	counted *metrics.Metrics
+}
+
+// Copy implements raft.Network. It calls service.Copy on another member, and passes each part of that member's database to the callback.
+func (c copier) Copy(ctx context.Context, from uint64, receive func(raft.Part) error) (err error) {
+	ended := c.counted.Peer(from).Receiving()
+	defer func() { ended(err) }()
+	conn, err := c.Conn(from)
 	if err != nil {
 		return err
 	}
