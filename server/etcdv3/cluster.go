@@ -153,18 +153,14 @@ func (s *clusterServer) update(ctx context.Context, r *pb.MemberUpdateRequest) (
 	return &pb.MemberUpdateResponse{Header: s.header(), Members: members}, nil
 }
 
+// MemberPromote makes a learner a voter. It must run on the leader, because only the leader knows the learner's progress.
 func (s *clusterServer) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
-	if s.opts.Members != nil {
-		return s.promote(ctx, r)
+	if s.opts.Members == nil {
+		if !s.known(r.ID) {
+			return nil, rpctypes.ErrGRPCMemberNotFound
+		}
+		return nil, rpctypes.ErrGRPCMemberNotLearner
 	}
-	if !s.known(r.ID) {
-		return nil, rpctypes.ErrGRPCMemberNotFound
-	}
-	return nil, rpctypes.ErrGRPCMemberNotLearner
-}
-
-// promote must run on the leader, because only the leader knows the learner's progress.
-func (s *clusterServer) promote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
 	change := &mvcc.PromoteMember{ID: r.ID, Strict: s.opts.StrictReconfigCheck}
 	if err := s.mayPromote(change); err != nil {
 		return nil, grpcError(err)

@@ -14,88 +14,81 @@ import (
 )
 
 // errorTable is the only place that maps internal errors to etcd's gRPC errors. The first match is used.
-func errorTable() []struct{ is, answer error } {
-	return []struct{ is, answer error }{
-		{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
-		{mvcc.ErrFutureRev, rpctypes.ErrGRPCFutureRev},
-		{mvcc.ErrKeyNotFound, rpctypes.ErrGRPCKeyNotFound},
-		{mvcc.ErrDuplicateKey, rpctypes.ErrGRPCDuplicateKey},
-		{mvcc.ErrLeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
-		{mvcc.ErrLeaseExists, rpctypes.ErrGRPCLeaseExist},
-		{mvcc.ErrLeaseTTLTooLong, rpctypes.ErrGRPCLeaseTTLTooLarge},
-		// etcd has no such error. Instead, it runs the transaction, and blocks all other clients for minutes.
-		{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
-		// etcd has no error for an oversized response. It builds the whole response, which gRPC then refuses to send.
-		{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
-		{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
-		{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
-		{mvcc.ErrMemberExists, rpctypes.ErrGRPCMemberExist},
-		{mvcc.ErrMemberNotFound, rpctypes.ErrGRPCMemberNotFound},
-		{mvcc.ErrMemberRemoved, rpctypes.ErrGRPCMemberNotFound},
-		{mvcc.ErrMemberNotLearner, rpctypes.ErrGRPCMemberNotLearner},
-		{mvcc.ErrPeerURLExists, rpctypes.ErrGRPCPeerURLExist},
-		{mvcc.ErrTooManyLearners, rpctypes.ErrGRPCTooManyLearners},
-		// etcd sends this text with the code Unknown, not with the code that rpctypes defines for this error.
-		{mvcc.ErrNotEnoughStarted, status.Error(codes.Unknown, rpctypes.ErrMemberNotEnoughStarted.Error())},
-		{errNotReady, rpctypes.ErrGRPCLearnerNotReady},
-		{errUnhealthy, rpctypes.ErrGRPCUnhealthy},
-		{mvcc.ErrPermissionDenied, rpctypes.ErrGRPCPermissionDenied},
-		{mvcc.ErrInvalidAuthToken, rpctypes.ErrGRPCInvalidAuthToken},
-		{mvcc.ErrAuthOldRevision, rpctypes.ErrGRPCAuthOldRevision},
-		{mvcc.ErrNoRootUser, rpctypes.ErrGRPCRootUserNotExist},
-		{mvcc.ErrNoRootRole, rpctypes.ErrGRPCRootRoleNotExist},
-		{mvcc.ErrUserEmpty, rpctypes.ErrGRPCUserEmpty},
-		{mvcc.ErrUserExists, rpctypes.ErrGRPCUserAlreadyExist},
-		{mvcc.ErrUserNotFound, rpctypes.ErrGRPCUserNotFound},
-		{mvcc.ErrNameTooLong, rpctypes.ErrGRPCRequestTooLarge},
-		// etcd has no code for this error, and uses this misleading text.
-		{mvcc.ErrBadPassword, status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")},
-		{mvcc.ErrRoleEmpty, rpctypes.ErrGRPCRoleEmpty},
-		{mvcc.ErrRoleExists, rpctypes.ErrGRPCRoleAlreadyExist},
-		{mvcc.ErrRoleNotFound, rpctypes.ErrGRPCRoleNotFound},
-		{mvcc.ErrRoleNotGranted, rpctypes.ErrGRPCRoleNotGranted},
-		{mvcc.ErrPermissionNotGiven, rpctypes.ErrGRPCPermissionNotGiven},
-		{mvcc.ErrPermissionNotGranted, rpctypes.ErrGRPCPermissionNotGranted},
-		{mvcc.ErrInvalidAuthMgmt, rpctypes.ErrGRPCInvalidAuthMgmt},
-		{sqllog.ErrStopped, rpctypes.ErrGRPCStopped},
-		{sqllog.ErrStalled, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
-		{drivers.ErrUncertain, rpctypes.ErrGRPCTimeout},
-		{drivers.ErrNotLeader, errNotLeading},
-		{drivers.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
-		{drivers.ErrNoQuorum, rpctypes.ErrGRPCTimeout},
-		{drivers.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
-		{drivers.ErrClosed, rpctypes.ErrGRPCStopped},
-		{sqllog.ErrTimeout, rpctypes.ErrGRPCTimeout},
-		// Report a storage failure with the code Unavailable. Clients of etcd get the same code: etcd exits when its disk fails, and a
-		// lost connection is reported as Unavailable.
-		{sqllog.ErrStorage, rpctypes.ErrGRPCUnhealthy},
-	}
+var errorTable = []struct{ is, answer error }{
+	{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
+	{mvcc.ErrFutureRev, rpctypes.ErrGRPCFutureRev},
+	{mvcc.ErrKeyNotFound, rpctypes.ErrGRPCKeyNotFound},
+	{mvcc.ErrDuplicateKey, rpctypes.ErrGRPCDuplicateKey},
+	{mvcc.ErrLeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
+	{mvcc.ErrLeaseExists, rpctypes.ErrGRPCLeaseExist},
+	{mvcc.ErrLeaseTTLTooLong, rpctypes.ErrGRPCLeaseTTLTooLarge},
+	// etcd has no such error. Instead, it runs the transaction, and blocks all other clients for minutes.
+	{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
+	// etcd has no error for an oversized response. It builds the whole response, which gRPC then refuses to send.
+	{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
+	{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
+	{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
+	{mvcc.ErrMemberExists, rpctypes.ErrGRPCMemberExist},
+	{mvcc.ErrMemberNotFound, rpctypes.ErrGRPCMemberNotFound},
+	{mvcc.ErrMemberRemoved, rpctypes.ErrGRPCMemberNotFound},
+	{mvcc.ErrMemberNotLearner, rpctypes.ErrGRPCMemberNotLearner},
+	{mvcc.ErrPeerURLExists, rpctypes.ErrGRPCPeerURLExist},
+	{mvcc.ErrTooManyLearners, rpctypes.ErrGRPCTooManyLearners},
+	// etcd sends this text with the code Unknown, not with the code that rpctypes defines for this error.
+	{mvcc.ErrNotEnoughStarted, status.Error(codes.Unknown, rpctypes.ErrMemberNotEnoughStarted.Error())},
+	{errNotReady, rpctypes.ErrGRPCLearnerNotReady},
+	{errUnhealthy, rpctypes.ErrGRPCUnhealthy},
+	{mvcc.ErrPermissionDenied, rpctypes.ErrGRPCPermissionDenied},
+	{mvcc.ErrInvalidAuthToken, rpctypes.ErrGRPCInvalidAuthToken},
+	{mvcc.ErrAuthOldRevision, rpctypes.ErrGRPCAuthOldRevision},
+	{mvcc.ErrNoRootUser, rpctypes.ErrGRPCRootUserNotExist},
+	{mvcc.ErrNoRootRole, rpctypes.ErrGRPCRootRoleNotExist},
+	{mvcc.ErrUserEmpty, rpctypes.ErrGRPCUserEmpty},
+	{mvcc.ErrUserExists, rpctypes.ErrGRPCUserAlreadyExist},
+	{mvcc.ErrUserNotFound, rpctypes.ErrGRPCUserNotFound},
+	{mvcc.ErrNameTooLong, rpctypes.ErrGRPCRequestTooLarge},
+	// etcd has no code for this error, and uses this misleading text.
+	{mvcc.ErrBadPassword, errNoPassword},
+	{mvcc.ErrRoleEmpty, rpctypes.ErrGRPCRoleEmpty},
+	{mvcc.ErrRoleExists, rpctypes.ErrGRPCRoleAlreadyExist},
+	{mvcc.ErrRoleNotFound, rpctypes.ErrGRPCRoleNotFound},
+	{mvcc.ErrRoleNotGranted, rpctypes.ErrGRPCRoleNotGranted},
+	{mvcc.ErrPermissionNotGiven, rpctypes.ErrGRPCPermissionNotGiven},
+	{mvcc.ErrPermissionNotGranted, rpctypes.ErrGRPCPermissionNotGranted},
+	{mvcc.ErrInvalidAuthMgmt, rpctypes.ErrGRPCInvalidAuthMgmt},
+	{sqllog.ErrStopped, rpctypes.ErrGRPCStopped},
+	{sqllog.ErrStalled, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
+	{drivers.ErrUncertain, rpctypes.ErrGRPCTimeout},
+	{drivers.ErrNotLeader, errNotLeading},
+	{drivers.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
+	{drivers.ErrNoQuorum, rpctypes.ErrGRPCTimeout},
+	{drivers.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
+	{drivers.ErrClosed, rpctypes.ErrGRPCStopped},
+	{sqllog.ErrTimeout, rpctypes.ErrGRPCTimeout},
+	// Report a storage failure with the code Unavailable. Clients of etcd get the same code: etcd exits when its disk fails, and a
+	// lost connection is reported as Unavailable.
+	{sqllog.ErrStorage, rpctypes.ErrGRPCUnhealthy},
 }
 
 // storageErrorTexts maps storage errors to texts for operators. The first match counts.
-func storageErrorTexts() []struct {
+var storageErrorTexts = []struct {
 	is  error
 	say string
-} {
-	return []struct {
-		is  error
-		say string
-	}{
-		{drivers.ErrDiverged, "the database has lost writes that this server had acknowledged; the server refuses requests until it is restarted"},
-		{drivers.ErrNoSpace, "no space is left where the data is kept: make room, no restart is needed"},
-		{drivers.ErrCorrupt, "the data is damaged"},
-		{drivers.ErrReadOnly, "the data cannot be written: it is read-only"},
-		{sqllog.ErrTimeout, "a write to the data has taken too long"},
-		{drivers.ErrUncertain, storageFails},
-		{sqllog.ErrStorage, storageFails},
-	}
+}{
+	{drivers.ErrDiverged, "the database has lost writes that this server had acknowledged; the server refuses requests until it is restarted"},
+	{drivers.ErrNoSpace, "no space is left where the data is kept: make room, no restart is needed"},
+	{drivers.ErrCorrupt, "the data is damaged"},
+	{drivers.ErrReadOnly, "the data cannot be written: it is read-only"},
+	{sqllog.ErrTimeout, "a write to the data has taken too long"},
+	{drivers.ErrUncertain, storageFails},
+	{sqllog.ErrStorage, storageFails},
 }
 
 const storageFails = "the data cannot be read or written: the server's log says why"
 
 // Explain describes err for status and health reports. It prefers etcd's texts, and never reveals the error text of a lower layer.
 func Explain(err error) string {
-	for _, t := range storageErrorTexts() {
+	for _, t := range storageErrorTexts {
 		if errors.Is(err, t.is) {
 			return t.say
 		}
@@ -105,7 +98,7 @@ func Explain(err error) string {
 			return ctxErr.Error()
 		}
 	}
-	for _, e := range errorTable() {
+	for _, e := range errorTable {
 		if errors.Is(err, e.is) {
 			return status.Convert(e.answer).Message()
 		}
@@ -126,7 +119,7 @@ func grpcError(err error) error {
 			}
 		}
 	}
-	for _, e := range errorTable() {
+	for _, e := range errorTable {
 		if errors.Is(err, e.is) {
 			return e.answer
 		}

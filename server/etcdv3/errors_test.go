@@ -109,7 +109,7 @@ func TestErrors(t *testing.T) {
 			t.Errorf("etcd's clients do not know %v", grpcError(c.err))
 		}
 	}
-	for _, e := range errorTable() {
+	for _, e := range errorTable {
 		if !slices.Contains(unnamed, status.Convert(e.answer).Message()) && !errors.As(rpctypes.Error(e.answer), new(rpctypes.EtcdError)) {
 			t.Errorf("%v becomes %v, which etcd's clients do not know", e.is, e.answer)
 		}
@@ -141,7 +141,7 @@ func TestOtherErrors(t *testing.T) {
 // Every sentinel error of the lower layers must have a line in errorTable.
 func TestTableIsComplete(t *testing.T) {
 	answered := map[string]bool{}
-	for _, e := range errorTable() {
+	for _, e := range errorTable {
 		answered[e.is.Error()] = true
 	}
 	for _, file := range []string{"../../sqllog/mvcc/errors.go", "../../sqllog/store.go"} {

@@ -251,11 +251,9 @@ func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 		if err := fn(leader); !errors.Is(err, errNotLeading) {
 			return err
 		}
-		pause := time.NewTimer(leaderRetry)
 		select {
-		case <-pause.C:
+		case <-time.After(leaderRetry):
 		case <-bounded.Done():
-			pause.Stop()
 			return rpctypes.ErrGRPCLeaderChanged
 		}
 	}

@@ -72,24 +72,15 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	if err := checkCollisions(r); err != nil {
 		return nil, err
 	}
-	resp, err := s.txn(ctx, r)
+	if !mvcc.ReadOnly(r) {
+		return committed[*pb.TxnResponse](ctx, s.Server, r)
+	}
+	resp, err := s.opts.Store.ReadTxn(ctx, r)
 	if err != nil {
-		return nil, err
+		return nil, grpcError(err)
 	}
 	s.fill(resp.Header)
 	return resp, nil
-}
-
-func (s *kvServer) txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	if mvcc.ReadOnly(r) {
-		resp, err := s.opts.Store.ReadTxn(ctx, r)
-		return resp, grpcError(err)
-	}
-	resp, err := s.commit(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	return resp.(*pb.TxnResponse), nil
 }
 
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {

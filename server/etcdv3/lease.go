@@ -44,13 +44,11 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}
 	left, counting := s.opts.Lessor.Remaining(r.ID)
 	if l := ix.Lease(r.ID); l != nil && counting {
+		resp.TTL, resp.GrantedTTL = int64(left.Seconds()), l.TTL
 		if r.Keys {
 			if err := ix.CheckReadLease(sqllog.CallerOf(ctx), l); err != nil {
 				return nil, grpcError(err)
 			}
-		}
-		resp.TTL, resp.GrantedTTL = int64(left.Seconds()), l.TTL
-		if r.Keys {
 			for k := range l.Keys() {
 				resp.Keys = append(resp.Keys, []byte(k))
 			}
@@ -85,8 +83,7 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 
 // mayRenew checks that the client has permission to write every key of a lease.
 func (s *leaseServer) mayRenew(ctx context.Context, id int64) error {
-	ix := s.opts.Store.Index()
-	if !ix.AuthEnabled() {
+	if !s.opts.Store.Index().AuthEnabled() {
 		return nil
 	}
 	caller, ix, err := s.caller(ctx) // the token may have expired since the last renewal

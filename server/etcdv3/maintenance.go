@@ -51,9 +51,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	if c.Raft != nil {
 		resp.RaftIndex, resp.RaftAppliedIndex = c.Raft()
 	}
-	if s.opts.Learner != nil {
-		resp.IsLearner = s.opts.Learner()
-	}
+	resp.IsLearner = s.learner()
 	if resp.Leader == 0 {
 		resp.Errors = append(resp.Errors, rpctypes.ErrNoLeader.Error())
 	}
@@ -237,15 +235,15 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 // has no such file. Reporting such a failure as NOSPACE or as a storage error would wrongly suggest that the store has failed.
 func (s *maintenanceServer) snapshotError(err error) error {
 	var file *fs.PathError
-	code := codes.OK
+	var code codes.Code
 	switch {
 	case errors.Is(err, sqllog.ErrStorage):
+		return grpcError(err)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		code = codes.ResourceExhausted
 	case errors.As(err, &file), errors.Is(err, io.ErrUnexpectedEOF):
 		code = codes.Internal
-	}
-	if code == codes.OK {
+	default:
 		return grpcError(err)
 	}
 	s.opts.Logger.Error("cannot make a database snapshot; see --snapshot-dir", "error", err)

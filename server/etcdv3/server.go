@@ -169,9 +169,8 @@ const grpcOverhead = 512 << 10
 
 // New makes a Server.
 func New(opts Options) *Server {
-	s := &Server{opts: opts, sending: make(chan struct{}, maxSnapshots), idleCheck: snapshotIdleCheck}
+	s := &Server{opts: opts, sending: make(chan struct{}, maxSnapshots), idleCheck: snapshotIdleCheck, passwords: newPasswords()}
 	s.opts.LeaderFinder = cmp.Or(opts.LeaderFinder, opts.Lead)
-	s.passwords = newPasswords()
 	if opts.Tokens == nil {
 		s.opts.Tokens = token.Simple(0)
 	}

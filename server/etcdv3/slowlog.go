@@ -10,6 +10,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // sampler limits log messages, because a slow disk makes every request slow. Like etcd's logger, the sampler allows the first 100
@@ -55,7 +57,7 @@ func formatRequest(req any) (prefix, request string) {
 		return "", fmt.Sprintf("put:<%s>", pb.NewLoggablePutRequest(r))
 	case *pb.TxnRequest:
 		text := pb.NewLoggableTxnRequest(r).String()
-		if readOnly(r) {
+		if mvcc.ReadOnly(r) {
 			return "read-only txn ", text
 		}
 		return "", "txn:<" + text + ">"
@@ -69,18 +71,6 @@ func formatRequest(req any) (prefix, request string) {
 		return "", fmt.Sprintf("lease_revoke:<id:%016x>", r.ID)
 	}
 	return "", ""
-}
-
-// readOnly reports whether both branches of a transaction contain only range requests.
-func readOnly(r *pb.TxnRequest) bool {
-	for _, side := range [][]*pb.RequestOp{r.Success, r.Failure} {
-		for _, op := range side {
-			if op.GetRequestRange() == nil {
-				return false
-			}
-		}
-	}
-	return true
 }
 
 // formatResponse returns etcd's log text for a response: its number of keys and its size.
