@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -41,15 +42,15 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	slices := make(chan []drivers.Entry, 4)
+	parts := make(chan []drivers.Entry, 4)
 	var bounds drivers.Bounds
 	scanned := make(chan error, 1)
 	go func() {
-		defer close(slices)
+		defer close(parts)
 		var err error
 		bounds, err = s.scanAll(ctx, false, func(entries []drivers.Entry) error {
 			select {
-			case slices <- append([]drivers.Entry(nil), entries...):
+			case parts <- slices.Clone(entries):
 				return nil
 			case <-ctx.Done():
 				return ctx.Err()
@@ -59,7 +60,7 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 	}()
 	b := mvcc.NewIndex().Edit(false)
 	loaded, last := 0, int64(0)
-	for entries := range slices {
+	for entries := range parts {
 		if err := b.Load(entries); err != nil {
 			return nil, err
 		}

@@ -60,10 +60,7 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 		case rev > ix.Rev:
 			return Hash{}, mvcc.ErrFutureRev
 		}
-		at := rev
-		if at == 0 {
-			at = ix.Rev
-		}
+		at := cmp.Or(rev, ix.Rev)
 		sum, err := s.sum(ctx, ix, ix.NewHasher(at), func(context.Context) error { return nil })
 		if err != nil {
 			return Hash{}, fmt.Errorf("%w: %w", ErrStorage, err)

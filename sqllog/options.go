@@ -1,6 +1,7 @@
 package sqllog
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -84,18 +85,16 @@ type Options struct {
 
 // EnsureDefaults sets the unset options to their defaults.
 func (o *Options) EnsureDefaults() {
-	setDefault(&o.MinLeaseTTL, 2)
-	setDefault(&o.CacheBytes, 16<<20)
-	setDefault(&o.MaxBatchRequests, 1024)
-	setDefault(&o.MaxBatchBytes, 4<<20)
-	setDefault(&o.MaxWaiting, 4096)
-	setDefault(&o.Timeout, 7*time.Second)
-	setDefault(&o.loadAtOnce, 1<<18)
-	setDefault(&o.maxQueueBytes, defaultQueueBytes)
-	setDefault(&o.maxHashedBytes, 256<<20)
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
+	o.MinLeaseTTL = cmp.Or(o.MinLeaseTTL, 2)
+	o.CacheBytes = cmp.Or(o.CacheBytes, 16<<20)
+	o.MaxBatchRequests = cmp.Or(o.MaxBatchRequests, 1024)
+	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, 4<<20)
+	o.MaxWaiting = cmp.Or(o.MaxWaiting, 4096)
+	o.Timeout = cmp.Or(o.Timeout, 7*time.Second)
+	o.loadAtOnce = cmp.Or(o.loadAtOnce, 1<<18)
+	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, defaultQueueBytes)
+	o.maxHashedBytes = cmp.Or(o.maxHashedBytes, 256<<20)
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	if o.Publish == nil {
 		o.Publish = func(*mvcc.Index, []*mvcc.Event) {}
 	}
@@ -146,10 +145,4 @@ type Peers interface {
 	Keeper() bool
 	// Reached waits until every live server has applied the log up to a position. Entries superseded up to there can then be scrubbed.
 	Reached(ctx context.Context, position int64) error
-}
-
-func setDefault[T int | int64 | time.Duration](v *T, def T) {
-	if *v == 0 {
-		*v = def
-	}
 }

@@ -129,19 +129,17 @@ func (s *Store) loadTimes(ctx context.Context) error {
 		return nil
 	}
 	r := timeSampler{s: s, ctx: ctx, step: int64(s.opts.Retain / clockSteps / time.Millisecond), left: maxStamps}
-	first := make([]stamp, 0, initialStamps+1)
 	for i := range int64(initialStamps) {
 		p := from + (end-1-from)*i/(initialStamps-1)
-		if n := len(first); p < 0 || n > 0 && first[n-1].position == p {
+		if n := len(r.stamps); p < 0 || n > 0 && r.stamps[n-1].position == p {
 			continue
 		}
-		if err := r.ask(&first, p); err != nil {
+		if err := r.ask(p); err != nil {
 			return err
 		}
 	}
-	r.stamps = first
-	for i := len(first) - 1; i > 0; i-- {
-		if err := r.refine(first[i-1], first[i]); err != nil {
+	for i := len(r.stamps) - 1; i > 0; i-- { // refine only appends, so the first stamps stay in place
+		if err := r.refine(r.stamps[i-1], r.stamps[i]); err != nil {
 			return err
 		}
 	}
@@ -158,12 +156,12 @@ type timeSampler struct {
 	stamps []stamp
 }
 
-// ask reads the time of the first batch that ends after a position. It appends the position and that time to the list *to.
-func (r *timeSampler) ask(to *[]stamp, position int64) error {
+// ask reads the time of the first batch that ends after a position. It appends the position and that time to r.stamps.
+func (r *timeSampler) ask(position int64) error {
 	r.left--
 	at, err := r.s.writtenAfter(r.ctx, position)
 	if err == nil && at != 0 {
-		*to = append(*to, stamp{position, at})
+		r.stamps = append(r.stamps, stamp{position, at})
 	}
 	return err
 }
@@ -174,7 +172,7 @@ func (r *timeSampler) refine(a, b stamp) error {
 		return nil
 	}
 	n := len(r.stamps)
-	if err := r.ask(&r.stamps, mid); err != nil || len(r.stamps) == n {
+	if err := r.ask(mid); err != nil || len(r.stamps) == n {
 		return err
 	}
 	m := r.stamps[n]

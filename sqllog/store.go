@@ -213,10 +213,8 @@ func (s *Store) Probe(ctx context.Context) error {
 		// Read the last entry of the log, because a scrub never deletes that one.
 		err = s.log.Values(ctx, []int64{bounds.End.Position}, make([][]byte, 1))
 	}
-	switch {
-	case errors.Is(err, drivers.ErrScrubbed):
-		// The entry is no longer the last one and was scrubbed, but the read itself worked.
-	case err != nil:
+	// ErrScrubbed means that the entry is no longer the last one. The read itself worked.
+	if err != nil && !errors.Is(err, drivers.ErrScrubbed) {
 		return s.readFailed(ctx, err)
 	}
 	s.unreadable.Store(nil)

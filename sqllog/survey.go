@@ -93,7 +93,7 @@ func (s *Store) survey(ctx context.Context, pause func(context.Context) error) e
 	if err := s.edit(ctx, edit{upTo: ix.End.Position}); err != nil {
 		return err
 	}
-	if now := s.epoch(); now != epoch {
+	if s.epoch() != epoch {
 		return fmt.Errorf("survey the log: %w meanwhile", drivers.ErrEpoch)
 	}
 	s.backlog = found

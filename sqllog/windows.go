@@ -4,9 +4,8 @@ package sqllog
 // each window has a limited number of changes.
 type windows struct {
 	lo, hi      int64 // the positions in (lo, hi] are not read yet
-	size        int64
+	size        int64 // 0 before the first window
 	newest      bool
-	begun       bool
 	after, upTo int64 // the current window
 	read        int   // the number of entries read from the current window
 }
@@ -27,8 +26,8 @@ func backward(lo, hi int64) *windows { return &windows{lo: lo, hi: hi, newest: t
 // next moves to the next window, and reports whether there is one. The argument is the number of results in the previous window.
 func (w *windows) next(found int) bool {
 	switch {
-	case !w.begun:
-		w.begun, w.size = true, minWindow
+	case w.size == 0:
+		w.size = minWindow
 	case found >= windowChanges || w.read > windowEntries:
 		w.size = max(w.size/2, minWindow)
 	case 2*w.read <= windowEntries:
