@@ -43,15 +43,15 @@ func (c *conn) Close() error {
 	return err
 }
 
-// fill reads one more chunk from the connection. It sets c.replay to the given bytes plus that chunk, and returns c.replay.
-func (c *conn) fill(at []byte) ([]byte, error) {
+// fill reads one more chunk from the connection, and appends it to c.replay.
+func (c *conn) fill() error {
 	buf := make([]byte, sniffChunk)
 	n, err := c.Conn.Read(buf)
-	c.replay = append(at, buf[:n]...)
-	if n > 0 {
-		err = nil
+	if n == 0 {
+		return err
 	}
-	return c.replay, err
+	c.replay = append(c.replay, buf[:n]...)
+	return nil
 }
 
 const sniffChunk = 512

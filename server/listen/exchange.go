@@ -1,6 +1,7 @@
 package listen
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -86,16 +87,14 @@ func (r *exchange) decode(ctx context.Context, fields []hpack.HeaderField) (*htt
 		r.length = int64(length)
 	}
 	req := &http.Request{
-		Method: pseudo[":method"], URL: target, RequestURI: pseudo[":path"], Host: pseudo[":authority"], Header: header,
+		Method: pseudo[":method"], URL: target, RequestURI: pseudo[":path"], Header: header,
 		Proto: "HTTP/2.0", ProtoMajor: 2, RemoteAddr: r.s.RemoteAddr().String(), TLS: r.s.state,
 		Body: r, ContentLength: r.length,
 	}
 	if r.bodyEnded {
 		req.Body, req.ContentLength = http.NoBody, 0
 	}
-	if req.Host == "" {
-		req.Host = header.Get("Host")
-	}
+	req.Host = cmp.Or(pseudo[":authority"], header.Get("Host"))
 	header.Del("Host")
 	if cookies := header["Cookie"]; len(cookies) > 1 {
 		header.Set("Cookie", strings.Join(cookies, "; "))

@@ -1,6 +1,7 @@
 package listen
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
@@ -48,11 +49,8 @@ type reloader struct {
 
 // newReloader loads the initial configuration.
 func newReloader(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*reloader, error) {
-	f := &reloader{log: o.Log, load: load}
+	f := &reloader{log: cmp.Or(o.Log, slog.New(slog.DiscardHandler)), load: load}
 	f.paths = [...]string{certFile: o.CertFile, keyFile: o.KeyFile, authorityFile: o.TrustedCAFile, crlFile: o.CRLFile}
-	if f.log == nil {
-		f.log = slog.New(slog.DiscardHandler)
-	}
 	// Record the metadata before reading the files. If a file changes in between, the next check detects the change.
 	f.stamps = f.stamp()
 	var err error

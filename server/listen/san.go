@@ -17,10 +17,8 @@ func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) e
 		return nil
 	}
 	host := addr.IP.String()
-	for _, ip := range cert.IPAddresses {
-		if ip.Equal(addr.IP) {
-			return nil
-		}
+	if slices.ContainsFunc(cert.IPAddresses, addr.IP.Equal) {
+		return nil
 	}
 	if len(cert.DNSNames) == 0 {
 		return cert.VerifyHostname(host)

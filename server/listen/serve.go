@@ -69,9 +69,7 @@ func NewServer(o ServerOptions) *Server {
 	o.StopTimeout = cmp.Or(o.StopTimeout, 5*time.Second)
 	o.MaxConnections = cmp.Or(o.MaxConnections, fileLimit())
 	o.MaxConcurrentStreams = cmp.Or(o.MaxConcurrentStreams, math.MaxInt32)
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	var addr net.Addr = inProcess{}
 	if len(o.Listeners) > 0 {
 		addr = o.Listeners[0].Addr()
@@ -197,20 +195,16 @@ func (s *Server) accept(ctx context.Context, l *Listener) error {
 			return nil
 		}
 		raw, err := l.socket.Accept()
-		switch {
-		case err == nil:
+		if err == nil {
 			pause = 0
 			c := &conn{Conn: raw, release: func() { <-s.slots }}
 			wg.Go(func() { s.receive(ctx, l, c) })
 			continue
-		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
-			<-s.slots
-			if ctx.Err() == nil {
-				return err
-			}
-			return nil
 		}
 		<-s.slots
+		if ctx.Err() != nil {
+			return nil
+		}
 		if !isTemporary(err) {
 			return err
 		}
@@ -273,11 +267,10 @@ func (s *Server) identify(ctx context.Context, l *Listener, c *conn) (*conn, tra
 	c.SetDeadline(now.Add(s.o.HandshakeTimeout))
 	withTLS := l.secure
 	if l.secure && l.plain {
-		first, err := c.fill(nil)
-		if err != nil {
+		if err := c.fill(); err != nil {
 			return nil, 0, err
 		}
-		withTLS = first[0] == recordTypeHandshake
+		withTLS = c.replay[0] == recordTypeHandshake
 	}
 	if withTLS {
 		secured, err := s.handshake(ctx, l, c)

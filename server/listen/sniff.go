@@ -30,7 +30,7 @@ func sniff(c *conn) (traffic, error) {
 	if found, err := hasPreface(c); err != nil || !found {
 		return trafficHTTP1, err
 	}
-	if _, err := c.Conn.Write(emptySettings()); err != nil {
+	if _, err := c.Conn.Write(frameOf(http2.FrameSettings, 0, 0, nil)); err != nil {
 		return trafficHTTP2, err
 	}
 	framer := http2.NewFramer(io.Discard, &recorder{conn: c, at: len(http2.ClientPreface)})
@@ -45,22 +45,19 @@ func sniff(c *conn) (traffic, error) {
 // hasPreface reports whether the connection starts with the HTTP/2 preface.
 func hasPreface(c *conn) (bool, error) {
 	preface := []byte(http2.ClientPreface)
-	for seen := c.replay; ; {
-		n := min(len(seen), len(preface))
-		if !bytes.Equal(seen[:n], preface[:n]) {
+	for {
+		n := min(len(c.replay), len(preface))
+		if !bytes.Equal(c.replay[:n], preface[:n]) {
 			return false, nil
 		}
 		if n == len(preface) {
 			return true, nil
 		}
-		var err error
-		if seen, err = c.fill(seen); err != nil {
+		if err := c.fill(); err != nil {
 			return false, err
 		}
 	}
 }
-
-func emptySettings() []byte { return []byte{0, 0, 0, byte(http2.FrameSettings), 0, 0, 0, 0, 0} }
 
 // recorder reads a connection's replay buffer without consuming it. The recorder extends the buffer as needed.
 type recorder struct {
@@ -70,7 +67,7 @@ type recorder struct {
 
 func (r *recorder) Read(p []byte) (int, error) {
 	if r.at == len(r.conn.replay) {
-		if _, err := r.conn.fill(r.conn.replay); err != nil {
+		if err := r.conn.fill(); err != nil {
 			return 0, err
 		}
 	}
