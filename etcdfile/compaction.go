@@ -17,10 +17,6 @@ type candidate struct {
 	deleted bool
 }
 
-func newCompaction(at int64) *compaction {
-	return &compaction{at, map[string]candidate{}}
-}
-
 // add records the next row. Rows must be in ascending order. The caller may reuse the key's bytes.
 func (c *compaction) add(row Row, key []byte) {
 	if row.Main > c.at {

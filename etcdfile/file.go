@@ -125,7 +125,7 @@ func (f *File) load(r io.ReaderAt, size int64, opts Options) (err error) {
 
 // scan reads and checks all buckets.
 func (f *File) scan() (*state, error) {
-	s, w := newState(), newWalk(f.image)
+	s, w := &state{meta: Meta{Compact: -1}}, newWalk(f.image)
 	var err error
 	if f.buckets, err = w.buckets(); err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func (f *File) settle(s *state) error {
 		return nil
 	}
 	f.compacting, m.Compact = s.scheduled, s.scheduled
-	c := newCompaction(f.compacting)
+	c := compaction{at: f.compacting, keys: map[string]candidate{}}
 	err := f.each(func(row Row, key []byte) error {
 		c.add(row, key)
 		return nil
@@ -192,7 +192,7 @@ func (f *File) Rows() iter.Seq2[Row, error] {
 	}
 }
 
-// The method "each" visits every row with its key, including rows that an unfinished compaction would free.
+// each visits every row with its key, including rows that an unfinished compaction would free.
 func (f *File) each(visit func(row Row, key []byte) error) error {
 	for _, b := range f.buckets {
 		if b.name == keyBucket {

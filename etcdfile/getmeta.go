@@ -18,8 +18,6 @@ type state struct {
 	last      int64 // main revision of the last row
 }
 
-func newState() *state { return &state{meta: Meta{Compact: -1}} }
-
 // decode reads an element of a bucket other than "key". It ignores unknown buckets and keys.
 func (s *state) decode(bucket string, e element) error {
 	switch bucket {

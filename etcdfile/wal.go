@@ -10,7 +10,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -39,7 +38,7 @@ func ReadWAL(dir string) (WAL, error) {
 	}
 	var files []string
 	for _, n := range names {
-		// Names begin with a fixed-width hexadecimal number, so they sort in log order.
+		// Names begin with a fixed-width hexadecimal number, so ReadDir has sorted them in log order.
 		if strings.HasSuffix(n.Name(), ".wal") {
 			files = append(files, n.Name())
 		}
@@ -47,7 +46,6 @@ func ReadWAL(dir string) (WAL, error) {
 	if len(files) == 0 {
 		return WAL{}, fmt.Errorf("%s: %w", dir, fs.ErrNotExist)
 	}
-	slices.Sort(files)
 	var r walReader
 	for i, name := range files {
 		r.last = i == len(files)-1

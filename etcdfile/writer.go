@@ -279,10 +279,7 @@ func (w *Writer) abandon(err error) error {
 		shrink(f)
 		_ = f.Close()
 	}
-	if removed := os.Remove(w.path); removed != nil {
-		err = errors.Join(err, removed)
-	}
-	if err != nil {
+	if err := errors.Join(err, os.Remove(w.path)); err != nil {
 		return fmt.Errorf("etcdfile: write %s: %w", w.path, err)
 	}
 	return nil
