@@ -39,41 +39,27 @@ func (w *writer) limitCache(bytes int64) error {
 }
 
 func (w *writer) prepare() error {
-	for _, p := range []struct {
-		to  **stmt
-		sql string
-	}{
-		{&w.begin, "BEGIN IMMEDIATE"},
-		{&w.commit, "COMMIT"},
+	err := w.conn.prepareAll([]statement{
+		{&w.begin, 0, "BEGIN IMMEDIATE"},
+		{&w.commit, 0, "COMMIT"},
 		// The two DELETE statements and the query w.rows below use the primary key.
-		{&w.deleteOne, "DELETE FROM log WHERE position = ?1"},
-		{&w.deleteRange, "DELETE FROM log WHERE position BETWEEN ?1 AND ?2"},
-		{&w.mark, "UPDATE head SET scrubbed = max(scrubbed, ?1), changes = changes + 1 WHERE id = 1"},
-	} {
-		s, err := w.conn.prepare(p.sql, 0)
-		if err != nil {
-			return err
-		}
-		*p.to = s
+		{&w.deleteOne, 0, "DELETE FROM log WHERE position = ?1"},
+		{&w.deleteRange, 0, "DELETE FROM log WHERE position BETWEEN ?1 AND ?2"},
+		{&w.mark, 0, "UPDATE head SET scrubbed = max(scrubbed, ?1), changes = changes + 1 WHERE id = 1"},
+	})
+	if err != nil {
+		return err
 	}
 	if err := w.inserter.prepare(w.conn); err != nil {
 		return err
 	}
-	var err error
-	if w.rows, err = w.conn.prepare("SELECT position, kind, meta, value, batch FROM log WHERE position BETWEEN ?1 AND ?2 ORDER BY position", 5); err != nil {
-		return err
-	}
-	if w.frames, err = w.conn.prepare("PRAGMA wal_checkpoint(NOOP)", 3); err != nil {
-		return err
-	}
-	if w.checkpoint, err = w.conn.prepare("PRAGMA wal_checkpoint(PASSIVE)", 3); err != nil {
-		return err
-	}
-	if w.truncate, err = w.conn.prepare("PRAGMA wal_checkpoint(TRUNCATE)", 3); err != nil {
-		return err
-	}
-	w.pages, err = w.conn.prepare("SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count", 1)
-	return err
+	return w.conn.prepareAll([]statement{
+		{&w.rows, 5, "SELECT position, kind, meta, value, batch FROM log WHERE position BETWEEN ?1 AND ?2 ORDER BY position"},
+		{&w.frames, 3, "PRAGMA wal_checkpoint(NOOP)"},
+		{&w.checkpoint, 3, "PRAGMA wal_checkpoint(PASSIVE)"},
+		{&w.truncate, 3, "PRAGMA wal_checkpoint(TRUNCATE)"},
+		{&w.pages, 1, "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count"},
+	})
 }
 
 // Append implements drivers.Log.

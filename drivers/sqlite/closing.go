@@ -41,9 +41,7 @@ func encodeClosing(m *Marked) []byte {
 	copy(out, m.Batch.ID[:])
 	binary.BigEndian.PutUint64(out[16:], uint64(m.Batch.Time.UnixMilli()))
 	binary.BigEndian.PutUint64(out[24:], m.Batch.Server)
-	if size == markedSize {
-		copy(out[closingSize:], m.Mark[:])
-	}
+	copy(out[closingSize:], m.Mark[:]) // copies nothing if there is no Mark
 	return out
 }
 

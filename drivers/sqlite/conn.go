@@ -165,6 +165,23 @@ func (c *conn) prepare(sql string, columns int) (*stmt, error) {
 	return s, nil
 }
 
+// statement describes a statement for prepareAll, and where to store it.
+type statement struct {
+	to      **stmt
+	columns int
+	sql     string
+}
+
+// prepareAll calls prepare for each statement.
+func (c *conn) prepareAll(all []statement) (err error) {
+	for _, s := range all {
+		if *s.to, err = c.prepare(s.sql, s.columns); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // prepareOnce makes a statement that the caller closes.
 func (c *conn) prepareOnce(sql string, columns int) (*stmt, error) {
 	ds, err := c.c.Prepare(sql)
@@ -179,16 +196,9 @@ func (c *conn) prepareOnce(sql string, columns int) (*stmt, error) {
 }
 
 // run executes a statement that returns no rows. One cgo call copies the parameters, binds them and runs the statement.
+// The caller may set s.args itself instead of passing args.
 func (s *stmt) run(args ...driver.Value) error {
-	for i, a := range args {
-		s.args[i].Value = a
-	}
-	return s.runBound()
-}
-
-// runBound is like run, but the caller has already set s.args.
-func (s *stmt) runBound() error {
-	rows, err := s.start()
+	rows, err := s.start(args)
 	if err != nil {
 		return err
 	}
@@ -197,10 +207,7 @@ func (s *stmt) runBound() error {
 
 // query passes each row to fn, which may return errStop. The row slice is reused, but fn may keep the byte slices in it.
 func (s *stmt) query(fn func(row []driver.Value) error, args ...driver.Value) error {
-	for i, a := range args {
-		s.args[i].Value = a
-	}
-	rows, err := s.start()
+	rows, err := s.start(args)
 	if err != nil {
 		return err
 	}
@@ -221,10 +228,7 @@ func (s *stmt) query(fn func(row []driver.Value) error, args ...driver.Value) er
 
 // queryRow reads the first row into s.row, and reports whether there was a row.
 func (s *stmt) queryRow(args ...driver.Value) (ok bool, err error) {
-	for i, a := range args {
-		s.args[i].Value = a
-	}
-	rows, err := s.start()
+	rows, err := s.start(args)
 	if err != nil {
 		return false, err
 	}
@@ -235,7 +239,10 @@ func (s *stmt) queryRow(args ...driver.Value) (ok bool, err error) {
 	return err == nil, errors.Join(err, rows.Close())
 }
 
-func (s *stmt) start() (driver.Rows, error) {
+func (s *stmt) start(args []driver.Value) (driver.Rows, error) {
+	for i, a := range args {
+		s.args[i].Value = a
+	}
 	// Use context.Background: a cancellable context would cost a goroutine per statement, and could interrupt a COMMIT. Statements are
 	// short, and callers check their context between statements.
 	rows, err := s.s.QueryContext(context.Background(), s.args)

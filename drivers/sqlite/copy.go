@@ -117,13 +117,10 @@ func removeCopy(path string) error {
 
 // removeAll removes a database's auxiliary files, and then the database.
 func removeAll(path string) error {
-	for _, suffix := range [...]string{"-wal", "-journal", "-shm"} {
+	for _, suffix := range [...]string{"-wal", "-journal", "-shm", ""} {
 		if err := os.Remove(path + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
 	}
 	return nil
 }

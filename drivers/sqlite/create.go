@@ -20,7 +20,7 @@ import (
 // The file is built under a temporary name, and then hard-linked to the path. So even a crash never leaves a partial database
 // there. A link never replaces a file, so two racing processes end up with the same file.
 func create(o Options) error {
-	if _, err := os.Lstat(o.Path); err == nil || !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Lstat(o.Path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if err := noLeftovers(o.Path); err != nil {

@@ -31,7 +31,7 @@ func (osDisk) create(path string) (diskFile, error) {
 func (osDisk) remove(path string) error  { return os.Remove(path) }
 func (osDisk) syncDir(path string) error { return syncdir.Strict(path) }
 
-// The variable "written" counts the bytes written by all saves.
+// written counts the bytes that all saves have written.
 var written atomic.Uint64
 
 // WALWritten returns the number of bytes written to databases and journals during saves. It covers all logs of the process.

@@ -71,7 +71,7 @@ func (in *inserter) flush() error {
 			for j := range n {
 				bind(s, j, &rows[j])
 			}
-			if err := s.runBound(); err != nil {
+			if err := s.run(); err != nil {
 				return err
 			}
 		}
@@ -86,7 +86,7 @@ func (in *inserter) putLarge(r *Row) error {
 		return err
 	}
 	bind(s, 0, r)
-	return errors.Join(s.runBound(), s.s.Close())
+	return errors.Join(s.run(), s.s.Close())
 }
 
 // bind sets the parameters of a statement's row i.

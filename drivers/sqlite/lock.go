@@ -26,7 +26,7 @@ func lockFile(path string, readOnly bool) (*os.File, error) {
 	f, err := os.OpenFile(path, flag, 0)
 	if err != nil {
 		if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
-			return nil, fmt.Errorf("%w: check the owner and mode of the file and its directory, and how the file system is mounted: %w", drivers.ErrReadOnly, err)
+			return nil, readOnlyError(err)
 		}
 		return nil, err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -26,9 +25,8 @@ var (
 
 // Log is a log in an SQLite file. See the package's comment for the rules of concurrency.
 type Log struct {
-	opts   Options
-	logger *slog.Logger
-	file   *os.File // holds the flock (see lockFile); must be closed after all connections
+	opts Options
+	file *os.File // holds the flock (see lockFile); must be closed after all connections
 
 	// memvfs names the VFS that keeps the WAL in memory. memvfs and wal are unset for a ReadOnly log.
 	memvfs string
@@ -88,10 +86,8 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 		if err := rollBack(opts); err != nil {
 			return nil, fmt.Errorf("open the log %s: %w", opts.Path, err)
 		}
-	} else {
-		if err := create(opts); err != nil {
-			return nil, fmt.Errorf("create the log %s: %w", opts.Path, classify(err))
-		}
+	} else if err := create(opts); err != nil {
+		return nil, fmt.Errorf("create the log %s: %w", opts.Path, classify(err))
 	}
 	file, err := lockFile(opts.Path, opts.ReadOnly)
 	if err != nil {
@@ -99,7 +95,6 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 	}
 	l := &Log{
 		opts:           opts,
-		logger:         opts.Logger,
 		file:           file,
 		token:          make(chan struct{}, 1),
 		readers:        make(chan *reader, opts.Readers),
@@ -180,7 +175,7 @@ func (l *Log) open() error {
 	if l.saver, err = newSaver(l); err != nil {
 		return err
 	}
-	if err := l.openReaders(l.readerOptions()); err != nil {
+	if err := l.openReaders(); err != nil {
 		return err
 	}
 	if err := l.readState(c); err != nil {
@@ -197,7 +192,7 @@ func (l *Log) openReadOnly() error {
 	if _, err := os.Lstat(l.opts.Path + "-shm"); errors.Is(err, os.ErrNotExist) {
 		l.leftover = !l.immutable
 	}
-	if err := l.openReaders(l.readerOptions()); err != nil {
+	if err := l.openReaders(); err != nil {
 		if l.leftover && isCantOpen(err) {
 			err = fmt.Errorf("%w: the file's -wal can only be read in a writable directory: copy both files to one: %w", drivers.ErrReadOnly, err)
 		}
@@ -211,9 +206,9 @@ func (l *Log) openReadOnly() error {
 	return l.readState(r.conn)
 }
 
-func (l *Log) openReaders(o connOptions) error {
+func (l *Log) openReaders() error {
 	for range l.opts.Readers {
-		r, err := newReader(o)
+		r, err := newReader(l.readerOptions())
 		if err != nil {
 			return err
 		}

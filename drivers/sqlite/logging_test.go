@@ -14,7 +14,7 @@ import (
 func TestFailuresAreLoggedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
-		k := &saver{log: &Log{logger: slog.New(slog.NewTextHandler(&log, nil))}}
+		k := &saver{log: &Log{opts: Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}}}
 		for _, reason := range []string{"full", "broken"} {
 			for range 120 {
 				k.report(errors.New(reason))

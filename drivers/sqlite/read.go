@@ -29,11 +29,7 @@ func newReader(o connOptions) (*reader, error) {
 		return nil, err
 	}
 	r := &reader{conn: c}
-	for _, p := range []struct {
-		to      **stmt
-		columns int
-		sql     string
-	}{
+	err = c.prepareAll([]statement{
 		{&r.begin, 0, "BEGIN"},
 		{&r.commit, 0, "COMMIT"},
 		// All queries of the log use the primary key.
@@ -46,10 +42,9 @@ func newReader(o connOptions) (*reader, error) {
 		{&r.sizes, 2, "SELECT position, length(meta) + length(value) FROM log WHERE position > ?1 AND position <= ?2 ORDER BY position"},
 		{&r.check, 4, "SELECT position, kind, length(meta), batch FROM log WHERE position > ?1 ORDER BY position"},
 		{&r.space, 3, "SELECT page_count, freelist_count, page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"},
-	} {
-		if *p.to, err = c.prepare(p.sql, p.columns); err != nil {
-			return nil, err
-		}
+	})
+	if err != nil {
+		return nil, err
 	}
 	return r, nil
 }
@@ -117,7 +112,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	return nil
 }
 
-// The interface "positions" gives the log positions of the rows that one read transaction has returned.
+// positions lists the log positions of the rows that one read transaction has returned.
 type positions interface {
 	len() int
 	position(i int) int64
@@ -299,11 +294,8 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 		if err != nil || !ok {
 			return fmt.Errorf("size: %w", cmp.Or(err, errStop))
 		}
-		var n [3]int64
-		for i := range n {
-			n[i], _ = r.space.row[i].(int64)
-		}
-		total, inUse = n[0]*n[2], (n[0]-n[1])*n[2]
+		pages, free, pageSize := asInt(r.space.row[0]), asInt(r.space.row[1]), asInt(r.space.row[2])
+		total, inUse = pages*pageSize, (pages-free)*pageSize
 		return nil
 	})
 	return total, inUse, err

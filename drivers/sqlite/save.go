@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -33,8 +32,7 @@ type saver struct {
 	// retryAt is the WAL size at which an append retries a failed save. It is 0 if the last save succeeded.
 	retryAt atomic.Int64
 
-	mu       sync.Mutex // guards the fields below
-	failed   bool       // the last save failed
+	failed   atomic.Bool // the last save failed
 	reminder reminder.Reminder
 }
 
@@ -379,7 +377,7 @@ func (s *saver) ensureRoom() error {
 		return nil
 	}
 	if s.log.held() && s.retryAt.Load() == 0 {
-		s.log.logger.Warn("too many changes wait in memory, so the database is written while another program reads it: a copy may be unusable", "path", s.log.opts.Path)
+		s.log.opts.Logger.Warn("too many changes wait in memory, so the database is written while another program reads it: a copy may be unusable", "path", s.log.opts.Path)
 	}
 	if err := s.save(); err != nil {
 		return fmt.Errorf("the write is refused: %d KiB wait in memory and cannot be written to the database: %w", size>>10, classify(err))
@@ -414,10 +412,7 @@ func (s *saver) run(ctx context.Context) error {
 
 // report records the result of a save. While saves keep failing, it logs the error once a minute. It also logs when a save succeeds again.
 func (s *saver) report(err error) {
-	s.mu.Lock()
-	was := s.failed
-	s.failed = err != nil
-	s.mu.Unlock()
+	was := s.failed.Swap(err != nil)
 	if err != nil {
 		s.retryAt.Store(s.size.Load() + s.log.opts.CheckpointBytes/retryDivisor)
 	} else {
@@ -425,10 +420,10 @@ func (s *saver) report(err error) {
 	}
 	switch {
 	case err != nil && s.reminder.Due(err.Error()):
-		s.log.logger.Warn("the database could not be written and memory grows, trying again", "path", s.log.opts.Path, "error", err)
+		s.log.opts.Logger.Warn("the database could not be written and memory grows, trying again", "path", s.log.opts.Path, "error", err)
 	case err == nil && was:
 		s.reminder.Over()
-		s.log.logger.Info("the database was written again", "path", s.log.opts.Path)
+		s.log.opts.Logger.Info("the database was written again", "path", s.log.opts.Path)
 	}
 }
 
