@@ -1,7 +1,6 @@
 package sqlite
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -9,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -87,24 +87,13 @@ func initialise(c *conn, o Options) error {
 // database, so the database exists. If another process is still trying to create it, that process cannot succeed, and its temporary
 // file may be deleted too.
 func removeLeftovers(path string) {
-	names, err := filepath.Glob(globEscape(path+tmpInfix) + "*")
-	if err != nil {
-		return
-	}
-	for _, name := range names {
-		_ = os.Remove(name) // if this fails, the next Open tries again
-	}
-}
-
-func globEscape(s string) string {
-	var b bytes.Buffer
-	for _, r := range s {
-		if bytes.ContainsRune([]byte(`*?[\`), r) {
-			b.WriteByte('\\')
+	dir, prefix := filepath.Dir(path), filepath.Base(path)+tmpInfix
+	entries, _ := os.ReadDir(dir) // if this or a removal fails, the next Open tries again
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), prefix) {
+			_ = os.Remove(filepath.Join(dir, e.Name()))
 		}
-		b.WriteRune(r)
 	}
-	return b.String()
 }
 
 // checkHeader returns ErrForeign unless the file is a Keelson log. It must run before SQLite opens the file, because SQLite

@@ -174,7 +174,7 @@ func TestOrphanedWALIsRefused(t *testing.T) {
 }
 
 func TestLeftoversOfCreationAreRemoved(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "log[1].db")
+	path := filepath.Join(t.TempDir(), "log[1]\xe4.db")
 	other := path + ".newer"
 	for _, name := range []string{path + tmpInfix + "123", path + tmpInfix + "123-wal", other} {
 		if err := os.WriteFile(name, nil, 0o600); err != nil {

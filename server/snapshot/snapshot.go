@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -52,8 +53,12 @@ const prefix = "snapshot-"
 
 // New returns a Maker, and removes files left by a crash. Two Makers must not share a directory.
 func New(o Options) *Maker {
-	left, _ := filepath.Glob(filepath.Join(o.Dir, prefix+"*"))
-	for _, dir := range left {
+	entries, _ := os.ReadDir(o.Dir) // the directory may not exist yet
+	for _, e := range entries {
+		if !strings.HasPrefix(e.Name(), prefix) {
+			continue
+		}
+		dir := filepath.Join(o.Dir, e.Name())
 		if err := os.RemoveAll(dir); err != nil {
 			o.Logger.Warn("an unfinished snapshot could not be removed", "path", dir, "error", err)
 		}

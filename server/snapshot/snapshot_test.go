@@ -218,17 +218,21 @@ func TestSnapshotRestartDiscardsRows(t *testing.T) {
 	vacant(t, dir)
 }
 
-// New removes the files left by a crash, and nothing else.
+// New removes the files left by a crash, and nothing else. The directory's name is not a pattern.
 func TestSnapshotLeftovers(t *testing.T) {
-	dir := t.TempDir()
+	parent := t.TempDir()
+	dir, foreign := filepath.Join(parent, "data[1]"), filepath.Join(parent, "data1", prefix+"2")
 	if err := errors.Join(os.MkdirAll(filepath.Join(dir, prefix+"1"), 0o700), os.WriteFile(filepath.Join(dir, prefix+"1", "db"), []byte("half"), 0o600),
-		os.WriteFile(filepath.Join(dir, "keelson.db"), nil, 0o600)); err != nil {
+		os.WriteFile(filepath.Join(dir, "keelson.db"), nil, 0o600), os.MkdirAll(foreign, 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	maker(dir, nil)
 	left, err := os.ReadDir(dir)
 	if err != nil || len(left) != 1 || left[0].Name() != "keelson.db" {
 		t.Errorf("got files %v, error %v; want only keelson.db", left, err)
+	}
+	if _, err := os.Stat(foreign); err != nil {
+		t.Errorf("a snapshot in another directory was removed: %v", err)
 	}
 }
 
