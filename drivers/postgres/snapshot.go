@@ -55,10 +55,5 @@ func (f *snapshotTx) close() {
 	if l := f.log; l.frozen != nil && l.frozen != f {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), f.log.opts.Answer)
-	defer cancel()
-	if pc := f.conn.pg; !pc.IsClosed() {
-		_ = run(ctx, pc, "ROLLBACK") // if this fails, Release closes the connection
-	}
-	f.conn.Release()
+	f.log.abandon(f.conn)
 }
