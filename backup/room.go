@@ -58,11 +58,11 @@ func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
 // marginAtLeast is the minimum margin. Even a small store needs it: a busy server's write-ahead log and Raft log grow during a backup.
 const marginAtLeast = 256 << 20
 
-// margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size.
-// With a much larger margin, Room would refuse backups that fit.
+// margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size, but at least
+// marginAtLeast. With a much larger margin, Room would refuse backups that fit.
 //
-// A backup makes four passes over the data, and the margin must cover all four. So during each pass, the server may write 1/16 of
-// the snapshot's size. For example, if a pass runs at 100 MB/s, the margin is enough for a server that writes 6 MB/s.
+// A backup makes four passes over the data: it writes and reads the snapshot, and then the stored copy. So during each pass, the server
+// may write 1/16 of the snapshot's size. For example, if a pass runs at 100 MB/s, the margin is enough for a server that writes 6 MB/s.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
 func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {

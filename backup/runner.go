@@ -153,7 +153,7 @@ func (r *Runner) untilDue() time.Duration {
 	return max(0, min(poll, next.Sub(now)))
 }
 
-// last returns the newest valid backup. It skips backups that are corrupt or dated in the future.
+// last returns the newest backup, which may still be unverified. It skips backups that are known to be corrupt or are dated in the future.
 // It also skips an unverified backup whose revision is higher than the store's.
 func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {

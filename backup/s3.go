@@ -37,7 +37,7 @@ type S3Options struct {
 	//  3. the role from AWS_WEB_IDENTITY_TOKEN_FILE or AWS_CONTAINER_CREDENTIALS_…
 	//  4. the EC2 instance's IAM role, for Amazon's endpoints only
 	CredentialsFile string
-	// CAFile holds CAs to trust in addition to the system's CAs. The file is reread for every request.
+	// CAFile holds CAs to trust in addition to the system's CAs. The file is reread for every operation, such as Put or List.
 	CAFile string
 	// Getenv looks up an environment variable. The default is os.Getenv.
 	Getenv func(name string) string

@@ -20,7 +20,7 @@ type Schedule struct {
 //   - @hourly, @daily, @weekly, @monthly or @yearly
 //   - an interval, such as "@every 6h"
 //
-// Times are local, unless the text starts with CRON_TZ=Zone/Name.
+// Times are local, unless the text starts with CRON_TZ=Zone/Name or TZ=Zone/Name.
 func ParseSchedule(text string) (Schedule, error) {
 	zone := time.Local
 	rest := text

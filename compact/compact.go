@@ -56,8 +56,8 @@ const (
 	retryEvery    = 30 * time.Second
 )
 
-// A scrub writes to the disk even if it deletes little. So fewer than manyObsolete entries may wait for up to obsoleteWait.
-// Under Kubernetes, the next compaction deletes them before that.
+// A scrub writes to the disk even if it deletes little. So obsolete entries start a scrub only when their number reaches manyObsolete,
+// or when the last scrub is older than obsoleteWait. Kubernetes compacts more often than that, and each compaction starts a scrub.
 const (
 	manyObsolete = 1000
 	obsoleteWait = 10 * time.Minute

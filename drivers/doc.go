@@ -26,7 +26,7 @@
 //
 // # Concurrency
 //
-// All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. Only the commit loop calls
+// All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. In a server, only the commit loop calls
 // Append. Cancelling a context stops waits and reads, but does not cancel an Append that has begun to commit.
 //
 // # Ownership of bytes

@@ -35,7 +35,7 @@ type Entry struct {
 // Batch is a group of entries that are appended atomically.
 type Batch struct {
 	ID BatchID
-	// Time is when the writer created the batch. It is stored in milliseconds, and is only informational.
+	// Time is when the writer created the batch. It is stored in milliseconds. It dates the history, but does not order the log.
 	Time time.Time
 	// Server is the member id of the server that wrote the batch.
 	Server uint64
@@ -129,7 +129,7 @@ type Sizer interface {
 	Size(ctx context.Context) (total, inUse int64, err error)
 }
 
-// Estimator is implemented by a Sizer that cannot measure the free space inside its database. Its Size method usually reports the whole
+// Estimator is implemented by a Sizer that cannot measure the free space inside its database. Such a Sizer usually reports the whole
 // size as in use. To estimate how much space the entries really take, call Needs.
 type Estimator interface {
 	// Needs returns the estimated size of a log on disk after defragmentation. The arguments are the number of entries, and the

@@ -54,7 +54,7 @@ type Shared interface {
 
 	// Hold gives this Log the sole right to append, which is called a turn. No other server can append until the turn is released or
 	// this Log's next Append ends. After a conflict, a writer calls Hold, reads the new entries, and appends without another conflict.
-	// Servers get their turns roughly in the order of their calls, so no server starves. An unused turn expires after a few seconds.
+	// Servers get their turns roughly in the order of their calls, so no server starves. An unused turn expires within a few seconds.
 	//
 	// Hold must not run concurrently with another Hold or Append of this Log. The errors are those of Append, except
 	// ErrConflict and ErrUncertain.

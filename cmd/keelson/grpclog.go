@@ -15,7 +15,7 @@ import (
 func logGRPC(logger *slog.Logger) { grpclog.SetLoggerV2(grpcLog{logger}) }
 
 // grpcLog lowers the level of gRPC's messages, because they report ordinary events. For example, gRPC logs a warning for each client
-// that disconnects, and the gateway logs an error for a client's mistake.
+// that disconnects, and the gateway logs an error for a client's mistake. Info messages are dropped.
 type grpcLog struct{ *slog.Logger }
 
 func (g grpcLog) Info(...any)                    {}

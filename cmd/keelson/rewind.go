@@ -220,8 +220,7 @@ func (c *rewindCommand) keys() *historypb.Range {
 }
 
 // request builds the request for the keys' earlier state. With --namespace, the request asks only for keys that contain the
-// namespace's name, because other namespaces may have very many keys. This filter can also match keys outside the namespace.
-// rewindCommand.run drops those keys.
+// namespace's name, because other namespaces may have very many keys. rewindCommand.run drops any matches outside the namespace.
 func (c *rewindCommand) request() *historypb.RewoundRequest {
 	r := &historypb.RewoundRequest{Keys: c.keys(), Except: c.except, To: c.to}
 	if c.namespace != "" {
@@ -270,7 +269,7 @@ func (c *rewindCommand) findLeases(ctx context.Context, conn *grpc.ClientConn, k
 //
 //	PREFIX/namespaces/NAMESPACE
 //	PREFIX/RESOURCE/NAMESPACE/NAME
-//	PREFIX/GROUP/RESOURCE/NAMESPACE/NAME (custom resources and services)
+//	PREFIX/GROUP/RESOURCE/NAMESPACE/NAME (used for services and for custom resources)
 func inNamespace(prefix, key, namespace string) bool {
 	rest, ok := strings.CutPrefix(key, prefix)
 	parts := strings.Split(strings.TrimPrefix(rest, "/"), "/")
@@ -467,6 +466,7 @@ type rewindJSON struct {
 	// KeyBytes is set if the key is not printable.
 	KeyBytes []byte `json:"key_base64,omitempty"`
 	// Then and Now are the key's earlier and current mod revisions. 0 means that the key is absent.
+	// For a conflict, Then is the mod revision that the transaction expected.
 	Then  int64  `json:"then"`
 	Now   int64  `json:"now"`
 	Time  string `json:"time,omitempty"`

@@ -30,7 +30,7 @@ The command reads the whole store in small parts, which takes about 20 seconds f
 
 `
 
-// maxGroups limits the number of key groups, to bound memory. Above this number, groups are merged under shorter prefixes.
+// maxGroups limits the number of key groups, to bound memory. Above it, groups are merged under shorter prefixes, or --keys fails.
 const maxGroups = 100_000
 
 // sizeCommand implements "keelson size". It adds up sizes for groups of keys that share a prefix.

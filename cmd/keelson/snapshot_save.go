@@ -104,8 +104,8 @@ type saveOptions struct {
 // partSuffix marks a file that is still being downloaded.
 const partSuffix = ".part"
 
-// save downloads a snapshot. The file gets its final name only after it is verified and synced. The snapshot must contain every
-// write that the cluster acknowledged before the call.
+// save downloads a snapshot. The file gets its final name only after it is verified and synced.
+// Unless to.lostQuorum is set, save fails if the snapshot lacks a write that the cluster acknowledged before the call.
 func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdclient.Snapshot, err error) {
 	var acknowledged int64
 	if !to.lostQuorum {

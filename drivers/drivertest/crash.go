@@ -26,7 +26,7 @@ const linePrefix = "drivertest: "
 const crashRounds = 12
 
 // testCrash checks that every acknowledged batch survives when the writing process is killed at a random moment.
-// The batch in flight must survive completely or not at all.
+// The batch in flight must survive completely or not at all. With Harness.ScrubsReturn, the crash may undo the last scrubs.
 // With Harness.Lazy the rule is weaker: the log may fall back to any state that it has had since the last save.
 func testCrash(t *testing.T, h Harness) {
 	f := newFixture(t, h)
@@ -46,7 +46,7 @@ func testCrash(t *testing.T, h Harness) {
 	f.finish()
 }
 
-// runAndKill starts a child process, kills the child after the given number of reports, and returns all reports that were printed.
+// runAndKill starts a child process, kills it once it has printed more than the given number of reports, and returns all its reports.
 func (f *fixture) runAndKill(after int) []string {
 	f.Helper()
 	// The child runs only the test function that called Run.

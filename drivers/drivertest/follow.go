@@ -114,7 +114,7 @@ func testFollowBelowTheMark(f *fixture) {
 	for n := 6; n < 10; n++ {
 		f.want.compareFollow(f, f.want.endOf(n))
 	}
-	// Move the scrub mark into the middle of a batch.
+	// Move the scrub mark to a position that does not end a batch.
 	f.scrub(25)
 	f.wantError("follow after batch 6", f.l.Follow(f.Context(), f.want.endOf(6), noBatch), drivers.ErrScrubbed)
 	f.want.compareFollow(f, f.want.endOf(7))
