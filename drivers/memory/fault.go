@@ -26,7 +26,7 @@ type Fault struct {
 	// The function Before runs just before the call does its work. For example, it can append another batch to cause a conflict.
 	Before func()
 	// If Apply is set, the call does its work and still returns Err. With ErrUncertain, this simulates a lost response.
-	// Apply is ignored if Err is nil.
+	// Apply is ignored if Err is nil. Do not set it for OpFollow, OpValues, OpHold or OpAnnounce, which do not support it.
 	Apply bool
 	// Late delays an append until the next ReadIndex, like a COMMIT that arrives after the connection broke. The delayed append may
 	// get a conflict. Set Err to ErrUncertain, and do not set Apply.

@@ -16,7 +16,7 @@ type Store struct {
 	mu sync.Mutex
 	// records is sorted by position. The last record is never scrubbed (rule D5).
 	records []record
-	gone    int   // the number of scrubbed records
+	gone    int   // how many scrubbed records Store.free has emptied but not yet removed
 	bytes   int64 // the size of the remaining records
 	// If undoable is set, scrubbed records keep their content, so that Unscrub can restore them.
 	undoable bool

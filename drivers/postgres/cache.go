@@ -19,7 +19,7 @@ type tailCache struct {
 	// The field "end" is the newest known end of the log. The field "own" is the end of the last append by this Log.
 	end, own drivers.End
 	scrubbed int64
-	// version detects stale query results. It increases with each append by this log, and with each notification from another server. If
+	// version detects stale query results. It increases with each append by this log, and with each notification of a later end. If
 	// the version changed during a query, the query's result is used only if its end is beyond the cached end.
 	version uint64
 	// tail holds the consecutive whole batches from tailFrom to tailEnd.

@@ -103,8 +103,8 @@ func (l *Log) configure(cc *pgconn.Config) {
 	}
 }
 
-// logWarning logs a warning from the database. Warnings from the same Postgres function (Notice.Routine) are logged at most once a
-// minute. The limit is needed because some warnings come with every append, for example near transaction ID wraparound.
+// logWarning logs a warning from the database. The same message from the same Postgres function (Notice.Routine) is logged at most once
+// a minute. The limit is needed because some warnings come with every append, for example near transaction ID wraparound.
 func (l *Log) logWarning(n *pgconn.Notice) {
 	if l.warningDue(n.Routine, n.Message) {
 		l.logger.Warn("warning from the database", "code", n.Code, "message", n.Message, "hint", n.Hint)

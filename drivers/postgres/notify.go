@@ -29,7 +29,7 @@ const (
 )
 
 // Run listens for other servers' appends, and notifies those servers of this log's appends. Run also polls, in case notifications are
-// lost or unavailable. Run returns when ctx ends or the log is closed.
+// lost or unavailable. Run returns when ctx ends or the log is closed. On a read-only log, Run only waits for ctx to end.
 func (l *Log) Run(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		<-ctx.Done()

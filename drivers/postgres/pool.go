@@ -118,7 +118,7 @@ func (p *pool) sweepUntil(closed <-chan struct{}) {
 	}
 }
 
-// sweep closes the idle connections that are too old, and those that exceed Options.IdleConnections.
+// sweep closes the idle connections that have expired, have been idle for too long, or exceed Options.IdleConnections.
 func (p *pool) sweep() {
 	for i, r := range p.AcquireAllIdle() {
 		if i >= p.opts.IdleConnections || r.Value().expired() || r.IdleDuration() > p.opts.IdleTime {

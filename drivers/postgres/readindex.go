@@ -43,7 +43,7 @@ type headQuery struct {
 	// The field "follows" is set if the log still contains the end q.known. That means that the row at known.Position is the last row of
 	// the batch known.Batch.
 	follows bool
-	// gone is set if there is no row at known.Position.
+	// The field "gone" means that there is no row at known.Position. Only headQuery.more sets this field.
 	gone bool
 	rows collector
 }

@@ -24,8 +24,8 @@ var settings = [...]struct{ name, value string }{
 	{"transaction_timeout", "'0'"},
 	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
 	// lock_timeout is off, because reads must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns it on for writes.
-	// The idle timeout and the four TCP settings below disconnect an idle or vanished client, so that the client cannot keep a lock.
-	// See also Log.unblock.
+	// idle_in_transaction_session_timeout and the four TCP settings disconnect an idle or vanished client, so that the client cannot keep
+	// a lock. See also Log.unblock.
 	{"lock_timeout", "'0'"},
 	{"idle_in_transaction_session_timeout", "'2s'"},
 	{"tcp_keepalives_idle", "'5'"},

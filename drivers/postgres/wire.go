@@ -147,7 +147,7 @@ func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32)
 	return name, nil
 }
 
-// query runs one statement in its own transaction, in one round trip. A row passed to fn is valid only until fn returns.
+// query is like pipeline for a single statement. A row passed to fn is valid only until fn returns.
 func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]byte) error) error {
 	_, err := pipeline(ctx, c, []statement{s}, func(_ int, row [][]byte) error {
 		if fn == nil {

@@ -25,7 +25,7 @@ const (
 	maxPending = 64 << 20
 	// flushRetryDelay is the pause after a failure.
 	flushRetryDelay = 500 * time.Millisecond
-	// raftLogBytes is the size at which the Raft log is cut even if it has fewer than SnapshotCount entries.
+	// A cluster cuts its Raft log at raftLogBytes, even if it has fewer than SnapshotCount entries. A single server cuts at 2*segmentBytes.
 	raftLogBytes = 128 << 20
 	// segmentBytes is the size of one file of the Raft log.
 	segmentBytes = 8 << 20
@@ -87,7 +87,7 @@ func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 }
 
 // awaitFlush waits until the tail must be flushed, and returns the reason. The channel "delay" limits the wait. If that channel is nil,
-// the limit is flushDelay, which starts to run once the tail has an unflushed batch.
+// the limit is flushDelay or segmentDelay, counted from when the tail has an unflushed batch.
 func (l *Log) awaitFlush(ctx context.Context, n *node, delay <-chan time.Time) flushReason {
 	var check <-chan time.Time
 	for {

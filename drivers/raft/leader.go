@@ -37,8 +37,8 @@ func (l *Log) AwaitLeader(ctx context.Context) error {
 	}
 }
 
-// Transfer moves the leadership to the given voter, and waits until that voter leads. It returns drivers.ErrNoQuorum if ctx ends or
-// an election timeout passes first. Resign and RotateLeadership call Transfer, but choose the voter themselves.
+// Transfer moves the leadership to the given voter, and waits until that voter leads. If ctx ends or an election timeout passes first, it
+// returns drivers.ErrNoQuorum, or a context error if the request is still queued. Resign and RotateLeadership choose the voter themselves.
 func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	n := l.node.Load()
 	if n == nil {

@@ -163,11 +163,11 @@ func (l *Log) Failure() error {
 }
 
 // Configure changes Raft's configuration to the given members, one member at a time, and waits until this member has applied the
-// changes. On a follower Configure returns drivers.ErrNotLeader.
+// changes. On a follower Configure returns drivers.ErrNotLeader, unless no change is needed.
 //
-// A leader does not remove itself. It makes the other changes, and then transfers the leadership. If the leader did remove itself, it
-// could leave before the others learn that its removal is committed. They would still count the old leader as a voter, and might lack a
-// majority.
+// If there are other voters, a leader does not remove itself. It makes the other changes, and then transfers the leadership. If the
+// leader did remove itself, it could leave before the others learn that its removal is committed. They would still count the old leader
+// as a voter, and might lack a majority.
 func (l *Log) Configure(ctx context.Context, want []Member) error {
 	_, term, _, _ := l.Leader()
 	return l.ConfigureIn(ctx, term, want)

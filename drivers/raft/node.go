@@ -206,7 +206,7 @@ func (n *node) step(m *raftpb.Message) {
 }
 
 func (n *node) pass(m *raftpb.Message) {
-	// Do not fail if Raft rejects the message. Such a message is from an unknown member or an old term.
+	// Do not fail if Raft rejects the message. For example, Raft rejects responses from unknown members.
 	if err := n.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
 		n.logger.Debug("refused a message from another member", "from", fmt.Sprintf("%x", m.GetFrom()), "type", m.GetType(), "error", err)
 	}
