@@ -20,8 +20,8 @@ type Options struct {
 	HeartbeatInterval, ElectionTimeout time.Duration
 	// PreVote makes a member ask the others whether it could win an election, before it starts one.
 	PreVote bool
-	// SnapshotCount is the number of new Raft entries after which old ones are removed. CatchUpEntries is the number that are retained
-	// for slow members. A member that is further behind fetches a copy of the database. Defaults, as in etcd: 10,000 and 5,000.
+	// SnapshotCount is the number of new Raft entries after which old ones are removed. CatchUpEntries is the number kept for slow members.
+	// A member further behind fetches a database copy. Both limits shrink if the Raft log is large. Defaults, as in etcd: 10,000 and 5,000.
 	SnapshotCount, CatchUpEntries uint64
 	// Timeout limits how long ReadIndex waits for a majority. Default: 7 s.
 	Timeout time.Duration

@@ -94,8 +94,8 @@ func (r *reads) beginIfIdle(n *node) {
 	}
 }
 
-// These constants delay the next read round under load, so that more readers share the cost of one round. The delay grows with the
-// number of readers in the previous round: each group of roundCrowd readers adds one roundPause, up to maxPause. So a round with
+// These constants delay the next read round under load, so that more readers share the cost of one round. The delay is measured from the
+// start of the previous round. Each group of roundCrowd readers in that round adds one roundPause, up to maxPause. So a round with
 // fewer than roundCrowd readers causes no delay.
 const (
 	roundPause = 500 * time.Microsecond

@@ -196,8 +196,8 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 		return nil
 	}
 	if err == nil && !n.log.markSaved {
-		// Save the first batch to the database file at once. The batch carries a mark, which proves that a Raft log existed. So a
-		// later start can detect that the Raft log is missing (R2).
+		// Save the first batch to the database file at once. Its sqlite.Mark names its Raft entry, and so proves that a Raft log existed.
+		// A later start can then detect that the Raft log is missing (R2).
 		err = n.retryWrite(ctx, func() error { return n.log.saveAll(ctx) })
 		n.log.markSaved = err == nil
 	}

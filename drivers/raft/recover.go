@@ -53,8 +53,8 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 
 var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To go on with the data of the database, start the server once with --force-new-cluster", drivers.ErrCorrupt)
 
-// aheadOf reports whether the database has a batch that is newer than the last Raft entry. The database may be ahead only after this
-// member has fetched a copy of another member's database.
+// aheadOf reports whether the database has a batch that is newer than the last Raft entry. It returns false if the database ends exactly
+// at the marker (snap). Such a database may be a copy fetched from another member, and only such a copy is allowed to be ahead.
 func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	end, mark := l.db.LastMark()
 	entry, _ := decodeMark(mark)

@@ -24,7 +24,7 @@ func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 }
 
 // Snapshot returns a marker with the newest configuration. An older marker might omit a new member, and that member would reject it.
-// After a disk error Snapshot returns ErrSnapshotTemporarilyUnavailable, because Raft retries after that error and panics on any other.
+// If the marker cannot be moved now, Snapshot returns ErrSnapshotTemporarilyUnavailable. Raft retries that error, and panics on any other.
 func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 	snap, err := s.WAL.Snapshot()
 	if err != nil || snap.GetMetadata().GetIndex() >= s.node.confIndex {

@@ -29,7 +29,7 @@ func (a *applied) end() drivers.End {
 // entryID identifies a Raft entry.
 type entryID struct{ index, term uint64 }
 
-// keptBytes is how many bytes of already flushed batches the tail retains, so that Log.Follow can read them from memory.
+// keptBytes is how many bytes of flushed batches (those already in the database) the tail retains, so that Log.Follow can read from memory.
 const keptBytes = 1 << 20
 
 // tail is the end of the log, in memory. It has every committed batch that is not flushed yet, and some flushed ones.
@@ -194,8 +194,8 @@ func (t *tail) dropFlushed() {
 	t.flushed = 0
 }
 
-// cloned returns a deep copy of entries. The Meta fields are short-lived and share one allocation. Each Value has its own allocation, so
-// a caller that keeps one value does not keep the others in memory.
+// cloned returns a deep copy of entries. It copies the Value fields only if "values" is set. The Meta fields are short-lived and share one
+// allocation. Each Value has its own allocation, so a caller that keeps one value does not keep the others in memory.
 func cloned(entries []drivers.Entry, values bool) []drivers.Entry {
 	size := 0
 	for i := range entries {

@@ -15,8 +15,8 @@ import (
 var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
 // Check implements drivers.Checker. It checks the rows range by range, and then runs SQLite's integrity check of the pages. That
-// check reads one snapshot, so no save can run meanwhile. If Save is called or too many unsaved changes accumulate, the integrity
-// check is interrupted. Check then returns an error, and does not report the interruption as a finding.
+// check reads one snapshot, so no save can run meanwhile. A save that cannot wait interrupts the integrity check: a call of Save, a write
+// to a log that is not Lazy, or a save forced by too many unsaved changes. The interruption is returned as an error, not as a finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	c := rowCheck{report: report, after: math.MinInt64}
 	for !c.done {

@@ -85,7 +85,7 @@ func (l *Log) HoldWhile(held func() bool) { l.hold.Store(&held) }
 // SaveUnlessHeld is like Save, but does nothing while HoldWhile pauses saves. Run then saves later.
 func (l *Log) SaveUnlessHeld(ctx context.Context) error { return l.save(ctx, l.held) }
 
-// SaveFailed reports whether the last save failed.
+// SaveFailed reports whether the last save failed, or the background vacuum has failed since that save.
 func (l *Log) SaveFailed() bool { return l.saver != nil && l.saver.retryAt.Load() != 0 }
 
 func (l *Log) held() bool {

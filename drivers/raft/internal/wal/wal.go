@@ -19,8 +19,8 @@ type Options struct {
 	CacheBytes int64
 	// ReadOnly opens the log for reading, and changes nothing on disk.
 	ReadOnly bool
-	// Synced is called after each fsync of frames, with the log locked. The duration includes the write that comes
-	// just before the fsync. Optional.
+	// Synced is called after each fsync of frames, with the log locked. The duration includes the write that comes just before the fsync.
+	// Synced is not called for the fsync that creates or repairs a segment. Optional.
 	Synced func(took time.Duration)
 	// Written is called after each write to a segment, with the log locked. Optional.
 	Written func(bytes int, took time.Duration)

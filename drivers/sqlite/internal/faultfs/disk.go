@@ -16,7 +16,7 @@ const sector = 512
 // at random. A failed sync acts as on Linux: the unwritten sectors count as clean, so later syncs skip them. Creating or removing a
 // file is durable only after the directory is synced.
 type Disk struct {
-	// Fail, if set, decides whether each operation fails. It runs with the disk locked.
+	// Fail, if set, decides whether an operation fails. It is not called for reads. It runs with the disk locked.
 	Fail func(op Op) Verdict
 
 	mu sync.Mutex

@@ -61,7 +61,7 @@ func (w *WAL) Prefetch(fd uintptr) { C.memwal_prefetch(w.wal, C.int(fd)) }
 // ID returns the value for Param.
 func (w *WAL) ID() string { return strconv.FormatInt(w.id, 10) }
 
-// ReadAt implements io.ReaderAt. It must not be called while a transaction is open.
+// ReadAt implements io.ReaderAt. It must not be called while a write transaction is open.
 func (w *WAL) ReadAt(p []byte, at int64) (int, error) {
 	if rc := C.memwal_read(w.wal, unsafe.Pointer(unsafe.SliceData(p)), C.int(len(p)), C.sqlite3_int64(at)); rc != 0 {
 		return 0, io.ErrUnexpectedEOF
