@@ -28,14 +28,14 @@ type Meta struct {
 	ConfState []byte
 	// Version is the storage version, such as 3.6.0. It is empty in files of etcd 3.5 and earlier.
 	Version string
-	// ClusterVersion is the etcd version that all members support. It is empty in a file of etcd 3.4.
+	// ClusterVersion is the etcd version that all members support. It is empty if the file does not store it.
 	// Meta does not record whether a downgrade is in progress.
 	ClusterVersion string
 
-	// Members are sorted by id. Removed has the ids that must not rejoin. Restoring a snapshot drops both lists.
+	// Members are sorted by id, compared as hexadecimal text. Removed has the ids that must not rejoin. A snapshot restore drops both.
 	Members []Member
 	Removed []uint64
-	Leases  []Lease // sorted by id
+	Leases  []Lease // sorted by id, compared as uint64
 	Alarms  []*pb.AlarmMember
 	Auth    Auth
 }
@@ -61,7 +61,7 @@ type Lease struct {
 // Auth is etcd's authentication state.
 type Auth struct {
 	Enabled bool
-	// Revision rises with each change of the authentication state. etcd starts at 1. It is 0 if the file stores no such revision.
+	// Revision starts at 1 and rises with each change of the authentication state. It is 0 if the file stores no such revision.
 	Revision uint64
 	Users    []*authpb.User // sorted by name
 	Roles    []*authpb.Role // sorted by name

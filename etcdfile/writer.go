@@ -70,7 +70,7 @@ func Create(path string) (*Writer, error) {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
 		OpenFile: exclusive,
 		PageSize: pageSize,
-		// Until Finish, neither a commit nor growing the file waits for the disk.
+		// Until Finish, bbolt does not sync when it commits or when it grows the file.
 		NoSync:     true,
 		NoGrowSync: true,
 		// Like etcd, do not store the list of free pages. etcd finds the free pages when it opens the file.

@@ -30,7 +30,7 @@ type Comparison struct {
 	Renewed bool `json:"renewed"`
 
 	// Equal counts the keys that arrived with the same value. Changed counts the keys that arrived but can no longer be compared,
-	// because the copied value was overwritten and compacted.
+	// because the copied value was overwritten and compacted. If Renewed is true, Changed counts every key that has only other values.
 	Equal   int64 `json:"equal"`
 	Changed int64 `json:"changed"`
 	// Restored counts the keys that were created in the store after the migration, with the same value as in the source.

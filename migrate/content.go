@@ -19,7 +19,7 @@ import (
 type Content struct {
 	Revision int64 `json:"revision"`
 	Compact  int64 `json:"compact"` // -1 if never compacted
-	Rows     int64 `json:"rows"`    // changes in the retained history
+	Rows     int64 `json:"rows"`    // rows in the retained history, including bump markers (see etcdfile.Row.Marker)
 	Keys     int64 `json:"keys"`    // live keys
 	Bytes    int64 `json:"bytes"`   // total size of all rows
 	Leases   int64 `json:"leases"`

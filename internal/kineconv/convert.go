@@ -123,7 +123,7 @@ func (k *Converter) Lost() []string {
 	return []string{fmt.Sprintf("changes that are missing in kine's table: %d existing changes follow a missing one, the first for %s", k.broken, k.first)}
 }
 
-// begin returns a key's state after its first row in the table. Either that row creates the key, or the earlier rows were compacted.
+// begin returns the state after c for a key that is not in k.keys. Either c creates the key, or the earlier rows were compacted.
 func (k *Converter) begin(c *kinetable.Change, version int64) kineKey {
 	now := kineKey{create: c.ID, version: 1}
 	if !c.Created && c.ID <= k.compact && c.CreateRevision > 1 && c.CreateRevision < c.ID {

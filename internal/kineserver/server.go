@@ -48,7 +48,7 @@ type Config struct {
 	// CompactInterval is how long history is kept, plus or minus CompactIntervalJitter percent. 0 disables automatic compaction.
 	CompactInterval       time.Duration
 	CompactIntervalJitter int
-	// CompactMinRetain is how many revisions an automatic compaction keeps at least.
+	// CompactMinRetain is the minimum number of revisions that an automatic compaction keeps.
 	CompactMinRetain int64
 	// WaitGroup lets the caller wait until the server has stopped. Optional.
 	WaitGroup *sync.WaitGroup

@@ -26,7 +26,7 @@ const (
 type Status struct {
 	Exists bool
 	Phase  Phase
-	// Revision is the table's highest id. BlockedAt was the highest id when writes were blocked.
+	// Revision is the table's highest id. BlockedAt is the highest id at the moment when the block was created.
 	Revision, BlockedAt int64
 	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string

@@ -29,8 +29,8 @@ const (
 	insertPostgres = `INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`
 	insertMySQL    = `INSERT INTO kine_migrating (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
 
-	// oldValues copies each key's previous value to old_value. Like kine, the statement skips rows that follow a delete. The join uses
-	// the primary key.
+	// oldValues copies each key's previous value to old_value. Like kine, the statement skips a row if the key's previous change is a
+	// delete. The join uses the primary key.
 	oldValues      = `UPDATE kine SET old_value = p.value FROM kine AS p WHERE p.id = kine.prev_revision AND kine.prev_revision <> 0 AND p.deleted = 0`
 	oldValuesMySQL = `UPDATE kine_migrating AS k JOIN kine_migrating AS p ON p.id = k.prev_revision SET k.old_value = p.value
 		WHERE k.prev_revision <> 0 AND p.deleted = 0`

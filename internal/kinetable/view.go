@@ -12,8 +12,8 @@ import (
 // View is a consistent snapshot of the table. It is valid only inside the callback of DB.View.
 //
 // View.Kept and View.Backward read the rows in different ways, so a caller can compare the results to detect a missed row.
-// View.Kept never uses an index, because an index may lack rows after a crash or a collation update. View.Kept also compares key names
-// byte by byte in Go, because the database's collation may treat two different names as equal.
+// View.Kept scans the table itself, because an index may lack rows after a crash or a collation update. View.Kept also compares key
+// names byte by byte in Go, because the database's collation may treat two different names as equal.
 type View struct {
 	tx      *sql.Tx
 	dialect Dialect

@@ -44,7 +44,7 @@ type draft interface {
 	io.Closer
 }
 
-// site holds kine's table and Keelson's store. It is used only while the takeover lock is held.
+// site holds kine's table and Keelson's store. They are read and changed only while the takeover lock is held.
 type site struct {
 	Options
 	table    *kinetable.DB

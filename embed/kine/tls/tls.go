@@ -19,7 +19,7 @@ type Config struct {
 	TrustedCAFile string
 }
 
-// ClientConfig returns the configuration of a client, or nil if no file is named.
+// ClientConfig returns the configuration of a client, or nil if CAFile, CertFile and KeyFile are all empty.
 func (c Config) ClientConfig() (*tls.Config, error) {
 	if c.CAFile+c.CertFile+c.KeyFile == "" {
 		return nil, nil
