@@ -36,7 +36,7 @@ type Options struct {
 	// IgnoreWAL copies only the source's database, so changes that are only in the write-ahead log are lost.
 	// Set IgnoreWAL to accept that loss if the source's server was not stopped cleanly.
 	IgnoreWAL bool
-	// LostQuorum accepts a running server's local data, even though they may lack acknowledged writes. Set it if the server has no leader.
+	// LostQuorum accepts a running source's local data, which may lack acknowledged writes. Set LostQuorum if the source has no leader.
 	LostQuorum bool
 	// Merge allows the target to be a running server that already has keys.
 	Merge bool
@@ -107,7 +107,7 @@ type migration struct {
 	// allowDamage makes the migration read a damaged source as far as possible. The two fields below record the damage that was found.
 	allowDamage bool
 	damage      []string
-	hidden      map[int64]bool // revisions that the source's indexes lack; older Keelson versions did not copy them
+	hidden      map[int64]bool // revisions missing from a kine source's SQL indexes; older Keelson versions did not copy them
 }
 
 // target is the destination of a migration. Run calls the methods in this order.

@@ -38,8 +38,8 @@ type cluster struct {
 	founders *mvcc.Bootstrap
 	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces the channel.
 	noLeader chan struct{}
-	// corrupted points to a channel. That channel is in the closed state as long as a CORRUPT alarm names this member and
-	// other voters exist. Hold mu to close or replace the channel.
+	// corrupted points to a channel that is closed while a CORRUPT alarm applies to this member and other voters exist.
+	// Afterwards an open channel replaces the closed one. Hold mu to close or replace the channel.
 	corrupted atomic.Pointer[chan struct{}]
 
 	open    chan struct{} // closed when the peer URLs must be served

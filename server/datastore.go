@@ -45,7 +45,7 @@ func refuseOthers(o config.Options) error {
 	return nil
 }
 
-// OpenDatastore opens the configured log, without contacting other members. If readOnly is true, nothing is created or changed.
+// OpenDatastore opens the configured log, without contacting other members. If readOnly is true, the log is not created or changed.
 func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
 	if o.InMemory() {
 		return nil, ErrInMemory

@@ -131,8 +131,8 @@ type databaseHash struct {
 	ahead bool
 }
 
-// compareDatabases compares the members' database hashes at one revision. It skips members that lag or have a different compact
-// revision. It returns true if no member was skipped.
+// compareDatabases compares the members' database hashes at one revision. It returns true if no member was skipped. It skips members that
+// do not answer, lag, or have a different compact revision. But a member that is ahead of the leader counts as having different data.
 func (c *cluster) compareDatabases(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	own, err := c.node.store.HashKV(ctx, 0)

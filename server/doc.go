@@ -4,7 +4,7 @@
 //
 // # The path of a write
 //
-//  1. In package etcdv3, Server.unary receives the call. Server.route (forward.go) asks leaderFinder for the leader.
+//  1. In package etcdv3, Server.unary receives the call. Server.route (etcdv3/forward.go) asks leaderFinder for the leader.
 //  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (forward.go in this package).
 //     There service.Answer (peers.go) passes the request to [etcdv3.Server.Answer].
 //  3. On the leader, a handler such as kvServer.Put checks the request and calls [sqllog.Store.Do].

@@ -53,7 +53,7 @@ func (c *cluster) loadMembers(ctx context.Context) (*mvcc.Index, error) {
 }
 
 // refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer.
-// Only the cluster ID in an answer must match. So a member's replacement causes the error too, as does an empty server with the same flags.
+// Any server with this cluster's ID counts, even a member's replacement, or an empty server that was started with a member's flags.
 func (c *cluster) refuseIfOthersRun(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A server gets its Raft log in one of four ways:
+// A server gets its first Raft log in one of four ways:
 //
 //   - foundAlone: the directory is new, and the flags name no other member.
 //   - found: the directory is new, and the flags name all initial members of a new cluster.

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// busyGrowth is the most that a small heap of a busy server may grow between two garbage collections. By default the heap may only double,
-	// so a small heap would be collected several times a second.
+	// busyGrowth is how many bytes a small heap may grow between two garbage collections while the server is busy. By default the heap
+	// may only double, so a small heap would be collected several times a second.
 	busyGrowth = 64 << 20
 	// These are the limits for GOGC: the growth of the heap between two collections, in percent. A higher limit would spread the
 	// surviving objects over more memory, which the server could not return after the burst.

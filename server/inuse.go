@@ -15,7 +15,7 @@ import (
 
 const (
 	// inUseTimeout is how long a starting server waits for the previous server to release a directory or port. The value is the time that
-	// Kubernetes and systemd give a server to stop.
+	// Kubernetes gives a pod to stop by default.
 	inUseTimeout = 30 * time.Second
 	inUseRetry   = 100 * time.Millisecond
 )

@@ -117,7 +117,7 @@ func (c *cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 }
 
 // checkFounder returns an error if this server has lost its data. It asks the other founders (initial members) whether this server has
-// run before or was removed. In a new cluster the check passes, because the other founders are not running yet or list no members.
+// run before or was removed. The check passes if no founder answers, or if this server is starting for the first time in a new cluster.
 func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders map[uint64][]string) error {
 	var asking sync.WaitGroup
 	var mu sync.Mutex
@@ -141,13 +141,12 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 }
 
 // lostData is called when this server starts as an initial member without Raft entries. It returns an error if a running cluster
-// already knows this server. It compares peer URLs as well as IDs, because the ID of an added member cannot be computed from its flags.
+// shows that this server has run before, was removed, or was added later. An added member's ID does not follow from its flags.
+// So lostData compares peer URLs as well as IDs.
 //
 // A cluster that lists this server's peer URL causes an error even if its cluster ID differs. That cluster may have grown from a single
 // server, and then its ID does not follow from this server's flags. But a cluster with a different ID is ignored if the operator
-// clearly wants a new cluster. That is the case if either of these holds:
-//   - This server was restored from a snapshot.
-//   - This server has a new --initial-cluster-token (hasNewToken).
+// clearly wants a new cluster: this server was restored from a snapshot, or has a new --initial-cluster-token (see hasNewToken).
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })
 	if i >= 0 {

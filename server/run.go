@@ -19,7 +19,7 @@ import (
 // stopTime limits each of the last steps of a stopping server: handing over the leadership, and checkpointing the leases.
 const stopTime = 2 * time.Second
 
-// Run serves until ctx ends or this member is removed from its cluster. Then the server stops gracefully.
+// Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
 func (n *Node) Run(ctx context.Context) error {
 	// The store, the log and other background tasks must run until all writers have stopped. So they get a context that outlives ctx.
 	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))

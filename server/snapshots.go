@@ -28,8 +28,8 @@ func (n *Node) snapshotOptions(cluster uint64) snapshot.Options {
 	return o
 }
 
-// checkSnapshotDir falls back to the default directory if --snapshot-dir is not writable. That is better than making no snapshots.
-// Also, the flag may be set by accident, through an ETCD_SNAPSHOT_DIR variable that was meant for another program.
+// checkSnapshotDir falls back to the default directory if no subdirectory can be created in --snapshot-dir. That is better than making no
+// snapshots. Also, the flag may be set by accident, through an ETCD_SNAPSHOT_DIR variable that was meant for another program.
 func (n *Node) checkSnapshotDir(cluster uint64) {
 	if n.opts.SnapshotDir == "" {
 		return

@@ -77,7 +77,7 @@ func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 }
 
 // peerLocalAddr returns the source address for peer connections, or zero to let the system choose. As in etcd, the source is the
-// first advertised peer address that other hosts can reach.
+// first IP address in the advertised peer URLs that other hosts can reach. This needs the feature gate SetMemberLocalAddr.
 func (n *Node) peerLocalAddr() netip.Addr {
 	if !n.opts.FeatureGates.Enabled("SetMemberLocalAddr") {
 		return netip.Addr{}

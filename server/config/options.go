@@ -22,7 +22,7 @@ type Options struct {
 	DataDir string `json:"data-dir"`
 	// WALDir is a separate directory for the Raft log.
 	WALDir string `json:"wal-dir"`
-	// Datastore is the URL of the database that holds the log; empty means SQLite under DataDir.
+	// Datastore is the URL of the database that holds the log, or DatastoreMemory; empty means SQLite under DataDir.
 	// The Datastore options exist only in Keelson.
 	Datastore string `json:"datastore"`
 	// DatastoreName names this cluster's log, so that several clusters can share one database.
@@ -59,7 +59,7 @@ type Options struct {
 	ListenClientURLs URLs `json:"listen-client-urls"`
 	// ListenClientHTTPURLs serve only HTTP. If they are set, ListenClientURLs serve only gRPC.
 	ListenClientHTTPURLs URLs `json:"listen-client-http-urls"`
-	// ListenPeerURLs are where the other members reach this one.
+	// ListenPeerURLs serve the other members.
 	ListenPeerURLs URLs `json:"listen-peer-urls"`
 	// ListenMetricsURLs are additional URLs that serve /metrics and the health endpoints.
 	ListenMetricsURLs URLs `json:"listen-metrics-urls"`
@@ -143,7 +143,8 @@ type Options struct {
 	// CompactionBatchLimit and CompactionSleepInterval are accepted, but have no effect.
 	CompactionBatchLimit    int           `json:"compaction-batch-limit"`
 	CompactionSleepInterval time.Duration `json:"compaction-sleep-interval"`
-	// CompactHashCheckTime and CorruptCheckTime are how often members compare their hashes.
+	// The leader compares the members' databases every CorruptCheckTime. With the feature gate CompactHashCheck, the leader also looks
+	// for a new compaction every CompactHashCheckTime, and compares the databases if there was one.
 	CompactHashCheckTime time.Duration `json:"compact-hash-check-time"`
 	CorruptCheckTime     time.Duration `json:"corrupt-check-time"`
 	// WatchProgressNotifyInterval is the interval of progress notifications, for idle watches that request them.
@@ -170,8 +171,7 @@ type Options struct {
 	LogLevel string `json:"log-level"`
 	// LogFormat is LogJSON or LogConsole.
 	LogFormat string `json:"log-format"`
-	// LogOutputs lists where log messages go. Each item is "stderr", "stdout", "systemd/journal" or the path of a file.
-	// The item "default" means "stderr".
+	// LogOutputs lists where log messages go. Each item is "stderr" (or "default"), "stdout", "systemd/journal" or the path of a file.
 	LogOutputs []string `json:"log-outputs"`
 	// EnableLogRotation rotates the log file, with the settings in LogRotationJSON. LogOutputs must name only one file.
 	EnableLogRotation bool   `json:"enable-log-rotation"`
