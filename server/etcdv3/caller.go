@@ -14,7 +14,7 @@ import (
 )
 
 // caller returns the user of a call, and the index that was used for the lookup. The user is nil if the client has not logged in,
-// or if authentication is off.
+// or if authentication is off. An invalid token gives mvcc.InvalidCaller, not an error.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()
 	if !ix.AuthEnabled() && s.opts.LeaderFinder == nil && !s.opts.Cluster.Equal {

@@ -103,13 +103,13 @@ func checkCollisions(r *pb.TxnRequest) error {
 	return nil
 }
 
-// checkOverlaps returns an error if two operations put the same key, or if a key is both put and deleted. There are two exceptions:
+// checkOverlaps returns an error if two operations put the same key, or if a key is both put and deleted. There are three exceptions:
 //   - The two branches of a nested transaction may overlap, since only one branch runs.
 //   - As in etcd, a nested transaction may delete a key that an earlier nested transaction of the same branch puts.
+//   - A delete without an upper bound is ignored.
 //
-// Each branch is visited in this order: deletes, nested transactions, puts. Each put is checked against the changes that
-// were visited before it and could run in the same request. The worst case is O(n log² n), which matters because a request
-// can hold 50,000 operations.
+// Each branch is visited in this order: deletes, nested transactions, puts. Each put is checked against the changes that were visited
+// before it and could run in the same request. The worst case is O(n log² n), which matters because a request can hold 50,000 operations.
 func checkOverlaps(ops []*pb.RequestOp) error {
 	keys := putKeys(nil, ops)
 	slices.Sort(keys)

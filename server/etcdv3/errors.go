@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// errorTable is the only place that maps internal errors to etcd's gRPC errors. The first match is used.
+// errorTable maps internal errors to etcd's gRPC errors. The first match is used.
 var errorTable = []struct{ is, answer error }{
 	{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
 	{mvcc.ErrFutureRev, rpctypes.ErrGRPCFutureRev},
@@ -86,7 +86,7 @@ var storageErrorTexts = []struct {
 
 const storageFails = "the data cannot be read or written: the server's log says why"
 
-// Explain describes err for status and health reports. It prefers etcd's texts, and never reveals the error text of a lower layer.
+// Explain describes err for status and health reports. It prefers storageErrorTexts to etcd's texts. It never shows a lower layer's text.
 func Explain(err error) string {
 	for _, t := range storageErrorTexts {
 		if errors.Is(err, t.is) {

@@ -172,7 +172,7 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 }
 
 // answerWithoutLeader is called while no leader is known. It usually returns errNotLeading, and the caller then waits for a leader.
-// But some member changes can be refused without a leader. For such a change it returns the refusal.
+// It returns the error of a MemberAdd or MemberRemove that fails a local check. MemberPromote fails if no leader appears in time.
 func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:
@@ -226,7 +226,7 @@ func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 	return all
 }
 
-// withLeader calls fn with the current leader. It retries while fn returns errNotLeading, for up to Options.Timeout.
+// withLeader calls fn with the leader, or with nil if this server leads. It retries after errNotLeading, for up to Options.Timeout.
 func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 	deadline := time.Now().Add(s.opts.Timeout)
 	// Usually the leader is known. So first ask without waiting, because a timer for each write is expensive.

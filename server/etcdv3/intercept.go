@@ -39,7 +39,7 @@ func learnerServes(req any) bool {
 
 func (s *Server) learner() bool { return s.opts.Learner != nil && s.opts.Learner() }
 
-// wantsLeader reports whether the client requires a leader. Such a client's calls must fail while there is no leader.
+// wantsLeader reports whether the client asks that its calls fail while there is no leader. Without Raft, the result is always false.
 func (s *Server) wantsLeader(ctx context.Context) bool {
 	vs := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
 	return s.opts.Members != nil && len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
@@ -119,7 +119,7 @@ func (serve serveStream) until(ended <-chan struct{}, why error) serveStream {
 	}
 }
 
-// untilLeaderLost serves a stream until the cluster has been without a leader for too long.
+// untilLeaderLost refuses a new stream while no leader is known. It ends an open stream after a long time without a leader.
 func (s *Server) untilLeaderLost(serve serveStream) serveStream {
 	if s.opts.Cluster.Leader() == 0 {
 		return func(grpc.ServerStream) error { return rpctypes.ErrGRPCNoLeader }

@@ -38,7 +38,7 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 		return nil, grpcError(err)
 	}
 	if !s.opts.Lessor.Counting() {
-		// This server has just won or lost the leadership, so its lease timers do not run. ErrNotLeader causes a retry.
+		// The lease timers are not running: this server has just won or lost the leadership. ErrNotLeader makes Server.route retry.
 		return nil, grpcError(drivers.ErrNotLeader)
 	}
 	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}

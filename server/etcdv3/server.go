@@ -80,7 +80,7 @@ type Options struct {
 	Lead LeaderFinder
 	// ForMembers is set for the API on the peer port, which other members of the cluster use.
 	ForMembers bool
-	// Timeout is how long a request may take to find a leader. Required with LeaderFinder.
+	// Timeout bounds the wait for a leader, and the wait until a forwarded request is applied locally. Required with LeaderFinder.
 	Timeout time.Duration
 	// StrictReconfigCheck refuses member changes that would lose the quorum (--strict-reconfig-check).
 	StrictReconfigCheck bool

@@ -33,7 +33,7 @@ const (
 	// sendTimeout is how long one send may block before the call can lose its slot.
 	// Most messages are small, so the timeout can be short.
 	sendTimeout = 10 * time.Second
-	// maxWait limits the wait for a slot or for access to the log.
+	// maxWait limits a call's wait for a slot, and its first wait for access to the log.
 	// This limit exceeds sendTimeout, so a waiting call can replace a blocked call.
 	maxWait = 15 * time.Second
 	// checkInterval is how often a waiting call tries to take the slot of a blocked call.

@@ -98,7 +98,7 @@ func (s *Service) extentMessage(ctx context.Context, e sqllog.Extent, keys *hist
 }
 
 // moment converts m to a revision, or to 0 if m is not set. If m is a time, the second result says when that revision was written.
-// The error is ErrNotKept if the whole log is newer than m.
+// The error is ErrNotKept if m is a time before the first entry of the log.
 func (s *Service) moment(ctx context.Context, e sqllog.Extent, m *historypb.Moment) (rev, written int64, err error) {
 	switch at := m.GetAt().(type) {
 	case *historypb.Moment_Revision:

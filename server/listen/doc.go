@@ -11,5 +11,6 @@
 //
 // The package must not know what is served, or the names of the flags.
 //
-// Concurrency: Open only binds the sockets. Server.Run starts all goroutines and waits for them. Listeners may share one *TLS.
+// Concurrency: Open only binds the sockets. Listeners may share one *TLS. Server.Run starts all goroutines and waits for them, but an
+// HTTP handler may outlive Run.
 package listen

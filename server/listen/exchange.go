@@ -32,7 +32,7 @@ type exchange struct {
 	cancel context.CancelFunc
 
 	// s.mu guards the fields below.
-	body      *sync.Cond // wakes only this stream's reader; signaled when the field unread, bodyEnded, closed or wasReset changes
+	body      *sync.Cond // wakes only this stream's reader, when r.unread, r.bodyEnded, r.closed or r.wasReset changes
 	window    int64      // the stream's send window, in bytes
 	unread    []byte     // body bytes received but not yet read
 	bodyEnded bool       // the client has sent the whole body

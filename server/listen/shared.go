@@ -22,8 +22,8 @@ import (
 //
 // Invariants ("response" means a response of the http.Handler):
 //
-//  1. The transport sees every client frame, except the HEADERS of non-gRPC requests and the PINGs answered here.
-//     It ignores the other frames of a non-gRPC request, but still refills the connection's receive window for those frames.
+//  1. The transport sees every client frame, except the HEADERS of non-gRPC requests, the PINGs answered here, and some window
+//     updates (see 3). It ignores the other frames of a non-gRPC request, but still refills the connection's receive window for them.
 //  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport does not see the
 //     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
 //  3. Responses and the transport together stay within the connection's send window. The transport does not know about
@@ -61,7 +61,7 @@ type shared struct {
 	newest    uint32               // highest non-gRPC stream; 0 if there was none
 	last      uint32               // last stream announced in GOAWAY
 	draining  bool                 // the transport has called Close; non-gRPC requests may still run
-	broken    bool                 // the client has closed the connection
+	broken    bool                 // reading has ended: the connection failed, or the client closed it
 }
 
 // sharedOptions configures the serving of non-gRPC requests.
