@@ -34,7 +34,7 @@ type TLSOptions struct {
 	AllowedCNs, AllowedHostnames []string
 	// CheckRemoteSAN requires a client to connect from a host named in its certificate, if the certificate names any.
 	CheckRemoteSAN bool
-	// CipherSuites, MinVersion and MaxVersion are as in tls.Config. MinVersion defaults to TLS 1.2.
+	// CipherSuites, MinVersion and MaxVersion are as in tls.Config. A MinVersion below TLS 1.2, or 0, means TLS 1.2.
 	CipherSuites           []uint16
 	MinVersion, MaxVersion uint16
 	// Log records reloads of the files and their failures. It may be nil.

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// operation returns etcd's name for a request of the commit loop, or "" if etcd has no such operation.
+// operation returns etcd's name for a request of the commit loop, or "" if the apply histograms leave out that kind of request.
 func operation(request any) string {
 	switch request.(type) {
 	case *pb.PutRequest:

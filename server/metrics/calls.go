@@ -61,7 +61,7 @@ func authTypes() map[string]string {
 	return types
 }
 
-// writes returns the methods whose requests go through the commit loop.
+// writes returns the methods that the metrics of pending and failed proposals count.
 func writes() []string {
 	return []string{
 		pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName,
@@ -70,7 +70,7 @@ func writes() []string {
 	}
 }
 
-// reads returns the methods that do linearizable reads.
+// reads returns the methods whose failures count as failed read indexes.
 func reads() []string {
 	return []string{
 		pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName,

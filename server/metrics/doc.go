@@ -6,12 +6,12 @@
 //
 // # Cost
 //
-// Counting a request takes a few atomic additions and two map lookups (method and client version). No label is
-// formatted and no lock is taken.
+// Counting a request takes a few atomic additions and two map lookups (method and client version). No label is formatted.
+// A lock is taken only for a learner promotion, or for a client version that has no label of its own.
 // The commit loop adds one lookup and two additions per request (see Applied).
 // Figures from the store, the watch hub and the log are read only at scrape time.
 //
-// Network bytes are counted at each read or write of a socket, for both clients and members (server/peer).
+// Network bytes are counted at each read or write of a connection, for both clients and members (server/peer).
 // Under load that is cheaper than counting per message. Unlike etcd's figures, the counts include HTTP/2 framing.
 //
 // # Labels

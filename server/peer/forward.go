@@ -19,7 +19,7 @@ var (
 	ErrLost = errors.New("peer: the connection broke before the answer")
 )
 
-// forwardBytes limits the total size of the calls or answers in one message. A single call or answer may be larger.
+// A batch of calls or answers ends once its size reaches forwardBytes. So a batch may exceed that size by one call or answer.
 const forwardBytes = 256 << 10
 
 // forwarder sends calls to one member in batches, over one stream. Under load that is much cheaper than one gRPC call each.

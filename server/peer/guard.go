@@ -14,7 +14,7 @@ import (
 
 // GuardOptions configures a Guard.
 type GuardOptions struct {
-	// Cluster and Self are this member's ids.
+	// Cluster is the cluster's ID, and Self is this member's ID.
 	Cluster, Self uint64
 	// Origin identifies the log that the cluster started with, such as a restored snapshot. It is 0 if the cluster started empty.
 	Origin uint64

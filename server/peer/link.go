@@ -168,7 +168,7 @@ func (l *link) stream(ctx context.Context) error {
 	return err
 }
 
-// errSend means that Send failed. Recv returns the reason.
+// errSend means that Send failed, or that the stream's context ended. Recv returns the reason.
 var errSend = errors.New("the stream has ended")
 
 func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Message, peerpb.Pulse], began <-chan struct{}, ended chan error) error {
@@ -211,8 +211,8 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 	}
 }
 
-// streamAccepted records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy. Normally
-// the channel fires at once. After an outage it fires one second later, because the new stream may also fail soon.
+// streamAccepted records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy.
+// Normally the channel fires at once. After an outage it fires one second later, because the new stream may also fail soon.
 func (l *link) streamAccepted() <-chan time.Time {
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())

@@ -22,7 +22,7 @@ import (
 
 // NetworkOptions configures a Network.
 type NetworkOptions struct {
-	// Cluster and Self are this member's ids.
+	// Cluster is the cluster's ID, and Self is this member's ID.
 	Cluster, Self uint64
 	// Origin identifies the log that the cluster started with, such as a restored snapshot. It is 0 if the cluster started empty.
 	Origin uint64
@@ -281,7 +281,7 @@ func (n *Network) Conn(id uint64) (*grpc.ClientConn, error) {
 	return p.calls.conn, nil
 }
 
-// ActiveSince returns when the current connection to a member was established, or the zero time if there is none.
+// ActiveSince returns the time at which a member accepted the current "calls" stream, or the zero time if there is no such stream.
 func (n *Network) ActiveSince(id uint64) time.Time {
 	if p := n.peer(id); p != nil {
 		if t := p.calls.active.Load(); t != 0 {
@@ -307,7 +307,7 @@ func (p *peer) retry() {
 	}
 }
 
-// Close closes all connections and waits for everything to end.
+// Close closes all connections. It waits for the Network's goroutines, except for those that forward calls.
 func (n *Network) Close() {
 	n.mu.Lock()
 	n.closed = true

@@ -16,7 +16,7 @@ import (
 
 // Counter records metrics of the traffic with one member. A Counter's methods are called concurrently, and must not block.
 type Counter interface {
-	// Sent and Received are called for each write and read on a socket.
+	// Sent and Received are called for each write and read on a connection.
 	Sent(bytes int)
 	Received(bytes int)
 	// SendFailed counts dropped outgoing Raft messages. ReceiveFailed counts a rejected incoming one.

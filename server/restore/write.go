@@ -37,7 +37,7 @@ const (
 )
 
 // Write appends the contents of f to an empty log, and returns the log's end. As in etcd, Write omits the old cluster's members. The
-// batches depend only on f and o, so all members restore the same log. After an error the log is unusable.
+// entries and batch IDs depend only on f and o, so all members restore the same log. After an error the log is unusable.
 func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (drivers.End, error) {
 	m := f.Meta()
 	w := &writer{ctx: ctx, log: log, o: o}

@@ -42,10 +42,10 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Maker makes snapshots, one at a time.
+// Maker makes snapshots. Maker.Open and Maker.Take make one snapshot at a time. Maker.Write does not wait for other snapshots.
 type Maker struct {
 	o    Options
-	turn chan struct{} // a lock: holds one element while a file is written
+	turn chan struct{} // a lock: holds one element while Open or Take writes a file
 }
 
 // prefix starts the name of each work directory.
@@ -69,8 +69,8 @@ func New(o Options) *Maker {
 // Dir returns Options.Dir.
 func (m *Maker) Dir() string { return m.o.Dir }
 
-// Open makes a snapshot that includes every write committed before the call. Open waits while another snapshot is being made. The file
-// is already unlinked, so closing the stream frees its disk space.
+// Open makes a snapshot that includes every write committed before the call. It waits while another Open or Take writes its file.
+// The file is already unlinked, so closing the stream frees its disk space.
 func (m *Maker) Open(ctx context.Context) (*etcdfile.Stream, error) {
 	f, err := m.makeUnlinked(ctx)
 	return f.stream, err
