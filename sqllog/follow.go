@@ -100,7 +100,7 @@ func (s *Store) Follow(ctx context.Context) error {
 			err = s.applyKnown(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
-			// The error may be temporary, so wait and retry. Do not log the error: readFailed or writeFailed has done that.
+			// The error may be temporary, so wait and retry. Do not log it: readFailed or writeFailed logs storage errors.
 			select {
 			case <-time.After(followAgain):
 			case <-s.stopped:

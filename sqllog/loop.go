@@ -42,7 +42,7 @@ type call struct {
 
 // edit is a task for the commit loop that changes the index, but appends nothing to the log.
 type edit struct {
-	// fn, if set, changes the index after the index has caught up with the log.
+	// fn, if set, changes the index. The loop first catches up with the log, but a replica normally skips that step (see runEdit).
 	fn func(*mvcc.Builder)
 	// upTo is used if fn is nil: the loop applies the log at least up to this position.
 	upTo int64
@@ -172,7 +172,7 @@ func (s *Store) Run(ctx context.Context) error {
 }
 
 const (
-	// maxYields is how many times Store.collect yields the CPU to other goroutines before it takes the queued requests.
+	// maxYields limits how many times Store.collect yields the CPU to other goroutines before it takes the queued requests.
 	maxYields = 4
 	// maxYieldTime limits how long Store.collect yields the CPU in total. On a busy machine, a single yield can be slow.
 	maxYieldTime = 200 * time.Microsecond

@@ -24,7 +24,7 @@ type Options struct {
 	Term func() uint64
 	// CacheBytes bounds the memory for cached values. Default 16 MiB.
 	CacheBytes int
-	// MaxBatchRequests and MaxBatchBytes limit one append. A single request may be larger. Defaults 1,024 and 4 MiB.
+	// MaxBatchRequests and MaxBatchBytes limit a batch. Its last request may take it past MaxBatchBytes. Defaults 1,024 and 4 MiB.
 	MaxBatchRequests int
 	MaxBatchBytes    int
 	// MaxWaiting limits the queue of the commit loop. Store.Do blocks while the queue is full. Default 4,096.
@@ -32,8 +32,8 @@ type Options struct {
 	// Timeout is how long a batch may take. After that time, the batch's requests and all queued requests fail
 	// with ErrTimeout. Default 7 s.
 	Timeout time.Duration
-	// Publish is called with the new index and the events of every commit, in revision order. Readers already see that index, but
-	// the commit's requests are not answered yet. Publish must not block. Optional.
+	// Publish is called with the new index and the events of every commit that has events, in revision order. Readers already see that
+	// index, but the commit's requests are not answered yet. Publish must not block. Optional.
 	Publish func(*mvcc.Index, []*mvcc.Event)
 	// Leases is like Publish, but receives the IDs of the leases that a commit granted, checkpointed or revoked. Optional.
 	Leases func(*mvcc.Index, []int64)
@@ -49,7 +49,7 @@ type Options struct {
 	Corrupt func(*mvcc.Index) bool
 	// Reloaded is called with the new index after this server has reloaded the log. A reload is needed if entries were
 	// deleted from the log before this server read them. The commits between the old index and the new one are not
-	// published. Reloaded must not block. Optional.
+	// published. A reload also calls the hooks Auth, Members, Alarms and Compacted. Reloaded must not block. Optional.
 	Reloaded func(*mvcc.Index)
 	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
 	// ErrStorage. Diverged must not block. Optional.
@@ -63,11 +63,11 @@ type Options struct {
 	// not be used after Pressed returns. Optional.
 	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
 	// Peers are the other servers on a shared log. If Peers is nil, this server scrubs (deletes superseded entries) without waiting for
-	// other servers. The server then also assumes that the database never undoes a scrub.
+	// other servers.
 	Peers Peers
-	// Appended is called after every append, for metrics. Optional.
+	// Appended is called after every successful append, for metrics. Optional.
 	Appended func(requests, entries int, took time.Duration)
-	// Applied is called for every batch whose outcome is final, for metrics. The duration covers evaluating and publishing, but not the
+	// Applied is called for every batch that was committed, for metrics. The duration covers evaluating and publishing, but not the
 	// append. Applied must not block or keep its arguments. Optional.
 	Applied func(requests []any, results []mvcc.Result, took time.Duration)
 	// Pruned is called after each step of pruning the index, for metrics. It receives how long the step blocked commits. Optional.

@@ -67,7 +67,7 @@ type sample struct {
 	at       time.Time
 }
 
-// record adds a sample for the current end of the log.
+// record adds a sample for the current end of the log. It does nothing if the last sample is recent, or if the log has not grown since.
 func (r *retention) record(position int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -138,7 +138,7 @@ func (s *Store) loadTimes(ctx context.Context) error {
 			return err
 		}
 	}
-	for i := len(r.stamps) - 1; i > 0; i-- { // refine only appends, so the first stamps stay in place
+	for i := len(r.stamps) - 1; i > 0; i-- { // r.refine only appends to r.stamps, so the initial stamps keep their indexes
 		if err := r.refine(r.stamps[i-1], r.stamps[i]); err != nil {
 			return err
 		}
