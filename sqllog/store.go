@@ -43,7 +43,7 @@ type Store struct {
 	edits    chan edit
 	stopped  chan struct{}
 	failure  atomic.Pointer[error] // the error of the last append
-	// unreadable holds the error of the last read from the log, or nil if that read succeeded.
+	// unreadable holds the latest storage error of a read from the log. The next successful read of values sets it to nil.
 	unreadable atomic.Pointer[error]
 	// writeReminder and readReminder limit how often a lasting failure is logged.
 	writeReminder, readReminder reminder.Reminder
@@ -57,7 +57,7 @@ type Store struct {
 
 	arrivals arrivals
 
-	pruning chan struct{} // a lock: holds one element while a Prune runs
+	pruning chan struct{} // a lock: holds one element while Prune runs; Due and Snapshot take it too
 	backlog backlog       // guarded by pruning
 	freeing int64         // the compact revision up to which Prune frees the index; guarded by pruning
 	kept    atomic.Pointer[Kept]

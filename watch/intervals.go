@@ -2,7 +2,7 @@ package watch
 
 import "github.com/keelson-io/keelson/sqllog/mvcc"
 
-// intervals finds the watchers whose range contains a key. Finding m watchers among n ranges costs O(log n + m).
+// intervals finds the watchers whose range contains a key. Finding m watchers among n ranges costs O((m+1) log n) on average.
 // The structure is a treap (a randomized search tree) ordered by range. Each node stores the highest range end in its subtree.
 // Watchers of the same range, which are common in Kubernetes, share a node.
 type intervals struct {

@@ -92,7 +92,7 @@ type Stream struct {
 	nextID        int64
 	queue         []queued
 	bytes         int   // size of the pending events
-	sent          int64 // the highest revision in a response, not counting progress responses
+	sent          int64 // the highest revision in a response that confirmed a new watcher or carried events
 	starved       bool  // events were not queued because the stream was full
 	progress      bool  // the client's progress request is not answered yet
 	notifyPending bool  // a progress notification must still be sent to some watcher

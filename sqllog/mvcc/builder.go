@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Builder derives the next index from an existing one. It applies new entries and loaded entries with the same code (invariant I9).
+// Builder derives the next index from an existing one. It applies new entries and loaded entries with the same code.
 // So a writer publishes the same index that a reader of the log would build.
 //
 // A Builder is not safe for concurrent use. It never changes the original index, so the Builder can be dropped if the append fails.
@@ -16,7 +16,7 @@ type Builder struct {
 	own     *owner
 	entries []drivers.Entry
 	events  []*Event
-	leases  []int64 // the ids of the leases that were granted, checkpointed or revoked
+	leases  []int64 // the ids of the leases that were granted, renewed, checkpointed or revoked
 	garbage []Freed // superseded entries that are not in ix.garbage yet
 	record  Record  // the decoded entry being loaded
 	loading int64   // the position of that entry
@@ -68,7 +68,7 @@ func (b *Builder) AuthChangedAt() int64 { return b.authAt }
 // Compactions returns the compactions made so far, in order.
 func (b *Builder) Compactions() []Compaction { return b.compactions }
 
-// Leases returns the ids of the leases that were granted, checkpointed or revoked.
+// Leases returns the ids of the leases that were granted, renewed, checkpointed or revoked.
 func (b *Builder) Leases() []int64 { return b.leases }
 
 // Entries returns the entries made so far. They must be appended directly after the index's end.

@@ -23,7 +23,7 @@ type Caller struct {
 // ServerItself is the caller of the server's internal requests. It may do everything.
 var ServerItself = &Caller{server: true}
 
-// InvalidCaller is a client with an invalid token. All its requests get ErrInvalidAuthToken.
+// InvalidCaller is a client with an invalid token. While authentication is on, its requests get ErrInvalidAuthToken.
 var InvalidCaller = &Caller{invalid: true}
 
 // AuthEnabled reports whether users must log in.
@@ -38,7 +38,8 @@ func (ix *Index) TokenKey() []byte {
 	return ix.auth.Key
 }
 
-// CheckCaller returns an error if a caller is unknown or must log in again. It returns nil if authentication is off.
+// CheckCaller returns an error if authentication is on and c is nil, is InvalidCaller, or has an outdated Caller.Password.
+// It ignores Caller.LoginRev. If the login used no password, the user does not have to exist.
 func (ix *Index) CheckCaller(c *Caller) error {
 	if !ix.AuthEnabled() {
 		return nil
@@ -47,8 +48,7 @@ func (ix *Index) CheckCaller(c *Caller) error {
 	return err
 }
 
-// user looks up the caller's User. It returns nil if the caller is the server itself, or if the caller's certificate names an unknown
-// user.
+// user looks up the caller's User. It returns nil, nil for the server itself, and for an unknown user whose Caller.Password is nil.
 func (ix *Index) user(c *Caller) (*User, error) {
 	switch {
 	case c == nil:

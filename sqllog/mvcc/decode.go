@@ -10,7 +10,7 @@ import (
 type Record struct {
 	// Changes are the changes of keys, without their previous versions.
 	Changes []Event
-	// Lease is the state of a lease that was granted or checkpointed.
+	// Lease is the state of a lease that was granted, renewed or checkpointed.
 	Lease *Lease
 	// Revoked is the id of a lease that ended.
 	Revoked int64

@@ -221,7 +221,7 @@ func (ix *Index) Before(rev int64) int64 {
 }
 
 // Kept reports whether the version of key at revision (main, sub) survives a compaction at ix.Compact. It returns false for every
-// tombstone at or below that revision.
+// tombstone at or below ix.Compact.
 func (ix *Index) Kept(key string, main int64, sub int32) bool {
 	if main > ix.Compact {
 		return true

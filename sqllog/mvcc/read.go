@@ -92,7 +92,7 @@ type Selection struct {
 	r     *pb.RangeRequest
 }
 
-// Select evaluates a RangeRequest without modifying it. Values are read only if the request sorts by value.
+// Select evaluates a RangeRequest without modifying it. It fetches values only if the request sorts by value.
 //
 // Select copies two quirks of etcd. With sort order NONE, the limit applies before sorting. Revision filters do not change the count.
 func (ix *Index) Select(r *pb.RangeRequest, values Values) (*Selection, error) {

@@ -37,7 +37,7 @@ type node[V weighted] struct {
 
 func (n *node[V]) leaf() bool { return n.kids == nil }
 
-// find returns the index of the leaf's first key that is at or above the given key.
+// find returns the index of the node's first key that is at or above the given key.
 func (n *node[V]) find(key string) int {
 	lo, hi := 0, len(n.keys)
 	for lo < hi {

@@ -209,9 +209,9 @@ type checked struct {
 	bytes int64
 }
 
-// delete records r if its range has no upper bound, so that checkNestedPut can detect a later put in that range. Other deletes need no
-// record, because package etcdv3 refuses a transaction in which they overlap a put. That check misses unbounded deletes: like etcd, it
-// treats their range as empty.
+// delete records r if its range has no upper bound, so that checkNestedPut can refuse a later put with ignore_value or ignore_lease in
+// that range. Other deletes need no record, because package etcdv3 refuses a transaction in which they overlap a put. That check misses
+// unbounded deletes: like etcd, it treats their range as empty.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start

@@ -186,7 +186,7 @@ func (r *Roster) keeperLocked() bool {
 	return r.keeper && !r.gone && time.Since(r.at) < drivers.PresenceTTL
 }
 
-// Reached waits until every live server has applied the log up to a position.
+// Reached waits until every other live server has applied the log up to a position.
 func (r *Roster) Reached(ctx context.Context, position int64) error {
 	for {
 		r.mu.Lock()

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// compare compares the index that a server loads with the state that the second pass rebuilt from the entries (rules I6 and I8).
+// compare compares the index that a server loads with the state that the second pass rebuilt (rules I6, I8, I11 and I12).
 func (w *walk) compare() {
 	if rev := max(w.main, w.compact, 1); w.index.Rev != rev {
 		w.report("I6", 0, "the index is at revision %d, but the log is at %d", w.index.Rev, rev)

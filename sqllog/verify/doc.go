@@ -8,11 +8,11 @@
 // Each finding names one of the rules below, or the rule "storage". That rule stands for the driver's own check of pages, rows and whole
 // batches (invariant I5 in sqllog/DESIGN.md).
 //
-// Rules I1 to I4, I6 and I11 check the invariants with the same numbers in sqllog/DESIGN.md. Rules I7 and I8 are unrelated to the
+// Rules I1 to I4, I6, I11 and I12 check the invariants with the same numbers in sqllog/DESIGN.md. Rules I7 and I8 are unrelated to the
 // invariants I7 and I8 in that file.
 //
 //	I1  Positions ascend, without a gap above the highest scrubbed (deleted) position. The log ends where its bounds say.
-//	I2  Main revisions rise by 1. At or below the compact revision they may skip numbers, because scrubs leave gaps.
+//	I2  Main revisions rise by 1. They may skip numbers at a KindMarker entry, and at or below the compact revision (scrubs leave gaps).
 //	I3  Sub-revisions count from 0 within a main revision. At or below the compact revision they may skip numbers too.
 //	I4  create_revision and version follow the key's generation. Only existing keys are deleted.
 //	I6  The index that a server loads has the same keys, versions and revisions as the log.
