@@ -145,7 +145,7 @@ func TestDirSweep(t *testing.T) {
 	}
 }
 
-// TestDirSweepProbes checks that only old, empty probe files are removed.
+// TestDirSweepProbes checks that only old, empty probe files are removed. A probe file tests whether the directory is writable.
 func TestDirSweepProbes(t *testing.T) {
 	dir := t.TempDir()
 	for _, c := range []struct {

@@ -126,7 +126,7 @@ func TestS3Names(t *testing.T) {
 }
 
 // TestS3MD5 checks which S3 servers get the header Content-MD5.
-// Google must not get the header, because minio would buffer the whole backup to compute the MD5.
+// Google must not get the header, because the minio-go client would buffer the whole backup to compute the MD5.
 func TestS3MD5(t *testing.T) {
 	for endpoint, want := range map[string]bool{"https://s3.eu-west-1.amazonaws.com": true, "https://minio.example": true, "https://Storage.googleapis.com/": false} {
 		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Region: "us-east-1", Getenv: env(s3.Environ()...)})

@@ -146,7 +146,7 @@ func TestPeriodic(t *testing.T) {
 	for _, period := range []time.Duration{5 * time.Second, 10 * time.Minute, time.Hour, 3 * time.Hour} {
 		t.Run(period.String(), func(t *testing.T) {
 			running(t, Options{Mode: Periodic, Period: period}, func(t *testing.T, s *fakeStore, _ *Compactor) {
-				s.put(t) // so that the first compaction has something to compact
+				s.put(t) // creates revision 2
 				interval := min(period, time.Hour)
 				writeEvery(t, s, interval/10, 10*int(period/interval)+30)
 				var want []compaction
@@ -154,7 +154,7 @@ func TestPeriodic(t *testing.T) {
 					want = append(want, compaction{period + time.Duration(i)*interval, 2 + 10*i})
 				}
 				got := s.seen()
-				// Accept revision 1 or 2 for the first compaction: Run may take its first sample before or after the first put.
+				// The first compaction goes to revision 1, because Run sampled the revision before the first put. Treat that as 2.
 				if len(got) > 0 && got[0].rev <= 2 {
 					got[0].rev = 2
 				}
@@ -380,7 +380,7 @@ func TestScrubWhenDue(t *testing.T) {
 	})
 }
 
-// Many obsolete entries are scrubbed at the next check. A few wait for obsoleteWait.
+// If many entries are obsolete, the compactor scrubs at its next check. If only a few are, it waits until obsoleteWait has passed.
 func TestScrubObsoleteEntries(t *testing.T) {
 	for entries, want := range map[int]time.Duration{1: obsoleteWait, manyObsolete: garbageEvery} {
 		running(t, Options{}, func(t *testing.T, s *fakeStore, _ *Compactor) {

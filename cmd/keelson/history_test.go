@@ -180,7 +180,7 @@ func TestShow(t *testing.T) {
 	}
 }
 
-// TestDecoderFails checks that a helper that always fails is disabled. Values are still shown.
+// TestDecoderFails checks that the helper program (keelson-kube) is disabled if it always fails. Values are still shown.
 func TestDecoderFails(t *testing.T) {
 	path := filepath.Join(t.TempDir(), decoderName)
 	if err := os.WriteFile(path, []byte("#!/bin/sh\nexit 3\n"), 0o700); err != nil {
@@ -198,7 +198,7 @@ func TestDecoderFails(t *testing.T) {
 	}
 }
 
-// TestDecoderDies checks that the helper is restarted after it crashes on one value.
+// TestDecoderDies checks that the helper program (keelson-kube) is restarted after it crashes on one value.
 func TestDecoderDies(t *testing.T) {
 	path := filepath.Join(t.TempDir(), decoderName)
 	// The script answers "a" to each 5-byte value that ends in a dot, and exits on other values.
@@ -220,7 +220,7 @@ func TestDecoderDies(t *testing.T) {
 	}
 }
 
-// TestDecoderHangs checks that a hanging helper is killed.
+// TestDecoderHangs checks that the helper program (keelson-kube) is killed if it hangs.
 func TestDecoderHangs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), decoderName)
 	if err := os.WriteFile(path, []byte("#!/bin/sh\nexec sleep 100000\n"), 0o700); err != nil {

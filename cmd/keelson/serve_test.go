@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/server"
 )
 
-// stopAt is a writer that calls stop when text is written to it.
+// stopAt is a writer that calls stopAt.stop when a write contains stopAt.text.
 type stopAt struct {
 	bytes.Buffer
 	text string

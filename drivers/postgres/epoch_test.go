@@ -42,8 +42,7 @@ func TestLostScrub(t *testing.T) {
 	}
 	p.Redirect(standby)
 	p.Cut()
-	// ScrubIn must detect the new timeline by itself. The log cannot know that timeline earlier, because it reconnects only during this
-	// call.
+	// ScrubIn must detect the new timeline by itself. The test makes no earlier call that would reconnect to the database.
 	if err := l.ScrubIn(t.Context(), epoch, []int64{3, 4}); !errors.Is(err, drivers.ErrEpoch) {
 		t.Errorf("scrub: got %v, want ErrEpoch", err)
 	}

@@ -38,8 +38,8 @@ func (c counted) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// A scan fetches nothing beyond UpTo, and crosses large holes in few statements. Where there are no holes, a statement covers
-// at most metaRows positions.
+// A scan without values fetches nothing beyond UpTo, and crosses large holes in few statements. Where there are no holes, a statement
+// covers at most metaRows positions. Only the first statement after a hole may cover more.
 func TestScanOfHoles(t *testing.T) {
 	o := place(t)
 	first, err := Open(t.Context(), o)

@@ -14,7 +14,7 @@ import (
 )
 
 // hostileSettings are the worst defaults that a role, a database or postgresql.conf can set. The timeouts are long enough for
-// a busy machine. TestSettings checks that the driver overrides these defaults.
+// a busy machine. TestSettings checks that the driver overrides those defaults that matter.
 const hostileSettings = `client_min_messages = error
 synchronous_commit = off
 default_transaction_isolation = serializable

@@ -174,7 +174,7 @@ func TestStoppedHolder(t *testing.T) {
 	}
 }
 
-// A server that stops while it creates its tables does not block the creation of other logs.
+// A server that freezes while it creates its tables does not block the creation of other logs.
 func TestStoppedDuringMigration(t *testing.T) {
 	s := &stopping{before: "CREATE TABLE", stopped: make(chan struct{}), resume: make(chan struct{})}
 	o := place(t)

@@ -410,7 +410,7 @@ func TestRotateLeadership(t *testing.T) {
 	}
 }
 
-// shrink removes the leader id from the cluster, and returns the next leader.
+// shrink removes the given member, which must be the leader, from the cluster. It returns the next leader.
 func (c *cluster) shrink(id uint64, rest []Member) (next uint64) {
 	c.t.Helper()
 	if err := c.log(id).Configure(c.t.Context(), rest); !errors.Is(err, drivers.ErrNotLeader) {

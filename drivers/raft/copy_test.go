@@ -17,7 +17,7 @@ import (
 )
 
 // joining sets up a cluster with data, and a new member that has fetched a copy of the database but not installed it. It returns the
-// cluster, the new member's node and the copy's marker.
+// cluster, the new member's node and the copy's marker (a Raft snapshot without data).
 func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 	c = newCluster(t)
 	c.found(1)

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Batches stay in the tail while the database is being replaced.
+// Batches stay in memory (Log.tail) while the database is being replaced.
 func TestTailKeepsBatchesWithoutDatabase(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -71,7 +71,7 @@ func TestSaveDelays(t *testing.T) {
 	})
 }
 
-// The marker does not move while the database is ahead of the applied index.
+// The marker (a Raft snapshot without data) does not move while the database is ahead of the applied index.
 func TestMarkerStaysWhileDatabaseIsAhead(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -129,7 +129,7 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 				if active {
 					continue
 				}
-				// The slow member may not have acknowledged any entry yet. The Raft log has none before its first index.
+				// The slow member's match index may still be 0. Entries up to first-1 are already gone, so allow that index too.
 				first, _ := n.wal.FirstIndex()
 				if from, want := n.lastRemovable(n.applied.Load()), max(match, first-1); from > want {
 					t.Errorf("lastRemovable = %d, want at most %d", from, want)
@@ -142,8 +142,8 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 	}
 }
 
-// A single server can stop while its disk is full. If an append does not fit in the Raft log, it is refused. If it reaches the Raft
-// log but waits for room in the database, it returns ErrUncertain, and its batch is present after a restart.
+// A single server can stop while its disk is full. Append refuses a batch that does not fit in the Raft log. If the batch reaches the
+// Raft log but waits for room in the database, Append returns ErrUncertain, and the batch is present after a restart.
 func TestStopWithoutRoom(t *testing.T) {
 	const raftLog, database = "for the Raft log", "for the database"
 	for full, want := range map[string]error{raftLog: drivers.ErrNoSpace, database: drivers.ErrUncertain} {

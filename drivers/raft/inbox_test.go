@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// While the loop is blocked, the inbox stays within its limits and never blocks a sender. The member recovers afterwards.
+// While the Raft loop is blocked, the inbox stays within its limits and never blocks a sender. The member recovers afterwards.
 func TestInboxOverflow(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)

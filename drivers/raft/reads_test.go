@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A read times out even if the loop's work queue is full.
+// A read times out even if the Raft loop's work queue is full.
 func TestReadOfAHungMember(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)

@@ -11,7 +11,7 @@ func closed(ch <-chan struct{}) bool {
 	}
 }
 
-// All closes the channels from earlier calls of Next, but not those from later calls.
+// Signal.All closes the channels from earlier calls of Signal.Next, but not those from later calls.
 func TestSignal(t *testing.T) {
 	var s Signal
 	s.All() // nobody waits

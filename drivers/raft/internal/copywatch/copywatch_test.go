@@ -60,7 +60,7 @@ func TestActive(t *testing.T) {
 	})
 }
 
-// If the kernel's queue overflows, an open may be among the lost events. The watcher must then assume a copy.
+// If the inotify queue overflows, the watcher may miss that a file was opened. It must then assume that a program is copying the files.
 func TestLostEvents(t *testing.T) {
 	text, err := os.ReadFile("/proc/sys/fs/inotify/max_queued_events")
 	queue, parseErr := strconv.Atoi(strings.TrimSpace(string(text)))

@@ -163,7 +163,7 @@ func TestMissingSegments(t *testing.T) {
 	}
 }
 
-// Entries reports an entry that was damaged after Open.
+// WAL.Entries returns ErrCorrupt for an entry that was damaged after Open.
 func TestEntryDamagedLater(t *testing.T) {
 	l := newSimulation(1)
 	l.o.CacheBytes = 1
