@@ -202,7 +202,7 @@ func TestGarbage(t *testing.T) {
 	}
 }
 
-// TestCycle points a branch at itself or at an earlier page. Reading must finish, although bbolt would recurse forever.
+// TestCycle points a branch at itself, at one of the first pages, or beyond the file. Reading must finish. bbolt would never leave a cycle.
 func TestCycle(t *testing.T) {
 	database, _ := sample(t, 1000)
 	branches := 0

@@ -61,7 +61,7 @@ func (w *walFile) snapshot(index uint64) { w.record(walSnapshot, numbers(index, 
 
 const firstWAL, secondWAL = "0000000000000003-0000000000000000.wal", "0000000000000004-000000000000006a.wal"
 
-// ReadWAL finds the last entry across files, even after a crash or a change of leader. It refuses an incomplete log.
+// ReadWAL finds the last entry across files, even after a crash or a change of leader. It refuses a damaged or incomplete log.
 func TestReadWAL(t *testing.T) {
 	first := newWAL(0, 7)
 	first.snapshot(5)

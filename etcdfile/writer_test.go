@@ -40,7 +40,7 @@ func create(tb testing.TB) (*Writer, string) {
 	return w, path
 }
 
-// Add refuses rows that etcd would not write or could not start with. Close then removes the file.
+// Add refuses rows that etcd would not write, or that would keep etcd from starting. Close then removes the file.
 func TestRefusedRows(t *testing.T) {
 	good := put(t, 5, 1, "a", nil)
 	other := put(t, 6, 0, "a", nil)
@@ -149,7 +149,7 @@ func TestUnfinished(t *testing.T) {
 	open(t, path)
 }
 
-// Writing needs memory for only one batch, and reading for only a few pages.
+// Writing needs memory for only one batch. Reading needs memory for only a few pages.
 func TestMemory(t *testing.T) {
 	const rows, limit = 100_000, 48 << 20
 	row := put(t, 2, 0, "/registry/pods/default/a", make([]byte, 1000))

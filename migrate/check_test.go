@@ -53,7 +53,7 @@ func storeFile(t *testing.T, compact, current int64, puts ...put) (path string) 
 }
 
 // Check must compare the source with the state that a store had at the migration, and must not guess if that state is compacted.
-// The stores in this test have changed since the migration. The source has three keys, and its SQL indexes lack two of those keys.
+// Some stores in this test have changed since the migration. The source has three keys, and its SQL indexes lack two of those keys.
 func TestCheck(t *testing.T) {
 	source := unindexed(t) // /a, /b and /c at revisions 3, 4 and 5
 	a, b, c := put{3, 3, "/a", "a"}, put{4, 4, "/b", "b"}, put{5, 5, "/c", "c"}

@@ -332,8 +332,8 @@ func (m members) remove(t *testing.T, nodes []*Node) {
 	<-nodes[0].cluster().log.Removed()
 }
 
-// The log must keep the URLs of a removed member, because Raft may need that member's vote after a restart. In this test one of three
-// members is down. A second member has been removed in the log, but is still in Raft's configuration.
+// The store must keep the URLs of a removed member, because Raft may need that member's vote after a restart. In this test one of three
+// members is down. A second member is marked as removed in the store, but is still in Raft's configuration.
 func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -362,7 +362,7 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 		t.Error("a closed cluster still has a drop timer")
 	}
 	start := func(i int) *Node {
-		n, err := m.open(t, i, "existing") // with "existing", the peer URLs must come from the log and not from the flags
+		n, err := m.open(t, i, "existing") // with "existing", the peer URLs must come from the store and not from the flags
 		if err != nil {
 			t.Fatal(err)
 		}

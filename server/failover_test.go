@@ -92,7 +92,7 @@ func startShared(t *testing.T, url string) (n *Node, stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- n.Run(ctx) }()
-	for len(n.group.(*equals).roster.Servers()) == 0 { // until it has joined
+	for len(n.group.(*equals).roster.Servers()) == 0 { // wait until the server has joined the roster
 		select {
 		case err := <-done:
 			t.Fatal(err)

@@ -18,7 +18,7 @@ func TestGCPercent(t *testing.T) {
 
 func currentGCPercent() int { return int(readMetric("/gc/gogc:percent")) }
 
-// A burst raises GOGC, and the end of the burst restores it. A value that the operator or the program has chosen never changes.
+// GOGC rises during a burst of allocations, and is restored afterwards. A value that the operator or the program has chosen never changes.
 func TestBurstRaisesGCPercent(t *testing.T) {
 	defer debug.SetGCPercent(currentGCPercent())
 	for _, c := range []struct {

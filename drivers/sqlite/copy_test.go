@@ -31,7 +31,7 @@ func marked(t *testing.T, l *Log, n, rows, size int) drivers.End {
 	return end
 }
 
-// copyRows copies the rows of a log up to an end into a new file.
+// copyRows copies a log's rows, up to end.Position, into a new file.
 func copyRows(ctx context.Context, l *Log, path string, opts Options, end drivers.End) error {
 	c, err := NewCopy(path, opts)
 	if err != nil {

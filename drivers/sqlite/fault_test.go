@@ -212,8 +212,8 @@ func (w *work) end(done bool) {
 	w.past = append(w.possible(), past{w.log.state.Load(), w.ledger.clone()})
 }
 
-// possible returns the earlier states of the log that the file may still have, because later changes are unsaved. It
-// ignores the operation in flight.
+// possible returns the states that the file of a Lazy log may hold: the last saved state and all later ones. It ignores the
+// operation in flight.
 func (w *work) possible() []past {
 	if !w.log.opts.Lazy {
 		return nil

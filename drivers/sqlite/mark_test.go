@@ -34,7 +34,7 @@ func sizedBatches() (batches []Marked) {
 	for i, n := range []int{1, 1, 2, 15, 16, 17, 1, 1, 1, 33, 4, 5, 1} {
 		b := newBatch(n, make([]byte, 10*i))
 		switch i {
-		case 3: // too much for one statement of 16 rows
+		case 3: // these rows together exceed insertBytes, so they need several statements
 			for j := range b.Entries {
 				b.Entries[j].Value = make([]byte, 60<<10)
 			}

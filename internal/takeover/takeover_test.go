@@ -166,7 +166,7 @@ func TestEveryReleaseKeepsItsStore(t *testing.T) {
 	})
 }
 
-// faultyStore changes the entries on their way into the draft.
+// faultyStore changes the entries before they are written to the draft, which is the new store under a temporary name.
 type faultyStore struct {
 	store
 	change func([]drivers.Entry) []drivers.Entry

@@ -42,7 +42,7 @@ func must(err error) {
 	}
 }
 
-// step is called before each operation, and returns the operation's error and whether the operation takes effect.
+// step is called before each modifying operation. It returns the operation's error, and whether the operation takes effect.
 func (d *disk) step(what string) (err error, done bool) {
 	if d.off {
 		return errPower, false

@@ -53,7 +53,7 @@ func TestSectorsStopAtLimit(t *testing.T) {
 
 func always() bool { return true }
 
-// spyFile counts direct writes. If it is broken, a direct write fills its whole range with garbage and fails.
+// spyFile counts direct writes. If spyFile.broken is set, a direct write fills its whole range with garbage and fails.
 type spyFile struct {
 	file
 	direct int
