@@ -39,7 +39,7 @@ func expectFamilies(t *testing.T, page map[string]float64) {
 	late := map[string]bool{
 		"etcd_debugging_server_alarms": true, "etcd_server_client_requests_total": true, "etcd_server_learner_promote_failures": true,
 		"grpc_server_handling_seconds": true, "promhttp_metric_handler_requests_total": true,
-		"etcd_server_apply_duration_seconds": true, // on the leader
+		"etcd_server_apply_duration_seconds": true, // only the leader records this metric
 	}
 	for line := range strings.Lines(string(table)) {
 		parts := strings.Fields(line)
@@ -168,7 +168,7 @@ func TestClusterMetrics(t *testing.T) {
 	}
 }
 
-// Counters are not reset when a single server grows into a cluster. They keep following Raft's indexes.
+// Counters are not reset when a single server grows into a cluster. The count of applied proposals stays within Raft's applied index.
 func TestMetricsSurviveAddingMember(t *testing.T) {
 	m := newMembers(t, 1)
 	nodes, _ := m.start(t)

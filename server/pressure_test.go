@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// sized is a fake log that reports its exact size, as SQLite does. Postgres can only estimate its size: see the next type.
+// sized is a fake log that reports the exact size of its data, as SQLite does. The next type only estimates that size, as Postgres does.
 type sized struct {
 	Datastore
 	total, inUse int64
@@ -21,7 +21,7 @@ type estimated struct{ sized }
 
 func (estimated) Needs(entries, bytes int64) int64 { return 10*entries + bytes }
 
-// History is shortened once the data reach 80% of the quota. Free space in the database, exact or estimated, does not count.
+// History is cut when the data, without free space, reach 80% of the quota (50% if their size is estimated and the database is 95% full).
 func TestNearQuota(t *testing.T) {
 	const quota = 1_000_000
 	for name, c := range map[string]struct {

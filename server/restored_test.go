@@ -167,7 +167,7 @@ func TestRestoredFromDifferentSnapshot(t *testing.T) {
 	if err := os.RemoveAll(m.dir[2]); err != nil {
 		t.Fatal(err)
 	}
-	apart(0, 1) // member 2 starts as an empty founder
+	apart(0, 1) // member 2 starts without data, as an initial member of a new cluster
 	m.again(t, 2, snapshot)
 	third, _ := m.startOne(t, 2)
 	has := func(n *Node, revision int64) {

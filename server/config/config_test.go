@@ -388,7 +388,7 @@ func TestGates(t *testing.T) {
 	}
 }
 
-// TestHelp checks that each flag appears once and that the lines fit a terminal.
+// TestHelp checks that the help lists each flag once, but omits aliases and obsolete flags. It also limits the length of the lines.
 func TestHelp(t *testing.T) {
 	text := &strings.Builder{}
 	if err := Help(text); err != nil {

@@ -52,7 +52,7 @@ Every flag of ` + "`keelson`" + ` is here, with its environment variable and its
 			fl := f.Lookup(name)
 			variable := f.variables(name)[0]
 			if name == "version" {
-				variable = "" // etcd refuses ETCD_VERSION
+				variable = "" // ETCD_VERSION is ignored with a warning, as in etcd
 			}
 			fmt.Fprintf(text, "| `--%s` | %s | %s | %s |\n", name, cell(variable), cell(fl.DefValue), escape(fl.Usage))
 		}

@@ -161,7 +161,7 @@ func TestInvalidBcryptCostUsesDefault(t *testing.T) {
 	}
 }
 
-// AuthEnable requires the user root. Afterwards only root may change users.
+// AuthEnable requires that the user root exists and has the role root. Afterwards only root may change users.
 func TestAuthEnable(t *testing.T) {
 	f := newAuthFixture(t, bcrypt.MinCost)
 	ctx := t.Context()

@@ -275,7 +275,7 @@ func TestCheckTxnMatchesModel(t *testing.T) {
 	}
 }
 
-// newChanges must put the smaller branch first. touched.visit counts that branch again, and this extra work must stay O(n log n).
+// newChanges must put the smaller branch first. The method touched.visit counts that branch again, and this work must stay O(n log n).
 func TestSmallerBranchComesFirst(t *testing.T) {
 	m := txnMaker{Rand: rand.New(rand.NewPCG(2, 2)), keys: numbers(50)}
 	for round := range 2000 {

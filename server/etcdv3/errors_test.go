@@ -138,7 +138,7 @@ func TestOtherErrors(t *testing.T) {
 	}
 }
 
-// Every sentinel error of the lower layers must have a line in errorTable.
+// Every sentinel error in sqllog/mvcc/errors.go and sqllog/store.go must have a line in errorTable.
 func TestTableIsComplete(t *testing.T) {
 	answered := map[string]bool{}
 	for _, e := range errorTable {
@@ -157,7 +157,7 @@ func TestTableIsComplete(t *testing.T) {
 	}
 }
 
-// sentinels returns the texts of the errors that a file makes with errors.New.
+// sentinels returns the string literals in a file's top-level var declarations. It assumes that each literal is the text of an error.
 func sentinels(t *testing.T, file string) (texts []string) {
 	t.Helper()
 	f, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)

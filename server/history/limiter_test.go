@@ -76,7 +76,7 @@ func (s *limiter) taken() int {
 
 func aFake() *fake { return &fake{extent: sqllog.Extent{Rev: 9, Compact: 6, Complete: 4}} }
 
-// While slots are free, a client that does not read delays no other client and is never dropped.
+// Each open call takes a slot of the limiter. While slots are free, a client that stops reading delays nobody and is never dropped.
 func TestBlockedClientDelaysNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := history(aFake())

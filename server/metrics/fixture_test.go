@@ -72,7 +72,7 @@ func (f *fixture) raiseAlarm() {
 	f.do(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: self, Alarm: pb.AlarmType_NOSPACE})
 }
 
-// value returns the sum of a metric's samples that have the given labels. The labels are pairs of a name and a value.
+// value sums the samples of a metric that have the given labels (pairs of name and value). For a histogram it sums the observation counts.
 func (f *fixture) value(name string, labels ...string) float64 {
 	f.t.Helper()
 	families, err := f.registry.Gather()
