@@ -26,8 +26,8 @@ func (s *server) hashKV(rev int64) Hash {
 
 func compact(rev int64) *pb.CompactionRequest { return &pb.CompactionRequest{Revision: rev} }
 
-// TestHashOfCompaction: a compacted revision keeps the hash that it had just before the compaction. This also holds for several
-// compactions before one Prune, and for a compaction during a Prune.
+// TestHashOfCompaction: after a compaction at a revision, HashKV of that revision returns the same hash as before. This also holds for
+// several compactions before one Prune, and for a compaction during a Prune.
 func TestHashOfCompaction(t *testing.T) {
 	s := start(t, memory.NewStore(), alone)
 	write := func() {

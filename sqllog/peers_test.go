@@ -158,7 +158,7 @@ func TestFormerKeeper(t *testing.T) {
 	f.checkClean()
 }
 
-// loads starts counting server n's scans of the log. The returned function reports the count.
+// loads returns a function that reports how often server n has scanned the log since this call.
 func (f *fleet) loads(n int) (count func() int) {
 	before := 1000
 	for range before {
@@ -167,7 +167,7 @@ func (f *fleet) loads(n int) (count func() int) {
 	return func() int { return before - f.servers[n].log.Pending(memory.OpScan) }
 }
 
-// TestSurveys: a server rereads the log (a survey) only when it becomes the keeper, or when the database may have lost scrubs.
+// TestSurveys: the keeper rereads the log (a survey) after it takes over or the database may have lost scrubs, but not at every Prune.
 func TestSurveys(t *testing.T) {
 	f := newFleet(t, 2)
 	counts := []func() int{f.loads(0), f.loads(1)}

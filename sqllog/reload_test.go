@@ -74,7 +74,7 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// TestReloadFails: while the reload fails, requests fail too. They never return stale data.
+// TestReloadFails: while the reload fails, writes and linearizable reads fail too. They never return stale data.
 func TestReloadFails(t *testing.T) {
 	mem := memory.NewStore()
 	s, other := start(t, mem), start(t, mem)

@@ -326,7 +326,7 @@ func TestRetainSurveyed(t *testing.T) {
 	})
 }
 
-// TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too (T6).
+// TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too (rule T6 in retain.go).
 func TestRetainCountsNonKeyEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
@@ -344,7 +344,7 @@ func TestRetainCountsNonKeyEntries(t *testing.T) {
 	})
 }
 
-// many writes a log with 20 live keys, a tombstone, and about 2000 retained entries.
+// The method many fills the log with 20 live keys, a tombstone, and about 2000 retained entries.
 func (k *retainingServer) many() {
 	k.t.Helper()
 	k.must(put("gone", "x"))

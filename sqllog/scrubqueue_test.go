@@ -135,7 +135,7 @@ func TestScrubQueueQuarter(t *testing.T) {
 	}
 }
 
-// TestScrubQueueIsSmall: an entry takes at most 7 bytes.
+// TestScrubQueueIsSmall: an entry takes at most 7 bytes on average.
 func TestScrubQueueIsSmall(t *testing.T) {
 	var w scrubQueue
 	freed := make([]mvcc.Freed, 0, 1<<20)

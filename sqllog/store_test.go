@@ -66,7 +66,7 @@ func (s *server) publish(ix *mvcc.Index, events []*mvcc.Event) {
 	}
 }
 
-// checkPublished checks that every revision was published once, whole, and in order (I8).
+// checkPublished checks that every revision was published once, whole, and in order (invariant I8 in doc.go).
 func (s *server) checkPublished() {
 	s.t.Helper()
 	s.mu.Lock()
@@ -259,7 +259,7 @@ func testNoSpace(t *testing.T, start starter) {
 	if _, err := s.do(put("k", "2")); !errors.Is(err, drivers.ErrNoSpace) {
 		t.Fatal(err)
 	}
-	// Reads and edits still work, and do not clear the write failure.
+	// Reads and index edits (syncLoop) still work, and do not clear the write failure.
 	if got := s.get("k"); got != "1" {
 		t.Errorf("k = %q, want %q", got, "1")
 	}

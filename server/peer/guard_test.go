@@ -240,7 +240,7 @@ func TestForgedMetadata(t *testing.T) {
 	}
 }
 
-// A stream accepts only valid Raft messages from the caller to this member.
+// A stream accepts only valid Raft messages from the caller to this member. Only MsgTransferLeader may name another sender.
 func TestMessages(t *testing.T) {
 	m := start(t, memberOptions{})
 	conn := bare(t, m)

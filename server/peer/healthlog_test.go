@@ -72,7 +72,7 @@ func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 	}
 }
 
-// An unchanged reason for an outage is logged once a minute. A new reason is logged immediately. The recovery is logged only once.
+// Each reason for an outage is logged at once and then once a minute, up to maxReasons reasons a minute. The recovery is logged once.
 func TestHealthLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLines()

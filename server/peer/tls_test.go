@@ -237,7 +237,7 @@ func TestUnixSockets(t *testing.T) {
 	}
 }
 
-// Members skips URLs that are invalid or do not answer.
+// The function Members skips URLs that are invalid or do not answer.
 func TestMembers(t *testing.T) {
 	a := newAuthority(t)
 	a.issue(t, "server")

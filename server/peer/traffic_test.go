@@ -33,7 +33,7 @@ func until(t *testing.T, what string, so func() bool) {
 	}
 }
 
-// Both ends count the same bytes. Dropped messages and broken connections are counted too.
+// Both ends count bytes, and neither receives more than the other sent. Dropped messages and broken connections are counted too.
 func TestTraffic(t *testing.T) {
 	var here, there tally
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Count: func(id uint64) Counter {

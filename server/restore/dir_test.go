@@ -69,7 +69,7 @@ func TestDir(t *testing.T) {
 	}
 }
 
-// tree lists the paths under dir.
+// tree lists dir and the paths under it, except SQLite's -shm and -wal files.
 func tree(t *testing.T, dir string) []byte {
 	t.Helper()
 	var b bytes.Buffer

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// nfs is a lock function that behaves like Linux over NFS: it grants an exclusive lock only on a file that is open for writing.
+// nfs imitates flock on Linux over NFS. It locks a file only if the file is open for writing. On a directory it succeeds without locking.
 func nfs(f *os.File) error {
 	if info, err := f.Stat(); err != nil || info.IsDir() {
 		return err

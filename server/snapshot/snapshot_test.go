@@ -218,7 +218,7 @@ func TestSnapshotRestartDiscardsRows(t *testing.T) {
 	vacant(t, dir)
 }
 
-// New removes the files left by a crash, and nothing else. The directory's name is not a pattern.
+// New removes the files left by a crash, and nothing else. Glob characters in the directory's name have no special meaning.
 func TestSnapshotLeftovers(t *testing.T) {
 	parent := t.TempDir()
 	dir, foreign := filepath.Join(parent, "data[1]"), filepath.Join(parent, "data1", prefix+"2")

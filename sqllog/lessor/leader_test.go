@@ -148,7 +148,7 @@ func TestRenewalStopsWaitingWhenLeaderIsDeposed(t *testing.T) {
 }
 
 // TestRequestsOfEarlierTerm: expiries and checkpoints of an earlier term have no effect. The client may have renewed the lease since, and
-// renewals leave no entry in the log.
+// a renewal usually leaves no entry in the log.
 func TestRequestsOfEarlierTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startMember(t)

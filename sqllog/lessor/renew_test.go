@@ -86,7 +86,7 @@ func TestRenewalDuringExpiry(t *testing.T) {
 	})
 }
 
-// TestRenewalDuringFailedExpiry: a failed revocation does not revive the lease, because clients may have seen its keys deleted.
+// TestRenewalDuringFailedExpiry: a failed revocation does not revive the lease. The revocation may have been committed despite the error.
 func TestRenewalDuringFailedExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
@@ -320,7 +320,7 @@ func tryRenewals(t *testing.T, r *rand.Rand) {
 }
 
 // TestRenewalAtDeadline: a renewal succeeds 1 ns before the deadline.
-// A renewal at the deadline fails, even before the lease is revoked.
+// A renewal at the deadline is too late, even if the lease is not revoked yet. It waits for the revocation, and then fails.
 func TestRenewalAtDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())

@@ -393,7 +393,7 @@ func TestOutageExtendsLeases(t *testing.T) {
 	}
 }
 
-// TestHangingPingIsOutage: a ping that hangs counts as an outage.
+// TestHangingPingIsOutage: a ping (the lessor's periodic check that the log answers) counts as an outage while it hangs.
 func TestHangingPingIsOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)

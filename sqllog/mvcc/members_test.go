@@ -33,7 +33,7 @@ func TestMemberRoundTrip(t *testing.T) {
 	}
 }
 
-// The encoding of the founder's entry must never change.
+// The founder is the log's first member. The encoding of its entry must never change.
 func TestFounderEncoding(t *testing.T) {
 	old := []byte{0xad, 0x02, 0x08, 0x07, 0x12, 0x01, 'n', 0x1a, 0x01, 'p', 0x22, 0x01, 'c'}
 	m := &Member{ClusterID: 301, Member: &pb.Member{ID: 7, Name: "n", PeerURLs: []string{"p"}, ClientURLs: []string{"c"}}}
@@ -58,7 +58,7 @@ func TestFounderEncoding(t *testing.T) {
 	}
 }
 
-// three returns a cluster of three voters. The founder has not started.
+// three returns a cluster of three voters. The founder (member 20, the first in the list) has no name, so it counts as not started.
 func three(t *testing.T) *Index {
 	ix, results := sequence(t, NewIndex(), &Bootstrap{ClusterID: 9, Members: []*pb.Member{
 		{ID: 20, PeerURLs: []string{"http://b"}},
