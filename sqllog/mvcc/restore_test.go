@@ -46,7 +46,7 @@ func TestRestore(t *testing.T) {
 			for range 20 {
 				ix = modelStep(t, r, m, l, ix)
 				if r.IntN(4) == 0 {
-					// Add a marker, as a restore with --bump-revision does.
+					// Add a marker (an entry that only raises the revision), as a restore with --bump-revision does.
 					b := ix.Edit(false)
 					e := drivers.Entry{Position: ix.End.Position + 1, Kind: KindMarker, Meta: appendInts(nil, ix.Rev+int64(1+r.IntN(100)))}
 					if err := b.Load([]drivers.Entry{e}); err != nil {
@@ -112,7 +112,7 @@ func listed(ix *Index, rev int64) (lines []string) {
 	return lines
 }
 
-// Add refuses rows that etcd would not write.
+// Restorer.Add refuses rows that etcd would not write.
 func TestRestoreRefuses(t *testing.T) {
 	good := AppendKeyValue(nil, "k", &Version{Main: 5, Create: 5, Count: 1}, []byte("v"))
 	key := AppendKeyValue(nil, "k", &Version{}, nil)
@@ -141,7 +141,7 @@ func TestRestoreRefuses(t *testing.T) {
 	}
 }
 
-// A compaction keeps the last marker up to the compact revision, as if the markers were versions of one key.
+// A marker is an entry that only raises the revision. Of the markers at or below the compact revision, a compaction keeps only the last.
 func TestMarkers(t *testing.T) {
 	b := NewIndex().Edit(false)
 	for i, rev := range []int64{100, 200, 300} {

@@ -135,7 +135,7 @@ func TestTree(t *testing.T) {
 					n = 5000 - step%5000
 				}
 				k := fmt.Sprintf("%05d", n)
-				// The tree grows, shrinks to nothing, and grows again.
+				// The tree grows and shrinks in turn, for 3,000 steps each.
 				if shrinking := step/3000%2 == 1; r.IntN(10) < 2 || shrinking && r.IntN(10) < 8 {
 					if shrinking && len(want) > 0 && r.IntN(2) == 0 {
 						for k = range tr.all(Range{Start: k}) {

@@ -160,7 +160,7 @@ func (s *server) reached(ctx context.Context, position int64) chan error {
 	return done
 }
 
-// TestReached: Roster.Reached polls until every live server has applied the position. It ignores servers that died or left.
+// TestReached: Roster.Reached polls until every other live server has applied the position. It ignores servers that died or left.
 func TestReached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()

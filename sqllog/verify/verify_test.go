@@ -297,7 +297,7 @@ func TestScrubbedTooMuch(t *testing.T) {
 	}
 	all, _ := walkLog(t, log)
 	expectRules(t, all, nil, "")
-	if err := log.Scrub(t.Context(), []int64{3}); err != nil { // the version at the compact revision
+	if err := log.Scrub(t.Context(), []int64{3}); err != nil { // the version of "a" that is current at the compact revision
 		t.Fatal(err)
 	}
 	all, _ = walkLog(t, log)
