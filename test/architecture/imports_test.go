@@ -13,8 +13,8 @@ import (
 
 const module = "github.com/keelson-io/keelson/"
 
-// allowed maps each package to the project's packages that it may import. An entry also covers subpackages.
-// If several entries match a package, the one with the longest path applies.
+// allowed maps each package to the project's packages that it may import. A key also stands for its subpackages.
+// If several keys match a package, the one with the longest path applies.
 func allowed() map[string][]string {
 	api := []string{"server", "sqllog", "watch", "compact", "drivers", "backup"}
 	return map[string][]string{

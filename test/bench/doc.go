@@ -1,8 +1,8 @@
 // Command bench is the benchmark behind `make bench`.
 //
-// The benchmark runs each workload (called a load) on each server for several rounds. Every run gets a new process and data directory.
-// The order of the servers changes every round. Before the first round, the servers' executables are evicted from the page cache, so
-// that each server starts as it would after a boot.
+// The benchmark runs each workload (called a load) on each server for several rounds. Every run gets a new process and data directory,
+// except that the loads "restart" and "killed" reuse their data. The order of the servers changes every round. Before the first round,
+// the servers' executables are evicted from the page cache, so that each server starts as it would after a boot.
 //
 // The results are shown in tables. A table has the medians, the ratio of Keelson to etcd, and whether Keelson meets each performance
 // target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete run also writes each table into its page
@@ -29,7 +29,7 @@
 //
 // The subpackages are:
 //
-//	report      has the tables and floors; imports package load
+//	report      has the tables and floors; imports packages load, server and stats
 //	load        runs the loads; imports packages server and stats
 //	server      manages processes
 //	stats       does the arithmetic

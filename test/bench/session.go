@@ -166,7 +166,7 @@ func logAttrs(l load.Load, figures load.Figures, took time.Duration) []any {
 	return append(out, "took", took.Round(100*time.Millisecond))
 }
 
-// finish writes the results. It returns an error if a run of Keelson, its released version or the reference server failed. A missed
+// finish writes the results. It returns an error if a failed run makes them invalid (see report.Results.Judgeable). A missed
 // performance target is only reported.
 func (s *session) finish() error {
 	for _, l := range s.table.Loads {

@@ -29,7 +29,7 @@ func TestEtcdctl(t *testing.T) {
 	}
 }
 
-// TestEtcdctlOfEtcd checks that the masks hide all differences between two etcd servers.
+// TestEtcdctlOfEtcd checks that two etcd servers give the same output, once package ctl has masked the parts that vary.
 func TestEtcdctlOfEtcd(t *testing.T) {
 	same := slices.DeleteFunc(ctl.Steps("simple"), func(s ctl.Step) bool { return s.Differs != "" })
 	compareEtcdctl(t, "etcd", "simple", same)

@@ -5,8 +5,8 @@
 // Every load follows these rules:
 //
 //   - An error response, a refused transaction or a failed check ends the run with an error and without figures.
-//   - Clients do not retry, except in the failover load. A whole load is repeated if the cluster's leader changes.
-//   - Writes are verified: the key count and a sample of the values must be right, and each client's revisions must rise.
+//   - Clients do not retry, except in the loads "failover" and "large". A whole load is repeated if the cluster's leader changes.
+//   - Writes are verified. Most loads check the key count and a sample of the values, and that each client's revisions rise.
 //   - Keys look like kube-apiserver's. Values are random bytes.
 //   - Clients must do little work, because they run on the server's machine and use half of its CPU time. An operation only reads
 //     the clock, builds a key and sends a request.

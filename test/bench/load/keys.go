@@ -70,7 +70,7 @@ func pow10(n int) int {
 	return p
 }
 
-// indexOf returns the index of a key, or -1 if the key belongs to no keyspace.
+// indexOf returns the index of a key, or -1 if its last indexDigits bytes are not a number.
 func indexOf(key []byte) int {
 	if len(key) < indexDigits {
 		return -1

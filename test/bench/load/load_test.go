@@ -47,7 +47,7 @@ func nullRun(t *testing.T) *Run {
 	}
 }
 
-// On a correct server, every load passes its checks and returns all its figures.
+// Each load that can run on the null server passes its checks there and returns all its figures.
 func TestLoadsOnTheNullServer(t *testing.T) {
 	ran := 0
 	elsewhere := []string{"failover", "memory", "disk-100", "disk-1"} // these loads need a real cluster: see TestLoadsOnACluster
@@ -73,7 +73,7 @@ func TestLoadsOnTheNullServer(t *testing.T) {
 	}
 }
 
-// The loads that need a real store return all their figures on etcd.
+// Each load of WayToDisk that needs a real store returns all its figures on etcd.
 func TestWayToDisk(t *testing.T) {
 	for _, l := range WayToDisk() {
 		if l.Without[server.Null] == "" {

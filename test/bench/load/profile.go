@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// profile records the server's CPU profile during the measurement, if r.Profile is set. In a cluster it profiles the leader.
-// The returned function waits for the profile. Profiling slows the server, so do not compare a profiled run with other runs.
+// profile records the server's CPU profile during the measurement, if r.Profile is set and the server supports pprof. In a cluster it
+// profiles the leader. The returned function waits for the profile. Profiling slows the server, so do not compare such a run with others.
 func (r *Run) profile(ctx context.Context, n *node, p plan) func() error {
 	if r.Profile == "" || r.Spec.Pprof == "" {
 		return func() error { return nil }

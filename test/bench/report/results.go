@@ -123,7 +123,7 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 	return nil
 }
 
-// Judgeable reports whether all runs of Keelson, the reference server and the released version succeeded.
+// Judgeable reports whether all runs of Keelson, the reference server and the standalone released version (server.Before) succeeded.
 // A failure of any other server is reported, but does not invalidate the results.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {

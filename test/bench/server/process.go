@@ -100,8 +100,8 @@ func (p *Process) Pid() int { return p.cmd.Process.Pid }
 // Exited returns a channel that is closed when the process has ended.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// Stop sends SIGTERM, waits for the process, and returns its final I/O counters. If the process still runs after stopTimeout, Stop
-// kills it and returns an error. A second Stop does nothing.
+// Stop sends SIGTERM, waits for the process, and returns its final I/O counters. If the process still runs after stopTimeout or when ctx
+// ends, Stop kills it and returns an error. A second Stop does nothing.
 func (p *Process) Stop(ctx context.Context) (IO, error) {
 	if p.stopped {
 		return p.atExit, nil

@@ -13,8 +13,8 @@ const (
 	buckets = (maxExp - minExp + 1) * sub
 )
 
-// Histogram counts durations in buckets whose width is at most 1.6 % of their value. It is not safe for concurrent
-// use: each client of a load has its own histogram, and the histograms are added up with Merge.
+// Histogram counts durations in buckets. From 1,024 ns to 137 s, a bucket's width is at most 1.6 % of its value. A Histogram is not safe
+// for concurrent use: each client of a load has its own histogram, and the histograms are added up with Merge.
 type Histogram struct {
 	counts [buckets]uint32
 	total  uint64
