@@ -131,7 +131,7 @@ func tableOfMetrics(t *testing.T) map[string][2]string {
 }
 
 // TestMetrics compares Keelson's metrics with etcd's, on one server and on a cluster. tableOfMetrics must list every etcd metric.
-// Each metric that Keelson serves must have etcd's type, labels and buckets.
+// Unless the table marks a metric as absent, Keelson must serve that metric with etcd's type, labels and buckets.
 func TestMetrics(t *testing.T) {
 	table := tableOfMetrics(t)
 	for _, members := range []int{1, 3} {

@@ -1,7 +1,7 @@
 // Package cluster sends a sequence of membership changes to a cluster of three and compares the answers with etcd's.
 // It compares codes, error texts, and the fields that do not vary between runs. Another test moves a cluster from http to https.
 //
-// testdata/etcd.txt has etcd's answers, one line per call. The flag -rewrite records them again.
+// testdata/etcd.txt has etcd's answers, one line per call. To record them again, pass -rewrite and -server=etcd.
 // Some calls test the server's own timeout. The client's deadline is much longer, so that the server's error is recorded.
 //
 // The tests poll for slow changes: an election, the loss of the leader, and five seconds of steady connections between members.

@@ -97,7 +97,7 @@ func masks() []rule {
 		{status, regexp.MustCompile(`"(DBSize|DBSizeInUse|RaftIndex|RaftAppliedIndex)" : \d+`), `"$1" : <n>`},
 		{status, regexp.MustCompile(`, [0-9.]+ [kM]B, [0-9.]+ [kM]B, \d+%, (.*, \d+), \d+, \d+, `), `, <size>, <size>, <percent>, $1, <n>, <n>, `},
 		{status, regexp.MustCompile(`│ +[0-9.]+ [kM]B │ +[0-9.]+ [kM]B │ +\d+% │(.*│ +\d+) │ +\d+ │ +\d+ │`), `│ <size> │ <size> │ <percent> │$1 │ <n> │ <n> │`},
-		// The keys of locks and elections contain a lease ID. These leases end before Session.learnLeases can see them,
+		// The keys of locks and elections contain a lease ID. Some of these leases end before Session.learnLeases can see them,
 		// so their IDs are unknown and must be masked by a pattern.
 		{[]string{"lock", "elect"}, regexp.MustCompile(`the(lock|election)/[0-9a-f]{8,16}\b`), `the$1/<lease>`},
 		{[]string{"elect"}, regexp.MustCompile(`"Lease" : [1-9]\d*`), `"Lease" : <lease>`},

@@ -111,7 +111,7 @@ func gets() []Step {
 	return steps
 }
 
-// deletes returns the steps for "etcdctl del". They write revisions 14 to 19.
+// deletes returns the steps for "etcdctl del". They write revisions 14 to 23.
 func deletes() []Step {
 	return append(append(invalid("del", "del a b c", "del d/ d/9 --prefix"), each("put d/1 1", "put d/2 2", "put d/3 3", "put d/4 4",
 		"del nothing", "del d/1", "del d/2 d/4 --range --prev-kv", "del d/ --prefix --prev-kv", "del nothing --prefix --prev-kv",

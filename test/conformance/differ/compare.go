@@ -19,7 +19,7 @@ type Pair struct{ Etcd, Tested Start }
 type Result struct {
 	Commands     []string
 	Etcd, Tested []string // one answer for each command played
-	// At is the index of the first command whose answers differ, or -1.
+	// At is the index of the first command whose answers differ, or whose answer has a BREACH line (see package script). -1 means none.
 	At int
 	// Step is the index of the step that contains command At.
 	Step int

@@ -20,12 +20,11 @@ type Op struct {
 	Client int
 	// Server is the index of the connection that carried the request.
 	Server int
-	// Request is a RangeRequest, PutRequest, DeleteRangeRequest, TxnRequest, LeaseGrantRequest, LeaseRevokeRequest
-	// or CompactionRequest.
+	// Request is a RangeRequest, PutRequest, DeleteRangeRequest, TxnRequest, LeaseGrantRequest, LeaseRevokeRequest or CompactionRequest.
 	Request proto.Message
 	// Response is nil if the request failed or got no answer.
 	Response proto.Message
-	// Err is the server's error.
+	// Err is the error of a request that failed or got no answer.
 	Err error
 	// Unknown means that there was no answer.
 	Unknown bool
@@ -46,7 +45,8 @@ func (o *Op) String() string {
 	return fmt.Sprintf("client %d at server %d, %v to %v: %T{%v}: %s", o.Client, o.Server, o.Begin, o.End, o.Request, o.Request, answer)
 }
 
-// Serializable reports whether the answer may be stale. This is true of serializable reads and, as in etcd, empty transactions.
+// Serializable reports whether the answer may be stale. This is true of serializable reads.
+// As in etcd, it is also true of a transaction that is empty or has only serializable reads.
 func (o *Op) Serializable() bool {
 	switch r := o.Request.(type) {
 	case *pb.RangeRequest:
@@ -92,7 +92,7 @@ func (r *Recorder) add(op *Op) {
 }
 
 // Do sends op's request, waits up to timeout for the answer, and records both.
-// If there was no connection to send the request on, Do records nothing and returns false.
+// If the request fails before the timeout for lack of a connection, Do records nothing and returns false.
 func (r *Recorder) Do(ctx context.Context, conn grpc.ClientConnInterface, op *Op, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -59,7 +59,7 @@ func (v *View) Events() []*mvccpb.Event {
 // ErrCancelled means that the server ended a watch.
 var ErrCancelled = errors.New("history: a watcher was cancelled")
 
-// Watch watches the view's range, starting after the last revision seen. It runs until the stream breaks, and returns that error.
+// Watch watches the view's range, starting after the last revision seen. It returns the stream's error or ErrCancelled.
 func (v *View) Watch(ctx context.Context, conn grpc.ClientConnInterface) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -27,7 +27,7 @@ const readyLine = "ready to serve client requests"
 // Keelson first waits for a while, because the other process may be an earlier Keelson that is about to exit.
 const inUseText = "address already in use"
 
-// ErrExited means that the process ended before it was asked to.
+// ErrExited means that the process exited before it was ready.
 var ErrExited = errors.New("launch: the server exited")
 
 // Options configure a server.
@@ -42,7 +42,7 @@ type Options struct {
 	Flags []string
 	// Discovers, if set, leaves out the flag --initial-cluster. Flags must then configure discovery.
 	Discovers bool
-	// Env is appended to this process's environment.
+	// Env holds extra environment variables. The server also inherits the caller's environment.
 	Env []string
 	// StartTimeout bounds the wait for the ready line. Zero means 60 s.
 	StartTimeout time.Duration

@@ -220,7 +220,7 @@ func (s *server) awaitLeaseExpiry() {
 	}
 }
 
-// TestShortLeases checks that no lease expires during a slow migration to a running server, not even a lease that the target already had.
+// TestShortLeases checks that copied leases do not expire during a slow migration to a running server, even if the target already had them.
 // If the target grants a lease with a longer TTL than requested, the migration must report that.
 func TestShortLeases(t *testing.T) {
 	source := bigFile(t, 300, etcdfile.Lease{ID: 77, TTL: 2}, etcdfile.Lease{ID: 78, TTL: 1})

@@ -73,7 +73,7 @@
 //
 //   - Cluster and member IDs, Raft's term and indexes, file sizes and tokens are printed as "set" or "self".
 //   - A header's IDs are printed only when they are wrong.
-//   - A remaining TTL within seconds of the granted TTL is printed as "~granted".
+//   - A remaining TTL within 10 seconds of the granted TTL is printed as "~granted".
 //   - Watch events are printed one by one, because servers may group them differently. The player checks their order,
 //     uniqueness, atomicity per revision, header revisions and progress guarantees. It prints a BREACH line for each violation.
 //
