@@ -60,7 +60,7 @@ type leaseState struct {
 	// left is an upper bound for the lease's remaining TTL, as of the time in leaseState.at.
 	left time.Duration
 	at   time.Time
-	// unsure is set if a grant or revocation had no answer, so the lease may or may not exist.
+	// unsure is set if the lease may or may not exist: its grant had no answer, a revocation was sent, or a request did not find it.
 	unsure bool
 	// gone is set if the lease was revoked or has expired.
 	gone bool

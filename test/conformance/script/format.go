@@ -199,7 +199,7 @@ func (p *Player) keyValue(kv *mvccpb.KeyValue) string {
 	return strings.Join(append(words, unknown(kv.ProtoReflect())...), " ")
 }
 
-// display is like Quote, but replaces long content with a checksum.
+// display is like Quote, but replaces long content with its length and checksum, unless it is one byte repeated.
 func display(b []byte) string {
 	switch {
 	case len(b) == 0:

@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// history prints all keys and HashKV at every revision since the last compaction, then the leases with their keys.
+// history prints all keys at each revision that is still readable, with HashKV except at the compact revision. Leases and status follow.
 func (p *Player) history(ctx context.Context, w *words, _ []string) (string, error) {
 	if err := w.done(); err != nil {
 		return "", err

@@ -24,7 +24,7 @@ type Server interface {
 	Restart(ctx context.Context, kill bool) error
 }
 
-// requestTimeout limits every request, and every wait for an expected response.
+// requestTimeout limits the requests of one command. Waits on watch streams use settleTimeout instead.
 const requestTimeout = 10 * time.Second
 
 // Dial returns a connection for a player. The connection has no message size limits and reconnects quickly after a restart.

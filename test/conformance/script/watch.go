@@ -31,7 +31,7 @@ type watchState struct {
 	changed chan struct{} // closed and replaced whenever a stream received something
 }
 
-// open forgets all watches and starts ws.auditor, the watch of all keys, at revision start. 0 means the current revision.
+// open forgets all watches and starts ws.auditor, the watch of all keys, at revision start. 0 means new events only.
 func (ws *watchState) open(p *Player, start int64) error {
 	ws.streams, ws.byName, ws.watches = map[string]*stream{}, map[string]*watch{}, nil
 	ws.changed = make(chan struct{})
@@ -186,7 +186,7 @@ func (ws *watchState) barrier(p *Player) string {
 	return late
 }
 
-// askProgress sends progress requests until a response has the newest revision.
+// askProgress sends progress requests until a response has the newest revision. It reports whether such a response came in time.
 func (ws *watchState) askProgress(p *Player, s *stream) bool {
 	ws.mu.Lock()
 	s.progressDue = true

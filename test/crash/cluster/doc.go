@@ -8,7 +8,7 @@
 //
 //   - injects faults: kill -9, paused processes, one-way and two-way partitions, flapping or slow links, restarts,
 //     leadership transfers, a full disk, clock jumps and membership changes;
-//   - checks during each fault that the majority serves, and that the other members answer serializable reads;
+//   - checks that a remaining majority keeps serving, and that a member that is cut off answers serializable reads;
 //   - renews leases, which must not expire;
 //   - watches all keys on every member.
 //

@@ -260,7 +260,7 @@ func (d *drill) flapping() error {
 // handOver makes another member the leader.
 func (d *drill) handOver() error { return d.handOverAmong(d.up()) }
 
-// handOverAmong moves the leadership to another of the given members. They must include the current leader.
+// handOverAmong waits until one of the given members is the leader. Then it moves the leadership to another of them.
 func (d *drill) handOverAmong(members []int) error {
 	leader, err := d.leader(members...)
 	if err != nil {

@@ -71,7 +71,7 @@ func (m *member) configure(state string, cluster []*member, more ...string) {
 	}
 }
 
-// start starts the process and returns at once. The extra flags apply only to this start.
+// start starts the process and returns at once. The flags passed as arguments apply only to this start.
 func (m *member) start(more ...string) error {
 	if m.up {
 		return fmt.Errorf("%s runs already", m.name)

@@ -27,7 +27,7 @@ const explainTimeout = 10 * time.Second
 
 // Verdict is the result of a check.
 type Verdict struct {
-	// Calls is the number of checked requests.
+	// Calls is the number of checked operations. One request can become two operations, or none.
 	Calls int
 	// Open is the number of unanswered requests that may have created a revision.
 	Open int

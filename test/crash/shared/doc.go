@@ -1,7 +1,7 @@
 // Package shared injects faults into servers that share a store, and into the store itself. Then it checks all responses.
 //
 // The servers are Keelson processes on one Postgres database, each connected through its own proxy. A run against an etcd cluster
-// validates the tests themselves. Some clients stay with one server, and others switch on every request.
+// validates the tests themselves. Some clients keep their server until a request gets no answer. Others switch on every request.
 //
 // Each round injects one fault: kill -9, a paused process, a database outage, or connections that break or hang. Then the test checks:
 //

@@ -181,7 +181,7 @@ func (d *drill) awaitRecovery() error {
 	return errors.Join(errs...)
 }
 
-// ask retries a request until the server answers. It records every attempt.
+// ask retries a request until it succeeds or ctx ends. It records every attempt.
 func (d *drill) ask(ctx context.Context, server int, request func(try int) proto.Message) (*history.Op, error) {
 	for try := 0; ; try++ {
 		op := &history.Op{Client: clients + server, Server: server, Request: request(try)}

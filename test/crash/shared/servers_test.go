@@ -17,7 +17,7 @@ import (
 
 var binDir = flag.String("bin", "../../../.build/bin", "directory of the servers' binaries")
 
-// database names the default database of every Postgres server.
+// database is the name of the default database in every Postgres server.
 const database = "postgres"
 
 // deployment is a set of servers that share one store.
