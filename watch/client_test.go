@@ -230,7 +230,7 @@ func (c *client) read() bool {
 	return true
 }
 
-// receive checks a response. It returns false if a prev_kv was scrubbed.
+// receive checks a response. It returns false if a prev_kv was scrubbed (deleted from the log after a compaction).
 func (c *client) receive(r *Response) bool {
 	s := c.sim
 	s.step()

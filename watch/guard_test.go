@@ -25,7 +25,7 @@ func (hasRole) Permit(ix *mvcc.Index) error {
 	return nil
 }
 
-// A watcher ends after the last event that its client may see. A cancelled watcher is not ended twice.
+// When a client loses its permission, its watcher ends after the last permitted event. A cancelled watcher is not ended a second time.
 func TestGuard(t *testing.T) {
 	h := NewHub(Options{})
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Publish: h.Publish, Auth: h.Restrict})

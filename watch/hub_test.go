@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// scriptedStore is a fake Store. If the field "during" is set, History calls that function and returns no events, as if the log had been
-// scrubbed.
+// scriptedStore is a fake Store. If the field "during" is set, History calls that function and returns no events, as if the events had
+// been scrubbed (deleted from the log after a compaction).
 type scriptedStore struct {
 	ix       *mvcc.Index
 	log      []*mvcc.Event

@@ -110,7 +110,7 @@ func (s *simulation) run() {
 	}
 }
 
-// step runs a random action, unless it is nested too deeply.
+// step runs a random action, if any steps remain. A nested call acts only one time in three, and at most three actions are nested.
 func (s *simulation) step() {
 	if s.depth == 3 || s.steps <= 0 || s.depth > 0 && s.IntN(3) > 0 {
 		return
@@ -333,7 +333,7 @@ func (s *simulation) reload() {
 	}
 }
 
-// catchUp runs one round of Hub.Run, if the hub was woken.
+// catchUp lets lagging watchers catch up, as Hub.Run does after each wake-up. It does nothing unless the hub was woken.
 func (s *simulation) catchUp() {
 	if s.catching {
 		return

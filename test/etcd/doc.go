@@ -5,7 +5,7 @@
 // peer TLS where a test asks for it. TestOne changes the default to one member, and is faster.
 //
 // RUN.md lists the tests that TestCluster and TestOne run. LEFT_OUT.md lists the others, with reasons. The run fails if a test is
-// missing from both lists, or if a test skips itself. So no test can drop out unnoticed when etcd is updated.
+// in neither list, or if a test skips itself. So no test can drop out unnoticed when etcd is updated.
 //
 // TestE2E runs tests/e2e, but only the tests that stay on loopback addresses. E2E.md lists which tests run and which do not.
 package etcd

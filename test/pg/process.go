@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// errExited means that a server exited unexpectedly.
+// errExited means that a server exited during its start, or is not running.
 var errExited = errors.New("the server exited")
 
 // waitTimeout limits waits that have no other deadline. It only guards against a hang, and is not a speed requirement.

@@ -48,7 +48,7 @@ type proxied struct {
 	dropAt  int      // the number of the answer at which the scheduled cut happens
 }
 
-// message is one message, or a part of the stream that is forwarded as it is.
+// message is one message of the Postgres protocol.
 type message struct {
 	kind byte // the type byte, or 0 for the first message of a client
 	raw  []byte
@@ -230,7 +230,7 @@ func (c *proxied) executed(m message) []byte {
 	return nil
 }
 
-// matches reports whether m executes a statement that contains the trigger's pattern.
+// matches reports whether m executes a statement whose text or arguments contain the trigger's pattern. The match ignores case.
 func matches(t *trigger, text []byte, m message) bool {
 	if m.kind != msgQuery && m.kind != msgBind {
 		return false

@@ -135,8 +135,8 @@ func (p *Proxy) Delay(d time.Duration) {
 // if its text or arguments contain the pattern. The match ignores case, and also covers statements that were prepared earlier.
 // The returned channel is closed after the cut. Only one cut can be pending: a second call replaces the first.
 //
-// With BeforeAnswer, the proxy drops the server's output and cuts when the answer is complete. So the client must end
-// its request with a Sync message. A client that sends Flush instead, and waits for a partial answer, blocks forever.
+// With BeforeAnswer, the proxy drops the server's output and cuts when the answer is complete. So in the extended protocol, the
+// client must end its request with Sync. A client that sends Flush instead, and waits for a partial answer, blocks forever.
 func (p *Proxy) CutAt(pattern string, when Moment) <-chan struct{} {
 	fired := make(chan struct{})
 	p.mu.Lock()

@@ -101,7 +101,7 @@ func (w *workspace) makeTemplate() error {
 	return err
 }
 
-// newDir creates a directory with a unique number for a server.
+// newDir creates a directory for a server or a pgbouncer. The directory's name ends in a unique number.
 func (w *workspace) newDir(kind string) (string, error) {
 	w.mu.Lock()
 	w.made++

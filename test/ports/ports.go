@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Free picks ports from this range, which is below the kernel's ephemeral range. Ephemeral ports are unsafe while a server is stopped.
-// The kernel could give the server's port to an outgoing connection, or to a listener that asks for port 0. A client that dials the
+// The function Free picks ports from this range, which is below the kernel's ephemeral range. An ephemeral port is unsafe while its server
+// is stopped: the kernel could give the port to an outgoing connection, or to a listener that asks for port 0. A client that dials the
 // stopped server could even get that port as its own, and connect to itself.
 const (
 	first = 20000
@@ -49,7 +49,7 @@ func Taken(port int) bool {
 // At returns the address of a port of 127.0.0.1.
 func At(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
-// Address returns the address of a port from Free.
+// Address calls Free to find an unused port, and returns that port's address.
 func Address(tb testing.TB) string {
 	tb.Helper()
 	port, err := Free()

@@ -29,7 +29,7 @@ const (
 // testStorageKilled checks that the control plane survives crashes of its storage. Acknowledged writes must be kept, and revisions
 // must rise. A running informer must see every write, and a deployment that is being scaled must reach its new size.
 // The test kills and restarts a storage server three times under load.
-// If there are several servers, the test kills them in turn, the leader first.
+// If there are several servers, the test kills them in turn. In a Raft cluster, it begins with the leader.
 func testStorageKilled(t *testing.T, h *harness) {
 	const namespace = "killed"
 	h.createNamespace(t, namespace)
