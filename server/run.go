@@ -33,7 +33,7 @@ func (n *Node) Run(ctx context.Context) error {
 		spawn(manageMemory)
 	}
 
-	serving, stopServing := context.WithCancel(storeCtx)
+	serving, stopServing := context.WithCancel(bctx) // a failed background task stops the store, so it must stop the serving too
 	reason := make(chan error, 1)
 	go func() {
 		defer stopServing()
@@ -48,7 +48,7 @@ func (n *Node) Run(ctx context.Context) error {
 		cancel()
 	}
 	stopStore()
-	for _, err := range []error{served, background.Wait(), <-reason} {
+	for _, err := range []error{background.Wait(), served, <-reason} {
 		// Ignore context.Canceled, which a normal stop causes. Also ignore the removal of this member, as etcd does.
 		if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, errRemoved) {
 			return err
