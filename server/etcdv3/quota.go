@@ -30,7 +30,7 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	}
 	need := cost(request)
 	if need == 0 {
-		return nil // the request frees space, only reads, or has only nested puts
+		return nil // the request frees space, or only reads
 	}
 	if m := s.quota.measured.Load(); m > 0 && m+s.quota.since.Add(need) < limit {
 		return nil
@@ -63,7 +63,7 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	return grpcError(mvcc.ErrNoSpace)
 }
 
-// cost estimates what a request adds to the database, as etcd does. Unlike etcd, it ignores the puts of nested transactions.
+// cost estimates what a request adds to the database, as etcd does.
 func cost(request any) int64 {
 	switch r := request.(type) {
 	case *pb.PutRequest:
@@ -80,6 +80,8 @@ func costOps(ops []*pb.RequestOp) (sum int64) {
 	for _, op := range ops {
 		if p := op.GetRequestPut(); p != nil {
 			sum += cost(p)
+		} else if nested := op.GetRequestTxn(); nested != nil {
+			sum += cost(nested)
 		}
 	}
 	return sum
