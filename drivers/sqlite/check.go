@@ -18,9 +18,15 @@ var errCheckInterrupted = errors.New("the pages of a running log could not be ch
 // check reads one snapshot, so no save can run meanwhile. A save that cannot wait interrupts the integrity check: a call of Save, a write
 // to a log that is not Lazy, or a save forced by too many unsaved changes. The interruption is returned as an error, not as a finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
-	c := rowCheck{report: report, after: math.MinInt64}
+	c := rowCheck{after: math.MinInt64}
 	for !c.done {
+		// Call report only after the read transaction, because a save waits for that transaction (S9).
+		var findings []string
+		c.report = func(finding string) { findings = append(findings, finding) }
 		err := l.read(ctx, c.slice)
+		for _, finding := range findings {
+			report(finding)
+		}
 		switch {
 		case errors.Is(err, drivers.ErrCorrupt):
 			report(fmt.Sprintf("the rows after position %d cannot be read: %v", c.after, err))
