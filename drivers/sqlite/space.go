@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/reminder"
 )
 
 // vacuumBytes is roughly how many bytes one call of vacuumSlice moves. An append waits for at most one such call.
@@ -38,6 +39,7 @@ const reserveTime = 10 * time.Minute
 func (l *Log) vacuumer(ctx context.Context) {
 	idle := time.NewTimer(reserveTime)
 	defer idle.Stop()
+	var failure reminder.Reminder
 	for {
 		var reserve int64
 		select {
@@ -48,8 +50,9 @@ func (l *Log) vacuumer(ctx context.Context) {
 			idle.Reset(reserveTime)
 		case <-idle.C:
 		}
-		if err := l.releaseFreePages(ctx, reserve); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrClosed) {
-			l.saver.report(err)
+		err := l.releaseFreePages(ctx, reserve)
+		if err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrClosed) && failure.Due(err.Error()) {
+			l.opts.Logger.Warn("the free pages of the database could not be released", "path", l.opts.Path, "error", err)
 		}
 	}
 }
