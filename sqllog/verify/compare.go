@@ -29,13 +29,15 @@ func (w *walk) compare() {
 			w.report("I8", v.Position, "key %q is attached to lease %x, which does not exist", key, v.Lease)
 		}
 	}
-	if n := w.index.Count(mvcc.Everything, w.index.Rev); n != w.index.Keys() {
-		w.report("I6", 0, "the index counts %d keys, but has %d", n, w.index.Keys())
-	}
+	var found int64
 	for key, v := range w.index.Scan(mvcc.Everything, w.index.Rev) {
+		found++
 		if _, exists := w.keys[key]; !exists {
 			w.report("I6", v.Position, "key %q is in the index, but does not exist in the log", key)
 		}
+	}
+	if found != w.index.Keys() {
+		w.report("I6", 0, "the index counts %d keys, but has %d", w.index.Keys(), found)
 	}
 	w.compareLeases()
 	w.compareAuth()
