@@ -196,6 +196,8 @@ func (ws *watchState) askProgress(p *Player, s *stream) bool {
 			return false
 		}
 		if ws.await(progressRetry, func() bool { return s.progress >= p.revision || s.err != nil }) {
+			ws.mu.Lock()
+			defer ws.mu.Unlock()
 			return s.err == nil
 		}
 	}

@@ -39,6 +39,7 @@ func leader(t *testing.T, hosts []*host) int {
 	found := -1
 	clients := connect(t, hosts)
 	await(t, "one leader", func(ctx context.Context) error {
+		found = -1
 		named := map[uint64]bool{}
 		for i, client := range clients {
 			status, err := client.Status(ctx, hosts[i].Endpoint())
