@@ -18,24 +18,27 @@ var errCheckInterrupted = errors.New("the pages of a running log could not be ch
 // check reads one snapshot, so no save can run meanwhile. A save that cannot wait interrupts the integrity check: a call of Save, a write
 // to a log that is not Lazy, or a save forced by too many unsaved changes. The interruption is returned as an error, not as a finding.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
-	c := rowCheck{after: math.MinInt64}
-	for !c.done {
-		// Call report only after the read transaction, because a save waits for that transaction (S9).
-		var findings []string
-		c.report = func(finding string) { findings = append(findings, finding) }
-		err := l.read(ctx, c.slice)
+	// Collect the findings of each read transaction, and call report after its end. A save waits for that transaction (S9).
+	var findings []string
+	collect := func(finding string) { findings = append(findings, finding) }
+	flush := func() {
 		for _, finding := range findings {
 			report(finding)
 		}
-		switch {
+		findings = nil
+	}
+	defer flush()
+	c := rowCheck{report: collect, after: math.MinInt64}
+	for ; !c.done; flush() {
+		switch err := l.read(ctx, c.slice); {
 		case errors.Is(err, drivers.ErrCorrupt):
-			report(fmt.Sprintf("the rows after position %d cannot be read: %v", c.after, err))
+			collect(fmt.Sprintf("the rows after position %d cannot be read: %v", c.after, err))
 			c.done = true
 		case err != nil:
 			return fmt.Errorf("check: %w", err)
 		}
 	}
-	if err := l.checkPages(ctx, report); err != nil {
+	if err := l.checkPages(ctx, collect); err != nil {
 		return fmt.Errorf("check: %w", err)
 	}
 	return nil

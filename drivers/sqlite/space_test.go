@@ -151,6 +151,23 @@ func TestDefragmentLeavesFullPagesAlone(t *testing.T) {
 	}
 }
 
+// findings runs Check. The test fails if Check calls its callback while a save would have to wait (S9).
+func findings(t *testing.T, l *Log) (found []string) {
+	t.Helper()
+	err := l.Check(t.Context(), func(f string) {
+		found = append(found, f)
+		if len(l.checking) > 0 || !l.gate.TryLock() {
+			t.Errorf("%q is reported inside a read transaction", f)
+			return
+		}
+		l.gate.Unlock()
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
+
 func TestCheckFindsBadRows(t *testing.T) {
 	for name, sql := range map[string]string{
 		"a hole above the mark":   "DELETE FROM log WHERE position = 8",
@@ -176,10 +193,7 @@ func TestCheckFindsBadRows(t *testing.T) {
 			if err := l.writer.conn.exec(sql); err != nil {
 				t.Fatal(err)
 			}
-			var found []string
-			if err := l.Check(t.Context(), func(f string) { found = append(found, f) }); err != nil {
-				t.Fatal(err)
-			}
+			found := findings(t, l)
 			if len(found) != 1 {
 				t.Errorf("Check reported %q, want exactly one finding", found)
 			}
@@ -209,11 +223,7 @@ func TestCheckFindsADamagedPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	var found []string
-	if err := l.Check(t.Context(), func(f string) { found = append(found, f) }); err != nil {
-		t.Fatal(err)
-	}
-	if len(found) == 0 {
+	if len(findings(t, l)) == 0 {
 		t.Error("Check did not report the damaged page")
 	}
 }
