@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -299,7 +298,9 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	for i, p := range positions {
 		wanted[p] = append(wanted[p], i)
 	}
-	for some := range slices.Chunk(slices.Sorted(maps.Keys(wanted)), valuesAtOnce) {
+	order := slices.Clone(positions)
+	slices.Sort(order)
+	for some := range slices.Chunk(slices.Compact(order), valuesAtOnce) {
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 			found := 0
 			err := query(ctx, c, statement{l.sql.values, []param{int8ArrayParam(some)}}, func(row [][]byte) error {
