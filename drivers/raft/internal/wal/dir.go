@@ -96,7 +96,7 @@ func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 		return fmt.Errorf("remove a Raft log that was not finished: %w", classify(err))
 	}
 	index := snap.GetMetadata().GetIndex()
-	head := &batch{id: &id, mark: &mark{index: index, term: snap.GetMetadata().GetTerm(), segment: 1}}
+	head := &batch{id: &id, cutPoint: &cutPoint{index: index, term: snap.GetMetadata().GetTerm(), segment: 1}}
 	if snap != nil {
 		head.snap = cloneSnapshot(snap)
 	}

@@ -9,7 +9,7 @@
 //
 //	file header:  magic, CRC, version, salt, segment number, first sequence number, initial length
 //	frame header: magic, CRC, length, number of unproven frames before it, sequence number (24 bytes)
-//	frame body:   records: entry, hard state, snapshot, identity, or mark (compacted index and first needed segment)
+//	frame body:   records: entry, hard state, snapshot, identity, or cut point (compacted index and first needed segment)
 //
 // A frame's CRC (Castagnoli) covers the frame and the segment's salt. The frame's magic also derives from the salt. So client data
 // and leftovers of another segment are never mistaken for a frame. A frame is called "proven" once it is known to be on disk, and
@@ -34,16 +34,16 @@
 // In the older segment, only frames below the new segment's first sequence number belong to the log.
 //
 // W6. A segment gets its final name only after two things are synced: the previous segment, and the new segment's initial content. That
-// content is the header, a frame with the current state (identity, hard state, snapshot, mark), and the caller's frame. The segment belongs
+// content is the header, a frame with the current state (identity, hard state, snapshot, cut point), and the caller's frame. The segment belongs
 // to the log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
-// W7. The mark names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
+// W7. The cut point names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
 // (partly written) frames at the end. An invalid frame counts as torn only if both of these conditions hold: the frame lies after the
 // last segment's initial content, and no later frame records it as proven. If Open finds any other defect, it returns an error and does
 // not shorten the log. Two defects go unnoticed. One is damage to an unproven frame, because that frame then looks torn. The other is
 // the deletion of the last segment.
 //
-// W8. A segment is deleted only after a mark on disk names a later segment as the first needed one. Unneeded segments are garbage.
+// W8. A segment is deleted only after a cut point on disk names a later segment as the first needed one. Unneeded segments are garbage.
 //
 // W9. After every frame, the indexes satisfy compacted ≤ snapshot ≤ commit ≤ last. So Raft can restart from any frame.
 //

@@ -15,23 +15,23 @@ const (
 	recEntry     = 1
 	recHardState = 2
 	recSnapshot  = 3
-	recMark      = 4
+	recCutPoint  = 4
 	recIdentity  = 5
 )
 
-// mark records where the log begins: the last compacted entry, and the first segment that is still needed.
-type mark struct {
+// cutPoint records where the log begins: the last compacted entry, and the first segment that is still needed.
+type cutPoint struct {
 	index, term uint64
 	segment     uint64
 }
 
 // batch is the content of one frame. Nil fields are omitted.
 type batch struct {
-	id      *Identity
-	hard    *raftpb.HardState
-	snap    *raftpb.Snapshot
-	mark    *mark
-	entries []*raftpb.Entry
+	id       *Identity
+	hard     *raftpb.HardState
+	snap     *raftpb.Snapshot
+	cutPoint *cutPoint
+	entries  []*raftpb.Entry
 }
 
 // size returns the encoded length of the records.
@@ -63,8 +63,8 @@ func (b *batch) numbers() []numbered {
 	if b.id != nil {
 		out = append(out, numbered{recIdentity, [3]uint64{b.id.Cluster, b.id.Member, b.id.Origin}})
 	}
-	if b.mark != nil {
-		out = append(out, numbered{recMark, [3]uint64{b.mark.index, b.mark.term, b.mark.segment}})
+	if b.cutPoint != nil {
+		out = append(out, numbered{recCutPoint, [3]uint64{b.cutPoint.index, b.cutPoint.term, b.cutPoint.segment}})
 	}
 	return out
 }

@@ -49,7 +49,7 @@ type recovery struct {
 	o        Options
 	numbers  []uint64 // the numbers of all segment files
 	temps    []string
-	segments []*segment // the segments that are still needed, from state.mark.segment on
+	segments []*segment // the segments that are still needed, from state.cutPoint.segment on
 	state    state
 
 	frames []frame // the frames of the last segment
@@ -146,8 +146,8 @@ func (r *recovery) readLast() (*segment, error) {
 			return nil, corrupt(s.path, f.off, err.Error())
 		}
 	}
-	if m := r.state.mark.segment; m == 0 || m > s.number {
-		return nil, corrupt(s.path, fileHeader, "the segment has no valid mark")
+	if m := r.state.cutPoint.segment; m == 0 || m > s.number {
+		return nil, corrupt(s.path, fileHeader, "the segment has no valid cut point")
 	}
 	return s, nil
 }
@@ -185,7 +185,7 @@ func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 // readOthers replays the needed segments before the last one.
 func (r *recovery) readOthers(last *segment) error {
 	var others []*segment
-	for n := r.state.mark.segment; n < last.number; n++ {
+	for n := r.state.cutPoint.segment; n < last.number; n++ {
 		if !slices.Contains(r.numbers, n) {
 			return corrupt(segmentPath(r.o.Dir, n), 0, "the segment is missing")
 		}
@@ -233,9 +233,9 @@ func (s *state) learn(records []byte) error {
 		case recSnapshot:
 			s.snap = new(raftpb.Snapshot)
 			return proto.Unmarshal(body, s.snap)
-		case recMark:
+		case recCutPoint:
 			v, err := decodeNumbers(body)
-			s.mark = mark{index: v[0], term: v[1], segment: v[2]}
+			s.cutPoint = cutPoint{index: v[0], term: v[1], segment: v[2]}
 			return err
 		case recIdentity:
 			v, err := decodeNumbers(body)
@@ -246,7 +246,7 @@ func (s *state) learn(records []byte) error {
 	})
 }
 
-// replay adds the entries of a segment to r.state. readLast must have set r.state.mark before.
+// replay adds the entries of a segment to r.state. readLast must have set r.state.cutPoint before.
 func (r *recovery) replay(s *segment, frames []frame) error {
 	for i, f := range frames {
 		err := eachRecord(f.records, func(kind byte, at int, body []byte) error {
@@ -285,8 +285,8 @@ func (r *recovery) check(last *segment) error {
 	if s.gap {
 		return corrupt(last.path, r.tail.end, fmt.Sprintf("entries are missing after %d", s.last()))
 	}
-	if !(s.mark.index <= s.snapIndex() && s.snapIndex() <= s.hard.GetCommit() && s.hard.GetCommit() <= s.last()) {
-		return corrupt(last.path, r.tail.end, fmt.Sprintf("impossible state: compacted to %d, snapshot at %d, committed to %d and ending at %d", s.mark.index, s.snapIndex(), s.hard.GetCommit(), s.last()))
+	if !(s.cutPoint.index <= s.snapIndex() && s.snapIndex() <= s.hard.GetCommit() && s.hard.GetCommit() <= s.last()) {
+		return corrupt(last.path, r.tail.end, fmt.Sprintf("impossible state: compacted to %d, snapshot at %d, committed to %d and ending at %d", s.cutPoint.index, s.snapIndex(), s.hard.GetCommit(), s.last()))
 	}
 	return nil
 }
@@ -314,7 +314,7 @@ func (r *recovery) finish(last *segment) (*WAL, error) {
 	}
 	w := &WAL{o: o, current: last, seq: t.seq, end: t.end, synced: t.end, fresh: true, state: r.state, segments: r.segments}
 	for _, n := range r.numbers {
-		if n < r.state.mark.segment {
+		if n < r.state.cutPoint.segment {
 			w.garbage = append(w.garbage, n)
 		}
 	}

@@ -53,7 +53,7 @@ func (w *WAL) checkSave(b *batch) error {
 	if n := len(b.entries); n > 0 {
 		first := b.entries[0].GetIndex()
 		if first <= s.snapIndex() || first > last+1 {
-			return fmt.Errorf("entry %d cannot be saved: the Raft log has %d to %d and its snapshot is at %d", first, s.mark.index+1, last, s.snapIndex())
+			return fmt.Errorf("entry %d cannot be saved: the Raft log has %d to %d and its snapshot is at %d", first, s.cutPoint.index+1, last, s.snapIndex())
 		}
 		term := s.termOf(first - 1)
 		for i, e := range b.entries {
@@ -135,7 +135,7 @@ func (w *WAL) Compact(index uint64) error {
 	}
 	s := &w.state
 	switch {
-	case index <= s.mark.index:
+	case index <= s.cutPoint.index:
 		return fmt.Errorf("compact the Raft log to %d: %w", index, raft.ErrCompacted)
 	case index > s.snapIndex():
 		return fmt.Errorf("compact the Raft log to %d, its snapshot is at %d: %w", index, s.snapIndex(), raft.ErrUnavailable)
@@ -145,12 +145,12 @@ func (w *WAL) Compact(index uint64) error {
 	}
 	// The first needed segment is the one that has entry index+1. An earlier segment cannot have a needed entry, because writing
 	// entry index+1 dropped all entries with a higher index.
-	m := mark{index: index, term: s.termOf(index), segment: w.current.number}
+	m := cutPoint{index: index, term: s.termOf(index), segment: w.current.number}
 	if index < s.last() {
-		m.segment = uint64(s.metas[index-s.mark.index].segment)
+		m.segment = uint64(s.metas[index-s.cutPoint.index].segment)
 	}
-	frees := m.segment > s.mark.segment
-	if _, err := w.write(&batch{mark: &m}, frees, w.o.withReserve()); err != nil {
+	frees := m.segment > s.cutPoint.segment
+	if _, err := w.write(&batch{cutPoint: &m}, frees, w.o.withReserve()); err != nil {
 		return err
 	}
 	w.mu.Lock()
@@ -188,8 +188,8 @@ func (w *WAL) Install(hs *raftpb.HardState, snap *raftpb.Snapshot) error {
 		return err
 	}
 	next := w.current.number + 1
-	m := mark{index: index, term: snap.GetMetadata().GetTerm(), segment: next}
-	im, err := newImage(next, w.seq, &batch{id: &s.id, hard: hard, snap: snap, mark: &m}, nil)
+	m := cutPoint{index: index, term: snap.GetMetadata().GetTerm(), segment: next}
+	im, err := newImage(next, w.seq, &batch{id: &s.id, hard: hard, snap: snap, cutPoint: &m}, nil)
 	if err != nil {
 		return err
 	}

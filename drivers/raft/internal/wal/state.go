@@ -22,12 +22,12 @@ func newMeta(e *raftpb.Entry, segment uint64, off int64, body []byte) meta {
 
 // state is the in-memory part of the log.
 type state struct {
-	id   Identity
-	hard *raftpb.HardState // immutable; nil if there is none yet
-	snap *raftpb.Snapshot  // immutable; nil if there is none yet
-	mark mark
+	id       Identity
+	hard     *raftpb.HardState // immutable; nil if there is none yet
+	snap     *raftpb.Snapshot  // immutable; nil if there is none yet
+	cutPoint cutPoint
 
-	metas []meta // the locations of the entries, from index mark.index+1 on
+	metas []meta // the locations of the entries, from index cutPoint.index+1 on
 	// bodies caches the newest entries.
 	bodies    []*raftpb.Entry
 	bodyBytes int64
@@ -38,24 +38,24 @@ type state struct {
 	gap bool
 }
 
-func (s *state) last() uint64          { return s.mark.index + uint64(len(s.metas)) }
+func (s *state) last() uint64          { return s.cutPoint.index + uint64(len(s.metas)) }
 func (s *state) snapIndex() uint64     { return s.snap.GetMetadata().GetIndex() }
 func (s *state) firstInMemory() uint64 { return s.last() + 1 - uint64(len(s.bodies)) }
 
-// termOf returns the term of an entry. index must be in [mark.index, last].
+// termOf returns the term of an entry. index must be in [cutPoint.index, last].
 func (s *state) termOf(index uint64) uint64 {
-	if index == s.mark.index {
-		return s.mark.term
+	if index == s.cutPoint.index {
+		return s.cutPoint.term
 	}
-	return s.metas[index-s.mark.index-1].term
+	return s.metas[index-s.cutPoint.index-1].term
 }
 
 // put appends e. It first drops any stored entries whose index is the same or higher.
 func (s *state) put(e *raftpb.Entry, m meta) {
 	index := e.GetIndex()
-	if index <= s.mark.index {
+	if index <= s.cutPoint.index {
 		// Open is replaying an entry that was compacted later. Do not store it, but drop the entries that it overwrote.
-		s.cut(s.mark.index)
+		s.cut(s.cutPoint.index)
 		s.gap = false
 		return
 	}
@@ -98,25 +98,25 @@ func (s *state) dropBodies(n int) {
 	s.bodies = s.bodies[n:]
 }
 
-// compact advances the mark to m, which must not be after the last entry.
-func (s *state) compact(m mark) {
-	n := int(m.index - s.mark.index)
+// compact advances the cut point to m, which must not be after the last entry.
+func (s *state) compact(m cutPoint) {
+	n := int(m.index - s.cutPoint.index)
 	for len(s.metas)-n < len(s.bodies) {
 		s.bodyBytes -= int64(s.metas[len(s.metas)-len(s.bodies)].size)
 		s.dropBodies(1)
 	}
 	s.metas = append([]meta(nil), s.metas[n:]...)
-	s.mark = m
+	s.cutPoint = m
 }
 
 // reset makes an empty log that begins after a snapshot.
-func (s *state) reset(hard *raftpb.HardState, snap *raftpb.Snapshot, m mark) {
-	*s = state{id: s.id, hard: hard, snap: snap, mark: m, maxBytes: s.maxBytes}
+func (s *state) reset(hard *raftpb.HardState, snap *raftpb.Snapshot, m cutPoint) {
+	*s = state{id: s.id, hard: hard, snap: snap, cutPoint: m, maxBytes: s.maxBytes}
 }
 
 // head returns the first frame of a new segment.
 func (s *state) head() *batch {
-	return &batch{id: new(s.id), hard: s.hard, snap: s.snap, mark: new(s.mark)}
+	return &batch{id: new(s.id), hard: s.hard, snap: s.snap, cutPoint: new(s.cutPoint)}
 }
 
 // withCommit raises a hard state's commit index and term to at least the snapshot's. Raft refuses to start with lower ones (W9).

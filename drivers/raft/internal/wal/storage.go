@@ -27,7 +27,7 @@ func (w *WAL) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 func (w *WAL) FirstIndex() (uint64, error) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
-	return w.state.mark.index + 1, nil
+	return w.state.cutPoint.index + 1, nil
 }
 
 // LastIndex implements raft.Storage.
@@ -42,7 +42,7 @@ func (w *WAL) Term(index uint64) (uint64, error) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	switch {
-	case index < w.state.mark.index:
+	case index < w.state.cutPoint.index:
 		return 0, raft.ErrCompacted
 	case index > w.state.last():
 		return 0, raft.ErrUnavailable
@@ -55,7 +55,7 @@ func (w *WAL) InNewestSegment(index uint64) bool {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	s := &w.state
-	return index > s.mark.index && index <= s.last() && uint64(s.metas[index-s.mark.index-1].segment) == w.segments[len(w.segments)-1].number
+	return index > s.cutPoint.index && index <= s.last() && uint64(s.metas[index-s.cutPoint.index-1].segment) == w.segments[len(w.segments)-1].number
 }
 
 // Snapshot implements raft.Storage.
@@ -102,12 +102,12 @@ func (w *WAL) plan(lo, hi, maxSize uint64) (*readPlan, error) {
 	switch {
 	case w.closed:
 		return nil, drivers.ErrClosed
-	case lo <= s.mark.index:
+	case lo <= s.cutPoint.index:
 		return nil, raft.ErrCompacted
 	case lo > hi || hi > s.last()+1:
 		return nil, raft.ErrUnavailable
 	}
-	metas := s.metas[lo-s.mark.index-1 : hi-s.mark.index-1]
+	metas := s.metas[lo-s.cutPoint.index-1 : hi-s.cutPoint.index-1]
 	var size uint64
 	for i, m := range metas {
 		if size += uint64(m.size); size > maxSize && i > 0 {

@@ -96,7 +96,7 @@ type WAL struct {
 
 	mu       sync.RWMutex
 	state    state
-	segments []*segment // from the first needed segment (state.mark.segment) to the current one
+	segments []*segment // from the first needed segment (state.cutPoint.segment) to the current one
 	closed   bool
 }
 

@@ -209,7 +209,7 @@ func (w *WAL) inPlace() error {
 	return nil
 }
 
-// dropBefore deletes the segments before the given one. The disk must already have a mark record which says that these segments are
+// dropBefore deletes the segments before the given one. The disk must already have a cut point record which says that these segments are
 // no longer needed (W8).
 func (w *WAL) dropBefore(number uint64) {
 	w.mu.Lock()
