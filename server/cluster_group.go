@@ -46,7 +46,7 @@ func (c *cluster) wireAPI(api *etcdv3.Options) {
 func (c *cluster) wireMetrics(s *metrics.Sources) {
 	s.IsLeader = c.inCharge
 	s.Connected = func(id uint64) bool { return !c.ActiveSince(id).IsZero() }
-	s.Journaled = func() uint64 { return 0 } // no other write-ahead log exists: all writes go to the Raft log
+	s.Journaled = func() uint64 { return 0 }
 	s.Consensus = func() metrics.Consensus {
 		n, _ := c.log.Counts()
 		return metrics.Consensus{

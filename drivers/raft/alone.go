@@ -8,7 +8,12 @@ import (
 )
 
 // A member that is alone uses the same write path as any other member. Its entries are committed as soon as they are persisted. It
-// never waits for a message, a tick or an election.
+// never waits for a message, a tick or an election. These details differ too, because no other member needs its entries:
+//
+//   - It writes the Raft log with direct I/O (Log.openRaftLog).
+//   - It cuts the Raft log early, and keeps no entries before the marker (cut.go).
+//   - After a failed write of the Raft log, it refuses the batch and keeps running (node.refuseBatches, node.retryable).
+//   - Open replays every persisted entry, whatever the commit index says (recover.go).
 
 // alone reports whether there is no other member, not even a learner.
 func (n *node) alone() bool {
@@ -49,13 +54,9 @@ func (n *node) updateTicker(tick *time.Ticker) {
 	tick.Reset(n.log.opts.HeartbeatInterval)
 }
 
-// refuse fails the appends whose entries could not be persisted. It removes the data from those entries, so that they are no-ops when
-// the write is retried. This is safe only on a single server. In a cluster refuse does nothing, because other members may have
-// received the entries.
-func (n *node) refuse(entries []*raftpb.Entry, why error) {
-	if !n.alone() {
-		return
-	}
+// refuseBatches fails the appends whose entries could not be persisted. Raft still holds these entries, and node.persist will write them
+// again. So refuseBatches clears their data, which makes them no-ops. The member must be alone: other members may have received the entries.
+func (n *node) refuseBatches(entries []*raftpb.Entry, why error) {
 	for _, e := range entries {
 		if e.GetType() != raftpb.EntryNormal || len(e.Data) == 0 {
 			continue

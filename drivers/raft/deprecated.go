@@ -14,8 +14,8 @@ var unnamed = Identity{Member: 1}
 
 // startAlone starts a log for programs that append without calling Start.
 func (l *Log) startAlone(ctx context.Context) error {
-	l.growing.Lock()
-	defer l.growing.Unlock()
+	l.legacyStart.Lock()
+	defer l.legacyStart.Unlock()
 	id := l.identity.Load()
 	if l.node.Load() != nil || id != nil && *id != unnamed {
 		return nil
@@ -43,8 +43,8 @@ func (noNetwork) Copy(context.Context, uint64, func(Part) error) error {
 //
 // Deprecated: use Adopt and Start.
 func (l *Log) Grow(ctx context.Context, id Identity, net func(Identity) (Network, error)) error {
-	l.growing.Lock()
-	defer l.growing.Unlock()
+	l.legacyStart.Lock()
+	defer l.legacyStart.Unlock()
 	if l.node.Load() != nil {
 		if *l.identity.Load() != unnamed {
 			return nil

@@ -28,7 +28,8 @@
 //  3. node.applyCommand adds the batch to the tail if the log ends where the command expects. Otherwise the command is skipped. All
 //     members decide alike. Readers now see the batch, and Append returns. The very first batch is an exception: Append returns only
 //     after that batch is saved (R2).
-//  4. Log.flusher moves the tail into the database, many batches in one transaction. The database is saved later.
+//  4. Log.flusher moves the tail into the database, many batches in one transaction. The database is saved later, normally
+//     within six minutes: the batch waits at most flushDelay for the flush, and then at most 30 seconds for the save.
 //  5. node.cut removes the saved entries from the Raft log.
 //
 // # Invariants

@@ -39,9 +39,9 @@ type Log struct {
 	tail  *tail
 	// markSaved is set once the database file has a mark, which proves to a later start that a Raft log existed (R2). After Start only
 	// the Raft loop uses this field.
-	markSaved bool
-	identity  atomic.Pointer[Identity] // the cluster and member that own the Raft log
-	growing   sync.RWMutex             // held by Grow and startAlone, and read-locked by appends; see deprecated.go
+	markSaved   bool
+	identity    atomic.Pointer[Identity] // the cluster and member that own the Raft log
+	legacyStart sync.RWMutex             // blocks appends while a function of deprecated.go starts Raft
 	// node is nil before Start.
 	node    atomic.Pointer[node]
 	started wake.Signal // signaled when Start has set Log.node
@@ -188,13 +188,13 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 }
 
 func (l *Log) append(after drivers.End, batch *drivers.Batch) error {
-	if l.node.Load() == nil {
+	if l.node.Load() == nil { // Keelson's server always calls Start first, but older programs do not
 		if err := l.startAlone(l.ctx); err != nil {
 			return err
 		}
 	}
-	l.growing.RLock()
-	defer l.growing.RUnlock()
+	l.legacyStart.RLock()
+	defer l.legacyStart.RUnlock()
 	n := l.node.Load()
 	if n == nil {
 		return drivers.ErrNotLeader

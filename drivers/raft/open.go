@@ -61,7 +61,7 @@ func Join(o Options, id Identity) error {
 }
 
 // Open opens the database, and the Raft log if there is one. Open replays the committed entries. On a single server these include
-// every acknowledged write. The log is read-only until Start. The caller must close the log.
+// every acknowledged write. Call Start before the first append. The caller must close the log.
 //
 // With Database.ReadOnly nothing on the disk changes, and Start is not possible.
 //

@@ -22,6 +22,7 @@ type Options struct {
 	PreVote bool
 	// SnapshotCount is the number of new Raft entries after which old ones are removed. CatchUpEntries is the number kept for slow members.
 	// A member further behind fetches a database copy. Both limits shrink if the Raft log is large. Defaults, as in etcd: 10,000 and 5,000.
+	// A single server ignores both.
 	SnapshotCount, CatchUpEntries uint64
 	// Timeout limits how long ReadIndex waits for a majority. Default: 7 s.
 	Timeout time.Duration

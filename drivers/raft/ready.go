@@ -91,8 +91,8 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 			hs = n.hard
 		}
 		err := n.writeRaftLog(hs, rd.Entries, rd.MustSync)
-		if n.retryable(err) {
-			n.refuse(rd.Entries, err)
+		if n.retryable(err) && n.alone() {
+			n.refuseBatches(rd.Entries, err)
 		}
 		n.hardDirty = n.hardDirty && err != nil
 		return err
@@ -135,7 +135,7 @@ func (n *node) retryable(err error) bool {
 	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
 }
 
-var errStoppedUnwritable = errors.New("the server stops while its disk is full")
+var errStoppedUnwritable = errors.New("the server stops while its disk cannot be written")
 
 func (n *node) applyAll(ctx context.Context, entries []*raftpb.Entry) error {
 	for _, e := range entries {

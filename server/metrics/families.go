@@ -23,7 +23,8 @@ type Sources struct {
 	Hub   func() watch.Stats
 	// Pending returns the number of unsent events on watch streams.
 	Pending func() int
-	// Journaled returns the bytes written to a write-ahead log other than Raft's. It is nil if the data are not on a local disk.
+	// Journaled is nil if the data are not on a local disk. Its result is added to the bytes that the Raft log has written. Keelson's
+	// server has no other write-ahead log, so its function returns 0.
 	Journaled func() uint64
 	// Reading returns the number of open database reads. The field is nil if the number is unknown.
 	Reading  func() int

@@ -150,7 +150,7 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 	}
 	switch r := request.(type) {
 	case *pb.PutRequest:
-		return ev.putAlone(r)
+		return ev.putRequest(r)
 	case *pb.TxnRequest:
 		return ev.txn(r)
 	}
@@ -248,7 +248,7 @@ func (ev *evaluator) prevKV(key string, v *Version) *mvccpb.KeyValue {
 	return kv
 }
 
-func (ev *evaluator) putAlone(r *pb.PutRequest) (*pb.PutResponse, error) {
+func (ev *evaluator) putRequest(r *pb.PutRequest) (*pb.PutResponse, error) {
 	if ev.full() {
 		return nil, ErrNoSpace
 	}
