@@ -154,7 +154,7 @@ func TestPeriodic(t *testing.T) {
 					want = append(want, compaction{period + time.Duration(i)*interval, 2 + 10*i})
 				}
 				got := s.seen()
-				// The first compaction goes to revision 1, because Run sampled the revision before the first put. Treat that as 2.
+				// Run may read its first revision before or after the first put. So accept 1 or 2 as the first compaction's revision.
 				if len(got) > 0 && got[0].rev <= 2 {
 					got[0].rev = 2
 				}
@@ -197,7 +197,7 @@ func TestRevisionMode(t *testing.T) {
 	running(t, Options{Mode: Revision, Revisions: 100}, func(t *testing.T, s *fakeStore, _ *Compactor) {
 		writeEvery(t, s, 5*time.Minute/50, 50) // revision 51: too few to compact
 		writeEvery(t, s, 5*time.Minute/80, 80) // revision 131
-		time.Sleep(20 * time.Minute)           // nothing new
+		time.Sleep(20 * time.Minute)           // no writes, so no further compaction
 		want := []compaction{{10 * time.Minute, 31}}
 		if got := s.seen(); !slices.Equal(got, want) {
 			t.Errorf("compacted %v, want %v", got, want)
@@ -205,7 +205,7 @@ func TestRevisionMode(t *testing.T) {
 	})
 }
 
-// TestRevisionModeTriesAgain: a failed compaction is retried within one interval.
+// TestRevisionModeTriesAgain: a failed compaction is retried within five minutes.
 func TestRevisionModeTriesAgain(t *testing.T) {
 	running(t, Options{Mode: Revision, Revisions: 10}, func(t *testing.T, s *fakeStore, _ *Compactor) {
 		s.refuseWith(errors.New("storage fails"))
@@ -270,7 +270,7 @@ func TestScrubIsTriedAgain(t *testing.T) {
 	})
 }
 
-// TestScrubIsPaced: a scrub works at most a quarter of the time.
+// TestScrubIsPaced: a scrub pauses between its steps, so that it is busy for at most 25% of the time.
 func TestScrubIsPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore()

@@ -35,7 +35,7 @@ type Entry struct {
 // Batch is a group of entries that are appended atomically.
 type Batch struct {
 	ID BatchID
-	// Time is when the writer created the batch. It is stored in milliseconds. It dates the history, but does not order the log.
+	// Time is when the writer created the batch. It is stored in milliseconds. The order of the log does not depend on Time.
 	Time time.Time
 	// Server is the member id of the server that wrote the batch.
 	Server uint64

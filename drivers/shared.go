@@ -10,8 +10,8 @@ const PresenceTTL = 15 * time.Second
 
 // Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state.
 //
-// The method Moved only helps a server to notice such changes early. Correctness does not depend on Moved, but on Load, Epoch and
-// ScrubIn, and on Append's check of the log's end.
+// Correctness depends on Load, Epoch, ScrubIn, and Append's check of the log's end. The method Moved is only an optimization: it
+// helps a server to notice changes to the log early.
 type Followed interface {
 	Log
 
@@ -21,8 +21,8 @@ type Followed interface {
 	Load(ctx context.Context, values bool, fn func([]Entry) error) (Bounds, error)
 
 	// Epoch returns the current epoch: a counter of the events that may have undone appends or scrubs, such as failovers. The counter
-	// increases when the Log learns of such an event. Epoch does not query the database, so the result may be stale. Only ScrubIn checks
-	// the epoch safely.
+	// increases when the Log learns of such an event. Epoch does not query the database, so the result may be stale. The only reliable
+	// check of the epoch is the one in ScrubIn.
 	Epoch() uint64
 
 	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, ScrubIn removes nothing
@@ -34,8 +34,8 @@ type Followed interface {
 	Moved(ctx context.Context, than End) error
 }
 
-// Replica is a [Followed] with a full local copy of the log. Every entry in that copy is committed, although its writer may not have
-// received the acknowledgement yet.
+// Replica is a [Followed] with a full local copy of the log. Every entry in that copy is committed, even if the server that wrote
+// the entry has not received the acknowledgement yet.
 type Replica interface {
 	Followed
 
@@ -74,7 +74,7 @@ type Turn interface {
 	Release()
 }
 
-// Server is the announcement of one of the servers that share a log.
+// Server describes one of the servers that share a log. Each server passes its own description to Shared.Announce.
 type Server struct {
 	// ID is the member ID, and Instance identifies the process. Two processes with one ID are a configuration error.
 	ID       uint64
@@ -83,6 +83,6 @@ type Server struct {
 	Info []byte
 	// Position is the last position that the server has applied.
 	Position int64
-	// Leaving is set by a server that stops.
+	// Leaving is true if the server is shutting down.
 	Leaving bool
 }

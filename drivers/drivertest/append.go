@@ -97,7 +97,7 @@ func testConflict(f *fixture) {
 	f.conflicts(f.want.endOf(len(f.want.batches) - 1))
 }
 
-// conflicts checks that an append after each of the ends fails with ErrConflict.
+// conflicts calls Append with each of the given values as the expected end of the log. Every call must fail with ErrConflict.
 func (f *fixture) conflicts(ends ...drivers.End) {
 	f.Helper()
 	for _, end := range ends {
@@ -105,8 +105,8 @@ func (f *fixture) conflicts(ends ...drivers.End) {
 	}
 }
 
-// An append after an outdated end must get ErrConflict, even if a scrub has deleted the entries at the positions that the append would
-// use. A driver that detects conflicts only by duplicate primary keys would accept such an append.
+// Append must return ErrConflict if the caller's expected end of the log is outdated, even if the entries just after that end were
+// scrubbed. A driver that detects conflicts only by duplicate primary keys would accept such an append.
 func testConflictOverHoles(f *fixture) {
 	f.grow(1, 4)
 	stale := f.want.end()
