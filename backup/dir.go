@@ -84,8 +84,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
 		}
 	}()
-	// Ignore the error, because some file systems have no locks. Sweep does not remove this file on such a file system either,
-	// because Sweep removes only files that it can lock.
+	// Ignore the error: some file systems do not support locks. The file is still safe there: Sweep removes only files that it can lock.
 	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
 	n, err := io.Copy(f, &contextReader{ctx, r})
 	if err != nil {

@@ -204,7 +204,7 @@ func TestNewWriteDir(t *testing.T) {
 	}
 }
 
-// TestDirSweepLockFails checks that a file stays if locking fails. The file must be open for writing, as NFS requires.
+// TestDirSweepLockFails checks that a file is kept if locking fails. It also checks that the file is opened for writing, as NFS requires.
 func TestDirSweepLockFails(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "other"+partSuffix)
 	write(t, path)

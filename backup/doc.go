@@ -1,18 +1,18 @@
 // Package backup stores backups on a schedule or on demand. They go to a target: a directory or an S3-compatible bucket.
 // A backup is an etcd database file, as returned by Maintenance.Snapshot.
 //
-// The package sees a snapshot as bytes with a size and a revision. It must not know about logs, etcd's API or members.
+// The package sees a snapshot as bytes with a size and a revision. It must not know about the store's log, etcd's API or members.
 // The caller provides the snapshots and decides which server is the leader. Only the leader makes backups.
 //
 // # Invariants
 //
-//  1. A backup gets its name only when it is complete and durable. Even kill -9 leaves no file that looks like a backup.
+//  1. A backup gets its final name only when it is complete and durable. Even after kill -9, no incomplete file has such a name.
 //  2. A backup is valid only after it was read back and verified. An interrupted verification is repeated later.
 //  3. Old backups are removed only after the new backup is verified.
 //     The new backup is never removed. Neither is a backup of another cluster, or a file that is not a backup.
 //  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
 //     Only one attempt runs at a time.
-//  5. The target's content decides whether a backup is due. So leader changes and restarts do not affect the schedule.
+//  5. The next backup's due time is computed from the backups in the target. So leader changes and restarts do not affect the schedule.
 //
 // # Time
 //

@@ -45,7 +45,7 @@ type Maker struct {
 	Keep    Keep
 	// Now returns the wall clock time.
 	Now func() time.Time
-	// Altered lists the names of corrupt backups. If Keep is set, Make removes them and does not count them towards Keep.Count.
+	// Altered names the corrupt backups. If Keep is set, Make removes these backups and does not count them towards Keep.Count.
 	Altered []string
 	// Progress, if set, is called after each read and each removal.
 	Progress func()
@@ -153,8 +153,8 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 // surplus returns the backups to remove after the new backup b was made: the corrupt ones, and the old ones that k does not retain.
 // The argument "own" lists this cluster's backups, newest first. The argument "altered" has the names of the corrupt ones.
 //
-// A backup with a higher revision than b, or with a time in the future, may be newer than b, or may belong to another store.
-// Such backups stay, and do not count towards k.Count. The second result is their number.
+// A backup is always kept if its revision is higher than b's or it is dated in the future: it may be newer than b, or from another store.
+// Such backups do not count towards k.Count. The second result says how many there are.
 func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, strange int) {
 	kept := 1 // b is always retained
 	for _, old := range own {

@@ -54,7 +54,8 @@ func TestMakeFails(t *testing.T) {
 	}
 }
 
-// TestMakeCancelled cancels the verification. The backup must stay unless it is corrupt, because another server may rely on it.
+// TestMakeCancelled cancels the verification. The backup must be kept, because another server may rely on it.
+// Only a backup that was found to be corrupt is removed.
 func TestMakeCancelled(t *testing.T) {
 	why := errors.New("why")
 	for name, c := range map[string]struct {

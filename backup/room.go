@@ -61,8 +61,8 @@ const marginAtLeast = 256 << 20
 // margin returns the space reserved for the server's own writes during a backup: a quarter of the snapshot's size, but at least
 // marginAtLeast. With a much larger margin, Room would refuse backups that fit.
 //
-// A backup makes four passes over the data: it writes and reads the snapshot, and then the stored copy. So during each pass, the server
-// may write 1/16 of the snapshot's size. For example, if a pass runs at 100 MB/s, the margin is enough for a server that writes 6 MB/s.
+// A backup makes four passes over the data: it writes and reads the snapshot, then writes and reads the stored copy. So the margin lets
+// the server write 1/16 of the snapshot's size per pass. For example, if a pass runs at 100 MB/s, the server can write 6 MB/s.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
 func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {

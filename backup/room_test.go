@@ -131,7 +131,7 @@ func TestRoomOfOneDisk(t *testing.T) {
 	if err := os.Mkdir(below, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	// Each part fits, but their sum does not. The margins are wide, because other processes also use the disk.
+	// Each part fits, but their sum does not. Both sizes are far from the limit, because other processes also use the disk.
 	part := int64(d.free * 3 / 4)
 	if err := Room(Need{dir, part}, Need{below, part}); !errors.Is(err, ErrNoRoom) {
 		t.Errorf("Room returned %v, want ErrNoRoom", err)

@@ -26,13 +26,13 @@ type Options struct {
 	Logger *slog.Logger
 	// Ready, if set, is called before the snapshot is taken. An error makes the attempt fail. Ready may access the target.
 	Ready func(context.Context) error
-	// Revision, if set, returns the store's current revision. The schedule ignores an unverified backup with a higher revision.
+	// Revision, if set, returns the store's current revision. An unverified backup with a higher revision does not affect the schedule.
 	Revision func() int64
-	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. By default, backups are trusted.
+	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Vouch is nil, backups are trusted.
 	Vouch func(io.Reader) error
 	// Now returns the wall clock time. The default is time.Now.
 	Now func() time.Time
-	// Stall is how long an operation may make no progress before it is aborted. 0 means DefaultStall.
+	// Stall is a timeout: an operation is aborted if it makes no progress for this long. 0 means DefaultStall.
 	Stall time.Duration
 }
 
@@ -81,7 +81,7 @@ func NewRunner(o Options) *Runner {
 	return &Runner{o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}}
 }
 
-// Run makes backups until ctx ends. It logs errors and retries.
+// Run makes backups until ctx ends. If an attempt fails, Run logs the error and tries again.
 func (r *Runner) Run(ctx context.Context) error {
 	r.probe(ctx)
 	for ctx.Err() == nil {
@@ -94,7 +94,7 @@ func (r *Runner) Run(ctx context.Context) error {
 }
 
 // probe tries to list the target's backups, and logs the result. This lets the operator see a problem before this server
-// becomes the leader. On the leader, probe does nothing, because Runner.step lists the backups there.
+// becomes the leader. On the leader, probe does nothing, because Runner.step lists the backups anyway.
 func (r *Runner) probe(ctx context.Context) {
 	if r.o.Leads() {
 		return
@@ -239,7 +239,7 @@ func (r *Runner) refresh(ctx context.Context) error {
 	return nil
 }
 
-// logOthers logs the backups of other clusters, which are never removed. They may be from before a restore or a data loss.
+// logOthers logs the number and size of other clusters' backups. These backups are never removed: they may predate a restore or data loss.
 func (r *Runner) logOthers() {
 	if s := r.Stats(); s.Others > 0 {
 		r.o.Logger.Info("backups of other clusters are here; they are not removed", "target", r.o.Target.String(), "backups", s.Others, "total-bytes", s.OthersSize)

@@ -99,7 +99,7 @@ func TestRunner(t *testing.T) {
 	})
 }
 
-// TestMissedBackup checks that a starting server makes a backup only if one was missed.
+// TestMissedBackup checks that a server makes a backup at startup only if a scheduled backup was missed.
 func TestMissedBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T01:00:00Z").with(8, "1999-12-31T23:00:00Z"), nil)
@@ -285,7 +285,7 @@ func TestSweepBeforeSpaceCheck(t *testing.T) {
 	})
 }
 
-// TestOtherClusters checks that other clusters' backups stay and appear in the metrics and the log.
+// TestOtherClusters checks that other clusters' backups are kept, and are reported in the metrics and the log.
 func TestOtherClusters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
@@ -477,7 +477,7 @@ func TestNotReady(t *testing.T) {
 	})
 }
 
-// TestFollowerMetrics checks that a former leader stops exporting its last result.
+// TestFollowerMetrics checks that a former leader stops exporting the metric keelson_backup_last_result.
 func TestFollowerMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, nil)

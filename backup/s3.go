@@ -59,8 +59,8 @@ type S3 struct {
 
 // OpenS3 checks the options and reads the files that they name. It sends no request.
 //
-// The bucket name must have 3 to 63 letters, digits or characters from ".-_:". This is minio's basic rule. OpenS3 is no stricter,
-// because S3 servers differ in the names that they allow.
+// The bucket name must have 3 to 63 letters, digits or characters from ".-_:". This is the minio client's basic rule.
+// OpenS3 adds no stricter rule, because S3 servers differ in the names that they allow.
 func OpenS3(o S3Options) (*S3, error) {
 	if o.Getenv == nil {
 		o.Getenv = os.Getenv

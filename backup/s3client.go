@@ -54,7 +54,7 @@ type trust struct {
 	current *http.Transport
 }
 
-// transport returns minio's transport with the additional CAs. Running requests keep their old transport.
+// transport returns minio's transport with the additional CAs. If the CA file changes, requests in progress keep using the old transport.
 func (t *trust) transport() (http.RoundTripper, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
