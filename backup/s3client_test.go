@@ -99,7 +99,7 @@ func TestS3MetadataEndpoint(t *testing.T) {
 	}
 }
 
-// TestS3Names checks bucket names that are not valid in a host name. They must appear unchanged in the URL's path.
+// TestS3Names checks bucket names that cannot be part of a host name. Such a name must appear unchanged in the URL's path.
 func TestS3Names(t *testing.T) {
 	for _, c := range []struct{ endpoint, bucket, url string }{
 		{"https://storage.googleapis.com", "my_backups", "https://storage.googleapis.com/my_backups/"},

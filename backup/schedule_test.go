@@ -37,7 +37,7 @@ func TestScheduleNext(t *testing.T) {
 	}
 }
 
-// TestScheduleAdvances checks that Next always advances across daylight saving changes. It may skip a day only in Pacific/Apia.
+// TestScheduleAdvances checks that Next returns a later time, even when daylight saving starts or ends. Only Pacific/Apia may skip a day.
 func TestScheduleAdvances(t *testing.T) {
 	for _, zone := range []string{"UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Sao_Paulo", "Asia/Beirut", "Pacific/Apia"} {
 		for _, hands := range []string{"0 0 * * *", "30 1 * * *", "0 2 * * *", "30 2 * * *", "59 23 * * *"} {

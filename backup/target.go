@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// Target stores backups. Its errors name the target. Its methods return as soon as possible when ctx ends.
+// Target stores backups. Its error messages include the target's location. Its methods return as soon as possible when ctx ends.
 type Target interface {
 	// Put stores b.Size bytes from r under b.Name(). The name appears only when the backup is complete and durable.
 	// So after an error, the backup is either absent or complete.
@@ -17,7 +17,7 @@ type Target interface {
 	List(ctx context.Context) ([]Backup, error)
 	// Remove removes a backup. It returns ErrLocked if a lock protects the backup. A missing backup is not an error.
 	Remove(ctx context.Context, name string) error
-	// Sweep removes the partial data that interrupted Puts of this cluster left behind.
+	// Sweep removes the given cluster's incomplete backups. An interrupted Put can leave one behind.
 	Sweep(ctx context.Context, cluster uint64) error
 	// String returns the target's path or URL, ending in a slash. Append a backup's name to get the backup's full location.
 	String() string

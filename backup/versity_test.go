@@ -108,7 +108,7 @@ func TestS3Broken(t *testing.T) {
 	}
 }
 
-// TestS3Sweep checks that only old incomplete uploads of the same cluster are removed.
+// TestS3Sweep checks that an incomplete upload is removed only if it is old and belongs to the given cluster.
 func TestS3Sweep(t *testing.T) {
 	server := versity(t)
 	target := bucketOf(t, server, nil)
@@ -353,7 +353,7 @@ func TestS3Authority(t *testing.T) {
 	}
 }
 
-// TestS3Lock uploads single-part and multipart backups to a bucket with Object Lock. Locked old backups must cause no error.
+// TestS3Lock uploads single-part and multipart backups to a bucket with Object Lock. An old backup that is locked is not an error.
 func TestS3Lock(t *testing.T) {
 	for _, versions := range []bool{true, false} {
 		server := versityWith(t, s3.Options{Versions: versions})

@@ -88,7 +88,7 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	return c, nil
 }
 
-// defineS3 defines the server's flags for the region, credentials and CA of S3.
+// defineS3 defines the flags for the S3 region, credentials file and CA file. They are the same as the server's flags.
 func defineS3(f *flags, o *config.Options) {
 	f.server("--backup-s3-region --backup-s3-credentials-file --backup-s3-trusted-ca-file", "", &o.BackupS3Region, &o.BackupS3CredentialsFile, &o.BackupS3CAFile)
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// checkCommand implements "keelson check". It examines the file of a stopped server, or a consistent view of a database.
+// checkCommand implements "keelson check". It examines a stopped server's data directory, or a consistent view of the --datastore database.
 type checkCommand struct {
 	opts config.Options // only the options for the store's location are used
 	json bool
@@ -131,7 +131,7 @@ func (o *checkOutput) finding(f verify.Finding) {
 	}
 }
 
-// summary prints the last line. The line begins with the given verdict, or with the number of findings if there are any.
+// summary prints the last line. If there are findings, the line begins with their count. Otherwise it begins with verdict.
 func (o *checkOutput) summary(verdict string, s verify.Summary) {
 	if more := o.shown - maxShown; more > 0 && !o.json {
 		o.print(nil, fmt.Sprintf("... and %d more", more))

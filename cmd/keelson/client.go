@@ -146,7 +146,7 @@ func (o *clientOptions) handshake(ctx context.Context, conn *etcdclient.Conn) (*
 	return resp, nil
 }
 
-// explain strips gRPC's prefix from err, and names --dial-timeout if that timeout has expired.
+// explain returns err without gRPC's prefix. If --dial-timeout has expired, the returned error says so.
 func (o *clientOptions) explain(ctx, dctx context.Context, err error) error {
 	if dctx.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("no answer within --dial-timeout (%v): %s", o.dialTimeout, status.Convert(err).Message())

@@ -71,7 +71,7 @@ func TestClientTarget(t *testing.T) {
 	}
 }
 
-// TestClientConnect checks that the first working endpoint is used, TCP or Unix. If all fail, the error must name every endpoint.
+// TestClientConnect checks that the client uses the first endpoint (TCP or Unix) that works. If all fail, the error must list them all.
 func TestClientConnect(t *testing.T) {
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
 	if err != nil {

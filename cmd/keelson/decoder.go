@@ -28,7 +28,7 @@ type decoder struct {
 }
 
 const (
-	// decodeTimeout limits the time for one value. The largest values take less than a second.
+	// decodeTimeout limits the time to decode one value. Even the largest values take less than a second.
 	decodeTimeout = 30 * time.Second
 	exitTimeout   = 2 * time.Second
 	// The helper is disabled after maxCrashes crashes in a row. The limit is above 1, because a single bad value may cause a crash.

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestFlags checks flag definitions, the precedence of arguments over variables, and positional arguments.
+// TestFlags checks the parsing of flags and positional arguments. A flag on the command line must override its environment variable.
 func TestFlags(t *testing.T) {
 	for _, c := range []struct {
 		environ, args, rest    string

@@ -174,7 +174,7 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 	return extent, c.flush()
 }
 
-// maxMessage limits a received message. One message may hold several values, each up to the server's --max-request-bytes.
+// maxMessage limits the size of a received message. A message may hold several values, each as large as the server's --max-request-bytes.
 const maxMessage = 1 << 30
 
 // sinceRevision converts --since to a revision.
@@ -254,8 +254,8 @@ func (c *historyCommand) print(text string) error {
 	return err
 }
 
-// buffer applies --limit N to the output of --diff. It keeps only the last N texts, and historyCommand.flush prints them later.
-// Without --limit, buffer prints each text at once.
+// buffer applies --limit N to the output of --diff. It keeps the output of the last N changes, which historyCommand.flush prints later.
+// Without --limit, buffer prints text immediately.
 func (c *historyCommand) buffer(text string) error {
 	if c.limit == 0 {
 		return c.print(text)
