@@ -210,7 +210,7 @@ func TestLoadFailsIfDatabaseIsReplaced(t *testing.T) {
 	}
 }
 
-// A slow ServeCopy call does not block a replacement of the database. A scrub that waits for that call can be canceled.
+// The database can be replaced while a slow ServeCopy call is running. A scrub that waits for that call can be canceled.
 func TestSlowCopy(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -331,8 +331,8 @@ func (c *cluster) held() (begun, hold chan struct{}, copies *atomic.Int64) {
 	return begun, hold, copies
 }
 
-// behind isolates one of three members until the other two have removed the Raft entries that this member needs. The helper then
-// reconnects the member, and waits until the member starts to fetch a copy.
+// The method "behind" isolates one of three members until the other two have removed the Raft entries that this member needs. The
+// method then reconnects the member, and waits until the member starts to fetch a copy.
 func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 	c.t.Helper()
 	leader, l := c.leader(0)
@@ -365,7 +365,7 @@ func TestCatchUpAfterSlowCopy(t *testing.T) {
 	}
 }
 
-// A database copy stays usable if the leader changes during the fetch, and the new leader offers newer markers.
+// A database copy stays usable even if a new leader is elected during the fetch and offers newer markers.
 func TestCopySurvivesLeaderChange(t *testing.T) {
 	c := newCluster(t)
 	begun, hold, copies := c.held()

@@ -60,7 +60,7 @@ func TestCountsAlone(t *testing.T) {
 	}
 }
 
-// An unanswered read round is repeated and counted.
+// A ReadIndex round that gets no answer is repeated, and is counted in SlowReads.
 func TestSlowReads(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)
@@ -85,7 +85,7 @@ func TestSlowReads(t *testing.T) {
 	}
 }
 
-// A late tick on the leader counts one late heartbeat for each other member.
+// When the leader's tick is late, LateHeartbeats increases by the number of other members.
 func TestLateHeartbeats(t *testing.T) {
 	const interval = 100 * time.Millisecond
 	n := &node{log: &Log{opts: Options{HeartbeatInterval: interval}}}

@@ -122,7 +122,7 @@ func (n *node) lastRemovable(markerIndex uint64) uint64 {
 	return index
 }
 
-// tooLarge limits the Raft log, in multiples of raftLogBytes. Above the limit no entries are retained for slow members.
+// If the Raft log exceeds tooLarge*raftLogBytes bytes, no entries are retained for slow members.
 const tooLarge = 8
 
 // marker returns a Raft snapshot that has no rows: only the configuration, and the end and hash of the log.

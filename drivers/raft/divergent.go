@@ -11,7 +11,7 @@ import (
 // The logs of two members can diverge. Suppose that some members lose their data and bootstrap the cluster again, while a member with
 // the old log is down. When that member returns, Raft notices nothing: it assumes that committed entries are equal everywhere. So
 // this package has two checks. The leader checks whether a member acknowledges entries that the leader lacks (isDivergent). Each
-// member checks whether a command fits its log (applyToTail).
+// member checks whether a command is consistent with the member's own log (applyToTail).
 
 // isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.
 func (n *node) isDivergent(m *raftpb.Message) bool {

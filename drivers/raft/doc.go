@@ -5,7 +5,7 @@
 //
 //   - log: the sequence of batches that package drivers defines. It is addressed by position. The database and the tail store it.
 //   - Raft log: Raft's write-ahead log (internal/wal). It is addressed by index. This package never calls it just "the log".
-//   - command: the payload of a Raft entry. It has a batch, and the end of the log that the batch expects to follow.
+//   - command: the payload of a Raft entry. It contains a batch and the expected end of the log, where the batch is to be appended.
 //   - tail: the newest committed batches, in memory.
 //   - loop: the goroutine that drives Raft (node.run).
 //   - persist: write and sync the Raft log.
@@ -16,7 +16,7 @@
 //   - cut: shorten the Raft log by removing its entries up to the marker.
 //   - copy: the rows of the database, which a member fetches from another member (copy.go).
 //   - hold: pause saves and cuts while another program, such as cp, reads the data directory (hold.go).
-//   - alone: there is no other member. In contrast, a cluster with an "only voter" may also have learners.
+//   - alone: the cluster has no other member, not even a learner. In contrast, "only voter" means that there may be learners.
 //
 // # The path of a write
 //
@@ -41,11 +41,11 @@
 // saved batches. A mark is saved before the first write is acknowledged. So a later start can detect a lost Raft log:
 // the mark proves that a Raft log existed.
 //
-// R3. Applying a command a second time changes nothing. A command names the end of the log that its batch must follow. A member's log
-// is never shorter than that end when the command is applied. Afterwards the log extends beyond that end. So on a replay the log no
-// longer ends where the command expects, and the command is skipped.
+// R3. Applying a command is idempotent. Each command specifies where the log must end before its batch is appended. When the command is
+// first applied, the member's log has already reached that position. Afterwards the log extends beyond that position. So on a replay the
+// log no longer ends where the command expects, and the command is skipped.
 //
-// R4. The tail continues the database without a gap, and has only committed batches.
+// R4. There is no gap between the database and the tail. The tail has only committed batches.
 //
 // R5. A member persists its entries, term and vote before it sends a message that depends on them. The one exception is the leader,
 // which sends new entries while it persists them. It counts itself towards the majority only after its own sync.

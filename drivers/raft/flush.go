@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Larger flushes and rarer saves reduce disk writes. They cost memory, and a longer replay after a crash.
+// Flushing and saving less often reduces disk I/O, but uses more memory and makes the replay after a crash longer.
 const (
 	// The tail is flushed to the database when its unflushed batches reach flushBytes, or when a batch has waited for flushDelay. In
 	// the second case the database is also saved.
@@ -25,7 +25,7 @@ const (
 	maxPending = 64 << 20
 	// flushRetryDelay is the pause after a failure.
 	flushRetryDelay = 500 * time.Millisecond
-	// A cluster cuts its Raft log at raftLogBytes, even if it has fewer than SnapshotCount entries. A single server cuts at 2*segmentBytes.
+	// raftLogBytes is the Raft log size that triggers a cut, even below SnapshotCount entries. A single server uses 2*segmentBytes.
 	raftLogBytes = 128 << 20
 	// segmentBytes is the size of one file of the Raft log.
 	segmentBytes = 8 << 20
@@ -87,7 +87,7 @@ func (o flushReason) save(ctx context.Context, f *sqlite.Log) error {
 }
 
 // awaitFlush waits until the tail must be flushed, and returns the reason. The channel "delay" limits the wait. If that channel is nil,
-// the limit is flushDelay or segmentDelay, counted from when the tail has an unflushed batch.
+// the limit is flushDelay or segmentDelay, and the timer starts as soon as the tail has an unflushed batch.
 func (l *Log) awaitFlush(ctx context.Context, n *node, delay <-chan time.Time) flushReason {
 	var check <-chan time.Time
 	for {

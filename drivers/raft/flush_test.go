@@ -142,8 +142,8 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 	}
 }
 
-// A single server can stop while its disk is full. Append refuses a batch that does not fit in the Raft log. If the batch reaches the
-// Raft log but waits for room in the database, Append returns ErrUncertain, and the batch is present after a restart.
+// A single server can be shut down while its disk is full. Append refuses a batch that does not fit in the Raft log. If the batch reaches
+// the Raft log but waits for room in the database, Append returns ErrUncertain, and the batch is present after a restart.
 func TestStopWithoutRoom(t *testing.T) {
 	const raftLog, database = "for the Raft log", "for the database"
 	for full, want := range map[string]error{raftLog: drivers.ErrNoSpace, database: drivers.ErrUncertain} {

@@ -75,7 +75,7 @@ func (l *Log) HadRaftLog() bool {
 	return mark != sqlite.Mark{}
 }
 
-// LostRaftLog reports whether the database belongs to a Raft log that is not there.
+// LostRaftLog reports whether the database was used with a Raft log that is now missing.
 func (l *Log) LostRaftLog() bool {
 	_, there := l.Identity()
 	return !there && l.HadRaftLog()

@@ -31,7 +31,7 @@ func TestGrowFails(t *testing.T) {
 	c.put(10)
 }
 
-// A caller of Log.Leader is notified of the start, even if the call races with Start.
+// Start closes the channel that Log.Leader returned, even if the two calls race.
 func TestLeaderWhileStarting(t *testing.T) {
 	for range 5000 {
 		l, started := new(Log), make(chan struct{})

@@ -114,7 +114,7 @@ func TestHold(t *testing.T) {
 	}
 	defer f.Close()
 	before, _ := l.saved()
-	// Wait for any running node.cut to finish. The Raft loop handles this write only afterwards.
+	// This write serves as a barrier: the Raft loop handles it only after any running node.cut has finished.
 	c.put(10)
 	names, err := filepath.Glob(filepath.Join(c.options(1).Dir, "*"))
 	if err != nil || len(names) == 0 {

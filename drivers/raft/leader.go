@@ -37,8 +37,9 @@ func (l *Log) AwaitLeader(ctx context.Context) error {
 	}
 }
 
-// Transfer moves the leadership to the given voter, and waits until that voter leads. If ctx ends or an election timeout passes first, it
-// returns drivers.ErrNoQuorum, or a context error if the request is still queued. Resign and RotateLeadership choose the voter themselves.
+// Transfer moves the leadership to the given voter, and waits until that voter leads. If ctx ends or an election timeout passes first,
+// Transfer returns drivers.ErrNoQuorum. If the request is still queued for the Raft loop at that time, Transfer returns a context error
+// instead. To have the voter chosen automatically, use Resign or RotateLeadership.
 func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	n := l.node.Load()
 	if n == nil {

@@ -64,8 +64,8 @@ type Log struct {
 	unresolved atomic.Bool
 	copies     copies
 	forced     bool // ForceNew or ForceNewFromDatabase was called; not used after Start
-	// awaitsFirst is set if this member still awaited its first Raft entry at Start; see AwaitsFirstEntry. Start sets the
-	// field before it creates the network.
+	// awaitsFirst records whether this member was still waiting for its first Raft entry when Start was called; see AwaitsFirstEntry.
+	// Start sets the field before it creates the network.
 	awaitsFirst atomic.Bool
 
 	// outsiders detects other programs that copy the data directory. The field "holding" remembers whether such a copy was running at
@@ -119,7 +119,7 @@ func (l *Log) withDBLocked(fn func(*sqlite.Log) error) error {
 // allCopies is the full capacity of the semaphore Log.copying. A scrub acquires all of it, and a copy or a load acquires 1.
 const allCopies = math.MaxInt64
 
-// lockForCopy waits for a running scrub, and blocks scrubs until release is called.
+// lockForCopy waits until no scrub is running, and then blocks scrubs until release is called.
 func (l *Log) lockForCopy(ctx context.Context) (release func(), err error) {
 	if err := l.copying.Acquire(ctx, 1); err != nil {
 		return nil, err
@@ -444,7 +444,7 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 		if end, _ := l.tail.ends(); positions[len(positions)-1] >= end.Position {
 			return fmt.Errorf("scrub: position %d is not below the log's last, %d", positions[len(positions)-1], end.Position)
 		}
-		// Flush, so that the database has the entries to scrub. Then drop them from the tail, which would otherwise still return them.
+		// Flush, so that the entries to be scrubbed are in the database. Then drop them from the tail, or readers would still see them.
 		if err := l.flush(ctx); err != nil {
 			return fmt.Errorf("scrub: %w", err)
 		}
@@ -485,7 +485,7 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 	return max(total, inUse), inUse, err
 }
 
-// Reading returns how many reads of the database are open.
+// Reading returns the number of database reads in progress.
 func (l *Log) Reading() (n int) {
 	_ = l.withDBLocked(func(f *sqlite.Log) error {
 		n = f.Reading()
