@@ -71,7 +71,7 @@ func testTogether(f *fixture) {
 	f.want.scrub(gone)
 }
 
-// scrubBehind scrubs the first half of the log, except for multiples of four.
+// scrubBehind scrubs the first half of the log, except for the positions that are multiples of four.
 func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bounds) error {
 	next := int64(1)
 	for ctx.Err() == nil {
@@ -81,7 +81,7 @@ func scrubBehind(ctx context.Context, l drivers.Log, bounds func() drivers.Bound
 				positions = append(positions, next)
 			}
 		}
-		// Ignore the error if ctx has ended. Such a scrub has removed nothing.
+		// Ignore the error if ctx has ended, because a scrub that fails for this reason has removed nothing.
 		if err := l.Scrub(ctx, positions); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("scrub: %w", err)
 		}

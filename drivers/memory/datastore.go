@@ -28,7 +28,7 @@ func (d *Datastore) Size(ctx context.Context) (total, inUse int64, err error) {
 	return s.bytes, s.bytes, d.log.usable(ctx)
 }
 
-// Defragment implements drivers.Defragmenter. There is no free space to return.
+// Defragment implements drivers.Defragmenter. It has no work to do, because Scrub frees memory at once.
 func (d *Datastore) Defragment(ctx context.Context) error { return d.log.usable(ctx) }
 
 // Announce works like drivers.Shared.Announce.

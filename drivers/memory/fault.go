@@ -63,7 +63,7 @@ func (l *Log) takeFault(op Op) Fault {
 	return queue[0]
 }
 
-// applyFault takes the next fault that is queued for op. It handles the fault's fields that apply before the call does its work.
+// applyFault dequeues the next fault for op, and handles Entered, Hold and Before. It returns the fault's Err unless Apply is set.
 func (l *Log) applyFault(ctx context.Context, op Op) (Fault, error) {
 	f := l.takeFault(op)
 	if f.Entered != nil {

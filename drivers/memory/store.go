@@ -17,7 +17,7 @@ type Store struct {
 	// records is sorted by position. The last record is never scrubbed (rule D5).
 	records []record
 	gone    int   // how many scrubbed records Store.free has emptied but not yet removed
-	bytes   int64 // the size of the remaining records
+	bytes   int64 // the total size of the records that Store.free has not emptied
 	// If undoable is set, scrubbed records keep their content, so that Unscrub can restore them.
 	undoable bool
 	scrubbed int64
@@ -73,14 +73,14 @@ func (s *Store) AppendForeign(batch *drivers.Batch) (drivers.End, error) {
 	return s.endLocked(), nil
 }
 
-// Bounds returns the extent of the log.
+// Bounds returns the log's end and its scrub mark.
 func (s *Store) Bounds() drivers.Bounds {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return drivers.Bounds{End: s.endLocked(), Scrubbed: s.scrubbed}
 }
 
-// Rewind truncates the log at the end of a batch. It simulates a failover that loses the last commits.
+// Rewind removes all entries after position, to simulate a failover that loses the last commits. The position must end a batch, or be 0.
 func (s *Store) Rewind(position int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

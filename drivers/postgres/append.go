@@ -42,7 +42,7 @@ const (
 )
 
 // Append implements drivers.Log. A batch that fits into one statement takes one round trip, including COMMIT, because the database
-// itself checks the log's end. An append after Hold also takes one round trip.
+// itself checks the log's end. Such a batch also takes one round trip after Hold.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	if err := batch.Validate(); err != nil {
 		return fmt.Errorf("append: %w: %w", errRefused, err)
@@ -213,8 +213,8 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 		inserted = touched[0]
 	}
 	if last := a.parts[len(a.parts)-1]; inserted != int64(len(last)) {
-		// Treat a wrong row count as an unknown outcome. This cannot happen in a real PostgreSQL, because the transaction holds the head
-		// row's lock and inserts all parts itself (rules P1 and P2).
+		// Treat a wrong row count as an unknown outcome. A real PostgreSQL never returns a wrong count, because the transaction holds the
+		// head row's lock and inserts all parts itself (rules P1 and P2).
 		return a.log.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(last)))
 	}
 	if w := takeWarning(c); w != "" {

@@ -21,7 +21,7 @@ FROM {schema}.head h LEFT JOIN {schema}.log l ON true`
 // (pg_amcheck, checksums).
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Drop the deadline of ctx, because checking a long log takes longer than Options.Answer.
+		// Drop the deadline of ctx. It expires after Options.Answer, which is too short for checking a long log.
 		return query(context.WithoutCancel(ctx), c, statement{sql: l.q(checkSQL)}, func(row [][]byte) error {
 			cols := columns{row: row}
 			above, last, mark := cols.int8(), cols.int8(), cols.int8()

@@ -117,7 +117,7 @@ func (l *Log) warningDue(kind, text string) bool {
 	return r.(*reminder.Reminder).Due(text)
 }
 
-// warningKey is a key in PgConn.CustomData. It holds the connection's last warning that a standby did not confirm a commit.
+// warningKey is a key in PgConn.CustomData. Its value is the connection's last warning about a commit that the standby did not confirm.
 const warningKey = "keelson.warned"
 
 // takeWarning returns and clears the connection's warning about an unconfirmed commit. It returns "" if there is none.
@@ -127,8 +127,8 @@ func takeWarning(c *pgconn.PgConn) string {
 	return w
 }
 
-// acquire gets a connection from the pool, and retries for up to Options.Patience. After an error, the caller can be sure that none of
-// its statements was sent.
+// acquire gets a connection from the pool, and retries for up to Options.Patience. If acquire fails, none of the caller's statements
+// has been sent to the database.
 func (l *Log) acquire(ctx context.Context) (*pooled, error) {
 	for t := l.newRetrier(); ; {
 		if err := l.usable(ctx); err != nil {
@@ -249,8 +249,8 @@ func (l *Log) abandon(c *pooled) {
 // planned for a tiny table, and Postgres would keep that plan after the table has grown.
 const prepareThreshold = 10_000
 
-// setUpSession turns on prepared statements, and applies the driver's settings to the whole session. It does so only if no pooler
-// shares the sessions. Without prepared statements, planning takes a third of the time of an append.
+// setUpSession applies the driver's settings to the whole session, and turns on prepared statements. Without prepared statements,
+// query planning takes a third of the time of an append. Both steps are skipped if a connection pooler may share the session.
 func (l *Log) setUpSession(ctx context.Context, c *pgconn.PgConn) {
 	p, has := c.CustomData()[preparedKey].(*prepared)
 	if !has {

@@ -160,7 +160,7 @@ type fault struct {
 	forward bool // deliver that write, but drop the response
 }
 
-// faults is a dialer. After a call of faults.arm, the given fault hits one of the dialed connections.
+// faults is a dialer that injects faults. The fault passed to faults.arm fires once, on the first connection with a matching write.
 type faults struct{ next atomic.Pointer[fault] }
 
 func (f *faults) arm(next fault) { f.next.Store(&next) }
