@@ -27,7 +27,7 @@ func install(t *testing.T, dir string, from pg.TLSFiles) {
 	}
 }
 
-// reconnects closes all connections of a log, and appends through a new one.
+// reconnects closes all connections of a log, and then appends through a new connection.
 func reconnects(t *testing.T, s *pg.Server, l *running, id byte) {
 	t.Helper()
 	if _, err := s.TerminateBackends(t.Context()); err != nil { // including the LISTEN connection

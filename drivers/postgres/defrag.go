@@ -11,7 +11,7 @@ import (
 // unfilled pages. The query reads the table once, but not the values in TOAST storage.
 const usedSQL = `SELECT pg_table_size('{schema}.log'::regclass), (1.1 * (coalesce(sum(octet_length(meta) + octet_length(value)), 0) + 72 * count(*)))::bigint FROM {schema}.log`
 
-// VACUUM FULL rewrites the table only if the free space reaches both of these limits.
+// Defragment runs VACUUM FULL only if the table's free space reaches both of these limits.
 const (
 	minFreePercent = 25
 	minFreeBytes   = 16 << 20

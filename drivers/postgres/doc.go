@@ -1,6 +1,6 @@
 // Package postgres stores a log in a PostgreSQL database. Several servers may have the log open at once.
 //
-// The package knows nothing of etcd. Package drivers has the contract, and DESIGN.md explains the design.
+// The package knows nothing of etcd. Package drivers defines the contract, and DESIGN.md explains the design.
 //
 // # Rules
 //
@@ -10,15 +10,15 @@
 // P2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Rows of an incomplete batch are
 // uncommitted, so other transactions cannot see them.
 //
-// P3. Every write checks the fence, a counter in the head row. When the outcome of a write is unknown, the server durably increments the
+// P3. Every write checks the fence, a counter in the head row. When the outcome of a write is unknown, the driver durably increments the
 // fence. If that write reaches the database later, it fails the check. So after the increment, the write is either in the log or never
 // will be.
 //
 // P4. Every write sets synchronous_commit. It also sets client_min_messages, so that the database sends warnings. If the database warns
 // that a standby did not confirm the commit, the write's outcome is unknown. The driver never cancels a write.
 //
-// P5. A scrub deletes rows and raises the scrub mark in one transaction. A reader reads the rows first and then the mark, so all holes
-// among these rows are at or below the mark.
+// P5. A scrub deletes rows and raises the scrub mark in one transaction. A reader reads the rows first and then the mark. So if
+// a scrub has left a hole in the reader's result, that hole is at or below the mark that the reader saw.
 //
 // P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
 // applies its own settings. To detect a pooler, the driver sends a notification to itself. If the notification arrives, the sessions
@@ -29,6 +29,6 @@
 //
 // The rules of package drivers apply. At most [Options.Connections] connections are open. Append or Hold uses one, and all
 // callers of ReadIndex share another. Two are reserved for housekeeping, and one for LISTEN. Values, Scan and Follow share
-// the rest, and always get at least one. Log.Run listens, polls and notifies. Without Run, the log notices other servers' appends
-// only during a read.
+// the rest, and always get at least one. Log.Run sends and receives notifications of appends, and polls the log's end. Without Run,
+// the log notices other servers' appends only during a read.
 package postgres

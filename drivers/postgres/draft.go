@@ -116,7 +116,7 @@ func (d *Draft) claimed(ctx context.Context, fn func(context.Context, *pgconn.Pg
 	return fn(ctx, d.claim.pg)
 }
 
-// remove drops the draft's schema, if it exists. The DROP waits for any statement of a killed process that still uses the schema.
+// remove drops the draft's schema, if it exists. If a killed process left a statement running in that schema, the DROP waits for it.
 func (d *Draft) remove(ctx context.Context) error {
 	return d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		row, err := queryRow(ctx, c, "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND r.relname NOT IN ('log', 'head', 'servers') AND n.nspname = "+quoteLiteral(d.opts.Name))
@@ -173,7 +173,7 @@ func (d *Draft) Publish(ctx context.Context) error {
 
 func (d *Draft) publish(ctx context.Context) error {
 	err := d.claimed(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Servers that are starting wait for migrationLock. So set a timeout that releases the lock if this process stalls.
+		// During startup, a server may wait for migrationLock. So set a timeout that releases the lock if this process stalls.
 		return run(ctx, c, fmt.Sprintf("SELECT set_config('idle_in_transaction_session_timeout', '5s', true), pg_advisory_xact_lock(%d)", migrationLock))
 	})
 	if err == nil {

@@ -43,7 +43,7 @@ func isTransient(err error) bool {
 		c == "53200", c == "53300", // out of memory, too many connections
 		c == "55P03", c == "55006", // lock not available, object in use
 		strings.HasPrefix(c, "57"), // cancelled, shutting down, starting
-		c == "25P03", c == "25P04", // idle in transaction, transaction timeouts
+		c == "25P03", c == "25P04", // idle-in-transaction timeout, transaction timeout
 		c == codeNoStatement, c == codeStatementExists, // a pooler shares the sessions
 		c == codeReadOnlyTransaction: // a primary that has become a standby
 		return true

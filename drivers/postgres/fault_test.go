@@ -402,7 +402,7 @@ func TestFrozenHolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.turn.Load().timer.Stop() // simulate a frozen server, which never releases the lock from Hold
+	a.turn.Load().timer.Stop() // simulate a frozen server, which never releases the lock that Hold acquired
 	if err := b.Append(t.Context(), before, batch(2)); err != nil {
 		t.Errorf("append beside a server that holds a turn for ever: %v", err)
 	}

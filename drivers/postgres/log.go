@@ -57,12 +57,12 @@ type Log struct {
 	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.
 	busy atomic.Bool
 	// privateSessions means that no pooler shares this log's sessions with other clients. It is set while this log receives
-	// notifications, because they would not arrive in shared sessions (rule P6).
+	// notifications. Their arrival proves that the sessions are private (rule P6).
 	privateSessions atomic.Bool
 	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened.
 	answeredAt atomic.Int64
 	opened     time.Time
-	// hasPeers is set while other servers are known. Only then does an append cause a notification.
+	// hasPeers is set while this process knows of other servers that use the log. Only then does an append cause a notification.
 	hasPeers atomic.Bool
 	// A send on this channel asks Run to notify the other servers of an append.
 	appended chan struct{}
@@ -73,7 +73,7 @@ type Log struct {
 	closing   sync.RWMutex   // keeps new calls from racing with Close
 }
 
-// Open opens the log in Options.Name, and creates it if needed. Open starts only the pool's goroutines: call Run for the
+// Open opens the log named by Options.Name, and creates it if needed. Open starts only the pool's goroutines: call Run for the
 // background work.
 //
 // Errors: drivers.ErrReadOnly (a standby, missing privileges), ErrForeign, ErrNewer, ErrCorrupt, or a connection error. No
@@ -189,14 +189,14 @@ func (l *Log) Close() error {
 	return nil
 }
 
-// statements holds the SQL of appends, reads and scrubs, with the schema's name filled in. Rarer statements call Log.q each time.
+// statements holds the SQL of appends, reads and scrubs, with the schema's name filled in. For other SQL, Log.q fills it in on each use.
 type statements struct {
 	lock, insert, head, slice, metas, times, check, fence, scrub, scrubOn, values string
 }
 
 func (l *Log) newStatements() statements {
 	return statements{
-		// The statements "lock", "check" and "values" use a primary key.
+		// The statements "lock", "check" and "values" look up rows by primary key.
 		lock:   l.q("SELECT fence, scrubbed FROM {schema}.head WHERE id = 1 FOR UPDATE"),
 		insert: l.q(insertSQL),
 		head:   l.q(headSQL),

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// Rename renames a log. It returns drivers.ErrLocked while a live server has the log open. Rename may not notice a server that is
+// Rename renames a log. It returns drivers.ErrLocked while a live server has the log open. Rename might not notice a server that is
 // disconnected. That is safe: after reconnecting, that server finds its tables gone and cannot write.
 func Rename(ctx context.Context, opts Options, to string) error {
 	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {

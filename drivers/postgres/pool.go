@@ -15,7 +15,7 @@ import (
 type pool struct {
 	*puddle.Pool[session]
 	opts Options
-	// A connection is replaced when its age reaches pool.lifetime plus a random part of pool.jitter. A lifetime of 0 means no limit.
+	// A connection is replaced when its age reaches pool.lifetime plus a random time of up to pool.jitter. A lifetime of 0 means no limit.
 	lifetime, jitter time.Duration
 	sweepEvery       time.Duration
 }
