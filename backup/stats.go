@@ -21,9 +21,9 @@ type Stats struct {
 	// Successes and Failures count the attempts since the server started.
 	Successes, Failures uint64
 	// Others is the number of backups that belong to other clusters, and OthersSize is their size in bytes.
-	// Both are updated each time the Runner lists the backups in the target.
+	// Both are updated each time the Runner, as the leader, lists the backups in the target.
 	Others, OthersSize int64
-	// Looked reports whether the Runner has listed the backups in the target at least once.
+	// Looked reports whether the Runner, as the leader, has listed the backups in the target at least once.
 	Looked bool
 }
 
