@@ -16,7 +16,7 @@ import (
 type Store interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
-	// Prune frees unreachable entries, and returns how many it removed. It works in small steps, and calls pause() between them.
+	// Prune deletes unreachable entries and returns their number. It works in small steps, and calls pause() between them.
 	Prune(ctx context.Context, pause func(context.Context) error) (int, error)
 }
 
@@ -56,8 +56,9 @@ const (
 	retryEvery    = 30 * time.Second
 )
 
-// A scrub writes to the disk even if it deletes little. So obsolete entries start a scrub only when their number reaches manyObsolete,
-// or when the last scrub is older than obsoleteWait. Kubernetes compacts more often than that, and each compaction starts a scrub.
+// A scrub writes to the disk even if it deletes little. So the compactor starts a scrub for obsolete entries only if there are at least
+// manyObsolete of them, or if the last scrub is older than obsoleteWait.
+// Under Kubernetes, scrubs are more frequent anyway: its compaction interval is below obsoleteWait, and each compaction starts a scrub.
 const (
 	manyObsolete = 1000
 	obsoleteWait = 10 * time.Minute
@@ -206,7 +207,7 @@ func (c *Compactor) scrub(ctx context.Context) bool {
 	return true
 }
 
-// history holds samples of the current revision, for compactions by time.
+// history records which revision was current at which time. Periodic mode uses it to choose the revision to compact at.
 type history struct {
 	period time.Duration
 	seen   []sample

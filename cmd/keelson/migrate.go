@@ -18,7 +18,7 @@ type migrateCommand struct {
 	from, to string
 	// fromPassword and toPassword are the paths of password files.
 	fromPassword, toPassword string
-	// userFromEnv is true if --user was not given, so that any user name comes from ETCDCTL_USER.
+	// userFromEnv is true if --user was not given. In that case the user name, if there is one, comes from ETCDCTL_USER.
 	// The field "password" holds the value of ETCDCTL_PASSWORD.
 	userFromEnv bool
 	password    string
@@ -247,7 +247,7 @@ func (o *migrateOutput) plan(c *migrateCommand, p migrate.Plan) {
 	o.print(map[string]migrate.Plan{"plan": p}, lines...)
 }
 
-// lost prints a data loss that was discovered after the plan was printed.
+// lost prints a warning about data loss that was discovered after the plan was printed.
 func (o *migrateOutput) lost(text string) {
 	o.print(map[string]string{"lost": text}, "LOST  "+text)
 }

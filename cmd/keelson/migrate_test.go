@@ -59,7 +59,7 @@ func TestMigrateLoss(t *testing.T) {
 	}
 }
 
-// TestMigrateCheck checks that --check accepts later writes and reports a missing key.
+// TestMigrateCheck checks that --check reports a missing key, but accepts a target that was written to after the migration.
 func TestMigrateCheck(t *testing.T) {
 	source, other := store(t, put("a", 2), put("b", 3)), store(t, put("a", 2), put("c", 3))
 	o := run(t, nil, "migrate", "--check", "--from", source, "--to", "dir:"+store(t, put("a", 2), put("b", 3), put("c", 4)))

@@ -57,7 +57,7 @@ func (l *progressLine) clear() {
 }
 
 // meter returns a function that shows the progress, rate and remaining time of a step. The argument "unit" formats the amounts.
-// If the total is unknown, pass 0 to the returned function. That function restarts its clock whenever the step's name changes.
+// The returned function restarts its timer whenever the step's name changes. It treats a total of 0 as unknown.
 func (l *progressLine) meter(unit func(int64) string) func(step string, done, total int64) {
 	m := meter{unit: unit}
 	return func(step string, done, total int64) {

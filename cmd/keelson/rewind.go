@@ -246,7 +246,7 @@ func (c *rewindCommand) listLeases(ctx context.Context, conn *grpc.ClientConn) e
 	return nil
 }
 
-// findLeases asks the server whether each key's earlier lease still exists. It does nothing if listLeases has loaded all leases.
+// findLeases checks whether the leases that the keys had at the target revision still exist. It does nothing if c.listed is true.
 func (c *rewindCommand) findLeases(ctx context.Context, conn *grpc.ClientConn, keys []*historypb.Rewound) error {
 	if c.listed {
 		return nil
@@ -310,8 +310,8 @@ func (c *rewindCommand) actionFor(k *historypb.Rewound) string {
 	case k.Same:
 		return asItWas
 	case k.Then != nil && k.Then.Lease != 0 && (k.LeaseEnded || !c.leases[k.Then.Lease]):
-		// Do not restore a key whose lease has ended. Without a lease, the key would never expire.
-		// With its old lease ID, the key could join a new lease that has reused the ID.
+		// Do not restore a key whose lease has ended. If it were restored without a lease, it would never expire.
+		// If it were restored with its old lease ID, it could be attached to an unrelated lease that now has the same ID.
 		return leftAlone
 	case k.Then == nil:
 		return deleted

@@ -17,8 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-// rewindServer is a fake server at revision 400. Its answer to a rewind request has the target revision 309 and the keys in
-// rewindServer.keys.
+// rewindServer is a fake server at revision 400. It answers a rewind request with target revision 309 and rewindServer.keys.
 type rewindServer struct {
 	pb.UnimplementedMaintenanceServer
 	pb.UnimplementedKVServer

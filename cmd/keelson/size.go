@@ -30,7 +30,8 @@ The command reads the whole store in small parts, which takes about 20 seconds f
 
 `
 
-// maxGroups limits the number of key groups, to bound memory. Above it, groups are merged under shorter prefixes, or --keys fails.
+// maxGroups limits the number of key groups, to bound memory. If there are more, they are merged under shorter prefixes.
+// With --keys, the command fails instead.
 const maxGroups = 100_000
 
 // sizeCommand implements "keelson size". It adds up sizes for groups of keys that share a prefix.
@@ -169,8 +170,8 @@ func (c *sizeCommand) count(key []byte, delta *groupSize) error {
 	return nil
 }
 
-// group returns the name of a key's group. The name is c.prefix followed by up to c.depth of the key's path segments, each with its
-// trailing slash. The part of the key after the last slash is not a segment.
+// group returns the name of a key's group. The name is c.prefix plus the key's next path segments, at most c.depth of them.
+// Each segment includes its trailing slash. The part of the key after the last slash is not a segment.
 func (c *sizeCommand) group(key string) string {
 	if c.single {
 		return key

@@ -127,7 +127,7 @@ func (p *program) parseRestore(args []string) (*restoreCommand, error) {
 	}
 	o.EnsureDefaults()
 	if o.Datastore != "" {
-		o.DataDir = "" // a database needs no default directory
+		o.DataDir = "" // the data go to a database, so the default data directory is not needed
 	}
 	if err := o.ValidateDatastore(); err != nil {
 		return nil, errUsage{err}

@@ -42,7 +42,7 @@ func snapshotFile(t *testing.T, n int, meta *etcdfile.Meta) (path string) {
 
 func plain() *etcdfile.Meta { return &etcdfile.Meta{Compact: -1} }
 
-// withoutHash returns a copy of a snapshot without its sha256, like a member's database.
+// withoutHash returns a copy of a snapshot without its sha256. The copy resembles an etcd member's database file, which has no hash.
 func withoutHash(t *testing.T, path string) string {
 	t.Helper()
 	b := contents(t, path)
