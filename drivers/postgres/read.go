@@ -163,7 +163,7 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 // slice holds the current part of a scan.
 type slice struct {
 	opts    drivers.ScanOptions
-	span    int64 // how many positions the next read without values covers; a value below metaRows counts as metaRows
+	span    int64 // width of the next read's range, in positions (metaRows if span is smaller); unused if opts.Values is set
 	entries []drivers.Entry
 	next    int64 // the next slice starts after this position
 }

@@ -35,13 +35,12 @@ const (
 type headQuery struct {
 	log     *Log
 	entries bool
-	known   drivers.End // entries are read after this end; usually tailCache.tailEnd
+	known   drivers.End // the query reads the entries that follow this end; usually tailCache.tailEnd
 	version uint64      // tailCache.version when the query was created
 
 	bounds drivers.Bounds
 	fence  int64
-	// The field "follows" is set if the log still contains the end q.known. That means that the row at known.Position is the last row of
-	// the batch known.Batch.
+	// The field "follows" is set if q.known is still valid: the row at known.Position is the last row of the batch known.Batch.
 	follows bool
 	// The field "gone" means that there is no row at known.Position. Only headQuery.more sets this field.
 	gone bool

@@ -15,7 +15,7 @@ import (
 //
 // The server chose these rows based on its view of the log. If the log has since lost or replaced entries, the rows may still be needed.
 // So scrubSQL changes something only if all of these conditions hold:
-//   - The log contains the last end that this server has cached (position $4, batch ID $5), or the scrub mark has reached $4.
+//   - The log still contains this server's last cached batch (last position $4, ID $5), or the scrub mark has reached $4.
 //   - The fence is $3 (rule P3), and the timeline is $6.
 //   - The log ends after $2.
 //
@@ -41,8 +41,8 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	return l.scrubWhere(ctx, positions, func() (string, error) { return l.epochs.timeline(epoch) })
 }
 
-// scrubWhere scrubs only if the database is on the expected timeline. The callback returns that timeline before each attempt. An empty
-// string matches any timeline.
+// scrubWhere scrubs only if the database is on the expected timeline. Before each attempt, it calls the callback to get that timeline.
+// An empty string matches any timeline.
 func (l *Log) scrubWhere(ctx context.Context, positions []int64, where func() (string, error)) error {
 	if len(positions) == 0 {
 		return l.usable(ctx)

@@ -15,7 +15,7 @@ import "strings"
 //   - The isolation level: see beginSQL.
 //   - default_transaction_read_only: see Log.validate.
 var settings = [...]struct{ name, value string }{
-	// Acknowledged commits must be durable. If a standby does not confirm a commit, the driver must get the warning (rule P4).
+	// Acknowledged commits must be durable. If a standby does not confirm a commit, Postgres' warning must reach the driver (rule P4).
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},
 	{"client_min_messages", "'warning'"},
 	// A timeout would interrupt a commit that waits for a standby, and leave the commit unconfirmed. So these timeouts are off.

@@ -15,8 +15,8 @@ const (
 	// probeInterval is the time between probes (runs of unblockSQL). A connection is terminated only if two probes see no progress.
 	probeInterval = 300 * time.Millisecond
 
-	// ownRoleSQL switches to the login role, which may terminate its own connections. The session may have started under another
-	// role (ALTER ROLE … SET role), which lacks that right.
+	// ownRoleSQL switches to the login role, which has the right to terminate its own connections. The session may have started under
+	// another role (ALTER ROLE … SET role), which lacks that right.
 	ownRoleSQL = "SELECT set_config('role', 'none', true)"
 
 	// unblockSQL finds a database session that holds the head row's lock, blocks another transaction, and is waiting for its own client.

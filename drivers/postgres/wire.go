@@ -69,7 +69,7 @@ func int8ArrayParam(values []int64) param {
 	return param{oidInt8Array, b}
 }
 
-// arrayHeader begins an array of one dimension without NULLs, with room for its elements.
+// arrayHeader returns the header of a one-dimensional array that has no NULLs. The buffer has spare capacity for the elements.
 func arrayHeader(element uint32, n, room int) []byte {
 	b := make([]byte, 0, 20+room)
 	if n == 0 {

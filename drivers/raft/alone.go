@@ -7,12 +7,12 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A member that is alone uses the same write path as any other member. Its entries are committed as soon as they are persisted. It
-// never waits for a message, a tick or an election. These details differ too, because no other member needs its entries:
+// A member that is alone uses the same write path as any other member. But its entries are committed as soon as they are persisted,
+// and it never waits for a message, a tick or an election. No other member needs its entries, so it also differs in these ways:
 //
 //   - It writes the Raft log with direct I/O (Log.openRaftLog).
-//   - It cuts the Raft log early, and keeps no entries before the marker (cut.go).
-//   - After a failed write of the Raft log, it refuses the batch and keeps running (node.refuseBatches, node.retryable).
+//   - It compacts the Raft log early, and keeps no entries before the marker (Raft's snapshot; see cut.go).
+//   - After a failed write to the Raft log, it refuses the batch and keeps running (node.refuseBatches, node.retryable).
 //   - Open replays every persisted entry, whatever the commit index says (recover.go).
 
 // alone reports whether there is no other member, not even a learner.
@@ -55,7 +55,8 @@ func (n *node) updateTicker(tick *time.Ticker) {
 }
 
 // refuseBatches fails the appends whose entries could not be persisted. Raft still holds these entries, and node.persist will write them
-// again. So refuseBatches clears their data, which makes them no-ops. The member must be alone: other members may have received the entries.
+// again. So refuseBatches turns them into no-ops by clearing their data. This is safe only if the member is alone, because otherwise
+// another member may already have received the entries.
 func (n *node) refuseBatches(entries []*raftpb.Entry, why error) {
 	for _, e := range entries {
 		if e.GetType() != raftpb.EntryNormal || len(e.Data) == 0 {

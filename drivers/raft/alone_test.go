@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// A single member must start and restart without waiting for a tick. A tick takes an hour here, so a failure makes the test hang.
+// A single member must start and restart without waiting for a tick. The tick interval is an hour here, so any such wait hangs the test.
 func TestAloneNeedsNoTick(t *testing.T) {
 	dir := t.TempDir()
 	o := Options{

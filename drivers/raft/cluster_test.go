@@ -423,7 +423,7 @@ func (c *cluster) shrink(id uint64, rest []Member) (next uint64) {
 	return next
 }
 
-// A member remembers its removal after a stop, a kill, or a cut of its Raft log.
+// A removed member still knows that it was removed, even after it is stopped or killed, or its Raft log is compacted.
 func TestRemovalSurvivesRestart(t *testing.T) {
 	c := newCluster(t)
 	c.found(3)

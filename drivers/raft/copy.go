@@ -423,7 +423,7 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	}
 	file.OnSave(l.opts.Saved)
 	file.HoldWhile(l.held)
-	l.outsiders.Reset() // the sqlite.Open above must not count as a copy by another program
+	l.outsiders.Reset() // do not mistake the sqlite.Open above for another program that is copying the data directory
 	l.db, l.swapped = file, false
 	l.dbCtx, l.cancelDBCtx = context.WithCancel(l.ctx)
 	l.epoch.Add(1)
@@ -436,8 +436,8 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 // stuckTicks is how long the leader waits for a member to start fetching a copy.
 const stuckTicks = 50
 
-// retrySnapshots recovers from a lost MsgSnap, or a lost answer to it. If a member has needed a database copy for stuckTicks ticks,
-// Raft is told to contact that member again. Members that are fetching a copy from this leader are skipped.
+// retrySnapshots recovers from a lost MsgSnap, or a lost answer to it. If a member stays in StateSnapshot for stuckTicks ticks,
+// retrySnapshots tells Raft to contact that member again. It skips members that are fetching a copy from this leader.
 func (n *node) retrySnapshots() {
 	if n.state != raft.StateLeader {
 		clear(n.stuck)
