@@ -58,7 +58,7 @@ func schedule(t *testing.T, path string, at int64) {
 	})
 }
 
-// Compaction handles a key whose first rows were removed by an earlier compaction. Such a key has only a tombstone or later versions.
+// Compaction handles a key whose first rows were removed by an earlier compaction. The key starts with a tombstone or a version above 1.
 func TestCompactionOfAlreadyCompactedKey(t *testing.T) {
 	alone := del(t, 5, 0, "a")
 	again := del(t, 6, 0, "a")

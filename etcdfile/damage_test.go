@@ -72,7 +72,7 @@ func snapshot(tb testing.TB, database []byte) []byte {
 	return read(tb, path)
 }
 
-// A truncated snapshot is refused, unless the remainder is the complete database.
+// A truncated snapshot is refused, unless it still contains the complete database.
 func TestTruncated(t *testing.T) {
 	database, whole := sample(t, 1000)
 	last := used(t, database)
@@ -202,7 +202,7 @@ func TestGarbage(t *testing.T) {
 	}
 }
 
-// TestCycle points a branch at itself, at one of the first pages, or beyond the file. Reading must finish. bbolt would never leave a cycle.
+// Reading must terminate if a branch points to itself, to one of the first pages, or beyond the file. bbolt would follow a cycle forever.
 func TestCycle(t *testing.T) {
 	database, _ := sample(t, 1000)
 	branches := 0
@@ -333,7 +333,7 @@ func leafWith(b []byte, overflow, key, value uint32) {
 	}
 }
 
-// A page that claims a huge overflow must not make Open allocate that much memory.
+// A page whose header claims a huge number of overflow pages must not make Open allocate that much memory.
 func TestOverflow(t *testing.T) {
 	const pages = 1 << 19 // 2 GiB
 	for name, c := range map[string]struct {
@@ -440,7 +440,7 @@ func TestSkipHash(t *testing.T) {
 	}
 }
 
-// Reading any input ends without a panic.
+// Reading must terminate and must not panic, even on a corrupt file.
 func FuzzDatabase(f *testing.F) {
 	database, _ := sample(f, 20)
 	f.Add(database[:used(f, database)])

@@ -35,7 +35,7 @@
 // Without a sha256, damage can go unnoticed, because bbolt has checksums only for its two meta pages. Open requires both pages
 // to be valid. bbolt would accept a file with only one valid meta page, and could then lose the last transaction.
 //
-// Open never writes to the file. Open also refuses a file that an etcd has open.
+// Open never writes to the file. It refuses a file that is in use by a running etcd.
 //
 // # Concurrency
 //

@@ -12,7 +12,7 @@ const (
 	modField protowire.Number = 3
 )
 
-// scanKeyValue returns the key and the mod_revision of a marshalled mvccpb.KeyValue. The key points into b.
+// scanKeyValue returns the key and the mod_revision of a marshalled mvccpb.KeyValue. The returned key is a subslice of b.
 func scanKeyValue(b []byte) (key []byte, mod int64, err error) {
 	err = fields(b, func(num protowire.Number, typ protowire.Type, value []byte) {
 		switch {

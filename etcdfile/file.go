@@ -170,8 +170,8 @@ func (f *File) settle(s *state) error {
 	return err
 }
 
-// Rows yields the rows in revision order. A row's bytes are valid until the next row. An error ends the sequence, and means that the
-// file has become unreadable or has changed since Open.
+// Rows yields the rows in revision order. A row's bytes are valid until the next iteration. An error ends the sequence, and means
+// that the file has become unreadable or has changed since Open.
 func (f *File) Rows() iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {
 		stopped := errors.New("stopped")

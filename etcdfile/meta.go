@@ -32,7 +32,7 @@ type Meta struct {
 	// Meta does not record whether a downgrade is in progress.
 	ClusterVersion string
 
-	// Members are sorted by id, compared as hexadecimal text. Removed has the ids that must not rejoin. A snapshot restore drops both.
+	// Members is sorted by the hex string of the ID. Removed lists the member IDs that must not rejoin. A snapshot restore clears both.
 	Members []Member
 	Removed []uint64
 	Leases  []Lease // sorted by id, compared as uint64
@@ -49,7 +49,7 @@ type Member struct {
 	ClientURLs []string `json:"clientURLs,omitempty"`
 }
 
-// Lease is a lease without its keys. Each row names its own lease.
+// Lease describes an etcd lease. It does not list the attached keys: each key's row stores the lease ID.
 type Lease struct {
 	ID int64
 	// TTL is the granted time to live in seconds.

@@ -16,7 +16,7 @@ import (
 // ErrPacked means that a file has another known format, such as zip. The error names the format, and says how to get the database.
 var ErrPacked = errors.New("etcdfile: not a snapshot")
 
-// UnpackLimit is how many bytes a gzip file may unpack to.
+// UnpackLimit is the maximum uncompressed size of a gzip file, in bytes.
 const UnpackLimit = 256 << 30
 
 // form is a file format other than etcd's database. It is recognized by a signature near the start of the file.
@@ -24,13 +24,13 @@ type form struct {
 	at     int    // offset of the signature
 	mark   string // the signature
 	name   string
-	advice string // what to do, with FILE for the file's path
+	advice string // tells the user what to do; FILE is a placeholder for the file's path
 }
 
 var (
 	// gzipForm is the form that Open unpacks by itself.
 	gzipForm = form{0, "\x1f\x8b", "a gzip file", "gzip -dc < FILE > snapshot.db"}
-	// tarForm is a tar archive. The advised tar command also unpacks a compressed archive.
+	// tarForm is a tar archive. The tar command in its advice also works for a compressed archive.
 	tarForm = form{257, "ustar", "a tar archive", "tar -xf FILE"}
 )
 
@@ -66,7 +66,7 @@ func formOf(head []byte) *form {
 	return nil
 }
 
-// adviceFor returns the advice for path, which it quotes for the shell.
+// adviceFor returns f.advice with FILE replaced by path. The path is shell-quoted if necessary.
 func (f *form) adviceFor(path string) string {
 	if strings.ContainsAny(path, " \t\n'\"\\$&;|<>()*?[]`!#~") {
 		path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"

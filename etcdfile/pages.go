@@ -104,7 +104,7 @@ type header struct {
 	root, high, txid uint64
 }
 
-// openImage reads the meta pages of a database with this many bytes.
+// openImage reads the meta pages of a database that is size bytes long.
 func openImage(r io.ReaderAt, size int64) (*image, error) {
 	first, err := readHeader(r, 0)
 	if err != nil {

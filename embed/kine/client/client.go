@@ -39,7 +39,7 @@ type Client interface {
 	Close() error
 }
 
-// New returns a client of the endpoints.
+// New returns a client that connects to config.Endpoints.
 func New(config endpoint.ETCDConfig) (Client, error) {
 	tls, err := config.TLSConfig.ClientConfig()
 	if err != nil {

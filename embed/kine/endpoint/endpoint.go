@@ -17,11 +17,11 @@ import (
 const (
 	// KineSocket is the default of Config.Listener.
 	KineSocket = kineserver.DefaultSocket
-	// GracefulStopTimeout is the longest time for which the server keeps answering clients after the context of Listen has ended.
+	// GracefulStopTimeout limits how long the server keeps answering clients after the context passed to Listen ends.
 	GracefulStopTimeout = 2 * time.Second
 )
 
-// Config has the fields of kine's Config, and two more: Logger and Flags. Flags takes further flags of the keelson command.
+// Config has the fields of kine's Config, and two more: Logger and Flags. The Flags field holds extra keelson command-line flags.
 type Config = kineserver.Config
 
 // ETCDConfig says how clients reach the store.
