@@ -133,8 +133,8 @@ func (l *Log) appendLocked(after drivers.End, batches []Marked) error {
 	return nil
 }
 
-// undoAppend deletes the rows after a position, because their save failed. The rows are deleted only in memory. If the process crashes,
-// the journal undoes the partial save on disk.
+// undoAppend deletes the rows after the given position, because saving them to disk failed. The rows are deleted only in memory. If the
+// process crashes, the journal undoes the partial save on disk.
 func (l *Log) undoAppend(after int64, why error) error {
 	if errors.Is(why, errUndecided) {
 		return l.markUncertain(why)

@@ -14,11 +14,11 @@ import (
 // errCheckInterrupted is the error of an SQLite integrity check that was cancelled because it would block commits.
 var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
-// Check implements drivers.Checker. It checks the rows range by range, and then runs SQLite's integrity check of the pages. That
-// check reads one snapshot, so no save can run meanwhile. A save that cannot wait interrupts the integrity check: a call of Save, a write
-// to a log that is not Lazy, or a save forced by too many unsaved changes. The interruption is returned as an error, not as a finding.
+// Check implements drivers.Checker. It checks the rows range by range, and then runs SQLite's integrity check of the pages. That check
+// reads one snapshot, so it blocks saving to disk. An urgent save therefore interrupts it, and Check returns an error, not a finding.
+// A save is urgent if it is caused by a call of Save, by a write to a log that is not Lazy, or by too many unsaved changes.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
-	// Collect the findings of each read transaction, and call report after its end. A save waits for that transaction (S9).
+	// Call report only after each read transaction has ended. An open transaction blocks saving (S9), so a slow callback would delay it.
 	var findings []string
 	collect := func(finding string) { findings = append(findings, finding) }
 	flush := func() {
@@ -142,7 +142,7 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	// A save or a call of Log.Close has to wait until the check ends, so let either of them cancel the check.
+	// A running check would block an urgent save or Log.Close, so let either of them cancel the check.
 	done := make(chan struct{})
 	defer close(done)
 	go func() {

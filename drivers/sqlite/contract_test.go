@@ -67,8 +67,8 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// doubts lists the cases of ErrUncertain that drivertest should test. A Lazy log never returns that error. In any other log, a write
-// that fails with ErrUncertain has always taken effect.
+// doubts lists the cases of ErrUncertain that drivertest should test. A Lazy log never returns that error. If the log is not Lazy, a
+// write that fails with ErrUncertain has always taken effect.
 func doubts(o Options) []drivertest.Doubt {
 	if o.Lazy {
 		return []drivertest.Doubt{}

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// copyBytes is how many bytes of rows a copy writes per transaction.
+	// copyBytes is the amount of row data, in bytes, that a Copy writes per transaction.
 	copyBytes = 1 << 20
-	// copySync is how many bytes of rows a copy writes between syncs. It keeps the final sync short.
+	// copySync is the amount of row data, in bytes, that a Copy writes between two syncs. Syncing regularly keeps the final sync short.
 	copySync = 32 << 20
 )
 

@@ -268,7 +268,7 @@ func TestCopyRefuses(t *testing.T) {
 			}
 		})
 	}
-	// A hole at the scrub mark is valid.
+	// The copy is valid even if the row at the scrub mark is missing.
 	made, err := NewCopy(filepath.Join(t.TempDir(), "copy.db"), Options{})
 	if err != nil {
 		t.Fatal(err)

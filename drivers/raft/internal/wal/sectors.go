@@ -2,8 +2,8 @@ package wal
 
 import "unsafe"
 
-// A frame is written as whole sectors, so that the write can bypass the page cache (direct I/O). The page cache would send a whole
-// block to the disk for each sync, however small the frame is. It would also make the sync slower.
+// A frame is written as whole sectors, so that the write can bypass the page cache (direct I/O). With the page cache, each sync would
+// be slower, and would send a whole block to the disk, even for a small frame.
 //
 //	     on disk already      the frame        zeros
 //	... ----------------+---------------------+-----+

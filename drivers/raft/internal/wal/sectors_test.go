@@ -70,7 +70,7 @@ func (f *spyFile) WriteSectors(p []byte, off int64) (int, error) {
 	return 0, syscall.EIO
 }
 
-// spiedLog returns an open log with one entry. The function "save" appends an entry of the given size.
+// spiedLog returns an open log that has one entry. The returned function "save" appends an entry of the given size.
 func spiedLog(o Options) (w *WAL, spy *spyFile, save func(size int) error) {
 	must(Create(o, Identity{1, 1, 0}, nil))
 	w, err := Open(o)

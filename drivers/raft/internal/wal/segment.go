@@ -46,8 +46,8 @@ func segmentPath(dir string, number uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%016x%s", number, segmentSuffix))
 }
 
-// IsSegment reports whether name is a segment, or the spare file that is kept for reuse. After Open, the WAL opens files only under
-// other, temporary names. So if a file is opened under a name that IsSegment accepts, another program has opened it.
+// IsSegment reports whether name is the file name of a segment or of the spare file that is kept for reuse. After Open, the WAL opens
+// files only under temporary names that IsSegment rejects. So if a file is opened under an accepted name, another program has opened it.
 func IsSegment(name string) bool {
 	_, ok := segmentNumber(name)
 	return ok || name == spareName
@@ -93,8 +93,8 @@ func newImage(number, first uint64, head, body *batch) (image, error) {
 // errUndoFailed means that creating a segment failed, but the segment may exist after a crash.
 var errUndoFailed = errors.New("a failed write could not be undone")
 
-// make durably creates the segment (W6). If the argument "reuse" is set, it is the path of an old file to overwrite. After most
-// errors the segment does not exist. After errUndoFailed it may exist.
+// make durably creates the segment (W6). If "reuse" is not empty, it is the path of an old file to overwrite. If make fails, the
+// segment does not exist, unless the error is errUndoFailed: then it may exist.
 func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segment, error) {
 	path := segmentPath(dir, im.number)
 	temp := path + tempSuffix

@@ -109,7 +109,7 @@ func (s *state) compact(m cutPoint) {
 	s.cutPoint = m
 }
 
-// reset makes an empty log that begins after a snapshot.
+// reset replaces the state with that of an empty log, which begins after the snapshot.
 func (s *state) reset(hard *raftpb.HardState, snap *raftpb.Snapshot, m cutPoint) {
 	*s = state{id: s.id, hard: hard, snap: snap, cutPoint: m, maxBytes: s.maxBytes}
 }

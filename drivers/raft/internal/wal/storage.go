@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// maxRun limits the bytes of one read that covers several entries.
+// maxRun is the maximum size, in bytes, of a disk read that fetches several entries.
 const maxRun = 1 << 20
 
 // InitialState implements raft.Storage.

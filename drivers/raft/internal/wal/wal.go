@@ -24,10 +24,10 @@ type Options struct {
 	Synced func(took time.Duration)
 	// Written is called after each write to a segment, with the log locked. Optional.
 	Written func(bytes int, took time.Duration)
-	// Held reports whether another program is copying the log (W12). Held is called before writes. Optional.
+	// Held reports whether another program is copying the log (W12). The WAL calls Held before it writes. Optional.
 	Held func() bool
-	// Direct reports whether small frames should bypass the page cache. Syncs are then cheaper, but reading old entries needs the disk.
-	// Direct is called before writes. Optional; the default is false.
+	// Direct reports whether small frames should bypass the page cache. Syncs are then cheaper, but old entries must be read from the disk.
+	// The WAL calls Direct before it writes. Optional; the default is false.
 	Direct func() bool
 	// Logger receives messages about failures and repairs. Optional.
 	Logger *slog.Logger

@@ -62,7 +62,7 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// TestConcurrent reads during Save, Compact and Install.
+// TestConcurrent reads the log while Save, Compact and Install are running.
 func TestConcurrent(t *testing.T) {
 	o := Options{Dir: filepath.Join(t.TempDir(), "log"), SegmentBytes: 4096, CacheBytes: 512}
 	must(Create(o, Identity{1, 1, 0}, nil))

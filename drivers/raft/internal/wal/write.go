@@ -209,8 +209,7 @@ func (w *WAL) inPlace() error {
 	return nil
 }
 
-// dropBefore deletes the segments before the given one. The disk must already have a cut point record which says that these segments are
-// no longer needed (W8).
+// dropBefore deletes the segments before the given one. A cut point record that marks them as unneeded must already be on disk (W8).
 func (w *WAL) dropBefore(number uint64) {
 	w.mu.Lock()
 	n := 0
