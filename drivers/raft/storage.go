@@ -23,8 +23,9 @@ func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return hs, s.known.conf, err
 }
 
-// Snapshot returns a marker with the newest configuration. An older marker might omit a new member, and that member would reject it.
-// If the marker cannot be moved now, Snapshot returns ErrSnapshotTemporarilyUnavailable. Raft retries that error, and panics on any other.
+// Snapshot returns a marker (Raft's snapshot; see cut.go) with the newest configuration. An older marker might omit a new member, and
+// that member would reject it. If the stored marker is too old and cannot be advanced now, Snapshot returns
+// ErrSnapshotTemporarilyUnavailable. Raft retries after that error, and panics on any other.
 func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 	snap, err := s.WAL.Snapshot()
 	if err != nil || snap.GetMetadata().GetIndex() >= s.node.confIndex {

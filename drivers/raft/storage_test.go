@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// If the disk fails when a member needs a copy, Snapshot returns an error that Raft tolerates.
+// If the disk fails when a member needs a copy of the database, Snapshot returns an error that Raft tolerates.
 func TestSnapshotUnavailableAfterDiskError(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)

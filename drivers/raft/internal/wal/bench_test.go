@@ -44,7 +44,7 @@ func BenchmarkSave(b *testing.B) {
 	}
 }
 
-// BenchmarkSync compares a synced entry of 1 KiB in new and reused files, with and without direct I/O. TMPDIR chooses the file system.
+// BenchmarkSync writes and syncs a 1 KiB entry, in new and reused files, with and without direct I/O. TMPDIR chooses the file system.
 func BenchmarkSync(b *testing.B) {
 	for _, name := range []string{"new-cached", "reused-cached", "new-direct", "reused-direct"} {
 		b.Run(name, func(b *testing.B) {

@@ -231,7 +231,7 @@ func isFault(err error) bool {
 	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.ENOSPC)
 }
 
-// faulty makes disk operations fail at random from now on, and cuts the power after a random number of them.
+// faulty makes disk operations fail at random from now on, and cuts the power after a random number of operations.
 func (l *simulation) faulty() {
 	r := l.d.r
 	rate, long := 1+r.IntN(8), r.IntN(3) == 0

@@ -119,7 +119,7 @@ func (l *simulation) contents() map[string]string {
 	return out
 }
 
-// Open reports segments that are missing, truncated, foreign or misnamed.
+// Open returns ErrCorrupt if a segment is missing, truncated or misnamed, or belongs to another log.
 func TestMissingSegments(t *testing.T) {
 	l := damaged(t, 3)
 	names := slices.Sorted(maps.Keys(l.files()))

@@ -29,7 +29,7 @@ func exists(fsys fsys, dir string) (bool, error) {
 }
 
 // Create atomically and durably creates a log that begins after snap. Create fails if a log exists. A nil snapshot, or one with index
-// 0, means an empty log. The first hard state has the snapshot's term and index, and no vote.
+// 0, means an empty log. The first hard state has the snapshot's term, the snapshot's index as its commit index, and no vote.
 func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	o = o.withDefaults()
 	there, err := exists(o.fs, o.Dir)

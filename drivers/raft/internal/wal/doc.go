@@ -34,8 +34,8 @@
 // In the older segment, only frames below the new segment's first sequence number belong to the log.
 //
 // W6. A segment gets its final name only after two things are synced: the previous segment, and the new segment's initial content. That
-// content is the header, a frame with the current state (identity, hard state, snapshot, cut point), and the caller's frame. The segment belongs
-// to the log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
+// content is the header, a frame with the current state (identity, hard state, snapshot, cut point), and the caller's frame. The segment
+// belongs to the log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
 // W7. The cut point names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
 // (partly written) frames at the end. An invalid frame counts as torn only if both of these conditions hold: the frame lies after the

@@ -175,7 +175,7 @@ func (d *disk) exists(path string) (bool, error) {
 	return d.find(path) != nil, nil
 }
 
-// syncDir makes the directory durable. After a failure its operations stay pending.
+// syncDir makes the directory durable. If the sync fails, the changes to the directory stay pending.
 func (d *disk) syncDir(dir string) error {
 	err, _ := d.step("syncdir")
 	if n := d.find(dir); err == nil {

@@ -8,9 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openDirect opens a file for direct writes of single sectors, if the kernel reports that it supports such writes. Otherwise openDirect
-// returns nil. Just trying O_DIRECT is not enough: some file systems accept the flag without reporting that support, and their writes
-// then become slower.
+// openDirect opens a file for direct writes of single sectors. It returns nil unless statx reports that the file supports such writes.
+// Just trying O_DIRECT is not enough: some file systems accept the flag although they report no support, and the flag slows their writes.
 func openDirect(path string) *os.File {
 	var st unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_DIOALIGN, &st)

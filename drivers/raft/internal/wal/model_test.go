@@ -195,7 +195,7 @@ func created(id Identity, index, term uint64, data string) model {
 	return m
 }
 
-// checkContract compares Entries with raft.MemoryStorage, for random arguments.
+// checkContract checks that WAL.Entries behaves like the Entries method of raft.MemoryStorage, for random arguments.
 func checkContract(r *rand.Rand, w *WAL, m model) error {
 	lo := m.compacted + uint64(r.IntN(len(m.entries)+2))
 	hi := lo + uint64(r.IntN(int(m.last()+2-min(lo, m.last()+2))+1))

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Padded entries can be read back, and few small entries span two blocks.
+// Padded entries can be read back, and at most 10% of the small entries cross a block boundary.
 func TestPad(t *testing.T) {
 	o := Options{Dir: filepath.Join(t.TempDir(), "log")}
 	must(Create(o, Identity{1 << 60, 1 << 61, 1 << 62}, nil))

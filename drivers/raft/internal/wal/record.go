@@ -52,7 +52,7 @@ func (b *batch) size() uint64 {
 	return n
 }
 
-// numbered is a record that is just numbers.
+// numbered is a record whose body holds only integers.
 type numbered struct {
 	kind   byte
 	values [3]uint64

@@ -246,7 +246,7 @@ func (s *state) learn(records []byte) error {
 	})
 }
 
-// replay adds the entries of a segment to r.state. readLast must have set r.state.cutPoint before.
+// replay adds the entries of a segment to r.state. It must be called after readLast, which sets r.state.cutPoint.
 func (r *recovery) replay(s *segment, frames []frame) error {
 	for i, f := range frames {
 		err := eachRecord(f.records, func(kind byte, at int, body []byte) error {
