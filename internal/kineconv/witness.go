@@ -56,8 +56,8 @@ func EventOf(c *kinetable.Change) Event {
 type Witness struct {
 	compact int64
 	sum     Sum
-	// deletes holds the deletes that are not in the checksum yet. A delete is an event only if the key existed before it.
-	// Witness.Add finds that out when it reaches the key's next older row.
+	// deletes holds the deletes that are not in the checksum yet. A delete is an event only if the key existed before the delete.
+	// Witness.Add checks this condition when it reaches the key's next older row.
 	deletes map[string]Event
 	// kept holds the keys for which a row at or below the compact revision has been seen. Older rows of these keys count as compacted.
 	kept map[string]struct{}
@@ -95,7 +95,7 @@ func (w *Witness) Add(c *kinetable.Change) {
 	}
 }
 
-// Confirm returns an error unless a copy shows the same events as the table.
+// Confirm compares the checksum of the copied events with the checksum of kine's table. It returns an error if they differ.
 func (w *Witness) Confirm(copied *Sum) error {
 	if w.sum.hash != copied.hash || w.sum.n != copied.n {
 		return fmt.Errorf("two ways to read kine's table give %d and %d changes of keys, or different ones. An index of the table may be damaged: rebuild the indexes, in Postgres with REINDEX TABLE kine. If that does not help, this is a bug in Keelson", w.sum.n, copied.n)

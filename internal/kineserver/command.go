@@ -24,7 +24,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// Program is the process that the server runs in.
+// Program holds the settings that the server gets from the program that runs it, such as the environment and the output streams.
 type Program struct {
 	// Host is passed to the server. Run sets its Logger.
 	Host server.Host

@@ -28,7 +28,7 @@ func (c Config) hasScheme(schemes ...string) bool {
 	return ok && slices.Contains(schemes, strings.ToLower(scheme))
 }
 
-// Remote reports whether Endpoint names an etcd.
+// Remote reports whether Endpoint is the URL of an etcd server.
 func (c Config) Remote() bool { return c.hasScheme("http", "https", "unix", "unixs") }
 
 // Shared reports whether Endpoint names a Postgres database.
@@ -68,8 +68,8 @@ func (c Config) table(logger *slog.Logger) (t takeover.Options, err error) {
 	return t, err
 }
 
-// sqliteFile returns the path in a DSN of go-sqlite3, or "" for a database in memory. Percent escapes and the parameter "mode" apply
-// only if the DSN begins with "file:".
+// sqliteFile extracts the file path from a go-sqlite3 DSN. It returns "" for an in-memory database. Percent escapes and the
+// parameter "mode" apply only if the DSN begins with "file:".
 func sqliteFile(dsn string) (path string, err error) {
 	path, query, _ := strings.Cut(dsn, "?")
 	if uri, ok := strings.CutPrefix(path, "file:"); ok {

@@ -52,7 +52,7 @@ type Config struct {
 	CompactMinRetain int64
 	// WaitGroup lets the caller wait until the server has stopped. Optional.
 	WaitGroup *sync.WaitGroup
-	// MetricsRegisterer gets etcd's metrics. Optional.
+	// MetricsRegisterer is where the server registers its etcd metrics. Optional.
 	MetricsRegisterer prometheus.Registerer
 	// LogFormat is plain or json. Only the command uses it.
 	LogFormat string
@@ -67,7 +67,7 @@ type Config struct {
 
 	// Logger gets the server's log. Default: slog.Default(). kine does not have this field.
 	Logger *slog.Logger
-	// Flags are further flags of the keelson command. kine does not have this field.
+	// Flags holds extra server flags, written as for the keelson command. kine does not have this field.
 	Flags []string
 
 	parseErr error // set by ParseConfig, returned by Start
@@ -105,7 +105,7 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 	return s, err
 }
 
-// options converts c to server options. It validates them before the takeover changes kine's database.
+// options converts c to server options. It also validates them, so that a bad option fails before the takeover changes kine's database.
 func (c Config) options(table takeover.Options, p Program) (config.Options, error) {
 	// Like kine, set no quota and ignore the ETCD_ environment variables.
 	args := append([]string{"--name=kine", "--quota-backend-bytes=-1", fmt.Sprint("--max-request-bytes=", maxRequestBytes)}, c.Flags...)

@@ -8,7 +8,7 @@ import (
 )
 
 // A "block" makes the database refuse all writes to kine's table. A block consists of triggers and the table keelson_takeover.
-// One transaction creates or removes all of them. kine's rows do not change.
+// They are all created in one transaction, and all removed in one transaction. A block does not change kine's rows.
 
 // Phase is the progress of a takeover.
 type Phase int
@@ -30,7 +30,7 @@ type Status struct {
 	Revision, BlockedAt int64
 	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string
-	// Searched lists the schemas that the Postgres search path names, even those that do not exist.
+	// Searched lists the schemas in the Postgres search path, even those that do not exist.
 	Searched []string
 	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
 	PublicBlocked bool

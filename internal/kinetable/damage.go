@@ -15,7 +15,7 @@ var ErrDamaged = errors.New("the database is damaged")
 
 // Check returns ErrDamaged for damage that a normal read would not notice. In SQLite, Check scans the whole file and compares each
 // index with its table. That needs PRAGMA integrity_check; quick_check skips the comparison. For other databases Check does nothing,
-// because their checks are unsafe on a server in use.
+// because their integrity checks are not safe to run on a live database server.
 func (v *View) Check(ctx context.Context) error {
 	if v.dialect != SQLite {
 		return nil
@@ -52,7 +52,7 @@ func (v *View) Hidden(ctx context.Context) (map[int64]bool, error) {
 	}
 	err := v.each(ctx, selectIndexed, func(c *Change) error { delete(hidden, c.ID); return nil }, v.state.Compact, v.state.Compact)
 	if errors.Is(wrapDamage(err, v.path), ErrDamaged) {
-		// An older Keelson would have failed on this query too. So it cannot have made a copy that lacks rows.
+		// This query would also have failed in older Keelson versions, so they cannot have made an incomplete copy.
 		return map[int64]bool{}, nil
 	}
 	return hidden, err

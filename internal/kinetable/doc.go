@@ -5,9 +5,9 @@
 //
 //	id  name  created  deleted  create_revision  prev_revision  lease  value  old_value
 //
-// The column "lease" is a TTL in seconds, not a lease ID. Two kinds of rows change no key. The row compact_rev_key has the compact
-// revision in prev_revision. A row gap-N fills the id N, which the database allocated but did not use.
+// The column "lease" is a TTL in seconds, not a lease ID. Two kinds of rows change no key. The row named compact_rev_key stores the
+// compact revision in prev_revision. A row named gap-N is a placeholder for id N, which the database allocated but did not use.
 //
-// A read sees a consistent snapshot, so kine may keep running. Forward reads scan the table itself, because a damaged index may lack
-// rows. Fill creates a table completely or not at all.
+// A read sees a consistent snapshot, so kine may keep running. Reads in ascending id order scan the table itself, because a damaged
+// index may lack rows. Fill creates a table completely or not at all.
 package kinetable

@@ -27,7 +27,7 @@ func TestFillFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The temporary file of a killed process must not block Fill.
+	// Fill must succeed even if a killed process left its temporary file behind.
 	if err := os.WriteFile(path+unfinished, []byte("SQLite format 3"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -55,8 +55,8 @@ func TestFailedFillLeavesNoFiles(t *testing.T) {
 	}
 }
 
-// TestReadLeavesDatabaseUsable checks that kine can still open a database in WAL mode after Keelson has read the database. The
-// remaining files must belong to the database's owner, and the WAL must be empty.
+// TestReadLeavesDatabaseUsable checks that kine can still open a WAL-mode database after Keelson has read it. Any -wal and -shm
+// files that remain must belong to the database's owner, and the WAL must be empty.
 func TestReadLeavesDatabaseUsable(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	if err := Fill(t.Context(), SQLite, path, oneRow); err != nil {

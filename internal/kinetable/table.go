@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
-// Dialect is a database that kine can use.
+// Dialect identifies a kind of SQL database that kine supports.
 type Dialect int
 
 const (
@@ -93,7 +93,7 @@ func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 		}
 		db = pgclient.OpenDB(config)
 	case MySQL:
-		db, err = sql.Open("mysql", source) // package migrate/kine links the driver
+		db, err = sql.Open("mysql", source) // the MySQL driver is imported by package migrate/kine
 	default:
 		db, err = sql.Open("sqlite3", source)
 	}

@@ -12,7 +12,7 @@ import (
 	sqlite3 "github.com/mattn/go-sqlite3"
 )
 
-// ErrInUse means that a kine still runs on the table.
+// ErrInUse means that a kine process is still using the table.
 var ErrInUse = errors.New("kine's table is still in use: stop every kine on this database, and start again")
 
 // observeFor is how long DB.Unused watches for activity. It must exceed the poll interval of an idle kine, which is one second.

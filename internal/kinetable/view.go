@@ -25,7 +25,7 @@ type View struct {
 type statements struct {
 	// table is the FROM clause.
 	table string
-	// These statements run before a forward read and before a backward read, respectively.
+	// forward runs before the table is read in ascending id order. backward runs before it is read in descending order.
 	forward, backward []string
 	// invalid is a condition that matches rows which kine would never write.
 	invalid string
@@ -95,7 +95,7 @@ func (v *View) begin(ctx context.Context) error {
 func (v *View) State() State { return v.state }
 
 // Kept calls fn with the rows that survive compaction, in id order. A row is valid only during the call. The table may still hold
-// compacted rows: kine deletes them in small steps, and older versions left some behind.
+// compacted rows: kine deletes them in small steps, and older kine versions left some behind.
 func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
 	last, err := v.last(ctx)
 	if err != nil {
@@ -178,7 +178,7 @@ func (v *View) each(ctx context.Context, query string, fn func(*Change) error, a
 	return rows.Err()
 }
 
-// integer is a column in which NULL means 0. It avoids the reflection of sql.NullInt64.
+// integer is a column in which NULL means 0. Unlike sql.NullInt64, it scans an int64 without using reflection.
 type integer int64
 
 // Scan implements sql.Scanner.

@@ -1,6 +1,6 @@
 // Package locks serves etcd's lock and election services, using etcd's code.
 //
-// Both services are clients of the API: a lock or a candidate is a key with a lease.
+// Both services work as ordinary etcd clients: they store each lock or election candidate as a key with a lease.
 // So the services only need a connection to their own server. Locks are valid on every server and survive leader changes.
 //
 // A client may wait for a lock forever. When a server stops, it cancels each such wait and deletes the waiting client's key.
@@ -48,7 +48,7 @@ func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), pass
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:          []string{"locks"}, // appears only in error messages
 		Logger:             zap.NewNop(),      // log nothing, because errors are returned to the client
-		MaxCallSendMsgSize: math.MaxInt32,     // the server has a limit of its own
+		MaxCallSendMsgSize: math.MaxInt32,     // the server enforces its own maximum request size
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
 		},

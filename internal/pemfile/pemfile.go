@@ -165,7 +165,7 @@ func isCertificate(b *pem.Block) bool {
 	return b.Type == "CERTIFICATE" || b.Type == "X509 CERTIFICATE" || b.Type == "TRUSTED CERTIFICATE"
 }
 
-// KeyPair combines the certificate chain in cert with the private key in key. Both may be the same file.
+// KeyPair combines the certificate chain in cert with the private key in key. cert and key may be the same file.
 func KeyPair(cert, key *File) (tls.Certificate, error) {
 	var chain, private []byte
 	for _, block := range cert.blocks {
