@@ -71,7 +71,7 @@ func sameMeta(t *testing.T, got, want *Meta) {
 	}
 }
 
-// checked runs bbolt's check on a file, and compares the rows that bbolt reads.
+// checked runs bbolt's check on a file, and verifies that bbolt reads the given rows from it.
 func checked(t *testing.T, path string, rows []Row) {
 	t.Helper()
 	db, err := bbolt.Open(path, 0o400, &bbolt.Options{ReadOnly: true})

@@ -26,7 +26,7 @@ type Row struct {
 	Revision
 	// Tombstone is set if the change deleted the key.
 	Tombstone bool
-	// KeyValue is a marshalled mvccpb.KeyValue. It holds only the key for a tombstone, and is empty for a bump marker.
+	// KeyValue is a marshalled mvccpb.KeyValue. In a tombstone, only its key is set. In a bump marker, KeyValue is empty.
 	KeyValue []byte
 }
 
@@ -57,7 +57,7 @@ func parseRevision(b []byte) (Revision, error) {
 	return r, nil
 }
 
-// appendKey appends the row's key in the bucket.
+// appendKey appends the row's bbolt key to b: the revision, followed by 't' for a tombstone.
 func (r Row) appendKey(b []byte) []byte {
 	b = appendRevision(b, r.Revision)
 	if r.Tombstone {

@@ -16,7 +16,7 @@ type Status struct {
 	Version string `json:"version"`
 }
 
-// Status reads the whole file, and holds all keys in memory. It includes the rows that an unfinished compaction would free.
+// Status reads the whole file, and holds all keys in memory. The result includes rows that an unfinished compaction has not yet deleted.
 func (f *File) Status() (Status, error) {
 	s := Status{TotalSize: f.image.size(), Version: f.meta.Version}
 	add := func(b []byte) { s.Hash = crc32.Update(s.Hash, castagnoli, b) }

@@ -121,7 +121,7 @@ func (s *Stream) Close() error {
 	return errors.Join(s.unlinked.Close(), s.file.Close())
 }
 
-// AppendHash turns a database into a snapshot, and syncs the file. Open detects a partly written hash from the file's length.
+// AppendHash turns a database into a snapshot, and syncs the file. If the hash is only partly written, Open detects that by the file size.
 func AppendHash(path string) (err error) {
 	s, err := OpenStream(path)
 	if err != nil {
@@ -142,7 +142,7 @@ func AppendHash(path string) (err error) {
 	return file.Sync()
 }
 
-// verify reads a snapshot of this size once and compares its hash.
+// verify reads a snapshot of the given size in one pass. It returns ErrHash if the trailing sha256 does not match the data.
 func verify(r io.ReaderAt, size int64) error {
 	sum := sha256.New()
 	if _, err := io.Copy(sum, io.NewSectionReader(r, 0, size-HashSize)); err != nil {

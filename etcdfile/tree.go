@@ -16,7 +16,7 @@ const maxDepth = 64
 const maxRead = 1 << 30
 
 // walk traverses and checks the trees of an image. References must lead to pages of the right kind, no page may appear twice, and
-// keys must ascend. So a walk ends on any input.
+// keys must ascend. These checks guarantee that a walk terminates, even on a corrupt file.
 type walk struct {
 	im     *image
 	seen   []uint64 // one bit per page, set once the page is visited

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// walFile builds a file of an etcd's write-ahead log.
+// walFile builds one file of an etcd write-ahead log.
 type walFile struct {
 	bytes []byte
 	crc   uint32

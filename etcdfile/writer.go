@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// A transaction is held in memory, so it is committed at this many rows or bytes.
+	// A transaction is held in memory, so the Writer commits it when it reaches this many rows or bytes.
 	batchRows  = 10_000
 	batchBytes = 4 << 20
 
@@ -44,7 +44,7 @@ func EstimateSize(rows, bytes int64) int64 {
 	return emptyBytes + bytes + rows*rowBytes + wasted
 }
 
-// Writer makes a database file. It uses memory for one batch of rows.
+// Writer writes a database file. It holds only one batch of rows in memory.
 type Writer struct {
 	path string
 	db   *bbolt.DB
@@ -216,7 +216,7 @@ func (w *Writer) Finish(m *Meta) error {
 	return nil
 }
 
-// seal syncs all other buckets, then commits the bucket "meta", which marks the file as complete. It returns the bytes in use.
+// seal commits the bucket "meta", which marks the file as complete. It syncs all other buckets first. It returns the used size in bytes.
 func (w *Writer) seal(m *Meta) (size int64, err error) {
 	for _, name := range plainBuckets() {
 		if err := w.begin(); err != nil {

@@ -264,7 +264,7 @@ func TestVerifyHash(t *testing.T) {
 	}
 }
 
-// EstimateSize never underestimates, and overestimates at most about three times.
+// EstimateSize returns at least the real size, and at most about three times the real size.
 func TestEstimateSize(t *testing.T) {
 	always := func(size int) func(int, *rand.Rand) int { return func(int, *rand.Rand) int { return size } }
 	for _, c := range []struct {

@@ -18,10 +18,10 @@ import (
 	"github.com/keelson-io/keelson/server/membership"
 )
 
-// ErrExisting rejects discovery for a member that joins an existing cluster. The text starts with etcd's message.
+// ErrExisting is returned if a member uses the discovery service to join an existing cluster. The text starts with etcd's message.
 var ErrExisting = errors.New("discovery URL should not be set when joining existing initial cluster: name its members in --initial-cluster, without --discovery-endpoints and --discovery-token")
 
-// Find returns the initial cluster in the format of --initial-cluster. o must enable discovery. Find returns early if ctx ends.
+// Find returns the initial cluster in the format of --initial-cluster. Discovery must be enabled in o. Find returns early if ctx ends.
 func Find(ctx context.Context, o *config.Options, logger *slog.Logger) (string, error) {
 	find := func() (string, error) { return byRecords(o, logger) }
 	if len(o.Discovery.Endpoints) > 0 {

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// TestCheck checks that registered members need unique names and URLs.
+// The check function refuses registered members that share a name or a URL.
 func TestCheck(t *testing.T) {
 	o, _, err := config.Load(config.Input{Args: strings.Fields(
 		"--name=a --initial-advertise-peer-urls=http://127.0.0.1:1,http://127.0.0.1:2 --discovery-endpoints=127.0.0.1:9 --discovery-token=t")})

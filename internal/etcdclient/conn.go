@@ -24,7 +24,7 @@ type Conn struct {
 	token userToken
 }
 
-// New returns a connection to a gRPC target. It connects at the first call. A nil config disables TLS.
+// New returns a connection to a gRPC target. It does not connect until the first RPC. A nil config disables TLS.
 func New(target string, config *tls.Config, opts ...grpc.DialOption) (*Conn, error) {
 	creds := insecure.NewCredentials()
 	if config != nil {
@@ -40,7 +40,7 @@ func New(target string, config *tls.Config, opts ...grpc.DialOption) (*Conn, err
 	return c, nil
 }
 
-// First returns a connection to the first of the comma-separated endpoints that can be dialed. If all fail, First returns all errors.
+// First dials the comma-separated endpoints in order, and returns the first connection that succeeds. If all fail, it returns all errors.
 func First(endpoints string, dial func(endpoint string) (*Conn, error)) (*Conn, error) {
 	var errs []error
 	for endpoint := range strings.SplitSeq(endpoints, ",") {
@@ -96,7 +96,7 @@ func (o TLS) Config() (*tls.Config, error) {
 		}
 	}
 	if o.CertFile != "" || o.KeyFile != "" {
-		// Reload the pair for each connection: a long command may outlive the certificate.
+		// Reload the pair for each connection: a long-running command may outlive the certificate.
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			pair, err := pemfile.LoadKeyPair(o.CertFile, o.KeyFile)
 			if err != nil {

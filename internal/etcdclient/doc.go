@@ -1,5 +1,5 @@
-// Package etcdclient is the gRPC client of Keelson's commands and of package migrate: TLS, login and snapshot download.
+// Package etcdclient is the gRPC client that Keelson's commands and package migrate use. It handles TLS, login and snapshot download.
 //
-// A connection goes to one server, without load balancing. The package must not know storage or flags.
+// A connection goes to one server, without load balancing. The package must not depend on storage or command-line flags.
 // A Conn is safe for concurrent use, except for Login.
 package etcdclient

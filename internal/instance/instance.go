@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// requestGrace is how long open requests may delay a stop.
+	// requestGrace is how long a stopping server waits for requests in progress.
 	requestGrace = 500 * time.Millisecond
 	// closeTimeout is how long Close waits. Package embed promises that Close returns within two seconds.
 	closeTimeout = 1900 * time.Millisecond
 )
 
-// ErrS3 refuses backups to S3. Callers must check for S3 options before they take over kine's data, because the server's own check
-// runs only after the takeover.
+// ErrS3 means that the options ask for S3 backups, which this server cannot make. Callers must check for S3 options before they take
+// over kine's data, because the server's own check runs only after the takeover.
 var ErrS3 = errors.New("an embedded server cannot make backups to S3: use --backup-dir")
 
 // Instance is a running server. Its methods are safe for concurrent use.

@@ -20,7 +20,7 @@ const APIRow = "compact_rev_key_apiserver"
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //
 // A row's id is its revision. Some ids change no key: they are gaps, or belong to kine's internal row compact_rev_key. etcd's revision
-// must still count these ids. So for each unbroken sequence of such ids, the converter emits an empty row at the sequence's last id.
+// must still advance past these ids. So for each unbroken sequence of such ids, the converter emits an empty row at the sequence's last id.
 // etcdutl raises the revision in the same way. Empty rows are emitted only above the compact revision.
 //
 // kine stores no key versions, so the converter counts them from 1. If a key's first changes were compacted, the count starts at 2.
@@ -123,7 +123,7 @@ func (k *Converter) Lost() []string {
 	return []string{fmt.Sprintf("changes that are missing in kine's table: %d existing changes follow a missing one, the first for %s", k.broken, k.first)}
 }
 
-// begin returns the state after c for a key that is not in k.keys. Either c creates the key, or the earlier rows were compacted.
+// begin returns a key's state after change c. The key is not in k.keys yet: either c creates it, or its earlier rows were compacted.
 func (k *Converter) begin(c *kinetable.Change, version int64) kineKey {
 	now := kineKey{create: c.ID, version: 1}
 	if !c.Created && c.ID <= k.compact && c.CreateRevision > 1 && c.CreateRevision < c.ID {
