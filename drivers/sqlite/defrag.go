@@ -39,7 +39,7 @@ func (l *Log) Defragment(ctx context.Context) error {
 	return nil
 }
 
-// vacuum releases as many pages as are free when it is called. It does not release the additional pages that concurrent scrubs free.
+// vacuum counts the free pages once, and then releases that many. It does not keep going if concurrent scrubs free more pages.
 func (l *Log) vacuum(ctx context.Context) error {
 	total, inUse, err := l.Size(ctx)
 	if err != nil {
@@ -73,8 +73,8 @@ func (l *Log) pack(ctx context.Context) error {
 // run is a range of rows: its first and last position, the number of rows, and their size.
 type run struct{ first, last, rows, bytes int64 }
 
-// nextRun measures the next range of rows after a position. It stops at the scrub mark, because no rows are missing above the mark,
-// and so the pages there are full.
+// nextRun returns the next range of rows after the given position. It stops at the scrub mark: no rows are missing above the mark, so
+// the pages there are already full.
 func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	var n run
 	err := l.read(ctx, func(r *reader) error {

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// disk has the file operations that a save performs without SQLite. Tests replace it to inject faults.
+// disk provides the file operations that a save performs directly, not through SQLite. Tests replace it to inject faults.
 type disk interface {
 	create(path string) (diskFile, error)
 	remove(path string) error

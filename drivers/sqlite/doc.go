@@ -19,9 +19,9 @@
 // S2. SQLite runs in WAL mode, with the write-ahead log (WAL) in memory. Only a save writes the database file; SQLite does
 // not.
 //
-// S3. Only the last row of each batch has the batch column set. The log ends with such a row.
+// S3. The column "batch" is set only in the last row of each batch. The log ends with such a row.
 //
-// S4. Only a complete file appears at the log's path. The header identifies the file as Keelson's.
+// S4. A new file appears at the log's path only when it is complete. Its header identifies it as a Keelson log.
 //
 // S5. Before a save overwrites a page in use, the old content is in the journal. The journal and its directory entry are durable by
 // then.
@@ -41,7 +41,7 @@
 //
 // # Concurrency
 //
-// One connection writes, guarded by the semaphore Log.token. Appends, scrubs, vacuum steps and saves get the token in order of
-// arrival. A pool of connections reads; Options.Readers sets its size. The lock order is Log.token, Log.checking, Log.gate. A reader
+// There is one write connection, guarded by the semaphore Log.token. Appends, scrubs, vacuum steps and saves get the token in order of
+// arrival. Reads use a pool of Options.Readers connections. The lock order is Log.token, Log.checking, Log.gate. A read
 // connection is acquired before Log.gate, and never while Log.token is held.
 package sqlite

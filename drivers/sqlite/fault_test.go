@@ -297,7 +297,7 @@ func (w *work) gone(positions []int64) bool {
 	return false
 }
 
-// TestOneFault fails each disk operation once, in a sequence of appends, scrubs, saves and defragmentations.
+// TestOneFault repeats a workload of appends, scrubs, saves and defragmentations. In each run, a different disk operation fails.
 func TestOneFault(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %#x", seed)
@@ -365,7 +365,7 @@ func (w *work) finish() {
 	}
 }
 
-// image holds the files after a power loss, and the states of the log that these files may contain.
+// image is a directory with the files that a power loss left. The log in those files must match one of the ledgers.
 type image struct {
 	dir     string
 	ledgers []*ledger
@@ -394,8 +394,8 @@ func (w *work) checkImages() {
 	w.images = nil
 }
 
-// interloper is a hook that lets a test act between disk operations. It runs a callback before each operation except reads, while the
-// Disk is unlocked.
+// interloper is a hook that lets a test act between disk operations. It runs a callback before each operation except reads. The
+// callback runs without the Disk's lock.
 type interloper struct {
 	*faultfs.Disk
 	look func(op faultfs.Op)

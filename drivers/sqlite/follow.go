@@ -57,8 +57,8 @@ func (f *follower) check(ctx context.Context, after drivers.End) error {
 		case err != nil:
 			return err
 		case !ok && after.Position > 0:
-			// The row is scrubbed, so its batch ID cannot be compared. The earlier comparison with the scrub mark misses two cases:
-			// the row is exactly at the mark, or the mark has moved since that comparison.
+			// The row was scrubbed, so its batch ID cannot be compared. This can happen despite the scrub mark check above:
+			// the row may be exactly at the mark, or the mark may have moved since that check.
 			return drivers.ErrScrubbed
 		case !ok || r.closing.row[0] == nil:
 			return drivers.ErrDiverged

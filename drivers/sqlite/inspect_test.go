@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 )
 
-// leaveWAL creates the files of an older Keelson that was killed. The last entries are in a -wal file.
+// leaveWAL creates the files that an older Keelson version leaves behind when it is killed. The last entries are in a -wal file.
 func leaveWAL(t *testing.T, path string) *ledger {
 	t.Helper()
 	g := &ledger{}

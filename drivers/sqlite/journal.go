@@ -27,9 +27,9 @@ type journal struct {
 	nonce   uint32          // the checksum seed
 	pages   map[uint32]bool // pages that are journaled, or need no journaling
 	headers []segment       // headers that may not be durable yet
-	// stamp is the sequence number of this save. It starts at the database's old stamp, and each journal segment adds one. stampUsed
-	// is set once the stamp has been written to the database's header. If the save is retried after that, it needs a new stamp, and
-	// so must add a segment.
+	// stamp is the sequence number of this save. It starts at the database's old stamp, and increases by one with each journal segment.
+	// stampUsed is set once the stamp has been written to the database's header. If the save is retried after that, it must add a
+	// segment to get a new stamp.
 	stamp     uint32
 	stampUsed bool
 }
@@ -42,9 +42,9 @@ type segment struct {
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
-	// ioBytes is how much a save reads or writes at once. It is small, because Linux caches each write as one unit. When any part of a
-	// unit changes later, Linux counts the whole unit as written. When ioBytes was 1 MiB, Linux counted an extra 0.5 kB for each put of
-	// 1 KiB.
+	// ioBytes is how much a save reads or writes at once. It is small because the Linux page cache keeps the data of each write as one
+	// unit. If any part of a unit changes later, Linux's I/O statistics count the whole unit as written again. When ioBytes was 1 MiB,
+	// they showed an extra 0.5 kB written per 1 KiB put.
 	ioBytes = 64 << 10
 )
 

@@ -185,7 +185,7 @@ func (l *Log) open() error {
 	return nil
 }
 
-// openReadOnly opens only the readers. Without a -wal it opens the file as immutable, so SQLite needs no write permission.
+// openReadOnly opens only the readers. If there is no -wal file, it opens the database as immutable, so SQLite needs no write permission.
 func (l *Log) openReadOnly() error {
 	_, err := os.Stat(l.opts.Path + "-wal")
 	l.immutable = errors.Is(err, os.ErrNotExist)
@@ -267,7 +267,7 @@ func (l *Log) lockWriter(ctx context.Context) error {
 func (l *Log) unlockWriter() { <-l.token }
 
 // Close waits for running calls, and fails blocked calls with ErrClosed. It then saves the log and closes the file. If the save
-// fails, only a Lazy log returns the error. Any other log has already saved every acknowledged write.
+// fails, Close returns that error only for a Lazy log. Without Lazy, every acknowledged write has already been saved.
 func (l *Log) Close() error {
 	l.closeOnce.Do(func() {
 		close(l.closed)

@@ -44,8 +44,8 @@ type Options struct {
 	// measurements.
 	PageSize int
 
-	// FreePages is the percentage of the file that may be free. Run releases the excess free pages to the file system. Run keeps the
-	// rest for appends to reuse, so that the file does not keep shrinking and growing. With -1, Run releases no pages. Defragment
+	// FreePages is the percentage of the file that may be free. Run keeps free pages up to this limit for appends to reuse, so that the
+	// file does not shrink and grow repeatedly. It releases the excess to the file system. With -1, Run releases no pages. Defragment
 	// always releases all free pages. Default: 25. If FreePages is left unset, Run also lets 16 MiB stay free for ten minutes after a
 	// scrub, even if that is more than 25%.
 	FreePages int

@@ -50,7 +50,7 @@ func newReader(o connOptions) (*reader, error) {
 }
 
 const (
-	// A long read is split into slices. Each slice is a separate read transaction, and ends at this many rows or bytes. A save then
+	// A long read is split into separate read transactions, called slices. A slice ends when it reaches either of these limits. So a save
 	// waits only for one slice, not for the whole read.
 	sliceRows  = 2048
 	sliceBytes = 1 << 20
@@ -122,8 +122,8 @@ type positions interface {
 // checkHoles checks the rows of one read transaction, and returns ErrCorrupt if a row above the scrub mark is missing. Otherwise it
 // returns the last position that the read has covered. If no more rows follow, that position is upTo.
 func (l *Log) checkHoles(after, upTo int64, rows positions) (int64, error) {
-	// The scrub mark loaded here covers every scrubbed row that the read has missed. Scrub raises the mark before its
-	// deletions become visible (S7).
+	// If a scrub removed a row before the read, that row is at or below the scrub mark loaded here. This holds because Scrub raises the
+	// mark before its deletions become visible (S7).
 	scrubbed := l.state.Load().scrubbed
 	for i := range rows.len() {
 		p := rows.position(i)
