@@ -11,7 +11,7 @@
 // A process may run any number of servers.
 //
 // Later versions keep every exported name and its meaning. They may add fields, so use keyed struct literals.
-// The packages under embed/kine replace those of kine.
+// The packages under embed/kine replace kine's packages of the same names.
 package embed
 
 import (
@@ -35,7 +35,7 @@ import (
 type Config struct {
 	// Dir is the data directory, which Start creates if needed. If Dir contains kine's state.db, the server takes over kine's data.
 	Dir string
-	// Postgres is the URL of a database that servers may share. If the database has kine's table, the server takes over kine's data.
+	// Postgres is a database URL. Several servers may share the database. If it has kine's table, the server takes over kine's data.
 	Postgres string
 	// Memory keeps all data in memory. The data are lost when the server stops.
 	Memory bool

@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// recoverFiles lets SQLite recover a database that was not closed. SQLite rolls back the journal of an interrupted save, or
-// applies an older Keelson's -wal. Afterwards the database file holds the whole log.
+// recoverFiles lets SQLite recover a database that was not closed. SQLite rolls back the journal of an interrupted save, or applies
+// the -wal file that an older Keelson version left behind. Afterwards the database file holds the whole log.
 func (l *Log) recoverFiles() error {
 	if name, err := findJournalOrWAL(l.opts.Path); name == "" {
 		return err
@@ -34,7 +34,7 @@ func (l *Log) recoverFiles() error {
 	if err := os.Remove(l.opts.Path + "-journal"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// The removals must be durable before anything else is written.
+	// The removal of the -journal and -wal files must be durable before anything else is written.
 	return syncdir.Strict(filepath.Dir(l.opts.Path))
 }
 

@@ -31,7 +31,7 @@ func rowOf(columns []driver.Value) (Row, error) {
 }
 
 // Rows passes the raw rows in (after, upTo] to fn, in order. They are the input for a Copy. Like Scan, Rows uses many short transactions,
-// and may miss rows that are scrubbed meanwhile. So the scrub mark that the caller passes to Copy.Finish must be read after Rows returns.
+// and may miss rows that are scrubbed meanwhile. So the caller must read the scrub mark for Copy.Finish only after Rows has returned.
 // The slice is valid only until fn returns, but fn may keep the bytes of the rows. If fn fails, Rows returns fn's error.
 func (l *Log) Rows(ctx context.Context, after, upTo int64, fn func([]Row) error) error {
 	if err := l.usable(ctx); err != nil {

@@ -37,8 +37,8 @@ type saver struct {
 }
 
 const (
-	// These limits for the WAL's size are multiples of CheckpointBytes. At hardLimit, an append does not wait for Run to save, but
-	// saves the log itself. At stopLimit, an append must save before it writes, and fails if the save fails. While Check runs,
+	// These limits on the WAL's size are multiples of CheckpointBytes. At hardLimit, an append saves the log itself instead of leaving
+	// that to Run. At stopLimit, an append must save the log before adding rows, and fails if that save fails. While Check runs,
 	// automatic saves are delayed until the WAL reaches stopLimit.
 	hardLimit = 4
 	stopLimit = 16
@@ -85,7 +85,7 @@ func (l *Log) HoldWhile(held func() bool) { l.hold.Store(&held) }
 // SaveUnlessHeld is like Save, but does nothing while HoldWhile pauses saves. Run then saves later.
 func (l *Log) SaveUnlessHeld(ctx context.Context) error { return l.save(ctx, l.held) }
 
-// SaveFailed reports whether the last save failed, or the background vacuum has failed since that save.
+// SaveFailed reports whether the last save or its cleanup failed. A later failure to read the WAL's size also counts.
 func (l *Log) SaveFailed() bool { return l.saver != nil && l.saver.retryAt.Load() != 0 }
 
 func (l *Log) held() bool {
@@ -153,7 +153,7 @@ func (s *saver) saveUnless(held func() bool) error {
 
 // write writes the unsaved pages to the file, and returns the database's new page count.
 func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
-	// Fail if the database file was replaced, for example by a restored backup. Our journal must never lie beside another file.
+	// Fail if the database file was replaced, for example by a restored backup. SQLite would apply our journal to the wrong file.
 	if err := samePath(s.log.file, s.log.opts.Path); err != nil {
 		return 0, err
 	}
@@ -193,7 +193,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 		return 0, err
 	}
 	if held() {
-		// Keep the journal. The other program may already have copied some new pages, and its copy needs the journal to undo them.
+		// Keep the journal. A program that is copying the file may already have read some new pages, and needs the journal to undo them.
 		return 0, errHeld
 	}
 	if err := s.journal.remove(); err != nil {
@@ -219,7 +219,7 @@ func (s *saver) resetWAL(size uint32) error {
 		return err
 	}
 	l := s.log
-	// Block readers, so that the checkpoint is complete and the next commit can restart the WAL.
+	// Block readers, so that the checkpoint can cover all frames and the next commit can restart the WAL.
 	l.gate.Lock()
 	defer l.gate.Unlock()
 	checkpoint := l.writer.checkpoint
@@ -238,7 +238,7 @@ func (s *saver) resetWAL(size uint32) error {
 	})
 }
 
-// beginJournal starts a journal for the database's state on disk.
+// beginJournal starts a rollback journal that can restore the database file to its current state.
 func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	var header [100]byte
 	if _, err := s.file.ReadAt(header[:], 0); err != nil {
@@ -264,8 +264,8 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 // content needs no journaling.
 //
 // The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the front of the chain, and changes each
-// trunk that it uses. So the search can stop at the first unchanged trunk. The exception is a trunk whose page number is above
-// "packed", the file's page count after vacuuming. Vacuuming skips such a trunk, and may use later ones.
+// trunk that it uses. So the search can stop at the first unchanged trunk, unless that trunk's page number is above "packed" (the
+// file's page count after vacuuming). Vacuuming skips such a trunk, and may use later ones.
 func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)

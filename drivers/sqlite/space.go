@@ -17,8 +17,8 @@ const vacuumBytes = 256 << 10
 // vacuumRest is the pause after a background call of vacuumSlice, as a multiple of the call's duration.
 const vacuumRest = 4
 
-// Run saves changes and releases free pages in the background. It logs and retries failures, and returns ctx's error or ErrClosed. The
-// log works without Run, but then appends wait for saves, and the file does not shrink.
+// Run does the background work: saving changes and releasing free pages. It reports failures to the Logger and tries again. It returns
+// ctx's error or ErrClosed. Calling Run is optional. Without it, Append has to save the changes itself, and the file does not shrink.
 func (l *Log) Run(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("run: %w", drivers.ErrReadOnly)
@@ -31,8 +31,7 @@ func (l *Log) Run(ctx context.Context) error {
 	return l.saver.run(ctx)
 }
 
-// reserveTime is how long the file keeps some free pages after a scrub (Options.reserve). It is twice the compaction
-// interval of Kubernetes.
+// reserveTime is how long the file keeps Options.reserve bytes of free pages after a scrub. It is twice Kubernetes' compaction interval.
 const reserveTime = 10 * time.Minute
 
 // vacuumer releases free pages until ctx ends.

@@ -151,7 +151,7 @@ func TestDefragmentLeavesFullPagesAlone(t *testing.T) {
 	}
 }
 
-// findings runs Check. The test fails if Check calls its callback while a save would have to wait (S9).
+// findings returns the problems that Check reports. The test fails if Check blocks saves while it calls its callback (S9 in doc.go).
 func findings(t *testing.T, l *Log) (found []string) {
 	t.Helper()
 	err := l.Check(t.Context(), func(f string) {
@@ -228,7 +228,7 @@ func TestCheckFindsADamagedPage(t *testing.T) {
 	}
 }
 
-// Save interrupts a page check, and so does a full WAL.
+// A page check is interrupted by a call of Save, and also by a full WAL.
 func TestSaveInterruptsCheck(t *testing.T) {
 	for name, save := range map[string]func(l *Log) error{
 		"Save":               func(l *Log) error { return l.Save(t.Context()) },

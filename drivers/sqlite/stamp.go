@@ -61,8 +61,8 @@ func (s *saver) stampHeader(frames map[uint32]int64) error {
 	return writeAt(s.file, page, 0)
 }
 
-// shrink truncates the file to the given number of pages. It first makes a trailer at the new end durable. So the file ends in a
-// trailer even after a crash, whether or not the truncation survives.
+// shrink truncates the file to the given number of pages. Before truncating, it writes and syncs a trailer at the new end. So the file
+// ends in a trailer even after a crash, whether or not the truncation survives.
 func (s *saver) shrink(pages uint32) error {
 	if pages >= s.length {
 		return nil
@@ -84,8 +84,8 @@ func (s *saver) shrink(pages uint32) error {
 	return nil
 }
 
-// checkStamps refuses a database that mixes pages of several saves. The exception is a database whose journal undoes exactly those
-// saves. A crash always leaves such a journal, so checkStamps accepts every state that a crash can leave.
+// checkStamps refuses a database that mixes pages of several saves, unless its journal undoes exactly those saves. A crash during a
+// save always leaves such a journal, so checkStamps accepts every state that a crash can leave.
 func checkStamps(db *os.File) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {

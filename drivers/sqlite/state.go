@@ -54,8 +54,8 @@ func readEnd(c *conn) (markedEnd, error) {
 	return markedEnd{End: drivers.End{Position: position, Batch: last.id}, mark: last.mark}, nil
 }
 
-// LastMark returns the log's end and the Mark of its last batch. The Mark is zero if the batch has none. After an append has returned
-// ErrUncertain, the result includes that append only once ReadIndex has succeeded.
+// LastMark returns the log's end and the Mark of its last batch. The Mark is zero if the batch has none. If an append has returned
+// ErrUncertain, the result omits that append until a call of ReadIndex succeeds.
 func (l *Log) LastMark() (drivers.End, Mark) {
 	s := l.state.Load()
 	return s.End, s.mark

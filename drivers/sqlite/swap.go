@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// Swap replaces a closed log with a finished copy in the same directory. After a crash or an error, path holds either the
-// whole old log or the whole new one. See "A copy in place of the log" in DESIGN.md.
+// Swap replaces the closed log at path with the finished copy at copyPath, which must be in the same directory. After a crash or an
+// error, path holds either the whole old log or the whole new one. See "A copy in place of the log" in DESIGN.md.
 //
 // Swap returns ErrLocked if either file is open, and ErrForeign if the copy is unfinished. Swap also fails if either file has a -wal
 // or -journal file beside it. Such a file shows that the database was not closed cleanly.

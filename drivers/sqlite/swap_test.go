@@ -246,14 +246,14 @@ func TestSwapCrashes(t *testing.T) {
 	if seen["4 old"] {
 		t.Error("a swap that was done was undone")
 	}
-	// Show that a save's last sync is needed. Without it, the old journal can come back and corrupt the new file.
+	// Show that a save must sync the directory after removing its journal. Otherwise that journal can come back and corrupt the new file.
 	f := newSwapFixture(t)
 	if got, err := f.which(t, f.image(t, map[dirOp]bool{renamed: true})); err == nil {
 		t.Errorf("the new file with the old -journal is the %s log", got)
 	}
 }
 
-// image creates the files that result from the given directory changes.
+// image creates the files as a power loss would leave them if only the given directory changes survived. It returns the log's path.
 func (f *swapFixture) image(t *testing.T, state map[dirOp]bool) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "log.db")

@@ -163,7 +163,7 @@ func TestWriterWaitsForReaders(t *testing.T) {
 	}
 }
 
-// A reader of an older snapshot needs pages from the file, so a save must wait before it overwrites them.
+// A save must wait for readers of older snapshots, because they still need the pages that the save overwrites in the file.
 func TestSaveWaitsForOlderReads(t *testing.T) {
 	l := openLog(t, Options{Lazy: true})
 	appendBatches(t, l, 3, 1, 100)

@@ -153,7 +153,7 @@ func (f *file) mix(now []byte, keep func(pending bool) bool) []byte {
 	return out
 }
 
-// LosePower writes into dir the files that a power loss would leave now. Changes without a successful sync survive at random.
+// LosePower simulates a power loss now, and writes the surviving files to dir. Changes without a successful sync survive at random.
 func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,4 +1,4 @@
-// Package faultfs is an SQLite VFS for tests that injects disk faults. It wraps "unix-excl". A [Hook] sees each operation
+// Package faultfs is an SQLite VFS that injects disk faults in tests. It wraps the "unix-excl" VFS. A [Hook] sees each operation
 // first, and may make it fail. A [Disk] simulates power loss.
 //
 // The process has only one hook, so tests that use it must not run in parallel.

@@ -22,7 +22,7 @@ import (
 
 var registering sync.Mutex
 
-// Register registers a VFS that wraps parent, once per process, and returns the new VFS's name.
+// Register registers a VFS that wraps the VFS named parent, and returns the new VFS's name. Each parent is wrapped only once per process.
 func Register(parent string) (string, error) {
 	registering.Lock()
 	defer registering.Unlock()
@@ -80,5 +80,5 @@ func (w *WAL) Settle(fn func() error) error {
 	return fn()
 }
 
-// Free releases the memory. All connections must be closed.
+// Free releases the WAL's memory. The caller must close all connections first.
 func (w *WAL) Free() { C.memwal_free(w.wal) }
