@@ -139,13 +139,13 @@ func (l *Log) Failed() <-chan struct{} {
 	return nil
 }
 
-// Configured reports whether a member is in Raft's applied configuration. Such a member may have to vote, even on its own removal.
+// Configured reports whether a member is in Raft's applied configuration. If so, Raft may still need its vote, even to commit its removal.
 func (l *Log) Configured(id uint64) bool {
 	n := l.node.Load()
 	return n != nil && isMember(n.conf.Load(), id)
 }
 
-// ConfigMatches reports whether the applied configuration already matches the wanted members, without asking any other member.
+// ConfigMatches reports whether this member's applied configuration matches want. It does not contact other members.
 func (l *Log) ConfigMatches(want []Member) bool {
 	n := l.node.Load()
 	return n != nil && nextChange(n.conf.Load(), n.id, want) == nil
@@ -284,9 +284,9 @@ func (l *Log) Unreachable(id uint64) {
 	}
 }
 
-// SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching a copy from this
-// leader. Such a member needs the entries that follow the copy. If Raft were told that the MsgSnap was lost, the leader might remove
-// those entries.
+// SnapshotLost tells Raft that a member may have missed a MsgSnap. It does nothing if the member is already fetching a database copy from
+// this leader. That member will need the Raft entries that are newer than the copy. If Raft were told that the MsgSnap was lost, the
+// leader might remove those entries.
 func (l *Log) SnapshotLost(id uint64) {
 	n := l.node.Load()
 	if n == nil {

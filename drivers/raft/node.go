@@ -48,7 +48,7 @@ type node struct {
 	conf atomic.Pointer[raftpb.ConfState]
 	// confIndex is the index of the entry that produced conf.
 	confIndex uint64
-	// appliedTerm is the term of the last entry applied since the start.
+	// appliedTerm is the term of the last applied entry, or 0 if no entry has been applied since Log.Start.
 	appliedTerm uint64
 	// stuck counts, for each member, the ticks during which the member needed a copy of the database but was not fetching one.
 	stuck map[uint64]int
@@ -78,11 +78,11 @@ type node struct {
 	failure   atomic.Pointer[error]
 	failed    chan struct{} // closed when failure is set
 	fetched   *fetched
-	// placed lets a retry of node.install skip the replacement of the database. Once a fetched copy has replaced the database, the
-	// field holds the index of the copy's marker. The field returns to 0 when the Raft log has been reset too.
+	// placed records that node.install has already replaced the database with a fetched copy, so that a retry skips that step.
+	// It holds the index of the copy's marker (Raft's snapshot) until node.install has also reset the Raft log. Otherwise it is 0.
 	placed uint64
-	// unackedMarker is the index of this member's marker (Raft's snapshot), if the leader may have missed the acknowledgement of that
-	// marker. The field is set at startup and by node.install. resendSnapshotAck resets the field to 0.
+	// unackedMarker is nonzero while the leader may not know that this member has installed its marker (Raft's snapshot). The value is
+	// the marker's index. It is set at startup and by node.install, and cleared by resendSnapshotAck.
 	unackedMarker uint64
 	counts        counts
 }
@@ -135,7 +135,8 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	return n, err
 }
 
-// run is the Raft loop. It returns when ctx ends, when the Raft log fails permanently, or when the server stops on a full disk.
+// run is the Raft loop. It returns when ctx ends or the Raft log fails permanently. It also returns if the server shuts down while the
+// loop is retrying a failed write, for example on a full disk.
 func (n *node) run(ctx context.Context) error {
 	defer close(n.done)
 	defer n.dropWaiters(drivers.ErrClosed)
@@ -170,7 +171,7 @@ func (n *node) run(ctx context.Context) error {
 	}
 }
 
-// drain handles the queued messages and functions, so that they share one sync and one send.
+// drain handles the queued messages and functions, so that Raft can persist and send their results together.
 func (n *node) drain() {
 	for _, m := range n.inbox.takeAll() {
 		n.step(m)

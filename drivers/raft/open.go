@@ -38,9 +38,9 @@ func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 // firstEntry is the index and term of the marker that a new cluster's Raft log begins with.
 var firstEntry = entryID{index: 1, term: 1}
 
-// Bootstrap creates the Raft log of a founding member. All founders must pass the same voters and have equal databases. The last
-// argument is the end of the log in the member's database. That end is zero for a new database, and nonzero after a restore.
-// Bootstrap derives id.Origin from it.
+// Bootstrap creates the Raft log of a founding member. All founding members must use the same list of voters and have identical databases.
+// The end argument identifies the last batch in the member's database: it is zero for a new database, and nonzero after a restore.
+// Bootstrap derives id.Origin from end.
 func Bootstrap(o Options, id Identity, voters []uint64, end drivers.End) error {
 	id.Origin = origin(end)
 	return create(o.withDefaults(), id, marker(firstEntry, &raftpb.ConfState{Voters: voters}, end, 0))
@@ -55,7 +55,7 @@ func origin(end drivers.End) uint64 {
 	return max(binary.BigEndian.Uint64(end.Batch[:]), 1)
 }
 
-// Join creates the empty Raft log of an added member. id must have the cluster's origin, or the others refuse the new member.
+// Join creates an empty Raft log for a newly added member. id.Origin must match the cluster's, or the other members reject the new one.
 func Join(o Options, id Identity) error {
 	return create(o.withDefaults(), id, new(raftpb.Snapshot))
 }
@@ -65,7 +65,7 @@ func Join(o Options, id Identity) error {
 //
 // With Database.ReadOnly nothing on the disk changes, and Start is not possible.
 //
-// Open returns the errors of sqlite.Open, and also ErrCorrupt if the Raft log is damaged or begins after the database ends.
+// Open returns the errors of sqlite.Open, and also ErrCorrupt if the Raft log is damaged or there is a gap between it and the database.
 func Open(ctx context.Context, o Options) (*Log, error) {
 	l := &Log{opts: o.withDefaults(), nonce: rand.Uint64(), saveRequests: make(chan struct{}, 1), copying: semaphore.NewWeighted(allCopies)}
 	l.logger = l.opts.Logger

@@ -20,9 +20,9 @@ type Options struct {
 	HeartbeatInterval, ElectionTimeout time.Duration
 	// PreVote makes a member ask the others whether it could win an election, before it starts one.
 	PreVote bool
-	// SnapshotCount is the number of new Raft entries after which old ones are removed. CatchUpEntries is the number kept for slow members.
-	// A member further behind fetches a database copy. Both limits shrink if the Raft log is large. Defaults, as in etcd: 10,000 and 5,000.
-	// A single server ignores both.
+	// Old Raft entries are removed after every SnapshotCount new entries. CatchUpEntries old entries are kept for slow members; a member
+	// that lags by more fetches a database copy. If the Raft log is large, entries are removed sooner and fewer are kept.
+	// Defaults, as in etcd: 10,000 and 5,000. A single server ignores both options.
 	SnapshotCount, CatchUpEntries uint64
 	// Timeout limits how long ReadIndex waits for a majority. Default: 7 s.
 	Timeout time.Duration

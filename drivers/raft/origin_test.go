@@ -116,7 +116,7 @@ func TestAwaitsFirstEntry(t *testing.T) {
 	}
 }
 
-// Identity.Origin stays the same after a cut of the Raft log, after the installation of a database copy, and after ForceNew.
+// Identity.Origin does not change when old Raft entries are removed, a database copy is installed, or ForceNew is called.
 func TestOrigin(t *testing.T) {
 	c := newCluster(t)
 	end := c.restored(3)

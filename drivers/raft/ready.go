@@ -107,7 +107,7 @@ func (n *node) persistCommitIndex() error {
 	return n.wal.Save(n.hard, nil, true)
 }
 
-// writeRetryDelay is the pause before a full disk is tried again.
+// writeRetryDelay is the pause before a failed write is retried, for example on a full disk.
 const writeRetryDelay = 500 * time.Millisecond
 
 func (n *node) retryWrite(ctx context.Context, fn func() error) error {
@@ -157,7 +157,7 @@ func (n *node) apply(ctx context.Context, e *raftpb.Entry) error {
 	case cc != nil:
 		return n.applyConf(cc, e.GetIndex())
 	case len(e.Data) == 0:
-		return nil // a no-op: the first entry of a new leader, or an entry that node.refuse has emptied
+		return nil // a no-op: the first entry of a new leader, or an entry that node.refuseBatches has emptied
 	}
 	return n.applyCommand(ctx, e)
 }
@@ -231,8 +231,8 @@ func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) e
 
 func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 	n.setConf(n.rn.ApplyConfChange(cc), index)
-	// Persist the commit index now. Otherwise a restart would use the old configuration, and might need a removed member's vote. A removed
-	// member must also find its removal in its own Raft log. Ignore a full disk: the other members also know the commit index.
+	// Persist the commit index now. Otherwise this member would restart with the old configuration: it might need the vote of a removed
+	// member, or not know that it was itself removed. Ignore a full disk, because the other members also know the commit index.
 	if err := n.persistCommitIndex(); err != nil && !errors.Is(err, drivers.ErrNoSpace) {
 		return err
 	}

@@ -53,8 +53,8 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 
 var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To go on with the data of the database, start the server once with --force-new-cluster", drivers.ErrCorrupt)
 
-// aheadOf reports whether the database has a batch that is newer than the last Raft entry. It returns false if the database ends exactly
-// at the marker (snap). Such a database may be a copy fetched from another member, and only such a copy is allowed to be ahead.
+// aheadOf reports whether the database has a batch that is newer than the last Raft entry. As an exception, it returns false if the
+// database ends exactly at the marker (snap). In that case the database may be a fetched copy, and only a fetched copy may be ahead.
 func (l *Log) aheadOf(snap *raftpb.Snapshot, last entryID) bool {
 	end, mark := l.db.LastMark()
 	entry, _ := decodeMark(mark)
@@ -137,7 +137,7 @@ func changed(conf *raftpb.ConfState, cc raftpb.ConfChangeI) *raftpb.ConfState {
 	return out
 }
 
-// beginTail checks that the database fits the marker (Raft's snapshot). It then resets the tail to the end of the database.
+// beginTail checks that the database is consistent with the marker (Raft's snapshot). It then resets the tail to the end of the database.
 func (l *Log) beginTail(snap *raftpb.Snapshot) error {
 	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {

@@ -26,8 +26,8 @@ type watchdog struct {
 // minStall is the shortest delay that counts as a stall. Even a healthy disk sometimes takes a second.
 const minStall = time.Second
 
-// stallTicks returns the number of ticks without progress that count as a stall: two election timeouts, but at least minStall. After that
-// time, every follower of a hanging leader has started an election. After a shorter hang, a leader can often continue without harm.
+// stallTicks returns the number of ticks without progress that count as a stall: two election timeouts, but at least minStall. If a
+// leader hangs for that long, all its followers have started an election. After a shorter hang, it can often continue without harm.
 func (o Options) stallTicks() int {
 	return max(2*o.electionTicks(), int(minStall/o.HeartbeatInterval))
 }
@@ -84,7 +84,7 @@ func (p *stallDetector) tick(n *node) {
 }
 
 // replaceable reports whether the other members can elect a leader without this member. If they cannot, the watchdog reports no
-// stall: no other member could serve the requests, so they might as well wait here.
+// stall: no other member could serve this member's requests, so failing them early would not help.
 func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
 
 // markStalled marks the Raft loop as stalled. The argument is the last observed watchdog.count. If the count has changed since then,
