@@ -55,7 +55,7 @@ func (lostBackend) Size(context.Context) (total, inUse int64, err error) {
 	return 0, 0, errors.New("failed to connect to user=keelson")
 }
 
-// The error tells clients that the store fails, but does not reveal the database's connection details.
+// If the database is unreachable, clients get ErrGRPCUnhealthy. That error does not reveal the database's connection details.
 func TestQuotaHidesTheDatabase(t *testing.T) {
 	s := &Server{opts: Options{Backend: lostBackend{}, QuotaBytes: 1000, Logger: slog.New(slog.DiscardHandler)}}
 	if err := s.checkQuota(t.Context(), &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCUnhealthy) {

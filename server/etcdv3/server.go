@@ -24,7 +24,7 @@ import (
 type Backend interface {
 	// Size returns the bytes on disk, and how many of them are in use.
 	Size(ctx context.Context) (total, inUse int64, err error)
-	// Defragment returns free space to the file system.
+	// Defragment releases unused space to the file system.
 	Defragment(ctx context.Context) error
 }
 
@@ -38,7 +38,7 @@ type Snapshots interface {
 type Compactor interface {
 	// Compacted signals that there are entries to scrub.
 	Compacted()
-	// Finish waits until all entries that are unreachable now have been scrubbed.
+	// Finish waits for the scrubbing of all entries that were unreachable at the time of the call.
 	Finish(ctx context.Context) error
 }
 
@@ -57,9 +57,9 @@ type Cluster struct {
 	// Raft returns the last Raft index and the applied Raft index, for Status. If the field is nil, Status reports
 	// the log's last position for both.
 	Raft func() (index, applied uint64)
-	// Equal is set if the members are servers that share one database. Such a server joins when it starts, and leaves when it stops.
+	// Equal is set if the members are servers that share one database. Each adds itself as a member at start, and removes itself at stop.
 	Equal bool
-	// CannotGrow is set if no member can be added: the server is in memory, or has no peer URL.
+	// CannotGrow is set if no member can be added: the server stores its data only in memory, or has no peer URL.
 	CannotGrow bool
 }
 
@@ -93,7 +93,7 @@ type Options struct {
 	// Healthy is like Failure, but probes the storage first. If Healthy is nil, AlarmList shows only the alarms in the log.
 	Healthy func(ctx context.Context) error
 	// LeaderLost returns a channel that is closed after a long time without a leader (in etcd, three election timeouts). Streams that
-	// require a leader then end. Nil means that there is always a leader.
+	// require a leader end when the channel is closed. If the field is nil, the server assumes that there is always a leader.
 	LeaderLost func() <-chan struct{}
 	// Corrupted returns a channel that is closed while a CORRUPT alarm names this server. Requests for keys are then refused. If the
 	// field is nil, this package does not check that alarm, but the store still does.
@@ -119,7 +119,7 @@ type Options struct {
 	Tokens token.Provider
 	// Passes holds the internal tokens that identify the user when this server calls its own API. Optional.
 	Passes *token.Passes
-	// ClientCertAuth says that client certificates are verified. The certificate then names the user if there is no token.
+	// ClientCertAuth says that client certificates are verified. If a request has no token, its certificate identifies the user.
 	ClientCertAuth bool
 	// MayEnableAuth returns an error if another server that serves the same data does not support authentication. Optional.
 	MayEnableAuth func(context.Context) error
@@ -239,7 +239,7 @@ func (s *Server) checkSize(request proto.Message) (size int, err error) {
 	return size, nil
 }
 
-// commit sends a request through the log.
+// commit checks the size of a request, commits the request to the log, and returns the store's response.
 func (s *Server) commit(ctx context.Context, request proto.Message) (any, error) {
 	size, err := s.checkSize(request)
 	if err != nil {
@@ -252,7 +252,7 @@ func (s *Server) commit(ctx context.Context, request proto.Message) (any, error)
 	return resp, nil
 }
 
-// committed sends a request through the log and completes the header of the response.
+// committed calls Server.commit, and fills in the header of the response.
 func committed[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s *Server, request proto.Message) (R, error) {
 	resp, err := s.commit(ctx, request)
 	if err != nil {

@@ -97,7 +97,7 @@ func TestSnapshotStream(t *testing.T) {
 	}
 }
 
-// A client that stops reading is dropped, but a slow client is served. At most maxSnapshots run at once.
+// A client that stops reading is dropped, but a slow client is served. At most maxSnapshots snapshots are sent at once.
 func TestSnapshotStalls(t *testing.T) {
 	path, _ := database(t)
 	synctest.Test(t, func(t *testing.T) {

@@ -48,7 +48,7 @@ type brokenBackend struct{ Backend }
 
 func (brokenBackend) Size(context.Context) (total, inUse int64, err error) { return 0, 0, errDisk }
 
-// A full disk shows in Status and in the alarm list for clients, but not in the list for other members.
+// The server reports a full disk to clients, in Status and as a NOSPACE alarm. It omits that alarm when another member lists the alarms.
 func TestFullDisk(t *testing.T) {
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()})
 	if err != nil {

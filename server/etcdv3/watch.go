@@ -192,7 +192,7 @@ func (ws *watchStream) sendResponse(ctx context.Context, r *watch.Response) erro
 }
 
 // fragments splits the events into messages below a size limit, and sends them. All messages except the last are marked as fragments.
-// The client's limit is unknown, so the server uses its own limit for requests.
+// The client's limit is unknown, so the server applies its own maximum request size.
 func (ws *watchStream) fragments(r *watch.Response, events [][]byte) error {
 	limit := ws.opts.MaxRequestBytes + grpcOverhead
 	for {

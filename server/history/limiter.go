@@ -33,7 +33,7 @@ const (
 	// sendTimeout is how long one send may block before the call can lose its slot.
 	// Most messages are small, so the timeout can be short.
 	sendTimeout = 10 * time.Second
-	// maxWait limits a call's wait for a slot, and its first wait for access to the log.
+	// maxWait is how long a call may wait for a slot. The same limit applies the first time that the call waits to read the log.
 	// This limit exceeds sendTimeout, so a waiting call can replace a blocked call.
 	maxWait = 15 * time.Second
 	// checkInterval is how often a waiting call tries to take the slot of a blocked call.
@@ -101,7 +101,7 @@ func (c *call) leave() {
 	s.left = make(chan struct{})
 }
 
-// send runs fn, and marks the call as blocked on its client meanwhile.
+// send runs fn. While fn runs, the call is marked as waiting for its client.
 func (c *call) send(fn func() error) error {
 	c.mark(time.Now())
 	defer c.mark(time.Time{})

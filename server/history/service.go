@@ -37,7 +37,7 @@ type Options struct {
 	Cluster, Member uint64
 	// AtOnce limits how many calls read the log at once. It also limits the open Rewound calls, which need much memory. Default: 2.
 	AtOnce int
-	// Streams limits the open calls of Changes. Default: 16.
+	// Streams is the maximum number of Changes calls in progress. Default: 16.
 	Streams int
 }
 
@@ -148,7 +148,7 @@ func (s *Service) changes(r *historypb.ChangesRequest, stream historypb.History_
 	w := wanted(r.GetKeys(), r.GetExcept())
 	w.Newest, w.Limit, w.KeysOnly = r.GetNewestFirst(), max(r.GetLimit(), 0), r.GetKeysOnly()
 	since, _, err := s.moment(ctx, e, r.GetSince())
-	if err != nil && !errors.Is(err, sqllog.ErrNotKept) { // ErrNotKept: the whole log is newer, so send all of it
+	if err != nil && !errors.Is(err, sqllog.ErrNotKept) { // ErrNotKept: Since is before the first entry, so send the whole log
 		return err
 	}
 	w.From = since + 1

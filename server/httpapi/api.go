@@ -51,7 +51,7 @@ type Members interface {
 	Members() []Member
 }
 
-// Member is a member as /members on the peer URL shows it.
+// Member is one entry in the response of the /members endpoint on the peer URL.
 type Member struct {
 	ID         uint64   `json:"id"`
 	PeerURLs   []string `json:"peerURLs"`
@@ -142,7 +142,7 @@ func (a *API) observe(mux *http.ServeMux) {
 	}
 }
 
-// profile adds Go's profiles. As in etcd, one in five mutex contention events is sampled.
+// profile registers the pprof handlers on mux. As in etcd, one in five mutex contention events is sampled.
 func profile(mux *http.ServeMux) {
 	const sampled = 5
 	if runtime.SetMutexProfileFraction(-1) == 0 {
