@@ -19,7 +19,7 @@ var (
 	ErrNoQuorum = errors.New("the server may lack writes that its cluster has acknowledged")
 )
 
-// acknowledgedTimeout limits the read in Acknowledged. An etcd without a leader fails sooner.
+// acknowledgedTimeout is the timeout for the read in Acknowledged. If etcd has no leader, it returns an error before this timeout.
 const acknowledgedTimeout = 30 * time.Second
 
 // Acknowledged returns the cluster's current revision, by a linearizable read. It sends the auth token in ctx, if there is one.

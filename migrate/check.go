@@ -20,7 +20,7 @@ var ErrInconclusive = errors.New("not every key could be compared")
 
 // Comparison is the result of Check. Each key that exists at the source's last revision is in exactly one of the categories below.
 type Comparison struct {
-	// Revision is the source's last revision, and Keys is its number of keys.
+	// Revision is the source's last revision. Keys is the number of keys in the source at that revision.
 	Revision int64 `json:"revision"`
 	Keys     int64 `json:"keys"`
 	// Current and Compact are the current and the compact revision of the store, which was the migration's target.
@@ -30,7 +30,8 @@ type Comparison struct {
 	Renewed bool `json:"renewed"`
 
 	// Equal counts the keys that arrived with the same value. Changed counts the keys that arrived but can no longer be compared,
-	// because the copied value was overwritten and compacted. If Renewed is true, Changed counts every key that has only other values.
+	// because the copied value was overwritten and compacted. If Renewed is true, Changed counts the keys that arrived but whose
+	// retained values all differ from the source's value.
 	Equal   int64 `json:"equal"`
 	Changed int64 `json:"changed"`
 	// Restored counts the keys that were created in the store after the migration, with the same value as in the source.
@@ -41,8 +42,8 @@ type Comparison struct {
 	// Unknown lists the keys for which the store's history is too short to tell whether they arrived. Such a key is absent from the store,
 	// or was created later with another value. So either it never arrived, or it was deleted after the migration.
 	Unknown []string `json:"unknown"`
-	// Hidden lists the absent keys that are also missing from a damaged SQL index of the source. They are listed here instead of in
-	// Unknown, because the likely cause is known: older Keelson versions did not copy such keys.
+	// Hidden lists the keys that are missing both from the store and from a damaged SQL index of the source. They are listed here
+	// instead of in Unknown, because the likely cause is known: older Keelson versions did not copy such keys.
 	Hidden []string `json:"hidden"`
 	// Extra lists the keys that were not in the source, but existed in the store at the source's last revision.
 	Extra []string `json:"extra"`

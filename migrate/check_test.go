@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// put is a change in a store. A change without a value is a delete.
+// put describes one write to a store. An empty value stands for a delete.
 type put struct {
 	revision, create int64
 	key, value       string

@@ -41,7 +41,7 @@ func (c *Content) digest() Digest {
 	return Digest{Revision: c.Revision, Rows: c.Rows, Keys: c.Keys, Hash: c.hash}
 }
 
-// authAndAlarms returns the plan's lines for users, roles and alarms. A target keeps all of them or none.
+// authAndAlarms returns the plan's lines for users, roles and alarms. A migration copies either all three or none, depending on the target.
 func (c *Content) authAndAlarms() (lines []string) {
 	if c.Users+c.Roles > 0 {
 		lines = append(lines, "users and roles")
@@ -52,7 +52,7 @@ func (c *Content) authAndAlarms() (lines []string) {
 	return lines
 }
 
-// summarize scans f once, and keeps all live keys in memory. The row count is used for progress reports; pass 0 if it is unknown.
+// summarize scans f once, and keeps all live keys in memory. For progress reports, rows is the expected row count, or 0 if unknown.
 func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File, rows int64) (*Content, error) {
 	meta := f.Meta()
 	c := &Content{

@@ -91,7 +91,7 @@ func signed(t *testing.T, name string) (*x509.Certificate, *ecdsa.PrivateKey) {
 	return cert, key
 }
 
-// trusts reports for each certificate whether it chains to one of the given CAs. The parameter "data" is the content of a CA file.
+// trusts loads data as a CA file, and reports for each certificate whether it chains to one of those CAs.
 func trusts(t *testing.T, data []byte, use x509.ExtKeyUsage, certs ...*x509.Certificate) []bool {
 	t.Helper()
 	pool := x509.NewCertPool()

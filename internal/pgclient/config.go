@@ -1,6 +1,6 @@
 // Package pgclient connects to Postgres with pgconn, the lower layer of pgx.
 //
-// Keelson must not import the upper layers (pgx, pgxpool, stdlib). It does not need their type system, which adds megabytes of code.
+// Keelson must not import the upper layers (pgx, pgxpool, stdlib). Their type system adds megabytes of code that Keelson does not need.
 package pgclient
 
 import (

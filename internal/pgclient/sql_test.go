@@ -48,7 +48,7 @@ func TestDriver(t *testing.T) {
 	kt.Fails(t, err, "read-only")
 	kt.Fails(t, tx.Commit(), "has failed")
 
-	// Each transaction creates the same table. That works only if cancelling and rolling back both undo the creation.
+	// Each transaction creates the same table. That works only if a cancelled context and Rollback each undo the CREATE TABLE.
 	short, cancel := context.WithCancel(ctx)
 	defer cancel()
 	tx, err = db.BeginTx(short, nil)

@@ -1,4 +1,4 @@
-// Package reminder limits the logging of a lasting failure. Each reason is logged at once, and then once a minute.
+// Package reminder rate-limits log lines about a persistent failure. Each reason is logged immediately, and then once a minute.
 // So the log shows the current reason, and is not flooded by frequent failures.
 //
 // The package knows nothing of the rest of the project, and logs nothing itself.

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestReminder checks that a failure is logged at once, and then once a minute. A failure that ends and comes back is logged at once.
+// TestReminder checks that a failure is logged immediately, and then once a minute. A failure that ends and recurs is logged immediately.
 func TestReminder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Reminder

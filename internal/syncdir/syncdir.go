@@ -1,4 +1,4 @@
-// Package syncdir makes the names of files durable, and renames files without replacing others. It knows nothing of the project.
+// Package syncdir makes directory entries durable, and renames files without overwriting the target. It knows nothing of the project.
 package syncdir
 
 import (

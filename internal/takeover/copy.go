@@ -184,7 +184,7 @@ func hashEntry(h *xxhash.Digest, e *drivers.Entry) {
 	h.Write(e.Value)
 }
 
-// withProgress wraps fn, and logs how many rows it has seen.
+// withProgress returns a wrapper for fn that periodically logs the number of rows processed.
 func (c *copier) withProgress(text string, fn func(*kinetable.Change) error) func(*kinetable.Change) error {
 	var rows int64
 	return func(row *kinetable.Change) error {

@@ -88,7 +88,7 @@ func (s *site) findSchema(ctx context.Context) (store, error) {
 	}
 	own := newSchema(s.Options, s.status.Schema)
 	if slices.Contains(s.status.Searched, own.name()) {
-		// The search path names the schema that the store would get, for example because the role is named keelson. Creating that schema
+		// The store's schema name is already on the search path, for example because the role is named keelson. Creating that schema
 		// would hide kine's table. So a new store gets the hashed name instead. An existing store keeps its name.
 		if has, err := own.exists(ctx); has || err != nil {
 			return own, err

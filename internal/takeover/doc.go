@@ -5,7 +5,7 @@
 // All steps run under a lock. So if two servers start together, only one does the takeover.
 // The progress is recorded in kine's database as a phase: first Free, then Copying, then Owned.
 //
-//  1. Refuse if a kine still runs.
+//  1. Fail if kine is still running.
 //  2. Block all writes to the table. The phase is now Copying.
 //  3. Copy the rows into a draft: a store under a temporary name. Read the draft and the table again, and compare them.
 //  4. Give the draft the store's name, atomically.
@@ -13,7 +13,7 @@
 //
 // # Invariants
 //
-// T1. The table is blocked before it is read. So every write of a kine is in the copy, or has failed.
+// T1. Writes to the table are blocked before it is read. So every write by kine either is in the copy or has failed.
 //
 // T2. A store that has its final name is complete.
 //

@@ -32,7 +32,7 @@ func (s *site) openFile(ctx context.Context) (done func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	// Give the lock file to the owner of kine's file. Otherwise a run as root would leave a file that the server cannot open.
+	// The lock file gets the same owner as kine's file. Otherwise running as root would leave a lock file that the server cannot open.
 	if info, err := os.Stat(s.File); err == nil {
 		_ = lock.Chown(int(info.Sys().(*syscall.Stat_t).Uid), -1)
 	}
@@ -55,7 +55,7 @@ func (s *site) openFile(ctx context.Context) (done func(), err error) {
 	}, nil
 }
 
-// findFile returns the absolute path of kine's file, without symlinks. So all names of one file lead to one store.
+// findFile returns the absolute path of kine's file, without symlinks. So different paths to the same file select the same store.
 func (s *site) findFile() (string, error) {
 	path, err := filepath.Abs(s.File)
 	if err != nil {

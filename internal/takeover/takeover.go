@@ -103,7 +103,7 @@ func (s *site) takeOver(ctx context.Context) error {
 }
 
 // undoBlock makes kine's table writable again after a failed takeover. The table stays blocked if Keelson's store exists.
-// It also stays blocked if the store may still be created, for example by a commit whose outcome is unknown.
+// It also stays blocked if the store might appear later, for example after a commit whose outcome is unknown.
 func (s *site) undoBlock(ctx context.Context, failure error) error {
 	if errors.Is(failure, drivers.ErrUncertain) || errors.Is(failure, postgres.ErrBusy) {
 		return nil
@@ -174,7 +174,7 @@ func (o Options) locked(ctx context.Context, fn func(*site) error) error {
 	return fn(s)
 }
 
-// await repeats the callback until the callback returns true or an error. If the first attempt returns false, await logs one message.
+// await calls try repeatedly until try returns true or an error. If the first attempt returns false, await logs one message.
 func (s *site) await(ctx context.Context, what string, try func() (ok bool, err error)) error {
 	for first := true; ; first = false {
 		if ok, err := try(); ok || err != nil {

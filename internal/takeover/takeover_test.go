@@ -328,7 +328,7 @@ func TestNoEmptyStoreBesideAnother(t *testing.T) {
 	inside := kt.Database{File: filepath.Join(run(t, kt.File(t)), "state.db")}
 	_, err := Run(kt.Context(t), options(inside))
 	kt.Fails(t, err, "is a data directory")
-	_, err = Run(kt.Context(t), options(inside)) // Run must also fail now that the first attempt has created the file
+	_, err = Run(kt.Context(t), options(inside)) // the first attempt created kine's file; Run must still fail
 	kt.Fails(t, err, "is a data directory")
 	_, err = server.DatabasePath(filepath.Dir(filepath.Dir(inside.File)))
 	kt.Fails(t, err, "is kine's directory")

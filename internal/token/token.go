@@ -1,7 +1,7 @@
 // Package token issues and verifies login tokens.
 //
 // A token contains the user name and a signature. So tokens need not be stored, and a login writes nothing.
-// A token is valid on every server of a store.
+// A token is valid on all servers that share a store.
 // The signing key for simple tokens is in the log, which all these servers read. The keys for JWTs are in files.
 package token
 
@@ -19,9 +19,9 @@ var ErrInvalid = errors.New("invalid auth token")
 
 // Provider makes and reads tokens of one kind. Its methods may be called concurrently.
 type Provider interface {
-	// Issue makes a token. The caller has checked the user's password.
+	// Issue makes a token for u. It must be called only after the user's password has been checked.
 	Issue(ix *mvcc.Index, u *mvcc.User) (string, error)
-	// Caller returns the user of a token. It returns ErrInvalid if the token is wrong or has expired.
+	// Caller returns the user that the token identifies. It returns ErrInvalid if the token is wrong or has expired.
 	Caller(ix *mvcc.Index, token string) (*mvcc.Caller, error)
 }
 

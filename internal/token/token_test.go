@@ -127,7 +127,7 @@ func TestSimpleTokenExpiry(t *testing.T) {
 	}
 }
 
-// TestForgedToken changes each byte of a token. The token must then be refused.
+// TestForgedToken checks that a token is refused if any one of its bytes is changed.
 func TestForgedToken(t *testing.T) {
 	l := enabled(t)
 	p := Simple(0)
