@@ -65,8 +65,8 @@ func (c *cluster) bootstrap(ctx context.Context, o raft.Options) error {
 	return nil
 }
 
-// foundAlone makes this server the only member of a new cluster. assumeLeadership later records that in the log.
-// Unlike found, it computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
+// foundAlone makes this server the only member of a new cluster. assumeLeadership later records the member in the log.
+// Unlike cluster.found, foundAlone computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
 func (c *cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	if err := c.node.opts.VerifyBootstrap(ctx); err != nil {
 		return err
@@ -286,5 +286,5 @@ func (c *cluster) hasAddresses() bool {
 	return c.addresses.urls != nil
 }
 
-// pollRetry is how long pollMembers pauses between attempts while it knows no member's URLs.
+// pollRetry is how long pollMembers pauses between attempts while this server has no URLs for the other members.
 const pollRetry = time.Second

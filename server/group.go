@@ -26,7 +26,7 @@ type group interface {
 	condition
 }
 
-// wiring has the methods that set the group's own fields in the options of the lessor, the store, the API and the metrics.
+// wiring has the methods that fill in the group-specific options of the lessor, the store, the API and the metrics.
 type wiring interface {
 	wireLessor(*lessor.Options)
 	wireStore(*sqllog.Options)
@@ -70,6 +70,6 @@ type condition interface {
 	quorate() bool
 	// diskFailure returns why this server cannot write its own files, or nil.
 	diskFailure() error
-	// corrupt reports whether a CORRUPT alarm stops this server.
+	// corrupt reports whether a CORRUPT alarm applies to this server.
 	corrupt(ix *mvcc.Index) bool
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// Alarms implements httpapi.Health. It lists a CORRUPT alarm only if the alarm stops this server.
+// Alarms implements httpapi.Health. It lists a CORRUPT alarm only if the alarm applies to this server.
 func (n *Node) Alarms() []pb.AlarmType {
 	var types []pb.AlarmType
 	ix := n.store.Index()
@@ -82,8 +82,8 @@ func (n *Node) failure() error {
 	return n.store.Failure()
 }
 
-// healthy returns the current storage error, or nil. Node.failure only returns the last recorded error. This method also tests
-// whether the storage still fails.
+// healthy returns the current storage error, or nil. Unlike Node.failure, which just returns the last recorded error, healthy also
+// tests whether the storage still fails.
 func (n *Node) healthy(ctx context.Context) error {
 	if err := n.group.diskFailure(); err != nil {
 		return err

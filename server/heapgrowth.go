@@ -12,8 +12,8 @@ const (
 	// busyGrowth is how many bytes a small heap may grow between two garbage collections while the server is busy. By default the heap
 	// may only double, so a small heap would be collected several times a second.
 	busyGrowth = 64 << 20
-	// These are the limits for GOGC: the growth of the heap between two collections, in percent. A higher limit would spread the
-	// surviving objects over more memory, which the server could not return after the burst.
+	// These are the minimum and maximum for GOGC, the percentage by which the heap grows between two collections. A higher maximum would
+	// spread the surviving objects over more memory, which the server could not return to the system after a burst of requests.
 	defaultGCPercent, maxGCPercent = 100, 200
 )
 
@@ -24,7 +24,7 @@ type heapGrowth struct {
 
 	mu      sync.Mutex
 	allowed bool
-	armed   bool // collected will be called after the next collection
+	armed   bool // the method heapGrowth.collected will run after the next collection
 }
 
 func newHeapGrowth() *heapGrowth {
@@ -64,7 +64,7 @@ func (g *heapGrowth) collected() {
 	}
 }
 
-// gcPercent returns the GOGC that lets a heap with these live bytes grow by busyGrowth, within the limits.
+// gcPercent returns the GOGC that lets a live heap of the given size grow by busyGrowth, clamped to [defaultGCPercent, maxGCPercent].
 func gcPercent(live uint64) int {
 	return int(min(max(100*busyGrowth/max(live, 1), defaultGCPercent), maxGCPercent))
 }

@@ -36,11 +36,11 @@ type Host struct {
 	Version string
 	// MinRevisions is the minimum number of revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// Postgres configures the connections to Postgres. The server overwrites the URL, the name, the password file and the logger.
+	// Postgres configures the connections to Postgres. The server overwrites the fields URL, Name, PasswordFile and Logger.
 	Postgres postgres.Options
 }
 
-// Ready returns a channel that is closed when Run serves clients.
+// Ready returns a channel that is closed when Run starts serving clients.
 func (n *Node) Ready() <-chan struct{} { return n.ready }
 
 // ClientURLs returns the URLs that the server advertises to clients.

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// run reacts to changes of the leader and the members, until ctx ends or this member stops.
+// run reacts to leader changes and membership changes, until ctx ends or this member stops.
 func (c *cluster) run(ctx context.Context) error {
 	leaving := false
 	for {
@@ -153,8 +153,8 @@ func (c *cluster) singleFounder() *mvcc.Bootstrap {
 	}}
 }
 
-// removeOthers removes all other members for --force-new-cluster. After it has succeeded, further calls do nothing.
-// Until it has succeeded, every restart requires that flag. A restart without the flag would make the unreachable members voters again.
+// removeOthers implements --force-new-cluster by removing all other members. After one call has succeeded, further calls do nothing.
+// Until then, every restart requires that flag. A restart without the flag would turn the unreachable members back into voters.
 func (c *cluster) removeOthers(ctx context.Context) error {
 	if isClosed(c.forceDone) {
 		return nil

@@ -49,7 +49,7 @@ func (c *cluster) reportedDataLoss(by uint64) {
 // errNoRaft refuses a member that has its database but no Raft log. Such a member must not run as a single server.
 var errNoRaft = errors.New("the database belongs to a member of a cluster, but its Raft log is missing: was --wal-dir given before? If the log is lost, remove this member from the cluster, empty its data directory and add it again")
 
-// errLostRaft is returned instead of errNoRaft if this server is the only member. No other server has its last acknowledged writes.
+// errLostRaft is returned instead of errNoRaft if this server is the only member. No other server has the last acknowledged writes.
 var errLostRaft = errors.New("the database belongs to a server with a Raft log, but that log is missing: was --wal-dir given before? Only that log may have the writes of the last six minutes. If it is lost, start once with --force-new-cluster, which continues with the data of the database")
 
 // errOtherRaft is returned instead of errLostRaft if the database lists only one member, and that member has another name than this
@@ -84,9 +84,9 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 	return false
 }
 
-// forceWithoutRaftLog forces a new cluster after the Raft log was lost. It returns the given error unless exactly one member has this
-// server's name. The name is checked even if the database lists only one member. That member may be another server, which has removed
-// this server from the cluster.
+// forceWithoutRaftLog implements --force-new-cluster after the Raft log was lost. Exactly one member must have this server's name;
+// otherwise the given error is returned. The name is checked even if the database lists only one member, because that member may be
+// another server that has removed this server from the cluster.
 func (c *cluster) forceWithoutRaftLog(ctx context.Context, ix *mvcc.Index, why error) error {
 	members := slices.DeleteFunc(slices.Clone(ix.Members()), func(m *mvcc.Member) bool { return !c.hasOwnName(m) })
 	if len(members) != 1 {
@@ -141,11 +141,11 @@ func (c *cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 }
 
 // lostData is called when this server starts as an initial member without Raft entries. It returns an error if a running cluster
-// shows that this server has run before, was removed, or was added later. An added member's ID does not follow from its flags.
-// So lostData compares peer URLs as well as IDs.
+// shows that this server has run before, was removed, or was added later. lostData compares peer URLs as well as IDs, because the ID of
+// an added member cannot be computed from that member's flags.
 //
 // A cluster that lists this server's peer URL causes an error even if its cluster ID differs. That cluster may have grown from a single
-// server, and then its ID does not follow from this server's flags. But a cluster with a different ID is ignored if the operator
+// server, and then its ID cannot be computed from this server's flags. But a cluster with a different ID is ignored if the operator
 // clearly wants a new cluster: this server was restored from a snapshot, or has a new --initial-cluster-token (see hasNewToken).
 func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })

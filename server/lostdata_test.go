@@ -79,8 +79,8 @@ func TestLostAfterReplacement(t *testing.T) {
 	m.refused(t, 1, errBootstrapped)
 	m.refused(t, 2, errBootstrapped)
 
-	// An empty member that passed the check at startup must stop when a member with data returns. Member 1 passes the check because
-	// member 0, which has the data, is down. Member 1 alone has no majority.
+	// A member that lost its data but passed the startup check must stop when a member with data comes back. Member 1 passes the check
+	// because member 0, which has the data, is down. Member 1 alone has no majority.
 	stops[0]()
 	n, err := m.open(t, 1, config.ClusterStateNew)
 	if err != nil {

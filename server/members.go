@@ -163,7 +163,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// isClosed reports whether ch is closed. Nothing may be sent on ch.
+// isClosed reports whether ch is closed. It must be used only for channels that never carry a value.
 func isClosed(ch <-chan struct{}) bool {
 	select {
 	case <-ch:

@@ -9,10 +9,10 @@ import (
 
 const (
 	quietCheck = time.Second
-	// quietFor defines when the server is idle enough to release its spare memory. The server must have allocated at most
-	// 1/quietFor of that memory since the last check. This keeps releases rare, because each release costs a garbage collection.
+	// The server releases its spare memory only if it has allocated at most spare/quietFor bytes since the last check.
+	// Releases must be rare, because each one costs a garbage collection.
 	quietFor = 30
-	// minRelease is the least amount of memory that is worth a garbage collection.
+	// minRelease is the smallest amount of spare memory that is worth releasing at the cost of a garbage collection.
 	minRelease = 4 << 20
 	// A server is busy if it allocates busyBytes between two checks. It reaches that rate at about 3,000 writes a second, or when it
 	// sends about 30 MB of list responses a second.

@@ -101,7 +101,7 @@ func TestClusterMetrics(t *testing.T) {
 			want["etcd_server_is_leader"] = 1
 		}
 		if i == follower {
-			want["grpc_server_started_total"+put] = puts // only this follower counts the puts that it forwards
+			want["grpc_server_started_total"+put] = puts // a forwarded put is counted by this follower, not by the leader
 		}
 		for j := range nodes {
 			local := fmt.Sprintf(`{Local="%s",Remote="%s"}`, id(i), id(j))
@@ -168,7 +168,7 @@ func TestClusterMetrics(t *testing.T) {
 	}
 }
 
-// Counters are not reset when a single server grows into a cluster. The count of applied proposals stays within Raft's applied index.
+// Counters are not reset when a single server grows into a cluster. The count of applied proposals never exceeds Raft's applied index.
 func TestMetricsSurviveAddingMember(t *testing.T) {
 	m := newMembers(t, 1)
 	nodes, _ := m.start(t)

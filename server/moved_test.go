@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A member catches up even if the leader's peer URL changed while the member was down. To catch up, the member must reply to the leader.
-// So it cannot wait for the new URL in the log, and must learn the URL from the leader's announcement.
+// A member catches up even if the leader's peer URL changed while the member was down. The member must learn the new URL from the
+// leader's announcement. It cannot learn the URL from the log, because it receives log entries only after it has replied to the leader.
 func TestLeaderMovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
@@ -33,7 +33,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(t, first)
-	// Make member 0, whose URL changed, the leader. Member 1 knows the new URL from the log.
+	// Transfer the leadership to member 0, whose URL changed. Member 1 knows the new URL from the log.
 	until(t, func() bool {
 		if !first.group.inCharge() {
 			_ = nodes[1].cluster().MoveLeader(t.Context(), moved.Member)

@@ -36,7 +36,7 @@ func (c *cluster) bindPeers() error {
 }
 
 // serve serves the peer URLs once there is another member. With --force-new-cluster, serving starts only after the old members are
-// removed. Before that, this server would accept their calls as calls from current members.
+// removed. If serving started earlier, this server would accept calls from the old members as if they were still in the cluster.
 func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	select {
 	case <-c.open:
