@@ -16,9 +16,9 @@
 //
 // # Proof
 //
-// Run finally reads the target back and compares hashes. If the target keeps revisions, the hash covers the whole file. Otherwise the
-// hash covers the data that the target can hold. A conversion from or to kine gets a second, independent check: both sides must show
-// clients the same events.
+// As its last step, Run reads the target back and compares its hash with the source's. If the target preserves revisions, the hash covers
+// the whole intermediate file. Otherwise the hash covers the data that the target can hold. A conversion from or to kine gets a second,
+// independent check: clients must see the same events in the source and in the target.
 //
 // # kine
 //

@@ -259,7 +259,7 @@ func (w *txns) add(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: kv.Key}}})
 	} else {
 		put := &pb.PutRequest{Key: kv.Key, Value: kv.Value}
-		if _, ok := w.leases[kv.Lease]; ok { // attach only a lease that still exists; an old version's lease may have ended
+		if _, ok := w.leases[kv.Lease]; ok { // attach only a lease that still exists; an old version of a key may name an ended lease
 			put.Lease = kv.Lease
 		}
 		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
@@ -354,7 +354,7 @@ func (t *endpointTarget) ttls(ctx context.Context, conn *etcdclient.Conn, c *Con
 	return ttls, nil
 }
 
-// eachKey calls fn with all keys, read at one revision.
+// eachKey calls fn once for each key. It reads all keys at the same revision.
 func eachKey(ctx context.Context, c *etcdclient.Conn, fn func(*mvccpb.KeyValue)) error {
 	r := &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: pageKeys}
 	for {
@@ -404,7 +404,7 @@ func (s *liveSum) add(kv *mvccpb.KeyValue) {
 
 func (s *liveSum) leases(ttls map[int64]int64) {
 	for id, ttl := range ttls {
-		// Begin with a length that no key can have, so that a lease never hashes like a key.
+		// A key's hash input starts with the key's length. Start with an impossible length, so that a lease cannot collide with a key.
 		b := binary.BigEndian.AppendUint64(nil, math.MaxUint64)
 		s.mix(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(id)), uint64(ttl)))
 	}

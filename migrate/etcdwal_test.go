@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 )
 
-// TestCheckWAL checks that a missing or incomplete log is refused. test/conformance/migrate tests the logs of a real etcd.
+// TestCheckWAL checks that a missing or incomplete WAL is refused. The tests with real etcd WALs are in test/conformance/migrate.
 func TestCheckWAL(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), etcdWAL)
 	if err := checkWAL(dir, 1000); !errors.Is(err, ErrBehind) {

@@ -261,7 +261,7 @@ func TestFirstRevision(t *testing.T) {
 	}
 }
 
-// TestSharedRevision checks that changes with the same revision need Renumber, which also shifts the compact revision.
+// TestSharedRevision checks that a copy to kine requires Renumber if changes share a revision. The compact revision must shift too.
 func TestSharedRevision(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "snapshot")
 	row := func(w *etcdfile.Writer, main, sub, create, version int64, key string) {

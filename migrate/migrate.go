@@ -36,7 +36,7 @@ type Options struct {
 	// IgnoreWAL copies only the source's database, so changes that are only in the write-ahead log are lost.
 	// Set IgnoreWAL to accept that loss if the source's server was not stopped cleanly.
 	IgnoreWAL bool
-	// LostQuorum accepts a running source's local data, which may lack acknowledged writes. Set LostQuorum if the source has no leader.
+	// LostQuorum allows copying from a running server that has no leader. That server's local data may lack acknowledged writes.
 	LostQuorum bool
 	// Merge allows the target to be a running server that already has keys.
 	Merge bool
@@ -49,7 +49,7 @@ type Options struct {
 	TempDir string
 	// Plan is called with the plan before anything is written. Optional.
 	Plan func(Plan)
-	// Lost, if set, reports that a running target changed the TTLs of leases. It is called before any key is written.
+	// Lost, if set, is called when a running target grants leases with TTLs that differ from the source's. No key has been written yet.
 	// The migration then continues, because Options.Accept covers this loss too.
 	Lost func(text string)
 	// Progress is called repeatedly during each step. total is 0 if it is unknown. Optional.
@@ -281,7 +281,7 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 }
 
 func (t *keelsonTarget) prove(ctx context.Context, _ *etcdfile.File, c *Content) (Proof, error) {
-	// Read only the target's database, and ignore its log. The database has all the data, because no server has run on the target yet.
+	// Ignore the target's write-ahead log. The database has all the data, because no server has run on the target yet.
 	t.IgnoreWAL = true
 	proof, err := t.proveLossless(ctx, c)
 	proof.HashKV = t.restored.Hash

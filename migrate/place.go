@@ -47,7 +47,7 @@ type Place struct {
 	PasswordFile string
 }
 
-// ErrPlace means that a text does not name a store.
+// ErrPlace means that a string is not a valid store location.
 var ErrPlace = errors.New("not a store")
 
 func noPlace(format string, args ...any) error {
@@ -163,7 +163,7 @@ func detect(path string) (Place, error) {
 			return Place{}, noPlace("%s has both Keelson's %s and etcd's %s: move one of them away", path, keelsonFile, etcdDatabase)
 		case err == nil:
 			p.Kind = kind
-		// ENOTDIR is normal in a Keelson directory. member/snap is a file there, so the path of etcd's database leads through a file.
+		// Stat of etcd's member/snap/db returns ENOTDIR in a Keelson directory, because member/snap is a regular file there.
 		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
 			return Place{}, err
 		}

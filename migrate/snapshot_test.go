@@ -77,7 +77,7 @@ func TestNothingOverwritten(t *testing.T) {
 	}
 }
 
-// TestUnreadable checks that a truncated source creates no target.
+// TestUnreadable checks that Run creates no target if the source file is truncated.
 func TestUnreadable(t *testing.T) {
 	path := smallFile(t, etcdfile.Meta{Compact: -1})
 	if err := os.Truncate(path, 8192); err != nil {

@@ -109,8 +109,8 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	return maker.Write(ctx, path)
 }
 
-// verifyLog refuses a log that fails "keelson check". If m.allowDamage is set, it only records the damage. The final comparison would not
-// find such damage, because the source and the copy would be damaged in the same way.
+// verifyLog refuses a log that fails "keelson check". The final comparison would miss such damage, because the source and the copy
+// would be damaged in the same way. If m.allowDamage is set, verifyLog records the damage and returns nil.
 func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	var first verify.Finding
 	sum, err := verify.Walk(ctx, log, verify.Options{

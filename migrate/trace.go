@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// fileEvents calls fn with each event in f. It skips deletes up to the compact revision, which clients cannot see.
+// fileEvents calls fn with each event in f. It skips deletes at or below the compact revision, because clients cannot see them.
 func fileEvents(f *etcdfile.File, fn func(kineconv.Event)) error {
 	seconds := map[int64]int64{}
 	for _, l := range f.Meta().Leases {

@@ -26,7 +26,7 @@ type Change kinetable.Change
 // Key reports whether the row changes a client's key. It returns false for kine's internal rows.
 func (c *Change) Key() bool { return (*kinetable.Change)(c).Key() }
 
-// State has the revisions of a table, and its number of rows.
+// State holds a table's compact revision, current revision and number of rows.
 type State kinetable.State
 
 // DB is a database with kine's table.
