@@ -41,7 +41,7 @@ func run(t *testing.T, args ...string) (int, string) {
 	return cmd.ProcessState.ExitCode(), string(output)
 }
 
-// TestAnswersMatchEtcd checks the table of answers against a real etcd.
+// TestAnswersMatchEtcd checks that a real etcd rejects each command line in answers() with the expected exit code and message.
 func TestAnswersMatchEtcd(t *testing.T) {
 	for _, a := range answers() {
 		t.Run(a.args, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestAnswersMatchEtcd(t *testing.T) {
 	}
 }
 
-// TestEtcdTakesLevels checks that etcd accepts each log level. The test also passes an invalid URL, so that etcd exits with code 1.
+// TestEtcdTakesLevels checks that etcd accepts each log level. Each command line has an invalid URL, so etcd exits with code 1.
 // etcd parses the level before the URL, and panics if the level is unknown. So exit code 1 shows that the level was accepted.
 func TestEtcdTakesLevels(t *testing.T) {
 	for word := range levels() {
@@ -76,7 +76,7 @@ func TestEtcdTakesLevels(t *testing.T) {
 	}
 }
 
-// TestEveryFlagOfEtcd checks that every flag in etcd's help exists.
+// TestEveryFlagOfEtcd checks that Keelson defines every flag that "etcd --help" lists.
 func TestEveryFlagOfEtcd(t *testing.T) {
 	_, help := run(t, "--help")
 	o := Default()

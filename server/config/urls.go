@@ -150,8 +150,8 @@ func clusterOf(name string, urls URLs) string {
 	return strings.Join(pairs, ",")
 }
 
-// toAdvertise returns the URLs to advertise. A server that listens on 0.0.0.0 advertises the machine's address in place of defaultURL,
-// because others cannot reach "localhost". In other cases, or if the machine has no default route, the result is the given URLs.
+// toAdvertise returns the URLs to advertise. It usually returns given. If given is defaultURL and listen[0] has the host 0.0.0.0,
+// it uses the machine's address, because other machines cannot reach "localhost". Without a default route, it still returns given.
 func toAdvertise(listen, given URLs, defaultURL string) URLs {
 	if given.String() != defaultURL || len(listen) == 0 || listen[0].Hostname() != "0.0.0.0" {
 		return given

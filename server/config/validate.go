@@ -18,7 +18,7 @@ var (
 	ErrUnsetAdvertiseClientURLs = errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly")
 	ErrConflictBootstrapFlags   = errors.New(`multiple discovery or bootstrap flags are set. Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"`)
 	ErrLogRotationOutput        = errors.New("--log-outputs requires a single file path when --log-rotate-config-json is defined")
-	// ErrDiscovery rejects version 2 of etcd's discovery. etcd 3.7 does not support that version either.
+	// ErrDiscovery is returned for the flags of etcd's v2 discovery protocol. etcd 3.7 does not support that protocol either.
 	ErrDiscovery = errors.New("--discovery and --discovery-proxy are not supported: use --discovery-endpoints and --discovery-token, or name the members in --initial-cluster")
 )
 

@@ -43,14 +43,14 @@ func accessTo(method string) access {
 		return anybody
 	case pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName,
 		pb.KV_Txn_FullMethodName,
-		pb.Auth_UserGet_FullMethodName, pb.Auth_RoleGet_FullMethodName, // users may read their own user and roles; root may read all
+		pb.Auth_UserGet_FullMethodName, pb.Auth_RoleGet_FullMethodName, // users may read their own account and roles; root may read any
 		pb.Maintenance_Alarm_FullMethodName, // the required permission depends on the alarm action
 		v3lockpb.Lock_Lock_FullMethodName, v3lockpb.Lock_Unlock_FullMethodName,
 		v3electionpb.Election_Campaign_FullMethodName, v3electionpb.Election_Proclaim_FullMethodName, v3electionpb.Election_Leader_FullMethodName,
 		v3electionpb.Election_Observe_FullMethodName, v3electionpb.Election_Resign_FullMethodName:
 		return byKeys
 	case pb.Lease_LeaseGrant_FullMethodName, pb.Lease_LeaseRevoke_FullMethodName, pb.Lease_LeaseTimeToLive_FullMethodName,
-		pb.Lease_LeaseLeases_FullMethodName,                    // the keys of the leases are checked too
+		pb.Lease_LeaseLeases_FullMethodName,                    // the user also needs permission for the keys attached to the leases
 		historyService + "Changes", historyService + "Rewound", // these omit keys that the user may not read
 		pb.Cluster_MemberList_FullMethodName, pb.Maintenance_Status_FullMethodName:
 		return users

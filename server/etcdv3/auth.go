@@ -23,7 +23,7 @@ type authServer struct {
 	pb.UnsafeAuthServer
 }
 
-// current returns a linearizable index for a read request, and the matching header.
+// current returns the store's state (an mvcc.Index) for a linearizable read, and a response header with the revision of that state.
 func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.Index, *pb.ResponseHeader, error) {
 	// etcd sends these reads through its Raft log, so the size limit of writes applies to these reads too.
 	if _, err := s.checkSize(request); err != nil {
@@ -36,7 +36,7 @@ func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.
 	return ix, s.fill(&pb.ResponseHeader{Revision: ix.Rev}), nil
 }
 
-// hash returns the bcrypt hash of a password in base64.
+// hash returns the base64-encoded bcrypt hash of a password.
 func (s *authServer) hash(ctx context.Context, user, password string) (string, error) {
 	hashed, err := s.passwords.hash(ctx, user, password, s.opts.BcryptCost)
 	if _, ok := status.FromError(err); !ok {
@@ -53,7 +53,7 @@ func (s *authServer) AuthStatus(ctx context.Context, r *pb.AuthStatusRequest) (*
 	return &pb.AuthStatusResponse{Header: header, Enabled: ix.AuthEnabled(), AuthRevision: uint64(ix.AuthRev)}, nil
 }
 
-// AuthEnable also makes a new key for tokens, so older tokens are invalid.
+// AuthEnable turns authentication on. If it was off, the store gets a new signing key for tokens, so older tokens become invalid.
 func (s *authServer) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
 	if s.opts.MayEnableAuth != nil && !s.opts.Store.Index().AuthEnabled() {
 		if err := s.opts.MayEnableAuth(ctx); err != nil {
@@ -111,8 +111,8 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if !right || u == nil {
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
-	// The password may have changed during the check. That is safe. The token is based on the index from before the change, so the
-	// change makes the token invalid.
+	// The password may have changed during the check. That is safe. The token is issued from ix, the state before the change,
+	// so the change makes the token invalid.
 	token, err := s.opts.Tokens.Issue(ix, u)
 	if err != nil {
 		return nil, status.Error(codes.Unknown, err.Error())

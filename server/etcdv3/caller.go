@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// caller returns the user of a call, and the index that was used for the lookup. The user is nil if the client has not logged in,
+// caller returns the user who made a call, and the mvcc.Index used to look up that user. The user is nil if the client has not logged in,
 // or if authentication is off. An invalid token gives mvcc.InvalidCaller, not an error.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()
@@ -63,7 +63,7 @@ func tokenOf(ctx context.Context) (token string, shown bool) {
 }
 
 // byCertificate returns the user whose name is the Common Name in the client's certificate. It returns nil if the
-// client has no verified certificate. It also returns nil if ClientCertAuth is off, and on the peer port.
+// client has no verified certificate, if ClientCertAuth is off, or if the call arrived on the peer port.
 func (s *Server) byCertificate(ctx context.Context) *mvcc.Caller {
 	if !s.opts.ClientCertAuth || s.opts.ForMembers {
 		return nil

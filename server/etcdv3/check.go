@@ -121,7 +121,7 @@ func checkOverlaps(ops []*pb.RequestOp) error {
 	return nil
 }
 
-// putKeys appends every key that is put, nested or not.
+// putKeys appends the key of every put in ops to keys, including the puts in nested transactions.
 func putKeys(keys []string, ops []*pb.RequestOp) []string {
 	for _, op := range ops {
 		if p := op.GetRequestPut(); p != nil {
