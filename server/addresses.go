@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// addresses are the peer URLs at which a member reaches the others.
+// addresses holds the peer URLs that this member uses to reach the other members.
 type addresses struct {
 	// urls maps member IDs to the peer URLs in the log. Until the log lists members, the URLs come from the flags or from another
 	// member. The map is nil while no URLs are known.
@@ -22,7 +22,7 @@ type addresses struct {
 	// dropped has a key for each removed member. The value is false while that member stays connected.
 	// cluster.dropPeer sets the value to true when it is time to disconnect the member.
 	dropped map[uint64]bool
-	// position is the log position of the newest index passed to update.
+	// position is the log position of the newest mvcc.Index that the update method has received.
 	position int64
 }
 
@@ -79,7 +79,7 @@ func (a *addresses) seed(members []*pb.Member) {
 // and learn of its removal.
 func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (removed []uint64) {
 	if ix.End.Position < a.position {
-		return nil // a newer index was already applied
+		return nil // an earlier call already received a newer mvcc.Index
 	}
 	a.position = ix.End.Position
 	if len(ix.Members()) == 0 {

@@ -65,7 +65,7 @@ func abilities() []byte {
 	return protowire.AppendVarint(protowire.AppendTag(nil, abilitiesField, protowire.VarintType), 1)
 }
 
-// callerMessage returns the caller in the form that is sent to the leader.
+// callerMessage converts a client's identity to the protobuf message that is sent to the leader with a forwarded request.
 func callerMessage(c *mvcc.Caller) *peerpb.Caller {
 	if c == nil {
 		return nil

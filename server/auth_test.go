@@ -160,7 +160,7 @@ func TestWatchEndsWhenPermissionIsRevoked(t *testing.T) {
 	}
 }
 
-// Locks, the history and the JSON API must check the permissions of their callers.
+// The lock service, the history service and the JSON API must check the permissions of their callers.
 func TestServicesCheckPermissions(t *testing.T) {
 	address := serveNode(t)
 	users(t, address, "a", "b")
@@ -240,7 +240,7 @@ func TestServicesCheckPermissions(t *testing.T) {
 	}
 }
 
-// checkAuthOnAll checks that a token from one server, and a revocation on one server, take effect on all servers.
+// checkAuthOnAll checks that all servers accept a token issued by one server, and enforce a revocation made on one server.
 func checkAuthOnAll(t *testing.T, addresses []string) {
 	t.Helper()
 	ctx := t.Context()

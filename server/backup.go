@@ -35,7 +35,7 @@ type backups struct {
 	target   backup.Target
 }
 
-// openBackups checks the backup options and sets n.backups, if there is a schedule.
+// openBackups checks the backup options and sets n.backups. It does nothing if no backup schedule is configured.
 func (n *Node) openBackups() (err error) {
 	if n.opts.BackupSchedule == "" {
 		return nil
@@ -102,7 +102,7 @@ func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 	return places.Room(size)
 }
 
-// snapshotSize estimates the size of a snapshot. A snapshot has no retained history and no unused space. If the driver reports the
+// snapshotSize estimates the size of a snapshot. A snapshot omits compacted history and unused space. If the driver reports the
 // exact number of bytes in use, the result is at most that number.
 func (n *Node) snapshotSize(ctx context.Context) (int64, error) {
 	needs := etcdfile.EstimateSize(n.store.Index().Versions())

@@ -39,10 +39,10 @@ type cluster struct {
 	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces the channel.
 	noLeader chan struct{}
 	// corrupted points to a channel that is closed while a CORRUPT alarm applies to this member and other voters exist.
-	// Afterwards an open channel replaces the closed one. Hold mu to close or replace the channel.
+	// When that condition ends, a new open channel replaces the closed one. Hold mu to close or replace the channel.
 	corrupted atomic.Pointer[chan struct{}]
 
-	open    chan struct{} // closed when the peer URLs must be served
+	open    chan struct{} // closed once the server needs to listen on its peer URLs
 	changed chan struct{} // signals a change of members or alarms; capacity 1
 	// configuring is a lock: it holds one element while a goroutine changes Raft's configuration.
 	configuring chan struct{}
@@ -89,7 +89,7 @@ func RaftDir(o config.Options) string {
 
 // FindRaftDir returns the directory of an existing store's Raft log. Usually that is RaftDir(o). The exception is a store that was
 // created without a Raft log and got one later: its Raft log is in the data directory, even if --wal-dir is set.
-// Such a store has never used --wal-dir, so the flag is not trusted: it might name a temporary disk.
+// Such a store ignores --wal-dir because it has never used that directory, which might be on a temporary disk.
 func FindRaftDir(o config.Options) (string, error) {
 	dir := RaftDir(o)
 	there, err := raft.HasRaftLog(dir)
@@ -126,7 +126,7 @@ func raftOptions(o config.Options, path, dir string, logger *slog.Logger) raft.O
 	}
 }
 
-// lockWALDir creates and locks the --wal-dir, if set. The lock keeps out a server with another data directory but the same --wal-dir.
+// lockWALDir creates and locks the --wal-dir, if set. The lock prevents servers with different data directories from sharing it.
 func (n *Node) lockWALDir() error {
 	if n.opts.WALDir == "" || n.opts.Datastore != "" {
 		return nil
@@ -139,7 +139,7 @@ func (n *Node) lockWALDir() error {
 	return err
 }
 
-// openCluster opens the log in the data directory. If the directory is new, openCluster first founds or joins a cluster.
+// openCluster opens the log in the data directory. If the directory is new, openCluster first creates or joins a cluster.
 func (n *Node) openCluster(ctx context.Context) (*cluster, error) {
 	path, err := DatabasePath(n.opts.DataDir)
 	if err != nil {

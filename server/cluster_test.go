@@ -76,7 +76,7 @@ func (m members) start(t *testing.T) (nodes []*Node, stops []func()) {
 	return nodes, stops
 }
 
-// A member that lost its data is refused, with either --initial-cluster-state.
+// A member that lost its data must fail to start, whether --initial-cluster-state is "new" or "existing".
 func TestLostData(t *testing.T) {
 	m := newMembers(t, 3)
 	_, stops := m.start(t)
@@ -419,7 +419,7 @@ func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 	})
 }
 
-// The last running member of three knows that it has no quorum, and that no other member can become the leader.
+// When two of three members stop, the remaining member detects that it has no quorum and that a stopped member cannot become the leader.
 func TestQuorate(t *testing.T) {
 	nodes, stops := newMembers(t, 3).start(t)
 	last := nodes[2].cluster()

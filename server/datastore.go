@@ -30,7 +30,7 @@ var ErrInMemory = errors.New("a store in memory exists only while its server run
 
 var errSharedDatastore = errors.New("servers that share a --datastore find each other there")
 
-// refuseOthers returns an error if --datastore is combined with other members or with discovery. These flags would have no effect.
+// refuseOthers rejects --datastore if discovery is enabled or --initial-cluster lists other members. Those settings would have no effect.
 func refuseOthers(o config.Options) error {
 	switch others, err := o.Others(); {
 	case err != nil:

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// defragFirst defragments at startup if the unused space reaches --bootstrap-defrag-threshold-megabytes. It logs as etcd does.
+// defragFirst defragments at startup if the unused space reaches --bootstrap-defrag-threshold-megabytes. Log messages match etcd's.
 func (n *Node) defragFirst(ctx context.Context) error {
 	threshold := int64(n.opts.BootstrapDefragThreshold) << 20
 	if threshold == 0 {

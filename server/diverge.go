@@ -22,7 +22,7 @@ const (
 	logCheck = 10 * time.Second
 	// logHashes is the maximum number of log positions whose hashes the leader compares.
 	logHashes = 64
-	// hashTime is how long another member may take to read all of its database.
+	// hashTime is the timeout of a HashKV call to another member, which must read its whole database to answer.
 	hashTime = time.Minute
 )
 
@@ -131,8 +131,8 @@ type databaseHash struct {
 	ahead bool
 }
 
-// compareDatabases compares the members' database hashes at one revision. It returns true if no member was skipped. It skips members that
-// do not answer, lag, or have a different compact revision. But a member that is ahead of the leader counts as having different data.
+// compareDatabases compares the members' database hashes at one revision. A member that is ahead of the leader counts as a mismatch.
+// Other members are skipped if they lag, do not answer, or have a different compact revision. complete is true if no member was skipped.
 func (c *cluster) compareDatabases(ctx context.Context) (complete bool, err error) {
 	_, term, _, _ := c.log.Leader()
 	own, err := c.node.store.HashKV(ctx, 0)

@@ -21,7 +21,7 @@ var errOthersRunning = errors.New("--force-new-cluster requires that no other me
 
 const probeTimeout = 3 * time.Second
 
-// mayForce returns a function that checks that all other members are down. With --force-new-cluster, this check runs before any change.
+// mayForce returns a function that checks that all other members are down. The check runs before --force-new-cluster changes anything.
 func (c *cluster) mayForce(ctx context.Context) func(raft.Identity) error {
 	return func(self raft.Identity) error {
 		ix, err := c.loadMembers(ctx)
@@ -113,10 +113,10 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 //   - While a leader is connected, reports from other members are ignored. Such reports come from a second cluster,
 //     which was created with --force-new-cluster.
 //
-// Before it stops, the server waits for leaveTime, so that the Raft entry of its removal can arrive. That entry prevents a restart.
+// Before it stops, the server waits for leaveTime, so that it can receive the Raft entry that removes it. That entry prevents a restart.
 //
 // These rules do not apply to an initial member without Raft entries: it stops at once on any report. Such a member has lost its data,
-// and must not create the cluster again with other empty members.
+// and must not bootstrap the cluster again together with other members that have no data.
 func (c *cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()

@@ -147,7 +147,7 @@ func TestForceDoesNotStopOldCluster(t *testing.T) {
 	}
 }
 
-// A member that was removed while it was down has no leader. So the member must learn of the removal from any other member.
+// A member that was removed while it was down restarts without a leader. So it must accept a report of its removal from any member.
 func TestRemovedWhileAway(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
