@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// fakeMembers is a fake cluster with a real index. This server is member 1, and the leader by default.
+// fakeMembers is a fake cluster with a real mvcc.Index. The server under test is member 1. By default it is also the leader.
 type fakeMembers struct {
 	ix       *mvcc.Index
 	active   map[uint64]time.Duration // how long each member has been connected

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// codec is gRPC's protobuf codec with two shortcuts. A message that is already encoded is sent unchanged. The write transactions of
-// Kubernetes use the faster code in kubetxn.go.
+// codec is gRPC's protobuf codec with two shortcuts. A message that is already encoded is sent unchanged. Kubernetes write
+// transactions are decoded, and their responses encoded, by the faster code in kubetxn.go.
 type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2("proto")} }

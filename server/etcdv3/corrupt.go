@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// aboutKeys reports whether a corrupt server must refuse a method. These are the methods that etcd refuses under a CORRUPT alarm,
-// plus all reads and watches.
+// aboutKeys reports whether a corrupt server must refuse a method. Such a server refuses the same methods as etcd under a CORRUPT
+// alarm. It also refuses all key reads and watches.
 func aboutKeys(method string) bool {
 	switch method {
 	case pb.Lease_LeaseGrant_FullMethodName, pb.Lease_LeaseRevoke_FullMethodName, pb.Watch_Watch_FullMethodName:

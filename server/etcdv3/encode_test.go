@@ -121,7 +121,7 @@ func TestRangeEncodingAtBounds(t *testing.T) {
 	}
 }
 
-// The encoding must equal mvcc's response, also with past revisions, filters and all sort orders.
+// The encoded response must match the result of mvcc.Index.Range. The requests include past revisions, filters and all sort orders.
 func TestRangeEncodingOfAnyRequest(t *testing.T) {
 	for seed := range uint64(20) {
 		h := newHistory(t, seed)
@@ -148,7 +148,7 @@ func TestRangeEncodingOfAnyRequest(t *testing.T) {
 	}
 }
 
-// Encoded messages pass unchanged. Other messages are encoded as by gRPC's codec.
+// The codec does not change a message that is already encoded. For other messages, it gives the same result as gRPC's codec.
 func TestCodec(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("k", h.bytes(3*chunkSize), 0)

@@ -47,7 +47,7 @@ var errorTable = []struct{ is, answer error }{
 	{mvcc.ErrUserExists, rpctypes.ErrGRPCUserAlreadyExist},
 	{mvcc.ErrUserNotFound, rpctypes.ErrGRPCUserNotFound},
 	{mvcc.ErrNameTooLong, rpctypes.ErrGRPCRequestTooLarge},
-	// etcd has no code for this error, and uses this misleading text.
+	// etcd has no separate error for a password hash that is not valid base64. It returns this misleading error instead.
 	{mvcc.ErrBadPassword, errNoPassword},
 	{mvcc.ErrRoleEmpty, rpctypes.ErrGRPCRoleEmpty},
 	{mvcc.ErrRoleExists, rpctypes.ErrGRPCRoleAlreadyExist},
@@ -86,7 +86,8 @@ var storageErrorTexts = []struct {
 
 const storageFails = "the data cannot be read or written: the server's log says why"
 
-// Explain describes err for status and health reports. It prefers storageErrorTexts to etcd's texts. It never shows a lower layer's text.
+// Explain describes err for status and health reports. It tries storageErrorTexts first, then the context errors and etcd's messages.
+// It never returns the error message of a lower layer.
 func Explain(err error) string {
 	for _, t := range storageErrorTexts {
 		if errors.Is(err, t.is) {

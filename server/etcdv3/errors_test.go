@@ -41,7 +41,7 @@ func TestErrors(t *testing.T) {
 		tooCostly   = "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one"
 		tooLarge    = "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit"
 	)
-	// The test does not look up these texts in etcd's client package. That package lacks them, or has them with another code.
+	// These error messages are exempt from the check against etcd's rpctypes package, which lacks them or gives them another gRPC code.
 	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, "keelson: this server does not lead"} // clients never see the last text
 	both := func(a, b error) error { return fmt.Errorf("%w: %w", a, b) }
 	for _, c := range []struct {
@@ -119,7 +119,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// grpcError keeps nil and gRPC errors. Unknown errors get the code Unknown, as in etcd.
+// grpcError returns nil and gRPC errors unchanged. An unrecognized error gets the code Unknown, as in etcd.
 func TestOtherErrors(t *testing.T) {
 	if err := grpcError(nil); err != nil {
 		t.Error(err)

@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// history applies random changes to an index and a log. It separately records the expected keys and events, as etcd's messages.
+// history applies random changes to an index and a log. It also records the expected keys and events as etcd protobuf messages.
 type history struct {
 	*rand.Rand
 	t          *testing.T

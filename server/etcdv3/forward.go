@@ -172,7 +172,8 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 }
 
 // answerWithoutLeader is called while no leader is known. It usually returns errNotLeading, and the caller then waits for a leader.
-// It returns the error of a MemberAdd or MemberRemove that fails a local check. MemberPromote fails if no leader appears in time.
+// MemberAdd and MemberRemove first run their checks on this server, and fail at once if a check fails. MemberPromote waits here, and
+// fails with ErrGRPCNoLeader if no leader appears within Options.Timeout.
 func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
 	switch method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:
@@ -215,7 +216,7 @@ type method struct {
 	desc    *grpc.MethodDesc
 }
 
-// methodsOf returns the unary calls of services, by gRPC's full name.
+// methodsOf returns the unary methods of the given services, keyed by full gRPC method name.
 func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 	all := map[string]method{}
 	for d, service := range services {

@@ -7,15 +7,15 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Every write of Kubernetes is a transaction of this form:
+// Kubernetes sends every write as a transaction of this form:
 //
 //	if mod_revision(key) == r { put or delete key } else { get key }    // a create has no else
 //
 // The protobuf library handles such messages by reflection, because they have "oneof" fields. That is slow, so this file decodes the
 // request and encodes the response by hand. The library handles every other message.
 //
-// Invariant: a function in this file either declines a message, or has the same result as the library. The one exception is a response
-// from a newer leader: the encoder drops fields that this version does not know.
+// Invariant: a function in this file either leaves a message to the library, or gives the same result as the library. The one exception
+// is a response from a leader that runs a newer version: the encoder drops fields that this version does not know.
 
 // Protobuf tags (field number<<3 | wire type) of the transaction's messages.
 const (
@@ -63,7 +63,7 @@ func (f *fields) key(want []byte) bool {
 	return ok && bytes.Equal(got, want)
 }
 
-// decodeKubeTxn decodes a write transaction of Kubernetes into r. The result shares no memory with txn. For any other message, the
+// decodeKubeTxn decodes a Kubernetes write transaction into r. The result shares no memory with txn. For any other message, the
 // function returns false and does not change r.
 func decodeKubeTxn(txn fields, r *pb.TxnRequest) bool {
 	compare, _ := txn.bytes(tagCompare)
@@ -109,7 +109,7 @@ func decodeKubeWrite(op fields, key []byte) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: bytes.Clone(value), Lease: lease}}}
 }
 
-// encodeKubeTxn encodes the response to a successful write of Kubernetes. It returns nil for any other response.
+// encodeKubeTxn encodes the response to a successful Kubernetes write: one put or delete. It returns nil for any other response.
 func encodeKubeTxn(r *pb.TxnResponse) []byte {
 	if !r.GetSucceeded() || r.Header == nil || len(r.Responses) != 1 {
 		return nil

@@ -51,8 +51,8 @@ func decodesLikeLibrary(t *testing.T, data []byte) bool {
 	return accepted
 }
 
-// decodeKubeTxn must accept the write transactions of Kubernetes. The test also truncates them and changes each of their bytes.
-// decodeKubeTxn must decline each such message, or decode it as the protobuf library does.
+// decodeKubeTxn must accept Kubernetes write transactions. The test also truncates them and changes each of their bytes.
+// decodeKubeTxn must either reject each damaged message, or decode it as the protobuf library does.
 func TestDecodeKubeTxn(t *testing.T) {
 	for _, txn := range kubeTxns(t) {
 		if !decodesLikeLibrary(t, txn) {

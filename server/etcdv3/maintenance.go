@@ -103,7 +103,7 @@ func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	}
 }
 
-// Defragment first waits until the entries of the last compaction are deleted, so that their space can be freed.
+// Defragment first waits until the log entries that the last compaction made obsolete are deleted, so that their space can be freed.
 // Scripts rely on this wait when they compact, defragment, and then disarm the NOSPACE alarm.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	s.opts.Logger.Info("starting defragment")
@@ -231,8 +231,8 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 	}
 }
 
-// snapshotError translates the error of a snapshot. A failure of the temporary snapshot file gets an error of its own, because etcd
-// has no such file. Reporting such a failure as NOSPACE or as a storage error would wrongly suggest that the store has failed.
+// snapshotError converts a snapshot error to a gRPC error. An I/O error on the temporary snapshot file gets a Keelson-specific message,
+// because etcd has no such file. Reporting it as NOSPACE or as a storage error would wrongly suggest that the store has failed.
 func (s *maintenanceServer) snapshotError(err error) error {
 	var file *fs.PathError
 	var code codes.Code
@@ -250,7 +250,7 @@ func (s *maintenanceServer) snapshotError(err error) error {
 	return status.Errorf(code, "keelson: the snapshot's file cannot be made on the server: %v", err)
 }
 
-// errSlowTransfer is etcd's error if the request ends before the new leader takes over.
+// errSlowTransfer is the error that etcd returns if a MoveLeader request times out or is canceled before the new leader takes over.
 var errSlowTransfer = status.Error(codes.Unknown, "etcdserver: request timed out, leader transfer took too long")
 
 // MoveLeader transfers the leadership to a voter. It does nothing if the target is already the leader.

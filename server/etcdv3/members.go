@@ -16,7 +16,7 @@ import (
 
 // Members is one server's view of the members of a Raft cluster. Implementations must be safe for concurrent use.
 type Members interface {
-	// Members returns the members in the log, sorted by ID. The caller must not change them.
+	// Members returns the current members as recorded in the log, sorted by ID. The caller must not change them.
 	Members() []*pb.Member
 	// ActiveSince returns when the current connection to a member began, or the zero time if there is none.
 	ActiveSince(id uint64) time.Time
@@ -52,7 +52,7 @@ const (
 //
 // The checks marked † make sure that a quorum remains after the change. --strict-reconfig-check=false skips them all.
 // MemberAdd skips its first † check when it adds a learner. MemberRemove skips both of its † checks when it removes a learner.
-// It skips only the second when it removes a disconnected voter.
+// When it removes a disconnected voter, MemberRemove skips only its second † check.
 //
 //	MemberAdd      a URL is invalid                  InvalidArgument     given member URLs are invalid
 //	               † too few voters have started     Unknown             re-configuration failed due to not enough started members

@@ -12,8 +12,8 @@ import (
 )
 
 // passwords hashes and verifies passwords. Each operation uses a CPU for tens of milliseconds. So a queue limits how many
-// operations run at once, which keeps one CPU free for other work. Each user has only one place in the queue, so many logins
-// of one user do not delay other users.
+// operations run at once, which keeps one CPU free for other work. Each user has only one place in the queue. This stops
+// a user with many concurrent logins from delaying other users.
 //
 // Each user's last correct password is cached, because etcdctl logs in for each command. The cache holds only an HMAC, whose key
 // never leaves the process.

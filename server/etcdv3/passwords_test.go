@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Many queued logins of one user delay another user by only one password check.
+// Even if one user has many logins queued, another user waits for only one password check.
 func TestPasswordQueueIsFair(t *testing.T) {
 	p := newPasswords()
 	p.turns = make(chan struct{}, 1)
