@@ -7,7 +7,7 @@ import (
 )
 
 // Thresholds of nearQuota, in percent of the quota:
-//   - pressedAt: when the data reach this size, history is kept for less than the configured time.
+//   - pressedAt: when the data reach this size, the store deletes history before the configured retention time has passed.
 //   - fullAt: when the whole database reaches this size, the NOSPACE alarm is near. That alarm counts free space as used.
 //   - halfFull: used instead of pressedAt when the database has reached fullAt and the data size is only an estimate.
 const (

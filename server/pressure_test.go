@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// sized is a fake log that reports the exact size of its data, as SQLite does. The next type only estimates that size, as Postgres does.
+// sized is a fake log that reports its exact data size, as SQLite does. The type estimated gives only an estimate, as Postgres does.
 type sized struct {
 	Datastore
 	total, inUse int64
@@ -21,7 +21,8 @@ type estimated struct{ sized }
 
 func (estimated) Needs(entries, bytes int64) int64 { return 10*entries + bytes }
 
-// History is cut when the data, without free space, reach 80% of the quota (50% if their size is estimated and the database is 95% full).
+// nearQuota is true when the data fill 80% of the quota, or 50% if the data size is an estimate and the database is 95% full.
+// Free space in the database does not count as data.
 func TestNearQuota(t *testing.T) {
 	const quota = 1_000_000
 	for name, c := range map[string]struct {

@@ -112,7 +112,7 @@ func TestRestoredAgain(t *testing.T) {
 	putSomewhere(t, "m", last, other)
 }
 
-// A member loses its data, and restarts while the others are down. So it creates its cluster a second time.
+// A member loses its data, and restarts while the others are down. So it bootstraps the same cluster a second time.
 // That member must stop when another member comes back.
 func TestFoundedAgain(t *testing.T) {
 	m := newMembers(t, 3)
@@ -174,7 +174,7 @@ func TestRestoredFromDifferentSnapshot(t *testing.T) {
 		t.Helper()
 		until(t, func() bool {
 			ix, err := n.store.Linearizable(t.Context())
-			return err == nil && ix.Rev >= revision // a put that was tried again may have been done twice
+			return err == nil && ix.Rev >= revision // the revision can be higher: a retried put may have been applied twice
 		})
 	}
 	has(third, 2)
@@ -207,7 +207,7 @@ func TestRestoredFromDifferentSnapshot(t *testing.T) {
 	}
 }
 
-// identity returns the IDs that follow from a member's flags.
+// identity returns the IDs that are computed from the flags of member i.
 func (m members) identity(t *testing.T, i int) raft.Identity {
 	t.Helper()
 	opts, err := m.options(i, config.ClusterStateNew)

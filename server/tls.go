@@ -76,8 +76,8 @@ func (n *Node) peerTLS() (*listen.TLS, func() *tls.Config, error) {
 	return server, client, err
 }
 
-// peerLocalAddr returns the source address for peer connections, or zero to let the system choose. As in etcd, the source is the
-// first IP address in the advertised peer URLs that other hosts can reach. This needs the feature gate SetMemberLocalAddr.
+// peerLocalAddr returns the source address for peer connections, or zero to let the system choose. If the feature gate SetMemberLocalAddr
+// is on, it picks the first IP address in the advertised peer URLs, as etcd does. It skips loopback and unspecified addresses.
 func (n *Node) peerLocalAddr() netip.Addr {
 	if !n.opts.FeatureGates.Enabled("SetMemberLocalAddr") {
 		return netip.Addr{}

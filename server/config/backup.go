@@ -24,7 +24,8 @@ func (o *Options) validateBackups() error {
 	return o.ValidateBackupTarget()
 }
 
-// ValidateBackupTarget requires exactly one backup target and valid retention limits. It is part of Validate if a schedule is set.
+// ValidateBackupTarget checks that exactly one backup target is set and that the retention limits are valid.
+// Validate calls it if a backup schedule is set.
 func (o *Options) ValidateBackupTarget() error {
 	switch {
 	case o.BackupDir == "" && o.BackupS3Bucket == "":

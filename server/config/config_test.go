@@ -364,7 +364,7 @@ func TestVerifyBootstrap(t *testing.T) {
 		"": true,
 		// One address, written in two ways.
 		"--initial-cluster=default=http://[::1]:1 --initial-advertise-peer-urls=http://[0:0:0:0:0:0:0:1]:1": true,
-		// A joining member may advertise other URLs than the initial cluster lists.
+		// A joining member may advertise URLs that differ from its URLs in --initial-cluster.
 		"--initial-cluster=default=http://127.0.0.1:1,b=http://127.0.0.1:2 --initial-cluster-state=existing": true,
 		"--initial-cluster=b=http://127.0.0.1:2 --initial-cluster-state=existing":                            false,
 	} {
@@ -388,7 +388,7 @@ func TestGates(t *testing.T) {
 	}
 }
 
-// TestHelp checks that the help lists each flag once, but omits aliases and obsolete flags. It also limits the length of the lines.
+// TestHelp checks that the help lists each flag once, but omits aliases and obsolete flags. It also checks that no line is too long.
 func TestHelp(t *testing.T) {
 	text := &strings.Builder{}
 	if err := Help(text); err != nil {

@@ -21,7 +21,7 @@ type Discovery struct {
 	// Fallback says what to do if discovery fails. Only "exit" is supported; Validate refuses "proxy".
 	Fallback string
 
-	// DialTimeout is the timeout for the login. RequestTimeout is the timeout for every other request.
+	// DialTimeout is the timeout for the authentication request. RequestTimeout is the timeout for every other request.
 	DialTimeout    time.Duration
 	RequestTimeout time.Duration
 	// KeepAliveTime is the interval between pings. KeepAliveTimeout is how long to wait for the answer to a ping.
@@ -43,7 +43,7 @@ type Discovery struct {
 	// InsecureSkipVerify accepts any certificate.
 	InsecureSkipVerify bool
 
-	// Username and Password are the login. If Password is empty, Username may be name:password, which EnsureDefaults splits.
+	// Username and Password are the credentials. If Password is empty, Username may be "name:password", which EnsureDefaults splits.
 	Username string
 	Password string
 	// AuthToken, if set, is used instead of Username and Password.
@@ -92,7 +92,7 @@ type discoveryAuth struct {
 	Token    *string `json:"token"`
 }
 
-// UnmarshalJSON reads the section of a configuration file. Missing keys keep their values.
+// UnmarshalJSON reads the discovery-config section of a configuration file. If a key is missing, its field in d stays unchanged.
 func (d *Discovery) UnmarshalJSON(data []byte) error {
 	return json.Unmarshal(data, &discoverySection{
 		Token: &d.Token,

@@ -59,7 +59,7 @@ discovery-config:
 	}
 }
 
-// TestDiscoveryFile checks the defaults of missing keys and the errors for invalid ones.
+// TestDiscoveryFile checks that missing keys get their defaults, unknown keys cause warnings, and invalid values cause errors.
 func TestDiscoveryFile(t *testing.T) {
 	const head = "discovery-config:\n  token: t\n  client:\n    endpoints: [a]\n"
 	want := defaultDiscovery()

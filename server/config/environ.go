@@ -151,8 +151,8 @@ func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Wa
 			warnings = append(warnings, Warning{old, "ignored: a flag or a variable that begins with " + ownPrefix + " overrides it"})
 			continue
 		}
-		// The check below blames any error on this variable. So run the check only if the options are valid before the variable is set.
-		// If a backup schedule is set, skip the check: Options.Validate runs it later, after all variables are read.
+		// Validate the options after setting this variable only if they were valid before. Otherwise the wrong variable would be blamed.
+		// If a backup schedule is set, leave the validation to Options.Validate, which runs after all variables are read.
 		validate := !strict && f.options.validateOwn() == nil
 		why := f.set(name, env[old])
 		if why == nil && validate {

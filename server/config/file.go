@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// parseFile reads a YAML or JSON file with etcd's keys. Missing keys get etcd's defaults, whatever flags and variables say.
+// parseFile reads a YAML or JSON file with etcd's keys. Missing keys get etcd's defaults; flags and environment variables are ignored.
 func parseFile(path string) (Options, []Warning, error) {
 	o := Default()
 	data, err := os.ReadFile(path)

@@ -32,7 +32,7 @@ const (
 	backupBucket      = "backup-s3-bucket"
 )
 
-// newFlags defines every flag so that parsing them fills o.
+// newFlags defines all flags. Parsing stores their values in o.
 func newFlags(o *Options) *flags {
 	f := &flags{FlagSet: flag.NewFlagSet("keelson", flag.ContinueOnError), options: o}
 	f.SetOutput(io.Discard)

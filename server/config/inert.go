@@ -6,7 +6,7 @@ import "time"
 type inertFlag struct {
 	name string
 	why  string
-	into any // receives the value: a pointer, or choices
+	into any // a pointer that receives the value, or a choices that lists the allowed values
 }
 
 func inertFlags() []inertFlag {

@@ -29,7 +29,7 @@ type Options struct {
 	DatastoreName string `json:"datastore-name"`
 	// DatastorePasswordFile names a file with the database's password. This keeps the password out of the URL and the process list.
 	DatastorePasswordFile string `json:"datastore-password-file"`
-	// SnapshotDir holds snapshots while they are sent. By default they are under DataDir, or in TMPDIR if Datastore is set.
+	// SnapshotDir holds snapshot files while the server sends them. The default is under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
 
 	// HistoryRetention is how long old values stay available to "keelson history" and "keelson rewind", even after a compaction.
@@ -50,7 +50,7 @@ type Options struct {
 	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
 	// BackupS3CAFile holds additional CAs that verify the S3 server.
 	BackupS3CAFile string `json:"backup-s3-trusted-ca-file"`
-	// BackupKeep is how many of the newest backups to keep. Backups that are not older than BackupKeepFor are kept too.
+	// BackupKeep is how many of the newest backups to keep. Backups up to the age BackupKeepFor are kept too.
 	// If both fields are 0, no backup is deleted.
 	BackupKeep    int           `json:"backup-keep"`
 	BackupKeepFor time.Duration `json:"backup-keep-for"`
@@ -76,7 +76,7 @@ type Options struct {
 	InitialClusterToken string `json:"initial-cluster-token"`
 	// StrictReconfigCheck refuses membership changes that would leave the cluster without a quorum.
 	StrictReconfigCheck bool `json:"strict-reconfig-check"`
-	// MaxLearners bounds the learners in a cluster.
+	// MaxLearners is the maximum number of learners in a cluster.
 	MaxLearners int `json:"max-learners"`
 	// ForceNewCluster removes all other members from the stored cluster. It is unsafe.
 	ForceNewCluster bool `json:"force-new-cluster"`
@@ -84,11 +84,11 @@ type Options struct {
 	// DNSClusterServiceName is appended to the service name in those records.
 	DNSCluster            string `json:"discovery-srv"`
 	DNSClusterServiceName string `json:"discovery-srv-name"`
-	// Discovery is how the initial cluster is found through another etcd.
+	// Discovery configures the discovery service: a separate etcd cluster through which the initial members find each other.
 	Discovery Discovery `json:"discovery-config"`
 
 	// HeartbeatInterval and ElectionTimeout configure Raft, in milliseconds.
-	// RequestTimeout derives from ElectionTimeout, also on a single server.
+	// ElectionTimeout matters even on a single server, because the method RequestTimeout uses it.
 	HeartbeatInterval uint `json:"heartbeat-interval"`
 	ElectionTimeout   uint `json:"election-timeout"`
 	// PreVote makes a candidate check that it can win before it starts an election.
@@ -124,7 +124,7 @@ type Options struct {
 	// MaxTxnOps limits the number of operations in a transaction. MaxRequestBytes limits the size of a request.
 	MaxTxnOps       uint `json:"max-txn-ops"`
 	MaxRequestBytes uint `json:"max-request-bytes"`
-	// MaxConcurrentStreams bounds the streams of one connection.
+	// MaxConcurrentStreams is the maximum number of concurrent streams on one connection.
 	MaxConcurrentStreams uint32 `json:"max-concurrent-streams"`
 	// GRPCKeepAliveMinTime is the shortest allowed interval between a client's pings. Faster clients are disconnected.
 	GRPCKeepAliveMinTime time.Duration `json:"grpc-keepalive-min-time"`
@@ -149,7 +149,7 @@ type Options struct {
 	CorruptCheckTime     time.Duration `json:"corrupt-check-time"`
 	// WatchProgressNotifyInterval is the interval of progress notifications, for idle watches that request them.
 	WatchProgressNotifyInterval time.Duration `json:"watch-progress-notify-interval"`
-	// The server logs a warning if a commit exceeds WarningApplyDuration, or if a request exceeds WarningUnaryRequestDuration.
+	// The server logs a warning if a commit takes longer than WarningApplyDuration, or a request longer than WarningUnaryRequestDuration.
 	WarningApplyDuration        time.Duration `json:"warning-apply-duration"`
 	WarningUnaryRequestDuration time.Duration `json:"warning-unary-request-duration"`
 	// UnsafeNoFsync has no effect: writes are always durable before the response. The server logs that at startup.
