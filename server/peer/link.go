@@ -100,8 +100,8 @@ func (l *link) recordFailure(err error) {
 // wasStable reports whether the last stream lasted long enough to count as working.
 func (l *link) wasStable() bool { return !l.since.IsZero() && time.Since(l.since) > lastBackoff }
 
-// tried records the result of an attempt to open a stream. It calls l.back if the member is reachable again.
-// It has an effect only on the control link.
+// tried records the result of the control link's attempt to open a stream, and calls l.back if the member is reachable again.
+// On the other links, tried does nothing.
 func (l *link) tried(err error) {
 	if l.isControl && l.presence.set(err) {
 		l.back()
@@ -130,7 +130,7 @@ func (l *link) await(ctx context.Context) error {
 	}
 }
 
-// stream opens a stream and sends until it ends.
+// stream opens a stream and sends messages until the stream ends.
 func (l *link) stream(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -141,7 +141,7 @@ func (l *link) stream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	l.queue.accept() // the queue may still refuse messages after an earlier failed attempt
+	l.queue.accept() // reopen the queue, in case an earlier failed attempt left it closed
 	began, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		if header, err := s.Header(); err == nil && len(header.Get(keyFrom)) > 0 {

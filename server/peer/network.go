@@ -171,7 +171,7 @@ func (n *Network) connect(id uint64, urls []string) (*peer, error) {
 	}
 	p := &peer{urls: slices.Sorted(slices.Values(urls))}
 	c := common{id: id, reports: n.reports, healthLog: newHealthLog(&n.o, id, p.urls), presence: newPresence()}
-	// The control link is first, because heartbeats and votes are most urgent when a member returns.
+	// The control link comes first, because heartbeats and votes are the most urgent messages when a member is reachable again.
 	if p.control, err = n.link(c, "control", addresses); err == nil {
 		if p.appends, err = n.link(c, "appends", addresses); err == nil {
 			p.calls, err = n.link(c, "calls", addresses)

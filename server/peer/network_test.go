@@ -186,7 +186,7 @@ func TestSnapshotOnBrokenStream(t *testing.T) {
 	await(t, r.snapshots, "a report")
 }
 
-// A member is reachable if just one of its URLs works.
+// A member is reachable even if only one of its URLs works.
 func TestTwoURLs(t *testing.T) {
 	m := start(t, memberOptions{})
 	for what, urls := range map[string][]string{

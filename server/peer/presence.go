@@ -24,8 +24,8 @@ func (p *presence) set(err error) (back bool) {
 	back = p.away != nil && err == nil
 	p.away = nil
 	if err != nil {
-		// Keep only the error's text, because the other two connections return this error when they dial. If a dial error is a gRPC
-		// status, gRPC also fails the calls that wait for the connection.
+		// Keep only the error's text. The other two connections return p.away as their dial error. If that error were a gRPC status,
+		// gRPC would fail even the calls that are meant to wait for a connection.
 		p.away = errors.New(reasonOf(err))
 	}
 	if !p.decided {

@@ -25,7 +25,7 @@ var (
 	ErrUnknownPeer = errors.New("no such peer")
 )
 
-// refusals has the error for each reason that a Guard gives.
+// refusals maps a Guard's reason for refusing a call to the matching error.
 var refusals = map[peerpb.Refusal_Reason]error{
 	peerpb.Refusal_REMOVED: ErrRemoved,
 	peerpb.Refusal_CLUSTER: ErrOtherCluster,

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// event is a reason to call one of the callbacks in NetworkOptions. Queued events are reported in this order.
+// event is a reason to call one of the callbacks in NetworkOptions. Queued events are reported in the order of the constants below.
 type event int
 
 const (

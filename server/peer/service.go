@@ -145,7 +145,7 @@ func pulse(stream messages, done <-chan struct{}) {
 	}
 }
 
-// readAhead calls recv on a new goroutine until it fails or ctx ends. The channels deliver the messages and the error.
+// readAhead calls recv on a new goroutine until recv fails or ctx ends. The returned channels deliver the messages and the error.
 func readAhead[M any](ctx context.Context, recv func() (M, error)) (<-chan M, <-chan error) {
 	received, failed := make(chan M), make(chan error, 1)
 	go func() {

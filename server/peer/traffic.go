@@ -28,7 +28,7 @@ type Counter interface {
 	RoundTrip(took time.Duration)
 }
 
-// countedConn counts the bytes of a connection. It passes the counts to a Counter once it is known which member is at the other end.
+// countedConn counts the bytes of a connection. It passes the counts to a Counter once the member at the other end is identified.
 type countedConn struct {
 	net.Conn
 	of             atomic.Pointer[Counter]
@@ -102,7 +102,7 @@ func (g *Guard) count(ctx context.Context, from uint64) {
 	}
 }
 
-// receiveFailed counts a rejected message of the calling member.
+// receiveFailed records in the calling member's Counter that a message from that member was rejected.
 func receiveFailed(ctx context.Context) {
 	if p, ok := grpcpeer.FromContext(ctx); ok {
 		if a, ok := p.AuthInfo.(countedAuth); ok {
