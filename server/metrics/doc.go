@@ -17,7 +17,7 @@
 // # Labels
 //
 // Label values come from closed sets: the services' methods, gRPC's codes, at most 16 client versions and at most 64 member IDs.
-// Further client versions count as unknown.
+// Client versions beyond the limit of 16 are counted under the label value "unknown".
 //
 // # Concurrency
 //

@@ -23,8 +23,8 @@ type Sources struct {
 	Hub   func() watch.Stats
 	// Pending returns the number of unsent events on watch streams.
 	Pending func() int
-	// Journaled is nil if the data are not on a local disk. Its result is added to the bytes that the Raft log has written. Keelson's
-	// server has no other write-ahead log, so its function returns 0.
+	// Journaled returns the bytes written to any write-ahead log other than the Raft log. The metric is the sum for both logs.
+	// Keelson's server has only the Raft log, so it reports 0 here. The field is nil if the data are not on a local disk.
 	Journaled func() uint64
 	// Reading returns the number of open database reads. The field is nil if the number is unknown.
 	Reading  func() int

@@ -16,7 +16,7 @@ type promotions struct {
 	failed    map[string]uint64 // by the reason
 }
 
-// maxReasons bounds the number of reason labels. Further reasons count as otherReason.
+// maxReasons bounds the number of reason labels. Reasons beyond that limit are counted under otherReason.
 const (
 	maxReasons  = 16
 	otherReason = "other"

@@ -25,7 +25,7 @@ const (
 	// The backoff stays short, so that a restarted member is found soon even after a long outage.
 	firstBackoff, lastBackoff = 100 * time.Millisecond, time.Second
 	// defaultDialTimeout limits one attempt to connect. The limit is short, so that members reconnect soon after a network outage.
-	// A long attempt would react slowly, because the kernel doubles its pause after each unanswered SYN.
+	// A longer attempt would notice the recovery late, because the kernel doubles the retry interval after each unanswered SYN.
 	defaultDialTimeout = 1500 * time.Millisecond
 	// greetTimeout limits the time to connect, including the TLS handshake and the exchange of HTTP/2 SETTINGS. It is longer than
 	// maxSilence, the timeout of a single read. So a member that sends nothing always causes the same error: a read timeout.

@@ -13,12 +13,12 @@
 // Messages that cannot be sent soon are dropped and reported, because Raft repairs losses and old messages are useless.
 // An optional Counter records bytes, dropped messages and round trip times.
 //
-// Only the "control" connection dials a member that is down. The other two dial once the member answers (presence.go). The
-// reason for an outage is logged once a minute, in etcd's words (healthlog.go).
+// Only the "control" connection dials a member that is down. The other two dial only after the member has answered (presence.go).
+// The reason for an outage is logged once a minute, with the same messages as in etcd (healthlog.go).
 //
-// When a member's URLs change, the old connections are used until they break. Another member may be down and miss the change.
-// That member would then reply to the old URLs, and never catch up. So each member announces its own URLs on the "calls" connection,
-// with the log position that set those URLs.
+// When a member's URLs change, the old connections are used until they break. A member that is down during the change misses it.
+// After restarting, it would send its replies to the old URLs and never catch up. So each member announces its own URLs on the "calls"
+// connection, together with the log position at which they were set.
 //
 // Every call names its cluster, sender and recipient (metadata.go). A call also carries the origin, an ID of the cluster's initial log.
 // If the sender is a founding member without any Raft entry, the call carries that fact too. The receiver's Guard refuses a call whose

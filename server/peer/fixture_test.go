@@ -226,7 +226,7 @@ func appendOf(index uint64, bytes int) *raftpb.Message {
 	return m
 }
 
-// reach sends heartbeats of a term until one arrives.
+// reach sends heartbeats with the given term until m receives one.
 func reach(t testing.TB, n *Network, m *member, term uint64) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// awaitCall calls until the member answers.
+// awaitCall sends a Renew request, waiting for the connection if necessary, and checks the answer.
 func awaitCall(t *testing.T, c peerpb.PeerClient) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

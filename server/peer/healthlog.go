@@ -16,7 +16,7 @@ import (
 const (
 	// defaultRepeat is the pause between two log lines that give the same reason for an outage.
 	defaultRepeat = time.Minute
-	// maxReasons limits the different reasons that are logged within one repeat interval.
+	// maxReasons is the maximum number of distinct reasons that are logged per healthLog.repeat interval.
 	maxReasons = 8
 )
 
