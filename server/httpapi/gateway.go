@@ -75,7 +75,7 @@ func (m *marshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		bounded.left = m.max
 		err := d.Decode(v)
 		if messages, ok := r.(*io.PipeReader); ok && err != nil {
-			// The request comes from a WebSocket. Tell the WebSocket handler about the error, because the gateway only stops reading.
+			// The request comes from a WebSocket. Pass the error to the WebSocket handler. The gateway would just stop reading.
 			messages.CloseWithError(err)
 		}
 		return err

@@ -66,7 +66,7 @@ func (a *API) healthz(w http.ResponseWriter, r *http.Request) {
 	w.Write(body)
 }
 
-// unhealthy returns the reason for /health to report, or "" if the server is healthy.
+// unhealthy returns the failure reason that /health reports, or "" if the server is healthy.
 func (a *API) unhealthy(r *http.Request) string {
 	excluded := r.URL.Query()["exclude"]
 	for _, alarm := range a.o.Health.Alarms() {

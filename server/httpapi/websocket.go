@@ -93,7 +93,7 @@ type lineWriter struct {
 	conn   *websocket.Conn
 	header http.Header
 	rest   []byte // an incomplete line, without its newline yet
-	failed func() // ends the call
+	failed func() // cancels the request; called when a message cannot be sent
 }
 
 func (l *lineWriter) Header() http.Header { return l.header }

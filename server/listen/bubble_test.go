@@ -178,7 +178,7 @@ func TestHTTPDoesNotStarveGRPC(t *testing.T) {
 	})
 }
 
-// TestUnreadWindowUpdates sends a body in tiny pieces and reads nothing. The queued window updates must stay small.
+// TestUnreadWindowUpdates sends a body in tiny pieces from a client that never reads. The queue of window updates must stay short.
 func TestUnreadWindowUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body) })

@@ -150,7 +150,7 @@ const (
 	restTime  = time.Second
 )
 
-// awaitEnd waits for the rest of a small body. It reports whether the client has sent the whole body.
+// awaitEnd waits for the rest of the body if at most restBytes are missing. It reports whether the client has sent the whole body.
 func (r *exchange) awaitEnd() bool {
 	r.s.mu.Lock()
 	defer r.s.mu.Unlock()
@@ -199,7 +199,7 @@ func (r *exchange) refuse(code http2.ErrCode) error {
 	return r.s.reply(resetFrame(r.stream, code))
 }
 
-// finish removes a served request. It closes the connection if this was the last request and gRPC's transport has called Close.
+// finish removes r from s.requests. It closes the connection if r was the last request and gRPC's transport has called Close.
 func (r *exchange) finish() {
 	r.cancel()
 	r.s.mu.Lock()

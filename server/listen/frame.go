@@ -54,7 +54,7 @@ func windowFrame(stream uint32, n int) []byte {
 }
 
 // headersFrames encodes header fields as a HEADERS frame, followed by CONTINUATION frames if necessary.
-// The encoding neither uses nor extends the receiver's dynamic HPACK table. The parameter "table" is the size of that table.
+// The encoding neither uses nor extends the peer's dynamic HPACK table. The parameter "table" is the size of that table.
 // If that size is below the default, the header block starts with a table size update, as HPACK requires.
 func headersFrames(stream uint32, last bool, fields []hpack.HeaderField, table uint32) []byte {
 	var block bytes.Buffer

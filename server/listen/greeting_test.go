@@ -10,7 +10,7 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// TestStopBeforeGreeting checks that an incomplete greeting does not block a stop. The greeting is the HTTP/2 preface plus SETTINGS.
+// TestStopBeforeGreeting checks that an incomplete greeting (the HTTP/2 preface plus SETTINGS) does not block the server's shutdown.
 // The gRPC server would wait for the rest of the greeting, so such a connection must not reach that server.
 func TestStopBeforeGreeting(t *testing.T) {
 	for _, only := range []bool{true, false} {

@@ -229,8 +229,8 @@ func (s *shared) exchange(stream uint32) *exchange {
 }
 
 // windowUpdate handles a WINDOW_UPDATE frame. It returns the update for gRPC's transport, or nil.
-// The transport does not know how much of the connection's window HTTP responses have used. So those bytes are subtracted from an
-// update for the whole connection (invariant 3 of type shared).
+// HTTP responses use part of the connection's send window, and the transport does not know about those bytes.
+// So they are subtracted from each connection-level update until none remain (invariant 3 of type shared).
 func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -255,7 +255,7 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(frame[:frameHeader]), uint32(more-kept))
 }
 
-// headers handles a header block from the client. It returns the block of a gRPC call for gRPC's transport.
+// headers handles a header block from the client. If the block belongs to a gRPC call, headers returns it for gRPC's transport.
 // Any other block starts an HTTP request or holds that request's trailers, and is handled here.
 func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in

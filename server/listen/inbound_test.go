@@ -40,8 +40,8 @@ func (c *cutConn) Write(p []byte) (int, error) { return len(p), nil }
 func (c *cutConn) Close() error                { return nil }
 func (c *cutConn) RemoteAddr() net.Addr        { return inProcess{} }
 
-// script generates the frames of an HTTP/2 client. Each pair of bytes selects one action, such as a request or a ping.
-// It also returns the header fields of the gRPC calls, and whether there are non-gRPC requests.
+// script generates the frames of an HTTP/2 client. Each pair of input bytes selects one action, such as a request or a ping.
+// The function also returns the header fields of the gRPC calls, and whether there are non-gRPC requests.
 func script(pairs []byte) (frames []byte, calls [][]hpack.HeaderField, mixed bool) {
 	var out, block bytes.Buffer
 	out.WriteString(http2.ClientPreface)

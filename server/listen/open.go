@@ -39,7 +39,7 @@ type Listener struct {
 // Addr returns the bound address. If the URL had port 0, the address has the port that the system chose.
 func (l *Listener) Addr() net.Addr { return l.socket.Addr() }
 
-// URL returns where a client on this machine reaches the listener.
+// URL returns the URL that a client on this machine can use to connect to the listener.
 func (l *Listener) URL() url.URL {
 	// Set Opaque instead of Path, so that the path is not escaped. etcd's client would not unescape it.
 	u := url.URL{Scheme: "unix", Opaque: "//" + l.Addr().String()}

@@ -85,7 +85,7 @@ func content(t *testing.T, path string) []byte {
 	return data
 }
 
-// TestUnusableFilesAreLoggedAgain checks that unusable files are logged once a minute.
+// TestUnusableFilesAreLoggedAgain checks that the error about unusable TLS files is logged once a minute.
 func TestUnusableFilesAreLoggedAgain(t *testing.T) {
 	a := newAuthority(t)
 	var log bytes.Buffer

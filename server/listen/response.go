@@ -21,7 +21,7 @@ type response struct {
 	sent     bool        // the header is sent
 	unsent   []byte      // bytes that the handler has written, still to be sent
 	trailers []string    // names of the fields that follow the body
-	err      error       // why the answer cannot be sent
+	err      error       // why the response cannot be sent
 }
 
 func (w *response) Header() http.Header { return w.header }
