@@ -11,14 +11,14 @@ import (
 // Prune works in small steps, so that commits do not wait long. These constants limit one step.
 const (
 	prunedKeys     = 512    // keys pruned from the index between two commits
-	prunedAtOnce   = 20_000 // versions pruned between two commits; a single key may have more
+	prunedAtOnce   = 20_000 // versions pruned between two commits; a key with more versions is still pruned in one step
 	visitedKeys    = 20_000 // keys examined on one snapshot of the index, outside the commit loop
 	scrubbedAtOnce = 512    // positions removed from the log in one transaction
 	fenceTimeout   = 30 * time.Second
 )
 
 // Prune frees the entries that compactions have made unreachable, and returns how many it removed from the log. Prune works
-// in slices, and calls pause() between them. One Prune runs at a time. The steps are:
+// on a small part at a time, and calls pause() between the parts. Only one Prune runs at a time. The steps are:
 //
 //  1. hashCompactions hashes the new compactions, while their entries still exist.
 //  2. survey rebuilds the backlog (the list of entries to scrub) from the log, if the backlog may be incomplete.
@@ -78,7 +78,7 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 	}
 }
 
-// pruneOnce runs steps 2 to 5 of Prune. Step 5 scrubs the entries that were superseded at or below the given position. If some of those
+// pruneOnce runs steps 2 to 5 of Prune. Step 5 scrubs the entries that were superseded at or below the position bound. If some of those
 // entries did not fit in memory, pruneOnce marks the backlog incomplete.
 func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
 	if s.backlog.queue.evictedDue(bound) {
@@ -173,7 +173,7 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	all := s.backlog.positions
 	slices.Sort(all)
 	all = slices.Compact(all)
-	// Stop before the index's last entry, which must stay because it marks the end of the log. Later positions cannot be freed yet.
+	// Stop before the last entry that the index has applied: it marks the end of the log and must stay. Later entries cannot be freed yet.
 	last, _ := slices.BinarySearch(all, s.index.Load().End.Position)
 	for removed < last {
 		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
@@ -194,8 +194,8 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 	return removed, err
 }
 
-// remove deletes entries from the log. If other servers write the log too, a failover may have brought back entries that were deleted
-// earlier. In that case the call fails and deletes nothing (rule S2 in survey.go).
+// remove deletes entries from the log. If other servers write the log too, a failover can bring back entries that were deleted earlier.
+// So remove fails and deletes nothing if the log's epoch has changed since the backlog was built (rule S2 in survey.go).
 func (s *Store) remove(ctx context.Context, positions []int64) error {
 	if s.followed == nil {
 		return s.log.Scrub(ctx, positions)

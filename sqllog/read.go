@@ -153,8 +153,8 @@ func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]
 }
 
 // refresh brings the index to the end of the log, if other servers may have appended. A replica uses the end of its own copy.
-// When refresh returns, the index includes every compaction whose freed entries were deleted from the log. This holds even if
-// another member's copy has replaced the log.
+// If entries are already gone from the log, then the compaction that freed them is applied to the index before refresh returns.
+// This holds even if the log was replaced with another member's copy.
 func (s *Store) refresh(ctx context.Context) error {
 	switch {
 	case s.replica != nil && s.replica.Known().End.Position > s.index.Load().End.Position:
@@ -251,7 +251,7 @@ func (s *Store) fetch(ctx context.Context, positions []int64) ([][]byte, error) 
 const maxCachedFetch = 1000
 
 // Values returns values by position. They are shared and must not be modified. If a value is gone, Values returns drivers.ErrScrubbed.
-// By then, s.Index() includes the compaction that freed the value.
+// By then, the compaction that freed the value has been applied to s.Index().
 func (s *Store) Values(ctx context.Context, positions []int64) ([][]byte, error) {
 	got, err := s.fetch(ctx, positions)
 	if errors.Is(err, drivers.ErrScrubbed) && s.followed != nil {

@@ -74,7 +74,7 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// TestReloadFails: while the reload fails, writes and linearizable reads fail too. They never return stale data.
+// TestReloadFails: as long as the server cannot reload the log, writes and linearizable reads fail. They never return stale data.
 func TestReloadFails(t *testing.T) {
 	mem := memory.NewStore()
 	s, other := start(t, mem), start(t, mem)
@@ -234,7 +234,7 @@ func TestHashDuringCompaction(t *testing.T) {
 	}
 }
 
-// TestValuesDuringCompaction: when Values returns ErrScrubbed, the index has the compaction that freed the value.
+// TestValuesDuringCompaction: when Values returns ErrScrubbed, the compaction that freed the value is already applied to the index.
 func TestValuesDuringCompaction(t *testing.T) {
 	mem := memory.NewStore()
 	s, other := start(t, mem, func(o *Options) { o.CacheBytes = 1 }), start(t, mem)

@@ -28,8 +28,8 @@ import (
 //	    A scrub removes the entries that a compaction at the bound would free. Above the bound the log is complete.
 //	T2  An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
 //	    So a version never outlives the tombstone after it.
-//	T3  The bound is where the log ended one retention period ago, by this process's monotonic clock. For entries older than the process,
-//	    the times stored in the batches are used. Two rules protect against clocks that jump or differ between servers. First, a
+//	T3  The bound is where the log ended one retention period ago, by this process's monotonic clock. Entries written before the process
+//	    started are dated by the times in their batches. Two rules protect against clocks that jump or differ between servers. First, a
 //	    batch never counts as newer than a batch that follows it in the log. Second, the gap between two batch times counts as at most
 //	    1/24 of the period. So a long pause in the writes counts as shorter than it was, and entries are then retained for longer.
 //	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the most recently superseded entries, and keeps
@@ -237,14 +237,14 @@ func (s *Store) Due(ctx context.Context) bool {
 	return s.backlog.queue.due(bound) || s.backlog.queue.evictedDue(bound)
 }
 
-// needed returns how much the log must hold: the number of indexed or retained entries, and the bytes of their keys and values.
+// needed returns how much data the log must keep: the number of indexed or retained entries, and the size of their keys and values.
 func (s *Store) needed() (entries, bytes int64) {
 	entries, bytes = s.index.Load().Versions()
 	k := s.backlog.queue.all()
 	return entries + k.Entries, bytes + k.Bytes
 }
 
-// Kept counts retained entries: a compaction has freed them, and this server will scrub them later.
+// Kept holds totals of retained entries. A retained entry was freed by a compaction, and this server will scrub it later.
 type Kept struct {
 	Entries int64
 	// Bytes is the size of the keys and values.

@@ -280,7 +280,7 @@ func TestRetainNearQuota(t *testing.T) {
 	})
 }
 
-// TestRetainNearQuotaEvicted: near the quota, Prune also scrubs the entries that were evicted from the queue, until none is left.
+// TestRetainNearQuotaEvicted: near the quota, repeated Prunes scrub all retained entries, even those evicted from the queue.
 func TestRetainNearQuotaEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Pressed = func(context.Context, func() (int64, int64)) bool { return true } })
@@ -419,7 +419,7 @@ func TestScrubOrderAfterEviction(t *testing.T) {
 				time.Sleep(2 * retained)
 				s.must(put("k0", "y"))
 			}
-			// The server may be killed after any slice, so the log must be valid each time.
+			// The server may be killed whenever Prune pauses, so the log must be valid at each pause.
 			_, err := s.Prune(t.Context(), func(context.Context) error {
 				checkLog(t, k.mem)
 				other := start(t, k.mem)

@@ -10,13 +10,13 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Rewound is a key that has changed since a revision.
+// Rewound describes a key that has changed since the revision passed to Store.Rewound.
 type Rewound struct {
 	Key string
 	// Then is the key's version at that revision, and Now is its current version. A tombstone or the zero Version
 	// means that the key is absent.
 	Then, Now mvcc.Version
-	Value     []byte // at the revision
+	Value     []byte // the value of the old version (Then)
 	// Same is set if the two versions have the same value and lease.
 	Same bool
 	// LeaseEnded is set if the old version's lease is known to have ended. A new lease with the same ID does not clear the flag.
@@ -85,7 +85,7 @@ func (s *Store) Rewound(ctx context.Context, e Extent, rev int64, w Wanted, fn f
 	for len(keys) > 0 {
 		n, bytes := 0, 0
 		for ; n < len(keys) && n < changesAtOnce; n++ {
-			// The current value counts too, because it is read for the comparison.
+			// Count the size of the current value too, because s.rewound may read it to compare it with the old value.
 			bytes += len(keys[n]) + int(changed[keys[n]].then.Size) + int(changed[keys[n]].now.Size)
 			if n > 0 && bytes > changesBytes {
 				break
@@ -157,7 +157,7 @@ func (s *Store) endedIn(ctx context.Context, leases map[int64]bool, after, upTo 
 	return s.readFailed(ctx, err)
 }
 
-// stateAt finds the version of each key at a position, by reading the log backward from there.
+// stateAt finds the version that each key had at the given log position. It reads the log backward from that position.
 func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position int64, w *Wanted) error {
 	unknown := 0
 	for _, c := range keys {
@@ -178,8 +178,8 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 				continue
 			}
 			// c is the key's old state only if no version is missing between c and k.first. If k.first is a put, a missing version shows
-			// as a gap in the Count fields. If k.first is a tombstone, no check is needed. Older versions are scrubbed first, and c
-			// still exists, so all later versions exist too.
+			// as a gap in the Count fields. If k.first is a tombstone, no version can be missing: older versions are scrubbed first,
+			// and c is still in the log.
 			k.then, k.written = c.Version, c.Written
 			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
 				unknown--

@@ -102,7 +102,7 @@ func (c *workload) answered(err error) bool {
 	return false
 }
 
-// step sends a random request. id is unique.
+// step sends a random request. The caller must pass a different id each time.
 func (c *workload) step(r *rand.Rand, id int64) {
 	key, value := fmt.Sprint("k", r.IntN(5)), fmt.Sprint(id)
 	c.mu.Lock()

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// snapshotAttempts limits the attempts of Snapshot. An attempt can fail if the log is compacted or replaced while it is read.
+// snapshotAttempts is how many times Snapshot tries to read the log. An attempt can fail if the log is compacted or replaced meanwhile.
 const snapshotAttempts = 5
 
 // Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It first calls begin(), which

@@ -23,7 +23,7 @@ type snapshotResult struct {
 	err     error
 }
 
-// takeSnapshot takes a snapshot, and checks that its rows are in order. No revision after the compact revision may be missing.
+// takeSnapshot takes a snapshot, and checks that its rows are in order and include every revision after the compact revision.
 func (s *server) takeSnapshot() (got snapshotResult) {
 	s.t.Helper()
 	var revs []int64

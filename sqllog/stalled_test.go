@@ -28,7 +28,7 @@ func (h *stallingLog) Halted() <-chan struct{} { return *h.stalled.Load() }
 
 func (h *stallingLog) resume() { h.stalled.Store(new(make(chan struct{}))) }
 
-// TestStalledReplica checks that a stalled server answers all requests at once. Requests that are already queued or running get
+// TestStalledReplica checks that a stalled server answers every request immediately. Requests that are already queued or running get
 // ErrStalled, which means that the outcome is unknown. In this test those requests are committed when the server resumes. All other
 // requests get ErrNotLeader and are never committed.
 func TestStalledReplica(t *testing.T) {

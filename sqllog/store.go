@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Errors of a Store. It also returns the errors of mvcc and drivers.
+// Errors that a Store returns. A Store also returns errors from the packages mvcc and drivers.
 var (
 	// ErrStopped: the store has been shut down.
 	ErrStopped = errors.New("sqllog: the store has stopped")
@@ -25,7 +25,7 @@ var (
 	ErrStorage = errors.New("sqllog: storage failed")
 )
 
-// Store serves a log.
+// Store is a key-value store on top of a log. It appends writes to the log, and uses an in-memory index to serve reads.
 type Store struct {
 	opts Options
 	log  drivers.Log
@@ -52,14 +52,14 @@ type Store struct {
 	diverged atomic.Pointer[error]
 	// Only the commit loop uses these three fields.
 	doubt     *doubt // the last append, while its outcome is unknown
-	contended int    // how many more batches must first lock the log (takeTurn)
+	contended int    // how many of the next batches must lock the log before they append (see takeTurn)
 	singles   int    // the number of consecutive batches with one request
 
 	arrivals arrivals
 
 	pruning chan struct{} // a lock: holds one element while Prune runs; Due and Snapshot take it too
 	backlog backlog       // guarded by pruning
-	freeing int64         // the compact revision up to which Prune frees the index; guarded by pruning
+	freeing int64         // the compact revision up to which Prune removes old versions from the index; guarded by pruning
 	kept    atomic.Pointer[Kept]
 	// dropped counts the reloads that discarded superseded entries. Prune must find such entries in the log again (rule S3 in survey.go).
 	dropped   atomic.Uint64
@@ -86,8 +86,8 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 	if err := s.open(ctx); err != nil {
 		return nil, fmt.Errorf("load the log: %w", err)
 	}
-	// The load has found every superseded entry, so the backlog of entries to delete is complete (rule S1 in survey.go). The exception
-	// is a change of the epoch during the load: a failover may then have brought deleted entries back.
+	// The load has found every superseded entry, so the backlog of entries to delete is complete (rule S1 in survey.go). But if the
+	// log's epoch changed during the load, a failover may have brought deleted entries back. The backlog is then marked incomplete.
 	s.backlog.complete, s.backlog.epoch = s.epoch() == epoch, epoch
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	return s, nil
@@ -112,7 +112,7 @@ func (s *Store) open(ctx context.Context) error {
 	return nil
 }
 
-// Index returns the current index. It has every write that this server has acknowledged.
+// Index returns the current index, which reflects every write that this server has acknowledged.
 func (s *Store) Index() *mvcc.Index { return s.index.Load() }
 
 // Linearizable returns an index with every write that any server acknowledged before the call.
@@ -128,7 +128,7 @@ func (s *Store) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	ix := s.index.Load()
 	switch {
 	case behind(bounds.End, before.End):
-		// The log seems to have lost entries. Let the commit loop check again, because no append can run during that check.
+		// The log seems to have lost entries. Check again in the commit loop, where this server cannot append at the same time.
 		err = s.syncLoop(ctx)
 	case ix.End.Position < bounds.End.Position:
 		err = s.edit(ctx, edit{upTo: bounds.End.Position})
