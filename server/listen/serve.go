@@ -23,7 +23,7 @@ import (
 type ServerOptions struct {
 	// Listeners are closed when the Server stops.
 	Listeners []*Listener
-	// GRPC serves the gRPC calls and should use Credentials. The Server stops this gRPC server. If nil, only HTTP is served.
+	// GRPC serves the gRPC calls and should use Credentials. It is stopped when the Server stops. If nil, only HTTP is served.
 	GRPC *grpc.Server
 	// HTTP serves all other requests, also on connections that carry gRPC calls. If nil, only gRPC is served.
 	HTTP http.Handler

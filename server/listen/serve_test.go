@@ -35,7 +35,7 @@ type running struct {
 	stop func() error
 
 	mu   sync.Mutex
-	auth credentials.AuthInfo // of the last RPC
+	auth credentials.AuthInfo // AuthInfo of the most recent RPC
 }
 
 func parse(t *testing.T, urls ...string) []url.URL {
@@ -409,7 +409,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	}
 }
 
-// TestStop checks that a stop lets running requests finish and closes silent connections.
+// TestStop checks that a stopping Server lets running requests finish, and closes connections that have sent no request.
 func TestStop(t *testing.T) {
 	began, finish := make(chan struct{}, 2), make(chan struct{})
 	listeners := open(t, Options{}, "http://127.0.0.1:0")

@@ -18,7 +18,7 @@ import (
 //
 // gRPC's transport is faster than net/http, so it serves the connection. But the transport rejects non-gRPC requests.
 // This type removes them from the transport's input and passes them to an http.Handler. The responses are written between the
-// transport's frames. Pure gRPC traffic stays cheap: only frame headers and changed header blocks are parsed.
+// transport's frames. Pure gRPC traffic stays cheap: this type parses frame headers, but not DATA payloads or cached header blocks.
 //
 // Invariants ("response" means a response of the http.Handler):
 //
@@ -26,9 +26,9 @@ import (
 //     updates (see 3). It ignores the other frames of a non-gRPC request, but still refills the connection's receive window for them.
 //  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport does not see the
 //     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
-//  3. Responses and the transport together stay within the connection's send window. The transport does not know about
-//     the bytes that responses use. So shared.borrowed counts these bytes, and they are subtracted from the client's next window
-//     updates. Until then the transport may pass more data to Write than the window allows. The excess waits in shared.delayed.
+//  3. Responses and the transport together stay within the connection's send window. The transport does not know how much of it the
+//     responses use. So shared.borrowed counts the response bytes, and Read subtracts them from the client's next window updates.
+//     Until those arrive, the transport may pass more data to Write than the window allows. The excess waits in shared.delayed.
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport write alternately, so neither starves.
 //  6. Read waits only for data from the client. Write never waits for the send window. If Write waited, the transport would
@@ -48,18 +48,18 @@ type shared struct {
 	writeNext bool                 // shared.Write is waiting to write, and has priority over shared.flush
 	left      int                  // unwritten bytes of the transport's current frame
 	inBlock   bool                 // the transport's next frame continues a header block
-	outbox    []byte               // frames to be written before the transport's next one
+	outbox    []byte               // frames to be written before the transport's next frame
 	replies   int                  // bytes that shared.Read has added to outbox, as replies to client frames
-	delayed   []byte               // frames of the transport that wait for the client's window
+	delayed   []byte               // the transport's frames that are waiting for room in the send window
 	flushing  bool                 // shared.flush is running
 	window    int64                // the connection's send window, in bytes
 	borrowed  int64                // bytes of responses, still to be subtracted from the client's window updates
 	settings  [][]byte             // the client's SETTINGS that the transport has not acknowledged
-	initial   int64                // window of a new stream
+	initial   int64                // initial send window of a new stream, in bytes
 	table     uint32               // smallest HPACK table that the client has asked for
 	requests  map[uint32]*exchange // requests that are not gRPC, by stream
 	newest    uint32               // highest non-gRPC stream; 0 if there was none
-	last      uint32               // last stream announced in GOAWAY
+	last      uint32               // the last-stream ID sent in GOAWAY; math.MaxUint32 before any GOAWAY
 	draining  bool                 // the transport has called Close; non-gRPC requests may still run
 	broken    bool                 // reading has ended: the connection failed, or the client closed it
 }
@@ -69,8 +69,8 @@ type sharedOptions struct {
 	handler http.Handler
 	// maxRequests bounds the concurrent requests.
 	maxRequests uint32
-	// answerPings makes this type answer the client's PINGs itself, and hide them from gRPC's transport.
-	// The transport would disconnect a client that pings too often.
+	// answerPings makes the shared connection answer the client's PINGs itself, and hide them from gRPC's transport.
+	// Otherwise the transport would disconnect a client that pings too often.
 	answerPings bool
 	// linger is how long requests may continue after gRPC's transport calls Close.
 	// The requests are aborted earlier if the context stopDeadline ends.
@@ -235,8 +235,8 @@ func (s *shared) allowed(p []byte) []byte {
 	return p
 }
 
-// delay queues a frame of the transport until the client's window opens.
-// WINDOW_UPDATE and PING frames are returned for immediate writing instead, because the client may be waiting for them.
+// delay queues one of the transport's frames until the send window has room, and returns nil.
+// The client may be waiting for a WINDOW_UPDATE or PING frame, so delay returns such a frame for immediate writing instead.
 func (s *shared) delay(frame []byte) []byte {
 	if kind := headerOf(frame).kind; kind == http2.FrameWindowUpdate || kind == http2.FramePing {
 		return frame
@@ -300,7 +300,7 @@ func (s *shared) closable() bool {
 	return s.ctx.Err() != nil || s.draining && (s.broken || len(s.requests) == 0 && !s.flushing)
 }
 
-// apply applies the client's SETTINGS to the responses.
+// apply updates the stream windows and the HPACK table size for non-gRPC responses from the client's SETTINGS.
 func (s *shared) apply(settings []byte) {
 	for ; len(settings) >= 6; settings = settings[6:] {
 		value := binary.BigEndian.Uint32(settings[2:])
@@ -325,7 +325,7 @@ func (s *shared) goAway(frame []byte) []byte {
 	return frame
 }
 
-// Close is called by the transport. Running non-gRPC requests may finish before the connection closes.
+// Close is called by the transport. The connection stays open for up to s.o.linger, so that running non-gRPC requests can finish.
 func (s *shared) Close() error {
 	s.mu.Lock()
 	if s.draining {

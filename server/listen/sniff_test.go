@@ -41,7 +41,7 @@ func headers(pairs ...string) []byte {
 	return block.Bytes()
 }
 
-// answer reads until the stream has ended, and answers SETTINGS meanwhile.
+// answer reads frames until the response on stream id ends. It acknowledges any SETTINGS from the server.
 func answer(t *testing.T, framer *http2.Framer, id uint32) {
 	t.Helper()
 	for {

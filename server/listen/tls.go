@@ -20,7 +20,7 @@ var (
 	ErrRevoked = errors.New("revoked")
 )
 
-// TLSOptions are the files and rules of a listener's TLS.
+// TLSOptions configures TLS for a listener: the files to load, and which clients to accept.
 type TLSOptions struct {
 	// CertFile and KeyFile are the server's certificate and key, in PEM.
 	CertFile, KeyFile string
@@ -37,7 +37,7 @@ type TLSOptions struct {
 	// CipherSuites, MinVersion and MaxVersion are as in tls.Config. A MinVersion below TLS 1.2, or 0, means TLS 1.2.
 	CipherSuites           []uint16
 	MinVersion, MaxVersion uint16
-	// Log records reloads of the files and their failures. It may be nil.
+	// Log records successful and failed reloads of the files. It may be nil.
 	Log *slog.Logger
 }
 
@@ -62,7 +62,7 @@ func NewTLS(o TLSOptions) (*TLS, error) {
 	return &TLS{options: o, files: files}, err
 }
 
-// verifiesClients reports whether clients have to show a certificate.
+// verifiesClients reports whether clients must present a certificate.
 func (o *TLSOptions) verifiesClients() bool { return o.TrustedCAFile != "" || o.ClientCertAuth }
 
 func (o *TLSOptions) checkAllowed() error {

@@ -2,5 +2,5 @@
 //
 // Every response header contains the IDs, and tools compare them. So a configuration must produce the same IDs as in etcd.
 //
-// The package must not know the source of the configuration or the current members. It has no state.
+// The package must not know where the configuration comes from, or who the current members are. It has no state.
 package membership

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// operation returns etcd's name for a request of the commit loop, or "" if the apply histograms leave out that kind of request.
+// operation returns etcd's operation name for a request that the commit loop applies, or "" if the apply histograms omit its type.
 func operation(request any) string {
 	switch request.(type) {
 	case *pb.PutRequest:

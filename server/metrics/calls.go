@@ -61,7 +61,7 @@ func authTypes() map[string]string {
 	return types
 }
 
-// writes returns the methods that the metrics of pending and failed proposals count.
+// writes returns the gRPC methods whose calls count as proposals in the metrics for pending and failed proposals.
 func writes() []string {
 	return []string{
 		pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName,
