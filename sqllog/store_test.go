@@ -379,7 +379,7 @@ func testReadsDuringPrune(t *testing.T, start starter) {
 	s.checkPublished()
 }
 
-// TestHistory: History delivers all events, and never splits a revision between slices.
+// TestHistory: History delivers all events, and never splits the events of one revision across two calls of the callback.
 func TestHistory(t *testing.T) { bothWays(t, testHistory) }
 
 func testHistory(t *testing.T, start starter) {

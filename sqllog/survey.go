@@ -16,14 +16,14 @@ import (
 // cases: another server was the keeper before, or a failover to an asynchronous standby brought scrubbed entries back. The keeper then
 // surveys the log: it reads the log again to rebuild the backlog.
 //
-//	S1  While backlog.complete is set, the backlog and the served index together have every superseded entry (as of backlog.epoch).
+//	S1  While backlog.complete is set, every superseded entry is in the backlog or in the store's index (as of backlog.epoch).
 //	    The exception is entries that the queue has evicted to save memory (scrubQueue.evictedFrom). They are scrubbed after all others.
 //	    Only a survey and Open set the flag. Code that prunes the index without adding to the backlog must clear the flag first.
 //	S2  The log's epoch rises when the database may have lost commits. The driver scrubs only if the epoch still equals backlog.epoch. So
 //	    a scrub succeeds only if all earlier scrubs are still in effect.
 //	S3  A reload discards superseded entries, because they may not fit in memory. The reload increments Store.dropped before the
-//	    new index is served. backlog.dropped is a copy of that counter, taken before the last survey. S1 holds only while the two counts
-//	    are equal. So Prune compares them after pruning the index, and scrubs only if they are equal.
+//	    store uses the new index. backlog.dropped is a copy of that counter, taken before the last survey. S1 holds only while the two
+//	    counts are equal. So Prune compares them after pruning the index, and scrubs only if they are equal.
 //
 // Two keepers at once do no harm. Each keeper's backlog is complete, so it includes every entry that the other keeper scrubs.
 
@@ -78,7 +78,7 @@ func (s *Store) survey(ctx context.Context, pause func(context.Context) error) e
 	if err := s.syncLoop(ctx); err != nil {
 		return err
 	}
-	s.hashes.dropDue() // give up the compactions that are not hashed yet: this Prune may delete entries that their hashes need
+	s.hashes.dropDue() // do not compute the pending compaction hashes: this Prune may delete the entries that they need
 	old, epoch := s.index.Load(), s.epoch()
 	found := backlog{complete: true, epoch: epoch, dropped: s.dropped.Load()}
 	ix, err := s.loadFreed(ctx, func(freed []mvcc.Freed) { found.queue.add(freed, s.opts.maxQueueBytes) })
@@ -88,8 +88,7 @@ func (s *Store) survey(ctx context.Context, pause func(context.Context) error) e
 	if err := s.checkContinues(old, ix); err != nil {
 		return err
 	}
-	// Bring the index that serves requests up to the end of the temporary index. Otherwise requests could still need an
-	// entry that is about to be scrubbed.
+	// Make the store's index catch up with the temporary index. Otherwise requests could still need an entry that is about to be scrubbed.
 	if err := s.edit(ctx, edit{upTo: ix.End.Position}); err != nil {
 		return err
 	}

@@ -87,7 +87,7 @@ func (s *server) prune() int {
 func TestUncertainAndOthers(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault     memory.Fault
-		before    bool // whether the others append before the batch or after it
+		before    bool // true if the other servers append before the batch, false if they append after it
 		succeeded bool
 	}{
 		"landed, others after it":    {fault: memory.Fault{Apply: true}, succeeded: true},
@@ -264,7 +264,7 @@ func TestUnresolved(t *testing.T) {
 
 // A compare uses the current value, even if the index is stale and another server has scrubbed the old value.
 func TestCompareWithStaleIndex(t *testing.T) {
-	for _, n := range []int{1, 3} { // with 3, the server also misses scrubbed entries and must reload the log
+	for _, n := range []int{1, 3} { // with 3, some entries are scrubbed before s reads them, so s must reload the log
 		mem := memory.NewStore()
 		other := start(t, mem)
 		s := start(t, mem, func(o *Options) { o.CacheBytes = 1 })

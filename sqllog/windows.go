@@ -1,7 +1,7 @@
 package sqllog
 
 // windows splits the log into ranges of positions ("windows"), and visits them forward or backward. It adapts the window size, so that
-// each window has a limited number of changes.
+// each window yields a limited number of results (the changes that the caller finds in it).
 type windows struct {
 	lo, hi      int64 // the positions in (lo, hi] are not read yet
 	size        int64 // 0 before the first window
@@ -12,8 +12,8 @@ type windows struct {
 
 const (
 	minWindow = 1 << 10 // minimum positions in a window
-	// maxWindow is the maximum number of positions in a window. Windows grow where entries were deleted. The limit is needed because
-	// the next window may be full of entries.
+	// maxWindow is the maximum number of positions in a window. Windows grow in ranges of the log where most entries were deleted.
+	// Without a limit, a very large window could then reach a range that is full of entries.
 	maxWindow     = 1 << 20
 	windowEntries = 1 << 15 // windows grow until they have about this many entries
 	windowChanges = 1000    // windows shrink when they have this many results

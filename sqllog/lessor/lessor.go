@@ -45,8 +45,8 @@ type Options struct {
 	// ends when this server is no longer the leader of that term. Leave the field nil if the servers elect no leader. This
 	// server then acts as the leader of term 0.
 	Leadership func() (term uint64, leads bool)
-	// Stalled returns a channel that is closed while this server is stalled, for example by a hanging disk. A stalled server cannot
-	// learn of a new leader. Optional.
+	// Stalled returns a channel that is closed while this server is stalled. A server stalls, for example, when its disk hangs. It then
+	// cannot learn of a new leader. Optional.
 	Stalled func() <-chan struct{}
 
 	// Deprecated: use Leadership.
@@ -62,7 +62,7 @@ const (
 	maxPerRound     = 1000 // leases checkpointed or revoked in one round
 
 	// For a shared log:
-	pingEvery      = time.Second     // the time between checks that the log answers
+	pingEvery      = time.Second     // how often Run checks whether the log is reachable
 	minOutage      = 2 * time.Second // if the log does not answer for longer than this, leases are extended
 	nonKeeperDelay = time.Second     // how much later than the keeper the other servers expire a lease
 )
@@ -133,8 +133,8 @@ func (l *Lessor) Reloaded(ix *mvcc.Index) {
 	l.Changed(ix, ids)
 }
 
-// Promote starts the countdown when this server becomes the leader. Nothing happens if the countdown already runs in this term.
-// Each lease restarts from its checkpoint or its full TTL. Old deadlines are dropped, as other leaders may have renewed leases.
+// Promote starts the countdown when this server becomes the leader. Each lease restarts from its checkpoint or its full TTL. Old deadlines
+// are dropped, because other leaders may have renewed leases. Promote does nothing if the countdown is already running in this term.
 func (l *Lessor) Promote(term uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -175,7 +175,7 @@ func (l *Lessor) Counting() bool {
 	return l.countingLocked()
 }
 
-// countingLocked is like Counting, but the caller must hold mu. It also checks Options.Leadership, because l.idle may be out of date.
+// countingLocked implements Counting. The caller must hold mu. Both l.idle and Options.Leadership are checked, because l.idle may be stale.
 // Demote sets l.idle, but may be called late. After a short loss of the leadership, Demote may not be called at all.
 func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Leadership == nil {

@@ -203,8 +203,8 @@ func TestRenewalOfEarlierLease(t *testing.T) {
 	})
 }
 
-// A checkpoint may time out and still reach the log. A renewal must clear such a checkpoint too. In the test, that checkpoint arrives
-// just before the next request. The first renewal clears the checkpoint, and the second renewal writes nothing.
+// A checkpoint may time out and still reach the log. So a renewal must write the full TTL to override it. In the test, the checkpoint
+// arrives just before the next request. The first renewal overrides the checkpoint, and the second renewal writes nothing.
 func TestRenewalAfterLateCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())

@@ -393,7 +393,7 @@ func TestOutageExtendsLeases(t *testing.T) {
 	}
 }
 
-// TestHangingPingIsOutage: a ping (the lessor's periodic check that the log answers) counts as an outage while it hangs.
+// TestHangingPingIsOutage: the lessor pings the log periodically. The time during which a ping hangs counts as an outage.
 func TestHangingPingIsOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
