@@ -111,7 +111,7 @@ func (k *retainingServer) checkChanges(r *rand.Rand) {
 	}
 }
 
-// checkRewound compares the result of Rewound with the recorded history. The check returns false on ErrNotKept.
+// checkRewound compares the result of Rewound with the recorded history. It returns false if Rewound fails with ErrNotKept.
 func (k *retainingServer) checkRewound(rev int64) bool {
 	k.t.Helper()
 	w := Wanted{Keys: mvcc.Range{Start: "k1", End: "k5"}}
@@ -418,8 +418,8 @@ func TestWindowsAdaptToScrubbedGaps(t *testing.T) {
 	}
 }
 
-// TestSlicesAreSmall: each slice of results is small enough for a slow client to receive it within seconds. The store does
-// not keep delivered values.
+// TestSlicesAreSmall: each slice of results is small enough for a slow client to receive it within seconds. The store
+// releases each value from memory after delivering it.
 func TestSlicesAreSmall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const small = 128 << 10

@@ -14,8 +14,8 @@ import (
 // After an append conflict, the server locks the log for its next contendedBatches batches, to avoid more conflicts (see takeTurn).
 const contendedBatches = 32
 
-// doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. If the append's
-// batch follows that end, the append succeeded, and doubt.landed is set. The append failed if another batch follows, or if
+// doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. If the next batch in the
+// log has the ID doubt.id, the append succeeded, and doubt.landed is set. The append failed if the next batch has another ID, or if
 // ReadIndex still reports the old end.
 type doubt struct {
 	after  drivers.End
@@ -112,7 +112,7 @@ func (s *Store) Follow(ctx context.Context) error {
 	return nil
 }
 
-// applyKnown brings the index to the known end of the log. A replica does so without asking other members.
+// applyKnown brings the index to the end of the log. A replica uses the end of its local copy, and does not ask other members.
 func (s *Store) applyKnown(ctx context.Context) error {
 	if s.replica != nil {
 		return s.edit(ctx, edit{upTo: s.replica.Known().End.Position})

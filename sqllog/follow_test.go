@@ -92,8 +92,8 @@ func TestFollowFails(t *testing.T) {
 	})
 }
 
-// An append may succeed although it returns ErrUncertain. Follow must publish its events as soon as the log answers again, without
-// waiting for another request.
+// An append may succeed although it returns ErrUncertain. Follow must publish the events of that append as soon as the log answers
+// again, without waiting for another request.
 func TestFollowPublishesUncertainAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
@@ -117,7 +117,7 @@ func TestFollowPublishesUncertainAppend(t *testing.T) {
 }
 
 // An outdated result of ReadIndex must not make the store conclude that the log has lost entries. In the test, the server appends
-// while ReadIndex is running. The read must see those appends.
+// while ReadIndex is running. The linearizable read that called ReadIndex must see those appends.
 func TestReadIndexOvertaken(t *testing.T) {
 	for _, n := range []int{1, 5} {
 		mem, r := memory.NewStore(), new(hookedLog)

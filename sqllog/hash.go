@@ -168,8 +168,8 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	for c, due := s.hashes.next(ix.Compact); due; c, due = s.hashes.next(ix.Compact) {
 		sum, err := s.sum(ctx, ix, ix.NewCompactionHasher(c), pause)
 		if err == nil {
-			// Another member's copy may have replaced the log. In that case s.refresh empties the queue of compactions, so the hash
-			// is not stored.
+			// The local log may have been replaced with a copy from another member. In that case s.refresh empties the queue of
+			// compactions, so the hash is not stored.
 			err = s.refresh(ctx)
 		}
 		if ctx.Err() != nil {

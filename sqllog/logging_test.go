@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestFailuresAreLoggedAgain: while the log fails, the current error is logged once a minute.
+// TestFailuresAreLoggedAgain: while storage reads or writes keep failing, the current error is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer

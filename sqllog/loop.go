@@ -19,8 +19,8 @@ import (
 //  1. Store.collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
 //     the requests that arrived during the last sync.
 //  2. Store.tryOnce evaluates the batch on a copy of the index.
-//  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, proveCurrent only
-//     checks that condition, so that the results are not stale (I10).
+//  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, nothing is
+//     written, but proveCurrent still checks the end of the log, so that the results are not stale (I10).
 //  4. Store.publish replaces the index, and passes the events to the watch hub (I8).
 //  5. Store.commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
@@ -257,7 +257,7 @@ type decision struct {
 // all earlier writes (I10).
 //
 // ctx ends when the server stops. A running append still finishes. If its outcome is unknown, a stopping server does not look for the
-// batch in the log. Without a quorum, that search would delay the shutdown and then fail.
+// batch in the log: if the cluster had no quorum, that search would delay the shutdown and then fail.
 func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) {
 	serving := ctx
 	ctx = context.WithoutCancel(ctx)
@@ -284,8 +284,8 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 				continue
 			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
-			// Catch up with the log and retry. The log returns ErrUnresolved after an append or a scrub with an unknown outcome. The
-			// catch-up at the top of the loop covers only appends, because a scrub does not set s.doubt.
+			// Catch up with the log and retry. The log returns ErrUnresolved if an earlier append or scrub has an unknown outcome.
+			// The catchUp call at the top of the loop handles only the append case, because a scrub does not set s.doubt.
 			if err = s.catchUp(ctx); err == nil {
 				continue
 			}

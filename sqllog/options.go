@@ -20,11 +20,11 @@ type Options struct {
 	Server func() uint64
 	// MinLeaseTTL is the shortest TTL that a lease can get, in seconds. Default 2.
 	MinLeaseTTL int64
-	// Term returns the term in which this server is the leader. Lease expiries and checkpoints of other terms are refused. Default 0.
+	// Term returns the term in which this server is the leader. Lease expiries and checkpoints from other terms have no effect. Default 0.
 	Term func() uint64
 	// CacheBytes bounds the memory for cached values. Default 16 MiB.
 	CacheBytes int
-	// MaxBatchRequests and MaxBatchBytes limit a batch. Its last request may take it past MaxBatchBytes. Defaults 1,024 and 4 MiB.
+	// MaxBatchRequests and MaxBatchBytes limit a batch. A batch may exceed MaxBatchBytes by one request. Defaults 1,024 and 4 MiB.
 	MaxBatchRequests int
 	MaxBatchBytes    int
 	// MaxWaiting limits the queue of the commit loop. Store.Do blocks while the queue is full. Default 4,096.
@@ -59,8 +59,8 @@ type Options struct {
 	// Retain is how long a superseded entry stays in the log, even if a compaction has freed the entry. See retain.go. Default: 0.
 	Retain time.Duration
 	// Pressed reports whether the log is so large that retained entries must be deleted early. The callback needed() returns
-	// the number of indexed and retained entries, and the bytes of their keys and values. That callback is slow, and must
-	// not be used after Pressed returns. Optional.
+	// the total number of entries that are in the index or retained, and the size of their keys and values in bytes. That callback
+	// is slow, and must not be used after Pressed returns. Optional.
 	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
 	// Peers are the other servers on a shared log. If Peers is nil, this server scrubs (deletes superseded entries) without waiting for
 	// other servers.

@@ -167,7 +167,7 @@ func (f *fleet) loads(n int) (count func() int) {
 	return func() int { return before - f.servers[n].log.Pending(memory.OpScan) }
 }
 
-// TestSurveys: the keeper rereads the log (a survey) after it takes over or the database may have lost scrubs, but not at every Prune.
+// TestSurveys: a new keeper rereads the log (a survey). It does so again if a failover may have undone scrubs, but not at every Prune.
 func TestSurveys(t *testing.T) {
 	f := newFleet(t, 2)
 	counts := []func() int{f.loads(0), f.loads(1)}
@@ -252,8 +252,8 @@ func TestLostScrub(t *testing.T) {
 	}
 }
 
-// TestLostWhileScrubbing checks that Prune stops, at any of its steps, if a failover undoes an earlier scrub. Scrubbing more entries
-// could bring a deleted key back.
+// TestLostWhileScrubbing checks that Prune stops if a failover undoes an earlier scrub, no matter which step Prune has reached.
+// Scrubbing more entries could bring a deleted key back.
 func TestLostWhileScrubbing(t *testing.T) {
 	for name, inject := range map[string]func(*fleet, func()){
 		"before the survey's end": func(f *fleet, lose func()) { f.servers[0].log.Inject(memory.OpScan, memory.Fault{Before: lose}) },
@@ -433,7 +433,7 @@ func TestKeeperDies(t *testing.T) {
 	}
 }
 
-// TestPeersAtRandom lets servers write, compact, prune, fail, join and become the keeper at random, while the database loses scrubs.
+// TestPeersAtRandom lets servers write, compact, prune, fail, start and become the keeper at random, while failovers undo scrubs.
 // Loading the log must always give the state that the servers serve. In the end, all superseded entries must be scrubbed, and no others.
 func TestPeersAtRandom(t *testing.T) {
 	for seed := range uint64(16) {
