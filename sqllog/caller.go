@@ -14,7 +14,7 @@ func WithCaller(ctx context.Context, c *mvcc.Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// CallerOf returns the caller of a context, nil if there is none.
+// CallerOf returns the caller that WithCaller stored in ctx, or nil if there is none.
 func CallerOf(ctx context.Context) *mvcc.Caller {
 	c, _ := ctx.Value(callerKey{}).(*mvcc.Caller)
 	return c

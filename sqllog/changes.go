@@ -12,12 +12,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Change is one change of a key in the log. The change's revision may be compacted.
+// Change is one change of a key in the log. Its revision may already have been compacted.
 type Change struct {
 	Key string
 	mvcc.Version
 	Value []byte
-	// Gone is set if the value was scrubbed before it could be read.
+	// Gone is set if the value was scrubbed (deleted from the log) before it could be read.
 	Gone bool
 	// User names the user who made the change. It is empty if authentication was off, or if the server itself made the change.
 	User string

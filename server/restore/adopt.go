@@ -33,9 +33,9 @@ var ErrNotAlone = errors.New("the data directory belongs to one of several membe
 // ErrBehind means that etcd did not stop cleanly: its write-ahead log has entries that are missing from its database.
 var ErrBehind = errors.New("the etcd's write-ahead log has more than its database: start etcd on it again and stop it with SIGTERM")
 
-// Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from a stopped single etcd,
+// Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from a stopped one-member etcd,
 // or from "etcdutl snapshot restore" with any number of members. Adopt does nothing if there are no etcd data, or if --datastore is set.
-// It never changes or removes etcd's files. It stays inside the data directory, which may be a mount. The steps are:
+// It never changes or removes etcd's files. It writes only inside the data directory, so that directory may be a mount point. The steps:
 //
 //  1. Write and verify the new data in the subdirectory "adopting".
 //  2. Rename etcd's directory to AdoptedFrom.

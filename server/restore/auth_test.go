@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// Members restored from a snapshot with authentication must be able to start without the key that signs auth tokens.
+// If a snapshot has authentication enabled, the restored members must be able to start without the key that signs auth tokens.
 // The snapshot lacks that key, and only a leader can create it.
 func TestClusterRestoredWithAuthentication(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")

@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Database restores f to Postgres. The new log gets its final name only when it is complete and verified. An existing log is never
-// touched. No members are restored: the servers that start on the log create a new cluster.
+// Database restores f to a new log in Postgres. The log's schema gets its final name only when the log is complete and verified.
+// An existing log is never touched. No members are restored: the servers that start on the log create a new cluster.
 //
 // A kill may leave a schema with the suffix ".restoring". The next call removes that schema.
 func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (summary Summary, err error) {

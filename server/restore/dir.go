@@ -17,8 +17,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Dir restores f to a member's data directory and --wal-dir. Each member of --initial-cluster restores the same file under its own
-// name. A directory that already exists must be empty. It may be a mount or a symlink. The data move into place only when they are
+// Dir restores f to a member's data directory and --wal-dir. Restore the same file once for each member of --initial-cluster, with that
+// member's --name. An existing directory must be empty. It may be a mount point or a symlink. The data move into place only when they are
 // synced and verified. Existing files are never touched.
 //
 // Dir works in a subdirectory "restoring" of each directory. A killed restore may leave that subdirectory behind, and a server then

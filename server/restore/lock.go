@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
-// ErrBusy says that another process restores to the same place.
+// ErrBusy means that another process is already restoring to the same directory.
 var ErrBusy = errors.New("another restore to it is running")
 
 // lockSuffix turns a directory's path into the path of its lock file. The lock file is next to the directory, not inside it.
@@ -81,7 +81,7 @@ func empty(dir string) error {
 	return err
 }
 
-// removeHeld removes an empty locked directory and its lock file, which ends the lock.
+// removeHeld removes dir, which must be empty, and then its lock file. Once the lock file is gone, another process can lock dir.
 func removeHeld(dir string) error {
 	for _, path := range []string{dir, dir + lockSuffix} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {

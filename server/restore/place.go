@@ -54,7 +54,7 @@ func (p *destDir) release() {
 type destination struct {
 	data *destDir
 	wal  *destDir               // nil without a --wal-dir
-	sync func(dir string) error // makes the names in a directory durable
+	sync func(dir string) error // fsyncs a directory, so that its entries are durable
 }
 
 // target holds the resolved paths of a member's directories.

@@ -119,7 +119,7 @@ func TestProveDiffers(t *testing.T) {
 	}
 }
 
-// Prove refuses a log that was made from another file, has other members, or lacks a position.
+// Prove refuses a log that was made from another file, has different members, or has a gap in its positions.
 func TestProveRefusesMismatchedLog(t *testing.T) {
 	s := filled(t)
 	f := snapshotOf(t, s)

@@ -1,4 +1,4 @@
-// Package restore builds a store from an etcd database file: a snapshot of Keelson or etcd, or a member's own file.
+// Package restore builds a store from an etcd database file: a Keelson snapshot, an etcd snapshot, or an etcd member's member/snap/db.
 //
 // Dir and Database write the store to a temporary place (Write), verify the store (Prove), and move it into place atomically. So a
 // failed or killed restore leaves no store. If two restores to the same place overlap, one is refused. Writing needs memory for
@@ -142,7 +142,7 @@ func (w *writer) members() error {
 	return nil
 }
 
-// metadata returns the contents of a file other than rows and members.
+// metadata returns the leases, alarms and authentication state in m.
 func metadata(m *etcdfile.Meta) *mvcc.Metadata {
 	s := &mvcc.Metadata{Users: m.Auth.Users, Roles: m.Auth.Roles, AuthRev: max(int64(m.Auth.Revision), 1), AuthEnabled: m.Auth.Enabled}
 	for _, l := range m.Leases {

@@ -98,7 +98,7 @@ func rows(t *testing.T, f *etcdfile.File) (all []string) {
 	return all
 }
 
-// filled returns a store with many kinds of entries, before and after a compaction.
+// filled returns a store with many kinds of entries. Some were written before a compaction, and some after it.
 func filled(t *testing.T) *sqllog.Store {
 	t.Helper()
 	s := serve(t, memory.NewStore().Open())
