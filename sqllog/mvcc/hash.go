@@ -7,7 +7,7 @@ import (
 )
 
 // Hasher computes etcd's HashKV from log entries (see etcd's server/storage/mvcc/hash.go). The hash is a CRC32 (Castagnoli) of the
-// revisions and KeyValues up to a given revision. It covers those that etcd still holds once its compaction has finished. The index
+// revisions and KeyValues up to a given revision. It includes only the rows that etcd still holds after compaction. The index
 // decides which versions the compaction keeps, so scrubbing does not affect the hash.
 //
 // etcd has an extra rule for versions at or below the compact revision. Such a version is hashed only if it is still the key's live
@@ -21,7 +21,7 @@ type Hasher struct {
 	record Record // reused for each entry
 }
 
-// NewHasher begins the hash at revision rev.
+// NewHasher returns a Hasher that computes HashKV for revision rev.
 func (ix *Index) NewHasher(rev int64) *Hasher {
 	h := &Hasher{ix: ix, rev: rev, empty: lastMarker(ix.markers, rev) < 0}
 	for range ix.Scan(Everything, rev) {

@@ -132,7 +132,7 @@ func TestHash(t *testing.T) {
 	}
 }
 
-// TestHashOfEtcd compares with hashes recorded from etcd 3.7.4.
+// TestHashOfEtcd compares Hasher's results with hashes recorded from etcd 3.7.4.
 func TestHashOfEtcd(t *testing.T) {
 	l, ix := newTestLog(), NewIndex()
 	do := func(requests ...any) {

@@ -2,8 +2,8 @@ package mvcc
 
 import "github.com/keelson-io/keelson/drivers"
 
-// Events returns the key changes in an entry, or none if they are older than the given revision. It sets Event.Prev if the index has the
-// previous version.
+// Events returns the key changes in the entry e. It returns none if the entry's revision is below the argument "from". It sets Event.Prev
+// if the index has the key's previous version.
 func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {

@@ -18,10 +18,10 @@ type Index struct {
 	// Rev is the current revision; an empty store is at 1.
 	Rev int64
 	// Compact is the compact revision: -1 if the store was never compacted.
-	// A read at a revision r is answered for Compact <= r <= Rev (invariant I6).
+	// The index can serve a read at revision r if Compact <= r <= Rev (invariant I6).
 	Compact int64
-	// Begun is set if the log was restored from a snapshot: it is that snapshot's compact revision. Up to that revision, the log has
-	// only the versions that a compaction keeps. The field is 0 if no entry of the log marks a restore.
+	// Begun is the compact revision of the etcd snapshot that the log was restored from. Up to that revision, the log has only the
+	// versions that survived the compaction. Begun is 0 if the log contains no entry that records a restore.
 	Begun int64
 	// AuthRev is the auth revision. It starts at 1, and rises by 1 with each request that changes users or roles, or turns
 	// authentication off (invariant I11).

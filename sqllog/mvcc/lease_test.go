@@ -204,7 +204,7 @@ func sequence(t *testing.T, ix *Index, requests ...any) (*Index, []Result) {
 	return ix, all
 }
 
-// Expire is refused if the lease has changed since the given entry, even within one batch.
+// An Expire request fails if the lease has changed after the log position Expire.Entry, even if the change is in the same batch.
 func TestExpireRefusedAfterLeaseChanged(t *testing.T) {
 	ix, _ := sequence(t, NewIndex(), &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.PutRequest{Key: []byte("k"), Lease: 7})
 	seen := ix.Lease(7).Entry()
@@ -249,7 +249,7 @@ func TestRenewUnderAlarms(t *testing.T) {
 	}
 }
 
-// Only one entry per lease stays, however often the lease is renewed.
+// A renewal frees the lease's previous log entry, so each lease needs only one entry.
 func TestRenewFreesTheOldEntry(t *testing.T) {
 	ix, _ := sequence(t, NewIndex(), &pb.LeaseGrantRequest{ID: 7, TTL: 60}, &pb.LeaseGrantRequest{ID: 8, TTL: 60})
 	for range 100 {

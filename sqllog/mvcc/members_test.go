@@ -173,7 +173,7 @@ func TestMembersRefused(t *testing.T) {
 	}
 }
 
-// TestMembersChange checks the effect of each request. Publishing unchanged values writes no entry.
+// TestMembersChange checks the effect of each request. A PublishMember request that changes nothing writes no entry.
 func TestMembersChange(t *testing.T) {
 	ix, results := sequence(t, three(t),
 		&AddMember{Member: &pb.Member{ID: 25, PeerURLs: []string{"http://d"}, IsLearner: true}, MaxLearners: 1},
@@ -324,7 +324,7 @@ func (m membersModel) compare(t *testing.T, ix *Index) {
 	}
 }
 
-// The first server founds the cluster. Other servers join it: in the same batch, in later batches, and after a reload.
+// The first Founding request records the founder. Later ones only return it: in the same batch, in later batches, and after a reload.
 func TestFounding(t *testing.T) {
 	founder := func(n uint64) *Founding {
 		return &Founding{&Member{ClusterID: n, Member: &pb.Member{ID: n, Name: fmt.Sprint("server ", n), PeerURLs: []string{"http://a"}}}}
@@ -345,7 +345,7 @@ func TestFounding(t *testing.T) {
 		b, results = Evaluate(ix, Env{}, []any{founder(3)})
 		log.append(b.Entries())
 	}
-	// A Founding request also joins an existing cluster if the founder was recorded by a *Member request, not by another Founding.
+	// A Founding request returns the existing founder even if a *Member request recorded that founder.
 	ix, _ = sequence(t, NewIndex(), founder(1).Member)
 	if _, results := sequence(t, ix, founder(2)); results[0].Response.(*Member).ClusterID != 1 {
 		t.Errorf("Founding returned %v, want a member of cluster 1", results[0])

@@ -154,7 +154,7 @@ func (b *Builder) TakeSuperseded(position int64) (freed []Freed) {
 	return append(freed, b.TakeGarbage()...)
 }
 
-// Versions counts the versions of keys, and the bytes of their keys and values. It walks the whole index.
+// Versions returns the number of versions in the index, and their total size in bytes (key plus value). It walks the whole index.
 func (ix *Index) Versions() (n, bytes int64) {
 	for key, rec := range ix.keys.all(Everything) {
 		n, bytes = n+1, bytes+int64(len(key))+int64(rec.Size)

@@ -77,7 +77,7 @@ func DefaultOrder(r *pb.RangeRequest) bool {
 		r.SortTarget == pb.RangeRequest_KEY && r.SortOrder == pb.RangeRequest_ASCEND
 }
 
-// Filtered reports whether a request names bounds for mod or create revisions.
+// Filtered reports whether a request filters keys by a minimum or maximum ModRevision or CreateRevision.
 func Filtered(r *pb.RangeRequest) bool {
 	return r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
 }
@@ -215,7 +215,7 @@ func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, ne
 	return buf, i, 0
 }
 
-// Size estimates the encoded size of the items. It returns at most limit.
+// Size estimates the encoded size of the selected KeyValues in bytes. The result is capped at limit.
 func (sel *Selection) Size(limit int) (size int) {
 	for i := range sel.items {
 		it := &sel.items[i]

@@ -55,7 +55,7 @@ func (r *Restorer) Add(row *Row) error {
 	return r.emit(drivers.Entry{Kind: KindPut, Meta: appendPut(nil, string(kv.Key), &v), Value: kv.Value})
 }
 
-// Bump raises the store's revision to rev, and compacts there. rev must be above all earlier revisions. Call Bump after the last row.
+// Bump raises the current revision and the compact revision to rev, which must be above all earlier revisions. Call it after the last row.
 func (r *Restorer) Bump(rev int64) error {
 	if err := r.compacted(); err != nil {
 		return err
