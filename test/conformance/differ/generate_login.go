@@ -86,8 +86,8 @@ func (g *generator) stepOfSomebody() Step {
 		return asUser(pick(g, "auditor", "reader"), s)
 	case "call":
 		// Send half of these calls as the user "auditor", who has the role root.
-		// Always do so if the password is too long ("p*73" means 73 bytes). For a user without permission, the two servers would return
-		// different errors: etcd checks the password before the caller's permission, and Keelson does not.
+		// Always use "auditor" if the call sets a password that is too long ("p*73" means 73 bytes). A caller without permission would
+		// get different errors from the two servers: etcd checks the password before the caller's permission, and Keelson does not.
 		if g.oneIn(2) || strings.Contains(s[0], "p*73") {
 			return asUser("auditor", s)
 		}

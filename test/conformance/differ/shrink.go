@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// Shrink shortens a script on which the servers differ, and returns the result of the shortest version.
+// Shrink shortens a script on which the servers differ, and returns the Result of playing the shortest script that it finds.
 //
 // It removes whole steps, removes single lines from transactions, and moves relative revisions closer to the newest revision.
-// A shorter version is accepted only if the servers still differ at the same kind of command.
-// Each version is played on new servers. The tries argument limits the number of versions.
+// A shorter script is accepted only if the servers still differ at the same kind of command.
+// Each attempt plays a script on new servers. The tries argument limits the number of attempts.
 func (p Pair) Shrink(ctx context.Context, steps []Step, found *Result, tries int) (*Result, error) {
 	s := &shrinker{
 		pair: p, steps: slices.Clone(steps[:found.Step+1]), best: found, left: tries,

@@ -195,7 +195,7 @@ type expectation struct {
 }
 
 func expectations(members int) []expectation {
-	// The pattern for TOTAL KEYS below accepts two counts. The test writes 7 keys, but etcdutl before version 3.6 reports 14,
+	// The pattern for TOTAL KEYS below accepts 7 or 14. The test writes 7 keys, but etcdutl before version 3.6 reports 14,
 	// because it counts the keys of all bbolt buckets.
 	rows := strings.Repeat(`[^\n]*started[^\n]*\n`, members)
 	const healthy = `https://127.0.0.1:\d+ is healthy: successfully committed proposal: took = `
@@ -236,7 +236,7 @@ func TestGuide(t *testing.T) {
 }
 
 // TestOldTools runs the guide with older versions of etcdctl and etcdutl, because operators keep their tools when they replace the server.
-// For a version that has no etcdutl, the test uses the etcdutl of a newer version.
+// If an old etcd release has no etcdutl, the test uses the etcdutl of a newer release.
 func TestOldTools(t *testing.T) {
 	for _, tools := range []string{"etcd36", "etcd35", "distribution"} {
 		t.Run(tools, func(t *testing.T) {

@@ -81,7 +81,7 @@ func (f *fake) Invoke(_ context.Context, _ string, args, reply any, _ ...grpc.Ca
 	return nil
 }
 
-// recorded is a history of the fake server. Tests inject faults into it.
+// recorded is a history that was recorded against the fake server. Tests inject faults into it.
 type recorded struct {
 	t     *testing.T
 	ops   []*Op
@@ -237,14 +237,14 @@ func faults() map[string]func(*recorded) {
 	}
 }
 
-// deletedKeys reports whether the lease revocation op has deleted any keys. It returns false if another request created op's revision.
+// deletedKeys reports whether op, a lease revocation, deleted any keys. It returns false if another request created op's revision.
 func (r *recorded) deletedKeys(op *Op) bool {
 	rev := op.header().Revision
 	_, events := r.model.execute(op.Request, rev-1, rev)
 	return len(events) > 0 && !slices.ContainsFunc(r.ops, func(o *Op) bool { return Changed(o.Response) && o.header().Revision == rev })
 }
 
-// TestRealTime checks that a stale read is detected, unless it is serializable.
+// TestRealTime checks that Check rejects a stale linearizable read and accepts a stale serializable read.
 func TestRealTime(t *testing.T) {
 	put := func(value string, rev int64, begin, end time.Duration) *Op {
 		return &Op{

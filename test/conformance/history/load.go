@@ -51,8 +51,8 @@ type Load struct {
 // Run starts the clients and waits until they have finished. Each client uses one connection at a time.
 // A client stops after an unanswered request, unless l.Persistent is set.
 //
-// Run calls the callback once, when the total number of answers reaches the given count. Other requests may be in flight at that time.
-// If l.Persistent is set, that total includes unanswered requests.
+// Run calls then() once, when the clients together have completed the number of requests given by the answers argument.
+// Other requests may be in flight at that time. Unanswered requests count as completed only if l.Persistent is set.
 func (l *Load) Run(ctx context.Context, conns []grpc.ClientConnInterface, answers int64, then func()) {
 	var all sync.WaitGroup
 	for i := range l.Clients {
@@ -80,7 +80,7 @@ type client struct {
 	rng   *rand.Rand
 	sent  int
 	known map[string]*mvccpb.KeyValue // the last seen state of each key, for compares
-	rev   int64                       // the highest revision of an answer
+	rev   int64                       // the highest revision seen in any answer so far
 	fresh int64                       // the lease that the last request granted; the next request may use it
 }
 

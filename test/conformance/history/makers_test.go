@@ -74,7 +74,7 @@ func TestMatchUnanswered(t *testing.T) {
 	}
 }
 
-// TestRefusals checks that justified errors pass and that other errors are detected.
+// TestRefusals checks that Check accepts an error from the server only if the history explains that error.
 func TestRefusals(t *testing.T) {
 	past := &pb.RangeRequest{Key: []byte("k1"), Revision: 2}
 	future := &pb.RangeRequest{Key: []byte("k1"), Revision: 9}

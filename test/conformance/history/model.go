@@ -144,7 +144,7 @@ func Execute(now State, request proto.Message, rev int64, past func(rev int64) S
 	return Outcome{Response: response, Events: x.events, State: x.now}
 }
 
-// held returns the keys of a lease, sorted.
+// held returns the key-value pairs attached to a lease, sorted by key.
 func (s State) held(lease int64) []*mvccpb.KeyValue {
 	return slices.DeleteFunc(s.in([]byte{0}, []byte{0xff}), func(kv *mvccpb.KeyValue) bool { return kv.Lease != lease })
 }
@@ -225,7 +225,7 @@ func (x *run) txn(r *pb.TxnRequest) *pb.TxnResponse {
 	return resp
 }
 
-// Branch returns the operations that a transaction's compares select, and whether the compares succeed.
+// Branch evaluates a transaction's compares. It returns r.Success and true if all of them succeed, and r.Failure and false otherwise.
 func (s State) Branch(r *pb.TxnRequest) ([]*pb.RequestOp, bool) {
 	if slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return !s.holds(c) }) {
 		return r.Failure, false

@@ -30,7 +30,7 @@ type Op struct {
 	Unknown bool
 	// Late means that the request timed out.
 	Late bool
-	// Begin and End are times on the Recorder's clock. An unanswered request may take effect until End.
+	// Begin and End are times on the Recorder's clock. An unanswered request may take effect at any time up to End.
 	Begin, End time.Duration
 }
 

@@ -59,7 +59,7 @@ func PastOfBranch(ops []*pb.RequestOp) []int64 {
 	return revs
 }
 
-// revocations checks that no key uses a lease after its revocation.
+// revocations checks that no key is written with a lease that was already revoked.
 func (c *checker) revocations() {
 	for _, op := range c.ops {
 		if r, ok := op.Request.(*pb.LeaseRevokeRequest); ok && op.header() != nil {

@@ -1,2 +1,2 @@
-// Package kine tests Keelson as a replacement for kine, against the real kine. It needs "make build peers postgres".
+// Package kine tests that Keelson can replace kine. The tests use the real kine binary, so run "make build peers postgres" first.
 package kine

@@ -31,7 +31,7 @@ func link(t *testing.T) string {
 	return path
 }
 
-// process is a program that ends with its test.
+// process is a child process that is killed when the test ends.
 type process struct {
 	kt.Log
 	t      *testing.T

@@ -41,7 +41,7 @@ func write(t *testing.T, c *clientv3.Client) (compacted, current int64) {
 	return current / 2, current
 }
 
-// observe returns the keys at each revision, and all events. It leaves out versions, which kine does not count.
+// observe returns the keys at each revision and all events, as text. It omits each key's Version field, which kine does not maintain.
 func observe(t *testing.T, c *clientv3.Client, compacted, current int64) (text string) {
 	ctx := kt.Context(t)
 	_, err := c.Get(ctx, "/r/", clientv3.WithPrefix(), clientv3.WithRev(compacted-1))
