@@ -95,7 +95,7 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// sameRestored compares the state other than keys. Members are not restored.
+// sameRestored checks that new and ix have the same state. It ignores keys. It expects no members in new, as a restore drops them.
 func sameRestored(t *testing.T, new, ix *Index) {
 	t.Helper()
 	c := *ix

@@ -1,6 +1,6 @@
 package mvcc
 
-// Range is a set of keys: [Start, End), or everything from Start on if End is empty.
+// Range is the set of keys in [Start, End). An empty End means no upper bound.
 type Range struct {
 	Start, End string
 }

@@ -166,7 +166,7 @@ func TestPermit(t *testing.T) {
 	}
 }
 
-// A revoked permission takes effect with the next request of the same batch.
+// Revoking a permission takes effect at once: the next request is denied, even in the same batch.
 func TestPermitInOrder(t *testing.T) {
 	l := newTestLog()
 	b := signedIn(t)

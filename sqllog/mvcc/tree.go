@@ -249,8 +249,8 @@ func (n *node[V]) swap(o *owner, key string, v V, old *V) (left, right *node[V],
 	return n, right, delta
 }
 
-// split moves the upper half of a full node into a new node. Nothing is moved if the new item belongs at the very end.
-// That way, keys that arrive in ascending order fill their nodes completely.
+// split moves the upper half of a full node into a new node. If at, the index of the item to insert, is past the last item, split moves
+// nothing. This exception lets keys that arrive in ascending order fill their nodes completely.
 func (n *node[V]) split(o *owner, at int) *node[V] {
 	cut := maxItems / 2
 	if at == maxItems {

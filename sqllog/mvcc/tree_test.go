@@ -174,7 +174,7 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// TestOldVersionLookupIsFast writes a key very often. A lookup must find each version in few steps.
+// TestOldVersionLookupIsFast creates 100,000 versions of one key. Looking up an old version must take only a few steps.
 func TestOldVersionLookupIsFast(t *testing.T) {
 	const n = 100_000
 	rec := &record{Version: Version{Main: 2, Count: 1}}

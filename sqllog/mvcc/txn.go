@@ -8,12 +8,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// ReadOnly reports whether a transaction has only ranges. As in etcd, any nested transaction counts as a write.
+// ReadOnly reports whether all operations of r are range requests. As in etcd, any nested transaction counts as a write.
 func ReadOnly(r *pb.TxnRequest) bool {
 	return !anyOp(r, func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil })
 }
 
-// Serializable reports whether a transaction has only serializable ranges.
+// Serializable reports whether all operations of r are serializable range requests.
 func Serializable(r *pb.TxnRequest) bool {
 	return !anyOp(r, func(op *pb.RequestOp) bool { return !op.GetRequestRange().GetSerializable() })
 }
@@ -29,15 +29,15 @@ func anyOp(r *pb.TxnRequest, f func(*pb.RequestOp) bool) bool {
 	return slices.ContainsFunc(r.Success, f) || slices.ContainsFunc(r.Failure, f)
 }
 
-// branch is the side of a transaction that the compares chose. branch.nested has the branches of nested transactions, in order.
+// branch is the chosen side of a transaction: Success or Failure. Its field nested holds the branch of each nested transaction, in order.
 type branch struct {
 	succeeded bool
 	ops       []*pb.RequestOp
 	nested    []*branch
 }
 
-// txn evaluates a transaction in etcd's three steps. First, the compares choose all branches. Second, every operation is checked
-// against the state before the transaction. Third, the operations run in order, and each sees the earlier changes.
+// txn evaluates a transaction in etcd's three steps. First, it chooses all branches, including nested ones. Second, it checks their
+// operations against the state before the transaction. Third, it runs the operations in order, and each sees the earlier changes.
 func (ev *evaluator) txn(r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if ev.full() && putsAnything(r) {
 		return nil, ErrNoSpace
@@ -165,7 +165,7 @@ func (ev *evaluator) compareValues(c *pb.Compare) (holds bool, effort int64, err
 	return ok && effort > 0, effort, err
 }
 
-// prefetchCompares reads ahead the values for those compares that test the value of a single key. It stops when one group is full.
+// prefetchCompares prefetches the values needed by single-key comparisons with the target VALUE. It reads at most one group of values.
 func (ev *evaluator) prefetchCompares(compares []*pb.Compare) error {
 	var g group
 	for _, c := range compares {
@@ -204,14 +204,14 @@ type checked struct {
 	// These two fields track deletes without an upper bound: whether the transaction has one, and the lowest start key among them.
 	open bool
 	from string
-	// These two fields track the old values that puts with ignore_value reuse: their log positions and their total size.
+	// A put with ignore_value reuses the key's old value. These two fields hold the log positions and the total size of such values.
 	kept  []int64
 	bytes int64
 }
 
 // delete records r if its range has no upper bound, so that checkNestedPut can refuse a later put with ignore_value or ignore_lease in
-// that range. Other deletes need no record, because package etcdv3 refuses a transaction in which they overlap a put. That check misses
-// unbounded deletes: like etcd, it treats their range as empty.
+// that range. Bounded deletes need no record: package etcdv3 already refuses a transaction in which one overlaps a put. The check in
+// etcdv3 misses unbounded deletes because, like etcd, it treats their range as empty.
 func (c *checked) delete(r *pb.DeleteRangeRequest) {
 	if rng := NewRange(r.Key, r.RangeEnd); rng.End == "" && (!c.open || rng.Start < c.from) {
 		c.open, c.from = true, rng.Start

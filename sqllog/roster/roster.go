@@ -119,7 +119,7 @@ func (r *Roster) Run(ctx context.Context) error {
 	}
 }
 
-// leave announces that this server is gone. If that fails, the other servers notice that the announcements have stopped.
+// leave announces that this server is gone. If that fails, the other servers still find out, because its announcements stop.
 func (r *Roster) leave(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()

@@ -244,7 +244,7 @@ func TestReachedJoining(t *testing.T) {
 	})
 }
 
-// TestTwoInstances: two processes that have the same ID by mistake are told apart. When one leaves, the other stays listed.
+// TestTwoInstances: the roster lists two processes separately even if they share an ID by mistake. When one leaves, the other stays.
 func TestTwoInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()

@@ -93,7 +93,7 @@ func (l altered) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	return l.Log.ReadIndex(ctx)
 }
 
-// logOf returns a log that has the entries at positions 1, 2, and so on.
+// logOf returns a new log that contains the given entries. Their positions start at 1.
 func logOf(t *testing.T, entries []drivers.Entry) *memory.Log {
 	s := memory.NewStore()
 	if len(entries) > 0 {

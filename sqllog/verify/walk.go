@@ -15,7 +15,7 @@ type Finding struct {
 	Rule string `json:"rule"`
 	// Position is the log position of the violation, or 0 if it has none.
 	Position int64 `json:"position,omitempty"`
-	// Text says what is wrong. It may name keys, and never has values.
+	// Text says what is wrong. It may contain keys, but never their values.
 	Text string `json:"text"`
 }
 
