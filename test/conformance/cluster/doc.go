@@ -4,5 +4,5 @@
 // testdata/etcd.txt has etcd's answers, one line per call. To record them again, pass -rewrite and -server=etcd.
 // Some calls test the server's own timeout. The client's deadline is much longer, so that the server's error is recorded.
 //
-// The tests poll for slow changes: an election, the loss of the leader, and five seconds of steady connections between members.
+// The tests wait by polling: for an election, for the loss of the leader, and until the members have been connected for five seconds.
 package cluster

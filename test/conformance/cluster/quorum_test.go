@@ -9,7 +9,7 @@ import (
 )
 
 // TestAliveWithoutQuorum checks that /livez succeeds without a quorum, although writes block.
-// A failed liveness probe gets the member restarted, and a restart cannot bring the quorum back.
+// If this liveness probe failed, the member would be restarted, and a restart cannot restore the quorum.
 func TestAliveWithoutQuorum(t *testing.T) {
 	c := newCluster(t)
 	leader, _ := c.awaitLeader()

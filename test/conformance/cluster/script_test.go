@@ -13,7 +13,7 @@ import (
 // nobody is an ID that no member has.
 const nobody = 12345
 
-// play runs the whole script. Each part leaves three voting members, unless its comment says otherwise.
+// play runs the whole script. Each part ends with three voting members, unless its comment says otherwise.
 func (c *cluster) play() {
 	c.until("all to be listed as started", func(ctx context.Context) bool {
 		started := 0
@@ -90,7 +90,7 @@ func (c *cluster) addLearner() *pb.Member {
 	c.record(addLearner("add a second learner", leader, c.freeURL()))
 	// The next two calls must fail because of a duplicate peer URL, not because of a duplicate member ID. A member's ID is derived from
 	// its URLs and the current time in seconds. Two members with the same URLs would get the same ID if added in the same second.
-	// Each call therefore adds a second, unused URL, which makes the ID unique.
+	// Each call therefore also passes a second, unused URL, which makes the ID unique.
 	c.record(addLearner("add a second learner of its URL", leader, url, c.freeURL()))
 	c.record(add("add a voter of its URL", follower, url, c.freeURL()))
 	c.record(promote("promote what has not started", leader, learner.ID))

@@ -206,7 +206,7 @@ func (c *cluster) alter(m *member, fn func(*sql.DB) error) {
 	}
 }
 
-// replaceValue returns a function that replaces one value in a database. Both values must have the same size.
+// replaceValue returns a function that replaces one value in a database. The old and the new value must have the same size.
 func replaceValue(from, to string) func(*sql.DB) error {
 	return func(db *sql.DB) error {
 		r, err := db.Exec("UPDATE log SET value = ? WHERE value = ?", []byte(to), []byte(from))

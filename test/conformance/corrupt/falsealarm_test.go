@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestNoFalseAlarm checks that frequent corruption checks find nothing during writes, compactions and kills.
+// TestNoFalseAlarm checks that frequent corruption checks raise no false alarm during writes, compactions and member crashes.
 func TestNoFalseAlarm(t *testing.T) {
 	c := newCluster(t, "--corrupt-check-time=100ms", "--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true", "--compact-hash-check-time=100ms")
 	for round := range *rounds {
@@ -52,7 +52,7 @@ func TestNoFalseAlarm(t *testing.T) {
 	}
 }
 
-// load puts, deletes and compacts through a member. It ignores errors, because the cluster has no leader at times.
+// load sends put, delete and compact requests to a member. It ignores errors, because the cluster sometimes has no leader.
 func (c *cluster) load(m *member, name string) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()

@@ -39,7 +39,7 @@ func (n *names) id(name string, id uint64) {
 	n.values[fmt.Sprintf("%016x", id)] = "<" + name + ">"
 }
 
-// lease registers a new lease ID that the server chose. It ignores small IDs: those are written in the steps, so they need no mask.
+// lease registers a new lease ID that the server chose. It ignores small IDs: those are hard-coded in the steps and need no mask.
 func (n *names) lease(id uint64) {
 	if _, known := n.values[strconv.FormatUint(id, 16)]; known || id < 1<<32 {
 		return
@@ -104,7 +104,7 @@ func masks() []rule {
 	}
 }
 
-// lines matches the horizontal borders of a table. Their width differs between servers, because it depends on the unmasked values.
+// lines matches the horizontal borders of a table. Their width differs between servers: it depends on the values before masking.
 var lines = regexp.MustCompile(`─+`)
 
 var blanks = regexp.MustCompile(` +`)
@@ -112,7 +112,7 @@ var blanks = regexp.MustCompile(` +`)
 // word matches whole words, so that a value inside a longer word is not masked.
 var word = regexp.MustCompile(`[0-9A-Za-z]+`)
 
-// mask replaces the server-specific values in one output of a step.
+// mask replaces the server-specific values in a step's standard output or standard error.
 func (n *names) mask(step Step, format string, out []byte) []byte {
 	text := string(out)
 	if m := step.message(); format == "protobuf" && m != nil {

@@ -17,7 +17,7 @@ const (
 	equals        = "servers on one database join by being started with its --datastore"
 )
 
-// run returns a step for a command, split at spaces.
+// run returns a step for a command line. It splits the line into arguments at spaces.
 func run(command string) Step { return Step{Args: strings.Fields(command)} }
 
 // words returns a step whose arguments may contain spaces.
@@ -242,7 +242,7 @@ func locks() []Step {
 	}
 }
 
-// mirror returns the steps for "etcdctl make-mirror". They copy keys and later changes to another prefix on the same server.
+// mirror returns the steps for "etcdctl make-mirror". They mirror a prefix to another prefix on the same server, including later changes.
 func mirror() []Step {
 	return []Step{
 		run("put m/1 1"), run("put m/2 2"),

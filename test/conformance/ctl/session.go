@@ -30,9 +30,9 @@ var ErrNoOutput = errors.New("ctl: the command did not show what was waited for"
 type Target struct {
 	// Etcdctl is the program's path.
 	Etcdctl string
-	// Endpoint is the server's client address, host and port.
+	// Endpoint is the server's client address, as host:port.
 	Endpoint string
-	// Peer is the server's peer address, host and port.
+	// Peer is the server's peer address, as host:port.
 	Peer string
 	// Dir is an existing directory for the files that commands write.
 	Dir string
@@ -45,7 +45,7 @@ type Result struct {
 	// Args is the command line, before variables are expanded.
 	Args           string
 	Stdout, Stderr []byte
-	// Code is the exit code, -1 after a signal.
+	// Code is the exit code, or -1 if a signal killed the command.
 	Code int
 	step Step
 }

@@ -20,7 +20,7 @@ type Step struct {
 	// Until is the number of events that a watch must print before it is interrupted. The interrupt may truncate the last event,
 	// so that event is removed from text output. Other long-running commands set Until to 1, which waits for any output.
 	Until int
-	// Stays marks a command that runs until it is interrupted and prints nothing.
+	// Stays marks a command that prints nothing and runs until it is interrupted.
 	Stays bool
 	// During lists the steps to run while this command is running.
 	During []Step

@@ -72,7 +72,7 @@ func play(ctx context.Context, start Start, commands []string) ([]string, error)
 	return answers, nil
 }
 
-// Script formats the result as a script with etcd's answers. Where the server under test differs, a comment shows its answer.
+// Script formats the result as a script with etcd's answers. A different answer from the server under test appears as a comment.
 func (r *Result) Script() string {
 	var out strings.Builder
 	for i, c := range r.Commands {

@@ -116,7 +116,7 @@ func unquoted(word string) string {
 	return word
 }
 
-// end returns a space and a range_end, or "" for a single key.
+// end returns a range_end with a leading space, or "" for a single key.
 func (g *generator) end() string {
 	switch g.IntN(9) {
 	case 0, 1:
@@ -156,7 +156,7 @@ func (g *generator) revision() string {
 	return fmt.Sprintf("@-%d", 1+g.IntN(12))
 }
 
-// flags includes each flag with probability 1/n.
+// flags returns a random subset of the given flags. It includes each flag with probability 1/n.
 func (g *generator) flags(n int, flags ...string) string {
 	var out strings.Builder
 	for _, f := range flags {
