@@ -13,7 +13,7 @@ import (
 
 var checks = flag.String("checks", "datascale", "etcdctl's checks to run, which put load on the server")
 
-// TestEtcdctl runs etcdctl on etcd and on the server under test.
+// TestEtcdctl runs the same etcdctl commands against etcd and the server under test, and compares the results.
 func TestEtcdctl(t *testing.T) {
 	for _, format := range ctl.Formats() {
 		t.Run(format, func(t *testing.T) {
@@ -21,7 +21,7 @@ func TestEtcdctl(t *testing.T) {
 			if *datastore == "postgres" {
 				steps = ctl.Shared(steps)
 			}
-			if *datastore == "memory" { // an in-memory server refuses new members; package embed tests that
+			if *datastore == "memory" { // an in-memory server refuses new members; the tests of package embed cover this case
 				steps = slices.DeleteFunc(steps, func(s ctl.Step) bool { return strings.HasPrefix(s.String(), "member add learner") })
 			}
 			compareEtcdctl(t, *server, format, steps)
@@ -35,7 +35,7 @@ func TestEtcdctlOfEtcd(t *testing.T) {
 	compareEtcdctl(t, "etcd", "simple", same)
 }
 
-// TestEtcdctlChecks requires "etcdctl check" to finish on the server under test. It ignores the verdict on speed.
+// TestEtcdctlChecks requires "etcdctl check" to finish on the server under test. Both PASS and FAIL are accepted: speed is not tested.
 func TestEtcdctlChecks(t *testing.T) {
 	steps, err := ctl.Checks(strings.Split(*checks, ",")...)
 	if err != nil {

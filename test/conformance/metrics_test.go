@@ -25,7 +25,7 @@ type family struct {
 
 var label = regexp.MustCompile(`(\w+)="((?:[^"\\]|\\.)*)"`)
 
-// metricsOf starts a cluster, sends each kind of request, and returns the merged metrics of all members.
+// metricsOf starts a cluster, sends several kinds of requests, and returns the merged metrics of all members.
 func metricsOf(t *testing.T, path string, members int) map[string]*family {
 	t.Helper()
 	var all []launch.Options

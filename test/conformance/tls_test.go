@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// tlsServer is a server that is restarted with other TLS files and flags.
+// tlsServer is a server that a test restarts repeatedly, each time with different TLS files or flags.
 type tlsServer struct {
 	t *testing.T
 	*process
@@ -51,7 +51,7 @@ func (s *tlsServer) file(name string, parts ...[]byte) string {
 	return path
 }
 
-// restart restarts the server with these flags. It serves https by default.
+// restart restarts the server with these flags. The server serves HTTPS unless the flags set other client URLs.
 func (s *tlsServer) restart(flags ...string) error {
 	s.t.Helper()
 	if err := s.Stop(); err != nil {
@@ -171,7 +171,7 @@ func TestTLSRejections(t *testing.T) {
 	}
 }
 
-// awaitLine waits for a log line with this message after the given byte offset.
+// awaitLine waits for a log line with the given message and returns its fields. It skips the log before the byte offset given by from.
 func (s *tlsServer) awaitLine(message string, from int) map[string]any {
 	s.t.Helper()
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {

@@ -14,7 +14,7 @@ import (
 // ErrNoMarkers means that a page lacks the table's markers.
 var ErrNoMarkers = errors.New("report: the table's two markers are not in the file")
 
-// WriteJSON writes all results, with every round's figure.
+// WriteJSON writes all results to path, including the value measured in each round.
 func (r *Results) WriteJSON(path string) error {
 	type measure struct {
 		ID     string            `json:"id"`
@@ -47,7 +47,7 @@ func (t Table) markers() (begin, end string) {
 	return "<!-- " + t.Marker + ":begin -->", "<!-- " + t.Marker + ":end -->"
 }
 
-// CheckPage returns an error if the file lacks the table's markers. Call it before the long run.
+// CheckPage returns an error if the file lacks the table's markers. Call it before running the benchmark, to fail early.
 func (t Table) CheckPage(path string) error {
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// DiskUsed returns the bytes that are allocated for dir and everything in it. A server may be running there.
+// DiskUsed returns the bytes that are allocated for dir and everything in it. It may be called while a server uses dir.
 func DiskUsed(dir string) (int64, error) {
 	const block = 512 // the unit of st_blocks
 	var sum int64

@@ -39,7 +39,7 @@ type Spec struct {
 	Title string
 	// Binary is the absolute path of its executable.
 	Binary string
-	// Pprof is the flag that enables /debug/pprof on the client URL, if the server has one.
+	// Pprof is the flag that enables /debug/pprof on the client URL. It is empty if the server has no such flag.
 	Pprof string
 	// Processes is the number of processes that serve the same data, each on its own URL. 0 means one.
 	Processes int
@@ -101,7 +101,7 @@ func etcdArgs(p ports, o Options) []string {
 	}
 }
 
-// LargeSpecs lists the servers for a store of several gigabytes. It raises their quota, because the default is too small.
+// LargeSpecs lists the servers that are measured with several gigabytes of data. It raises their quota, because the default is too small.
 func LargeSpecs(bin string) []Spec {
 	args := func(p ports, o Options) []string { return append(etcdArgs(p, o), "--quota-backend-bytes=17179869184") }
 	return withReleased(Before, []Spec{
@@ -118,7 +118,7 @@ func KubeSpecs(bin string) []Spec {
 	})
 }
 
-// StartSpecs lists the servers whose start is measured, on disk and in memory.
+// StartSpecs lists the servers whose startup is measured. Some keep their data on disk, and others in memory.
 func StartSpecs(bin string) []Spec {
 	kine, keelson := filepath.Join(bin, "kine"), filepath.Join(bin, "keelson")
 	return []Spec{

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Spread is the median of some values, with the smallest and the largest.
+// Spread holds the median, minimum and maximum of a set of values.
 type Spread struct {
 	Median float64 `json:"median"`
 	Min    float64 `json:"min"`
