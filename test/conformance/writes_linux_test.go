@@ -10,7 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestWriteCalls counts the server's write(2) calls per put. A value that spans many pages must reach the disk in a few large writes.
+// TestWriteCalls counts the server's write syscalls per put. A value that spans many pages must reach the disk in a few large writes.
 // A storage library that writes page by page would still give right answers, but each put would be many times slower.
 func TestWriteCalls(t *testing.T) {
 	const (
