@@ -64,7 +64,7 @@ func (ix *Index) User(name string) *User {
 	return u
 }
 
-// Users yields every user, by name.
+// Users yields every user, sorted by name.
 func (ix *Index) Users() iter.Seq2[string, *User] { return ix.users.all(Everything) }
 
 // Role returns the role with this name, or nil.
@@ -73,7 +73,7 @@ func (ix *Index) Role(name string) *Role {
 	return r
 }
 
-// Roles yields every role, by name.
+// Roles yields every role, sorted by name.
 func (ix *Index) Roles() iter.Seq2[string, *Role] { return ix.roles.all(Everything) }
 
 func (b *Builder) applyUser(u *User) {

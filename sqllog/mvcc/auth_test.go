@@ -425,7 +425,7 @@ func TestPasswordHashOnlyInUserEntry(t *testing.T) {
 	}
 }
 
-// A name that etcd's file format cannot carry is refused.
+// A user or role name that is too long for etcd's file format is refused.
 func TestLongNames(t *testing.T) {
 	fits, long := strings.Repeat("n", maxName), strings.Repeat("n", maxName+1)
 	b, results := Evaluate(NewIndex(), Env{}, []any{

@@ -44,7 +44,7 @@ func (b *Builder) Index(end drivers.End) *Index {
 	return &ix
 }
 
-// snapshot returns the index as built so far. Index.End is not updated, so it does not include the builder's new entries.
+// snapshot returns the index as built so far. The index includes the builder's changes, but its End is still before the new entries.
 func (b *Builder) snapshot() *Index {
 	ix := b.ix
 	b.own = new(owner)
@@ -133,8 +133,8 @@ func (b *Builder) load(e *drivers.Entry) error {
 	return nil
 }
 
-// Settle must be called after a whole log is loaded. It drops the placeholder leases that Builder.attach created for keys, if the log
-// had no entry for those leases.
+// Settle must be called after a whole log is loaded. During a load, Builder.attach creates a placeholder for each unknown lease that a key
+// refers to. Settle drops the placeholders that no lease entry has replaced.
 func (b *Builder) Settle() {
 	var gone []int64
 	for l := range b.ix.Leases() {

@@ -38,8 +38,8 @@ func (ix *Index) TokenKey() []byte {
 	return ix.auth.Key
 }
 
-// CheckCaller returns an error if authentication is on and c is nil, is InvalidCaller, or has an outdated Caller.Password.
-// It ignores Caller.LoginRev. If the login used no password, the user does not have to exist.
+// CheckCaller returns an error if c is nil, is InvalidCaller, or has an outdated Caller.Password. It ignores Caller.LoginRev. If the login
+// used no password, the user does not have to exist. While authentication is off, CheckCaller always returns nil.
 func (ix *Index) CheckCaller(c *Caller) error {
 	if !ix.AuthEnabled() {
 		return nil

@@ -36,8 +36,8 @@ const (
 	// KindRole is like KindUser, for a role.
 	KindRole uint8 = 10
 	// KindJoined holds the whole state of a member other than the founder. It is also used for the permanent removal of any member.
-	// These entries do not use KindMember, because a Keelson version without cluster support would mistake them for its own member. Such
-	// a version does not know KindJoined, and so refuses the log.
+	// KindJoined is a separate kind so that Keelson versions without cluster support refuse the log. Such a version assumes that every
+	// KindMember entry describes the local server.
 	KindJoined uint8 = 11
 	// KindMarker raises the revision and changes no key.
 	KindMarker uint8 = 12
@@ -75,7 +75,7 @@ func decodePut(meta []byte) (key string, v Version, err error) {
 	return key, v, nil
 }
 
-// appendDelete encodes as many keys as fit into one entry, and returns their number.
+// appendDelete encodes as many keys as fit into one entry. It returns the extended buffer and the number of keys encoded.
 func appendDelete(buf []byte, main int64, sub int32, keys []string) ([]byte, int) {
 	body, n, prev := make([]byte, 0, 256), 0, ""
 	for _, k := range keys {

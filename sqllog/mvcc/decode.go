@@ -28,7 +28,7 @@ type Record struct {
 	Role *Role
 	// Auth is set if the entry turns authentication on or off.
 	Auth *Authentication
-	// By names the user who made the changes. It is empty if authentication was off, or if the server itself made them.
+	// By is the name of the user who made the changes. It is empty if authentication was off, or if the server itself made them.
 	By string
 }
 

@@ -18,7 +18,7 @@
 //	I4  A key's create_revision is the revision of the put that created the key.
 //	    The key's version is 1 at that put, and rises by 1 with each later put.
 //	I6  A read at revision r sees exactly the state at r, for every r from the compact revision to the current one.
-//	I7  Clients cannot notice scrubbing, the removal of unneeded entries from the log and the index.
+//	I7  Scrubbing (the removal of unneeded entries from the log and the index) is invisible to clients.
 //	I9  The result of an evaluation depends only on its arguments.
 //	I11 The auth revision rises by 1 with each request that changes users or roles, or turns authentication off.
 //	    The first such request has auth revision 2. The entries of each such request carry its auth revision.

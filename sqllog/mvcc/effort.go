@@ -4,7 +4,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// These limits refuse a costly transaction before it changes anything. Without them, a request of 1.5 MiB could read all keys 100,000
+// A transaction over these limits is refused before it changes anything. Without the limits, a 1.5 MiB request could read all keys 100,000
 // times. The largest operation of a transaction is not counted, so one operation may always read the whole store.
 const (
 	// maxEffort is how many keys the compares and ranges of a transaction may visit, not counting the largest operation.
@@ -21,7 +21,7 @@ const (
 // effort counts the keys that a transaction looks at.
 type effort struct{ sum, largest int64 }
 
-// add counts an operation that looks at n keys. It returns ErrTooCostly if the transaction then looks at too many.
+// add counts an operation that visits n keys. It returns ErrTooCostly if the total, without the largest operation, exceeds maxEffort.
 func (e *effort) add(n int64) error {
 	e.sum += n
 	e.largest = max(e.largest, n)

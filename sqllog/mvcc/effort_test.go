@@ -173,7 +173,7 @@ func TestIgnoreValueBytesAreLimited(t *testing.T) {
 	}
 }
 
-// A transaction reads many values in one call, both for compares and for puts with ignore_value.
+// A transaction reads values in batches, many per call of Env.Values. This applies to compares and to puts with ignore_value.
 func TestValuesAreReadTogether(t *testing.T) {
 	const keys = 1000
 	ix, l := filled(t, keys, []byte("v"))

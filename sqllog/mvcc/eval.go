@@ -35,7 +35,7 @@ type Expire struct {
 // response is the TTL in seconds, as an int64.
 type Renew struct{ ID int64 }
 
-// Barrier is an internal request that only moves the log's end. Its success proves that the log is writable.
+// Barrier is an internal request that appends a log entry but changes no data. Its success proves that the log is writable.
 type Barrier struct {
 	// Room is the number of bytes that the log must have room for.
 	Room int
@@ -43,7 +43,7 @@ type Barrier struct {
 
 // Env holds the inputs of an evaluation other than the index and the requests.
 type Env struct {
-	// Values reads values at positions up to the index's end.
+	// Values reads values from the log. It is called only for positions up to Index.End.
 	Values Values
 	// Callers has the caller of each request. A nil or missing element means that the client has not logged in.
 	Callers []*Caller

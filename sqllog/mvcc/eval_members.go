@@ -23,7 +23,7 @@ import (
 // Each response is the new list of members, a []*Member.
 
 // Founding is an internal request that records the cluster's first member, the founder. If the log already has a member, the request
-// changes nothing, and the server joins that cluster. The response is the founder, a *Member.
+// changes nothing, and the server uses the existing cluster ID. The response is the founder, a *Member.
 type Founding struct{ *Member }
 
 // Bootstrap creates a cluster of several members, with Members[0] as the founder. It does nothing if the log already has a member.
@@ -107,7 +107,7 @@ func (r *RemoveMember) Ready(members []*pb.Member) error {
 	return checkQuorum(voters(left))
 }
 
-// Ready is like AddMember.Ready. The learner counts as started.
+// Ready is like AddMember.Ready. The learner being promoted counts as a started voter.
 func (r *PromoteMember) Ready(members []*pb.Member) error {
 	all, started := voters(members)
 	return checkQuorum(all+1, started+1)
