@@ -322,8 +322,8 @@ func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
 	}
 }
 
-// TestDrill checks that the server removes old backups, and that each kept backup can be restored. It kills the busy server several
-// times during scheduled backups.
+// TestDrill checks that the server removes old backups, and that each kept backup can be restored. The test kills the server
+// several times during scheduled backups, while clients write.
 func TestDrill(t *testing.T) {
 	for _, name := range []string{"dir", "s3"} {
 		t.Run(name, func(t *testing.T) {
@@ -517,8 +517,8 @@ func (n node) checkNoSecretsLogged(t *testing.T) {
 func TestWrongCredentials(t *testing.T) {
 	p := bucket(t)
 	file := filepath.Join(t.TempDir(), "credentials")
-	// The file holds the real access key and a wrong secret. The wrong secret is the real one with a prefix. So if the server logs the
-	// file's content, checkNoSecretsLogged notices, although it searches only for the real credentials.
+	// The file holds the real access key and a wrong secret. checkNoSecretsLogged searches only for the real credentials.
+	// The wrong secret contains the real one, so that check also fails if the server logs the wrong secret.
 	text := "[default]\naws_access_key_id = " + s3.AccessKey + "\naws_secret_access_key = not-" + s3.SecretKey + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

@@ -4,20 +4,20 @@
 // except that the loads "restart" and "killed" reuse their data. The order of the servers changes every round. Before the first round,
 // the servers' executables are evicted from the page cache, so that each server starts as it would after a boot.
 //
-// The results are shown in tables. A table has the medians, the ratio of Keelson to etcd, and whether Keelson meets each performance
-// target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete run also writes each table into its page
-// under docs/.
+// The results are shown in tables. A table lists the medians and the ratio of Keelson to etcd. It also says whether Keelson meets each
+// performance target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete benchmark (see options.complete)
+// also writes each table into its page under docs/.
 //
 // There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
 // the cost of durable writes, and startup with an empty store. Each has its own servers, loads and floors.
 //
-// Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, clients are spread over both.
+// Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.
 //
 //	bench -root ../..                                    everything
 //	bench -root ../.. -table postgres                    one complete table
 //	bench -root ../.. -table raft -only failover -rounds 1
-//	bench -root ../.. -only envtest -rounds 1            20 control planes of envtest on each server
+//	bench -root ../.. -only envtest -rounds 1            20 envtest control planes on each server
 //	bench -root ../.. -keelson /tmp/other -only list     with another build of keelson
 //	bench -root ../.. -scale 0.1 -rounds 1               a quick look
 //	bench -root ../.. -table disk -servers before,keelson   against the released version
@@ -29,7 +29,7 @@
 //
 // The subpackages are:
 //
-//	report      has the tables and floors; imports packages load, server and stats
+//	report      defines the tables and floors; imports packages load, server and stats
 //	load        runs the loads; imports packages server and stats
 //	server      manages processes
 //	stats       does the arithmetic

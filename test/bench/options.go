@@ -23,7 +23,7 @@ const fullRounds = 3
 type options struct {
 	// root is the repository's root. The paths of binaries (.build/bin), results (.build/bench) and pages are relative to it.
 	root string
-	// rounds is how often each load runs on each server.
+	// rounds is the number of rounds. Each round runs every load on every server.
 	rounds int
 	// scale multiplies durations and numbers of keys.
 	scale float64
@@ -135,7 +135,7 @@ func (o *options) narrow(loads, servers string) error {
 	return nil
 }
 
-// choose returns the items that are named in a comma-separated list. Unlike the function listed, it rejects unknown names.
+// choose returns the items that are named in a comma-separated list. It rejects unknown names, which listed() ignores.
 func choose[T any](all []T, list string, name func(T) string) ([]T, error) {
 	var names []string
 	for _, item := range all {

@@ -63,7 +63,7 @@ func (s *session) describe(ctx context.Context) error {
 	dir := s.out
 	var err error
 	if s.table.Name == report.Postgres {
-		dir = os.TempDir() // test/pg has its data there
+		dir = os.TempDir() // test/pg creates the Postgres data directory there
 		if s.results.Software, err = server.DescribePostgres(ctx); err != nil {
 			return err
 		}

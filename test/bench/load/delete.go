@@ -33,7 +33,7 @@ func deletes(ctx context.Context, r *Run) (Figures, error) {
 	return Figures{"delete-100.rate": out.rate(), "delete-100.p99": out.p99()}, nil
 }
 
-// deleteAll deletes the keys one by one and checks that none is left.
+// deleteAll deletes each key in a separate transaction, and checks that no key is left.
 func (u *updates) deleteAll(ctx context.Context, r *Run, n *node) (*outcome, error) {
 	out, err := r.drive(ctx, n, u.eachOnce(), u.delete)
 	if err != nil {

@@ -58,7 +58,7 @@ type failoverRun struct {
 	members []*clientv3.Client // one connection per member, shared by the clients
 	writes  *writes
 	stop    chan struct{} // closed to stop the clients after their current create
-	done    []int         // creates per client; each client writes only its own element
+	done    []int         // number of keys that each client has created; a client updates only its own element
 	gap     gap
 }
 

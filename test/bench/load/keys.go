@@ -19,7 +19,7 @@ func NewValues() *Values {
 	return &Values{pool: string(pool)}
 }
 
-// at returns a value of the given size for key i. The generation says how often the key has been overwritten.
+// at returns a value of the given size for key i. The generation is the number of times that the key has been overwritten.
 func (v *Values) at(i, generation, size int) string {
 	span := uint64(len(v.pool) - size)
 	off := (uint64(i)*2_654_435_761 + uint64(generation)*40_503_001) % span

@@ -64,7 +64,7 @@ type Load struct {
 // Elsewhere reports whether another program runs this load and leaves the figures in a file.
 func (l Load) Elsewhere() bool { return l.run == nil }
 
-// Runs returns how many times the load runs on each server in one round. The servers alternate, one run each.
+// Runs returns how many times the load runs on each server in one round. The servers take turns after every run.
 func (l Load) Runs(scale float64) int { return max(1, int(float64(l.repeats)*scale)) }
 
 // Combine merges the runs of one round. It returns the median of each figure, or the sum if l.summed is set. If any run has failed
