@@ -17,7 +17,7 @@ const (
 	listTime    = 2 * time.Second
 )
 
-// fill creates the given number of keys with 100 clients and checks them.
+// fill uses 100 clients to create the given number of keys, and then verifies the keys.
 func (r *Run) fill(ctx context.Context, n *node, total int) (*writes, error) {
 	const clients = 100
 	ws := &writes{keys: pods, size: valueSize, clients: clients}

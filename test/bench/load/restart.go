@@ -58,7 +58,7 @@ func (r *Run) verifyBig(ctx context.Context, n *node, total int) error {
 
 func (r *Run) keptData() string { return filepath.Join(r.Keep, "data") }
 
-// filled makes sure that r.Keep holds the data, and returns the number of keys. It reuses the data of an earlier round if possible.
+// filled writes the restart load's keys to a store in r.Keep, unless an earlier round has done so. It returns the number of keys.
 func (r *Run) filled(ctx context.Context) (int, error) {
 	total := r.number(bigKeys/bigClients, 10) * bigClients
 	mark := filepath.Join(r.Keep, "filled")

@@ -35,7 +35,7 @@ type Run struct {
 	Connections int
 	// Dir is an empty directory for this run. The caller deletes it afterwards.
 	Dir string
-	// Keep is a directory for data that later rounds of the same load and server use again.
+	// Keep is a directory for data that is reused in later rounds. Each combination of load and server has its own.
 	Keep string
 	// LogFile receives the server's output.
 	LogFile string
@@ -89,8 +89,8 @@ type conn struct {
 	at int // the server's index
 }
 
-// start starts the server on dir. If the server needs a database, that is started too. The method returns once a linearizable read
-// of k.key succeeds.
+// start starts the servers with dir as the data directory, and Postgres too if they need it. It returns once every server has answered
+// a linearizable read of k.key.
 func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 	n := &node{spec: r.Spec, log: r.LogFile}
 	err := r.startAll(ctx, n, dir)

@@ -20,7 +20,8 @@ const (
 	startPoll = time.Millisecond
 )
 
-// Start lists the loads that start a server on an empty store. bin is the directory of kube-apiserver and envtest-bench (test/kube).
+// Start lists the loads that start a server on an empty store. The directory bin must contain the binaries kube-apiserver and
+// envtest-bench (built from test/kube).
 func Start(bin string) []Load {
 	const otherFlags = "does not take etcd's flags"
 	return []Load{
@@ -105,8 +106,8 @@ func strippedSize(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The strip command has read the binary into the page cache, so evict it again. The kernel maps cached pages before a process needs
-	// them. So a cached binary would raise the server's resident memory in the next round.
+	// Evict the binary from the page cache, where the strip command has left it. A cached binary would raise the server's resident
+	// memory in the next round, because the kernel maps cached pages into a process before they are needed.
 	return Figures{"binary.stripped": float64(info.Size())}, r.Spec.Uncache()
 }
 

@@ -27,8 +27,8 @@ func asUser(run func(context.Context, *Run) (Figures, error)) func(context.Conte
 	}
 }
 
-// enableAuth creates root and the load's user, and enables authentication. One of the user's roles covers the load's keys.
-// The other roles cover neighbouring prefixes.
+// enableAuth creates the root user and the given user, and enables authentication. The given user has many roles: one grants access to
+// the load's keys, and the others grant access to neighbouring prefixes.
 func (n *node) enableAuth(ctx context.Context, user string) error {
 	c := n.conns[0]
 	var errs []error

@@ -33,7 +33,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.base.Unmarshal(data, v)
 }
 
-// field encodes m as the embedded message of field number num.
+// field encodes m as a protobuf field (an embedded message) with the field number num.
 func field(num protowire.Number, m protobuf.Message) []byte {
 	size := protobuf.Size(m)
 	b := make([]byte, 0, size+12)

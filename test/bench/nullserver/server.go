@@ -74,7 +74,7 @@ type leaseServer struct {
 	store *store
 }
 
-// LeaseGrant returns the requested ID, or the current revision if none was requested. It does not store the lease.
+// LeaseGrant returns the requested lease ID. If that ID is 0, it uses the current revision as the ID. It does not store the lease.
 func (s *leaseServer) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	rev := s.store.revision()
 	id := r.ID

@@ -106,7 +106,7 @@ func answered(kv *mvccpb.KeyValue, keysOnly bool) *mvccpb.KeyValue {
 	}
 }
 
-// sortedKeys returns all keys in order. The slice is not changed afterwards.
+// sortedKeys returns all keys in order. The store never modifies the returned slice.
 func (s *store) sortedKeys() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

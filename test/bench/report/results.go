@@ -123,8 +123,8 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 	return nil
 }
 
-// Judgeable reports whether all runs of Keelson, the reference server and the standalone released version (server.Before) succeeded.
-// A failure of any other server is reported, but does not invalidate the results.
+// Judgeable reports whether every run succeeded for these servers: Keelson, the reference server, and the released version of Keelson in
+// standalone mode (server.Before). A failure of any other server is reported, but does not invalidate the results.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {
 		return f.Server == r.Table.Reference || f.Server == server.Before ||
@@ -132,7 +132,7 @@ func (r *Results) Judgeable() bool {
 	})
 }
 
-// Verdicts checks the results against the table's performance targets. It skips targets whose load was not selected.
+// Verdicts checks the results against the table's performance targets. It skips a target if the results have no row for its measure.
 func (r *Results) Verdicts() []Verdict {
 	var out []Verdict
 	for _, row := range r.Rows {

@@ -174,7 +174,7 @@ func amount(v float64, unit load.Unit) string {
 	}
 }
 
-// digits formats v with two decimals below 10, one decimal below 100, and thousands separators for larger numbers.
+// digits formats v with two decimal places if v < 10, with one if v < 100, and otherwise as an integer with thousands separators.
 func digits(v float64) string {
 	switch {
 	case v < 9.995:

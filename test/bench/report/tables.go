@@ -34,7 +34,7 @@ type Table struct {
 	Page string
 	// Marker locates the table in its page: between <!-- Marker:begin --> and <!-- Marker:end -->.
 	Marker string
-	// Servers are the table's columns, and the measures of Loads are its rows. Both are shown in this order. Loads also run in this order.
+	// Servers are the table's columns, and the measures of Loads are its rows. Both appear in slice order. Loads also run in that order.
 	Servers []server.Spec
 	Loads   []load.Load
 	// Floors are Keelson's targets.
