@@ -82,7 +82,7 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// filler puts values from several writers and records the acknowledged puts.
+// filler runs several concurrent writers that put values. It records each put that the server acknowledges.
 type filler struct {
 	client *clientv3.Client
 	acked  []map[string]int64 // per writer: the revision of each key's put
@@ -266,7 +266,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// TestReadOnlyDirectory starts the server on a disk that it cannot write.
+// TestReadOnlyDirectory checks that the server refuses to start on a read-only file system.
 func TestReadOnlyDirectory(t *testing.T) {
 	if !ownMounts(t) {
 		return

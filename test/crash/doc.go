@@ -1,6 +1,6 @@
 // Package crash repeatedly kills a server under load. After each restart it checks all of the server's earlier responses.
 //
-// The server is a process that takes etcd's flags, so running etcd (-server=etcd) validates the tests. The load consists of
+// The server is a process that takes etcd's flags, so the tests can be validated against etcd (-server=etcd). The load consists of
 // writes, reads, leases, compactions and defragmentations. Watchers record the history, and a ledger records the requests
 // and responses. After each kill the test compares the history with the ledger:
 //

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// refused starts a server that must refuse to start, and returns its log.
+// refused launches the server, checks that it refuses to start, and returns its log output.
 func refused(t *testing.T, srv *server) string {
 	t.Helper()
 	if err := srv.launch(); err != nil {

@@ -168,7 +168,7 @@ func (c *crasher) startAndVerify(ctx context.Context) error {
 			return err
 		}
 	}
-	// Run checkStore only once the ledger has verified a write. Before that, the store may not exist.
+	// Run checkStore only after the ledger has verified a write. Until then, the store may not exist.
 	if c.ledger.settled > 1 {
 		if err := checkStore(ctx, c.srv); err != nil {
 			return err

@@ -200,7 +200,7 @@ func matches(want []effect, got []event) bool {
 	})
 }
 
-// apply applies an event to the state, and checks the event's revisions and version.
+// apply applies an event to l.state, and checks the event's create revision, mod revision and version.
 func (l *ledger) apply(e *event, rev int64, fail func(string, ...any)) {
 	if before, ok := l.state[e.key]; ok {
 		e.prev = &before

@@ -107,7 +107,7 @@ func (l *load) record(o *op) error {
 	return l.ledger.record(o)
 }
 
-// change sends a request that changes something, and records it with its answer.
+// change sends a write request, and records the request and its response in the ledger.
 func (l *load) change(effects []effect, send func() (int64, map[string]*kv, error)) (int64, error) {
 	before := l.floor.Load()
 	rev, prev, err := send()

@@ -225,7 +225,7 @@ func (w *words) parse(text string) int64 {
 	return n
 }
 
-// enum reads an enum's value by its lower-case name, or any number.
+// enum consumes a named argument that holds an enum value, written as a lower-case name or as any number. The default is 0.
 func (w *words) enum(name string, values map[string]int32) int32 {
 	text, ok := w.named[name]
 	if !ok {

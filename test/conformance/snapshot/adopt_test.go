@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
-// stoppedEtcd fills an etcd, stops it, and returns its directory.
+// stoppedEtcd is like filledEtcd, but it stops the server and returns the server's directory.
 func stoppedEtcd(t *testing.T, seed uint64) (dir string, from int64) {
 	t.Helper()
 	dir = t.TempDir()
@@ -250,7 +250,7 @@ func retryUntilHealthy(t *testing.T, change func() error) {
 	}
 }
 
-// join adds a member to an etcd cluster and starts it.
+// join adds a member to an etcd cluster and starts that member.
 func join(t *testing.T, s *server, name, url, dir, initial string) *server {
 	t.Helper()
 	retryUntilHealthy(t, func() error {

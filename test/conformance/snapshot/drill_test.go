@@ -46,7 +46,7 @@ func datastores(t *testing.T) map[string]func(t *testing.T, path string, flags .
 	}
 }
 
-// sameTools compares "snapshot status" of keelson and etcdutl, in each output format.
+// sameTools checks that keelson and etcdutl print the same output for "snapshot status", in each output format.
 func sameTools(t *testing.T, path string) {
 	t.Helper()
 	for _, format := range []string{"simple", "table", "json", "fields"} {
@@ -79,7 +79,7 @@ func filledIn(t *testing.T, dir string, seed uint64) (s *server, from int64) {
 	return s, from
 }
 
-// TestDrill restores from etcd to Keelson and back, and compares the servers at every revision.
+// TestDrill restores an etcd snapshot into Keelson, and a Keelson snapshot into etcd. It compares the servers at every revision.
 func TestDrill(t *testing.T) {
 	original, from := filledEtcd(t, 11)
 	saved := original.save()

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-// kills is how often a restore is killed on each kind of datastore.
+// kills is the number of restores that are killed on each kind of datastore.
 const kills = 20
 
 // largeSnapshot writes a snapshot of a few megabytes.
@@ -110,7 +110,7 @@ func TestKilled(t *testing.T) {
 	t.Logf("%d of %d had ended; one takes %v", ended, kills, takes)
 }
 
-// TestKilledPostgres is like TestKilled, for Postgres: the log must be absent or complete.
+// TestKilledPostgres is like TestKilled, for Postgres: the restored schema must be absent or complete.
 func TestKilledPostgres(t *testing.T) {
 	path, rng := largeSnapshot(t), random(t)
 	server := pg.Run(t, pg.Options{})

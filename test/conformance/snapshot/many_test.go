@@ -98,7 +98,7 @@ func (s *server) peak() int64 {
 	return n
 }
 
-// peak returns the peak memory of a process from /proc. The value from wait(2) would include the parent's memory.
+// peak reads a process's peak memory use from /proc. The value from wait(2) would include the parent's memory.
 func peak(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -110,7 +110,7 @@ func peak(pid int) (int64, error) {
 	return n << 10, err
 }
 
-// cost is the time and the peak memory of a command.
+// cost holds a command's running time and peak memory use.
 type cost struct {
 	took time.Duration
 	peak int64

@@ -107,7 +107,7 @@ const (
 
 // TestMismatchedRestore checks that a restored cluster and a member with different data reject each other. The cluster must keep serving.
 // The test tries a member restored from another snapshot, a member restored with other flags, and a member with no data.
-// The cluster must also reject a member that has already served and is then restored again.
+// The cluster must also reject a member that is restored again after it has already run in the cluster.
 func TestMismatchedRestore(t *testing.T) {
 	original, from := filledEtcd(t, 91)
 	saved := original.save()

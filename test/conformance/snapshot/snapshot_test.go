@@ -107,7 +107,7 @@ func checkSame(t *testing.T, a, b *server, from int64) {
 	}
 }
 
-// TestRewriteEtcdSnapshot checks that etcdfile can read a snapshot of real etcd and write it again without loss.
+// TestRewriteEtcdSnapshot checks that etcdfile can read a snapshot saved from a real etcd and write it again without loss.
 // An etcd restored from the new file must have the same data as the original server.
 // The data includes history, tombstones, leases, users, roles, an alarm and a compaction.
 func TestRewriteEtcdSnapshot(t *testing.T) {
